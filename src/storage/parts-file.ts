@@ -8,6 +8,7 @@
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
 import type { Disk, Done, File } from "../io/io.ts";
+import { rawMemory } from "./bolt/page.ts";
 
 const HEADER_BYTES = 8;
 
@@ -100,7 +101,7 @@ export class PartsReader {
     const length = view.getUint32(0, true);
     const start = this.#position + HEADER_BYTES;
     if (length > this.#sizeBytes - start) return undefined;
-    const part = new Uint8Array(length);
+    const part = rawMemory(length);
     if (this.#file.read(part, start) < length) return undefined;
     this.#crc = crc32(part, this.#crc);
     if (this.#crc !== view.getUint32(4, true)) return undefined;

@@ -5,7 +5,8 @@
 //   [from, to)     ──► KeyOrder ──► slots ──► KeyHistory  (ranges, in byte order)
 //   slot ──► KeyTexts ──► key
 //
-// A key of 48 bytes takes about 130 bytes. Slots of compacted keys are reused.
+// A key takes about 80 bytes, and those that it does not share with its neighbours.
+// Slots of compacted keys are reused.
 
 import { assert } from "../../base/assert.ts";
 import { type Job, jobOf } from "../../base/job.ts";
@@ -261,7 +262,7 @@ export class KeyIndex {
       () => {
         const { order } = sort!;
         const end = Math.min(order.length, appended + APPENDED_SLOTS);
-        this.#order.append(order.subarray(appended, end));
+        this.#order.append(order.slice(appended, end));
         appended = end;
         return end === order.length;
       },

@@ -1,5 +1,6 @@
 import { pushAll } from "../../base/lists.ts";
 import type { KeyHistory } from "./key-history.ts";
+import { fullArray } from "./key-texts.ts";
 
 // A short sorted list of keys that is searched without looking at most of them. It stores a head of
 // each key: the four characters after those that all keys of the list have in common.
@@ -21,17 +22,20 @@ const HEAD_MAX = 0x7fff_ffff;
 
 /** Stands for the prefix of a list whose heads are computed when it is first searched. */
 const NOT_YET = -1;
+const NO_HEADS = new Int32Array(0);
 
 /** Subclasses store the keys, this class the heads. */
 export abstract class HeadedKeys {
   size = 0;
   /** Signed numbers, which V8 keeps in registers and in arrays of any kind. */
-  readonly heads: Int32Array;
+  heads: Int32Array = NO_HEADS;
   /** The number of leading characters that all keys share; it may be too low. */
   prefix = 0;
 
+  readonly #capacity: number;
+
   constructor(capacity: number) {
-    this.heads = new Int32Array(capacity);
+    this.#capacity = capacity;
   }
 
   protected abstract keyAt(at: number): string;
@@ -92,6 +96,7 @@ export abstract class HeadedKeys {
 
   /** Computes all heads again. */
   protected rebuild(): void {
+    if (this.heads === NO_HEADS) this.heads = new Int32Array(this.#capacity);
     const { size, heads } = this;
     if (size === 0) return;
     this.prefix = this.#sharedByAll();
@@ -165,13 +170,18 @@ type KeyOf = (slot: number) => string;
 
 class Leaf extends HeadedKeys {
   live = 0;
-  readonly slots = new Uint32Array(LEAF_SLOTS);
+  /** Until it grows, a restored leaf has only a part of an array that it shares with others. */
+  slots: Uint32Array;
   readonly #keyOf: KeyOf;
   /** Most searches compare with the first key. */
   #first: string | undefined;
 
-  constructor(keyOf: KeyOf) {
+  /** Keeps `slots`. Looks at their keys later, when one is searched here. */
+  constructor(keyOf: KeyOf, slots: Uint32Array = new Uint32Array(0)) {
     super(LEAF_SLOTS);
+    this.slots = slots;
+    this.size = slots.length;
+    this.prefix = NOT_YET;
     this.#keyOf = keyOf;
   }
 
@@ -183,6 +193,7 @@ class Leaf extends HeadedKeys {
 
   insert(at: number, slot: number, key: string): void {
     if (at === 0) this.#first = key;
+    this.slots = fullArray(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.copyWithin(at + 1, at, this.size);
     this.slots[at] = slot;
     this.insertHead(at, key);
@@ -195,16 +206,10 @@ class Leaf extends HeadedKeys {
   }
 
   append(slots: Uint32Array): void {
+    this.slots = fullArray(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.set(slots, this.size);
     this.size += slots.length;
     this.rebuild();
-  }
-
-  /** Sets the slots of a new leaf. Looks at the keys later, when one is searched here. */
-  fill(slots: Uint32Array): void {
-    this.slots.set(slots);
-    this.size = slots.length;
-    this.prefix = NOT_YET;
   }
 
   /** Keeps the first `size` entries. */
@@ -290,6 +295,7 @@ export class KeyOrder {
   get memoryBytes(): number {
     let leaves = 0;
     for (const group of this.#groups) leaves += group.size;
+    // Leaves that nothing has touched since the start have less, some 6 bytes for each key.
     return leaves * LEAF_SLOTS * 8;
   }
 
@@ -349,13 +355,12 @@ export class KeyOrder {
     this.#mergeWithNext(group, Math.max(0, this.#leaf - 1));
   }
 
-  /** Appends slots whose keys are in order and follow all others. */
+  /** Appends slots whose keys are in order and follow all others. Keeps their array. */
   append(slots: Uint32Array): void {
     const size = APPENDED_LEAF_SLOTS;
     let group = this.#groups.at(-1);
     for (let at = 0; at < slots.length; at += size) {
-      const leaf = new Leaf(this.#keyOf);
-      leaf.fill(slots.subarray(at, at + size));
+      const leaf = new Leaf(this.#keyOf, slots.subarray(at, at + size));
       leaf.live = this.#countLiveSlots(leaf, 0, leaf.size);
       if (group === undefined || group.size >= (GROUP_LEAVES * 3) / 4) {
         group = new Group();

@@ -20,7 +20,7 @@ test("keys of any length stay what they are while others come and go", () => {
         continue;
       }
       const length = random.oneIn(1000) ? random.below(5000) : random.below(60);
-      const key = `${n}/${"\xff".repeat(length)}`;
+      const key = `${"/common".repeat(seed * 5).slice(0, random.below(400))}${n}/${"\xff".repeat(length)}`;
       const slot = free.pop() ?? keys.length;
       const bytes = latin1Bytes(`<${key}>`);
       texts.set(slot, bytes, 1, bytes.length - 1);
@@ -36,4 +36,14 @@ test("keys of any length stay what they are while others come and go", () => {
       assert.equal(texts.equals(slot, bytes, 0, bytes.length - 1), false);
     }
   }
+});
+
+test("a prefix that keys have in common takes memory once", () => {
+  const texts = new KeyTexts();
+  const count = 8 * 8192;
+  for (let slot = 0; slot < count; slot++) {
+    const key = latin1Bytes(`/registry/pods/production/frontend-${100_000 + slot}`);
+    texts.set(slot, key, 0, key.length);
+  }
+  assert.ok(texts.memoryBytes < 12 * count, `${texts.memoryBytes / count} bytes for a key`);
 });

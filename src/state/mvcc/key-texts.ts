@@ -1,8 +1,16 @@
 // The bytes of all keys, by slot. They lie in a few large arrays outside of V8's heap, so that the
-// collector has nothing to do with them, however many there are. A key of 48 bytes takes 54.
+// collector has nothing to do with them, however many there are.
 //
-// Keys of 8192 slots share an array. New ones are appended; the bytes of removed ones stay until
-// there is no room, and then the others move together.
+// Keys of 8192 slots share an array. It begins with the first of them, and of each key it has only
+// the rest behind what both have in common. A saved index has its keys in order, so after a start
+// that is little.
+//
+//   bytes    23 /registry/pods/web/a-17 │ 9 │ b-03 │ …     the model with its length, then rests
+//   starts   where the rest begins, and in the low byte how much of the model comes before it
+//   lengths  of the rest
+//
+// New rests are appended; those of removed keys stay until there is no room, and then the others
+// move together.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
@@ -10,10 +18,16 @@ import { copyRange } from "../../wire/protobuf/writer.ts";
 const PIECE_BITS = 13;
 const PIECE_SLOTS = 1 << PIECE_BITS;
 const PIECE_MASK = PIECE_SLOTS - 1;
+/** Room for the longest model. */
 const FIRST_BYTES = 256;
 /** Longer keys are strings, so that an array stays small enough to be copied in one turn. */
 const LENGTH_MAX = 1000;
 const IS_LONG = 0xffff;
+const SHARED_BITS = 8;
+const SHARED_MAX = (1 << SHARED_BITS) - 1;
+
+/** Holds the key that `#join` has put together. */
+const joined = new Uint8Array(LENGTH_MAX);
 
 /** The keys of slots that follow each other. Those in `long` are not in the arrays. */
 export interface SavedTexts {
@@ -45,34 +59,41 @@ export class KeyTexts {
 
   /** Returns the key as a latin1 string. */
   textOf(slot: number): string {
-    const piece = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
-    const length = piece.lengths[at]!;
-    if (length === IS_LONG) return this.#long.get(slot)!;
-    const start = piece.starts[at]!;
-    return latin1(piece.bytes, start, start + length);
+    const length = this.#join(slot);
+    return length === IS_LONG ? this.#long.get(slot)! : latin1(joined, 0, length);
   }
 
   /** Reports whether the key of the slot is `bytes[start, end)`. */
   equals(slot: number, bytes: Uint8Array, start: number, end: number): boolean {
-    const piece = this.#pieces[slot >>> PIECE_BITS]!;
+    const { bytes: own, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
     const at = slot & PIECE_MASK;
-    const length = piece.lengths[at]!;
+    const length = lengths[at]!;
     if (length === IS_LONG) return this.#long.get(slot) === latin1(bytes, start, end);
-    if (length !== end - start) return false;
-    const own = piece.bytes;
-    const shift = piece.starts[at]! - start;
-    for (let i = start; i < end; i++) if (own[shift + i] !== bytes[i]) return false;
+    const shared = starts[at]! & SHARED_MAX;
+    if (shared + length !== end - start) return false;
+    for (let i = 0; i < shared; i++) if (own[1 + i] !== bytes[start + i]) return false;
+    const rest = starts[at]! >>> SHARED_BITS;
+    for (let i = 0; i < length; i++) if (own[rest + i] !== bytes[start + shared + i]) return false;
     return true;
   }
 
   /** Returns the hash that `table` has for the key. */
   hashAt(slot: number, table: Hasher): number {
+    const length = this.#join(slot);
+    return length === IS_LONG
+      ? table.hashText(this.#long.get(slot)!)
+      : table.hash(joined, 0, length);
+  }
+
+  /** Copies the key to `joined` and returns its length, or returns IS_LONG. */
+  #join(slot: number): number {
     const { bytes, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
-    const length = lengths[slot & PIECE_MASK]!;
-    if (length === IS_LONG) return table.hashText(this.#long.get(slot)!);
-    const start = starts[slot & PIECE_MASK]!;
-    return table.hash(bytes, start, start + length);
+    const at = slot & PIECE_MASK;
+    const length = lengths[at]!;
+    if (length === IS_LONG) return IS_LONG;
+    const shared = copyRange(joined, 0, bytes, 1, 1 + (starts[at]! & SHARED_MAX));
+    const rest = starts[at]! >>> SHARED_BITS;
+    return copyRange(joined, shared, bytes, rest, rest + length);
   }
 
   /** Stores the key of a new or cleared slot. New slots come in ascending order. */
@@ -80,17 +101,25 @@ export class KeyTexts {
     if (slot >>> PIECE_BITS === this.#pieces.length) this.#pieces.push(newPiece());
     const piece = this.#pieces[slot >>> PIECE_BITS]!;
     const at = slot & PIECE_MASK;
-    const length = end - start;
+    if (piece.usedBytes === 0) {
+      piece.bytes[0] = Math.min(end - start, SHARED_MAX);
+      piece.usedBytes = copyRange(piece.bytes, 1, bytes, start, start + piece.bytes[0]);
+    }
     if (at >= piece.slotCount) piece.slotCount = at + 1;
-    if (length > LENGTH_MAX) {
+    if (end - start > LENGTH_MAX) {
       piece.lengths[at] = IS_LONG;
       this.#long.set(slot, latin1(bytes, start, end));
       return;
     }
+    const model = piece.bytes;
+    const sharedMax = Math.min(model[0]!, end - start);
+    let shared = 0;
+    while (shared < sharedMax && model[1 + shared] === bytes[start + shared]) shared++;
+    const length = end - start - shared;
     if (piece.usedBytes + length > piece.bytes.length) makeRoom(piece, length);
-    piece.starts[at] = piece.usedBytes;
+    piece.starts[at] = (piece.usedBytes << SHARED_BITS) | shared;
     piece.lengths[at] = length;
-    piece.usedBytes = copyRange(piece.bytes, piece.usedBytes, bytes, start, end);
+    piece.usedBytes = copyRange(piece.bytes, piece.usedBytes, bytes, start + shared, end);
   }
 
   get memoryBytes(): number {
@@ -101,22 +130,13 @@ export class KeyTexts {
     return sum;
   }
 
-  lengthOf(slot: number): number {
-    const length = this.#pieces[slot >>> PIECE_BITS]!.lengths[slot & PIECE_MASK]!;
-    return length === IS_LONG ? this.#long.get(slot)!.length : length;
-  }
-
   /** Copies the key of a slot of `from`. */
   copy(slot: number, from: KeyTexts, fromSlot: number): void {
-    const { bytes, starts, lengths } = from.#pieces[fromSlot >>> PIECE_BITS]!;
-    const length = lengths[fromSlot & PIECE_MASK]!;
+    const length = from.#join(fromSlot);
     if (length === IS_LONG) {
       const text = latin1Bytes(from.#long.get(fromSlot)!);
       this.set(slot, text, 0, text.length);
-      return;
-    }
-    const start = starts[fromSlot & PIECE_MASK]!;
-    this.set(slot, bytes, start, start + length);
+    } else this.set(slot, joined, 0, length);
   }
 
   /** Returns the memory of `count` slots that share an array, of which `slot` is the first. */
@@ -154,7 +174,7 @@ export class KeyTexts {
     const at = slot & PIECE_MASK;
     if (piece.lengths[at] === IS_LONG) this.#long.delete(slot);
     else piece.deadBytes += piece.lengths[at]!;
-    piece.lengths[at] = 0;
+    piece.lengths[at] = piece.starts[at] = 0;
   }
 }
 
@@ -189,12 +209,12 @@ function makeRoom(piece: Piece, length: number): void {
   if (piece.deadBytes === 0) bytes.set(piece.bytes.subarray(0, piece.usedBytes));
   else {
     const { starts, lengths } = piece;
-    let to = 0;
+    let to = copyRange(bytes, 0, piece.bytes, 0, 1 + piece.bytes[0]!);
     for (let i = 0; i < PIECE_SLOTS; i++) {
       const size = lengths[i]!;
       if (size === 0 || size === IS_LONG) continue;
-      const start = starts[i]!;
-      starts[i] = to;
+      const start = starts[i]! >>> SHARED_BITS;
+      starts[i] = (to << SHARED_BITS) | (starts[i]! & SHARED_MAX);
       to = copyRange(bytes, to, piece.bytes, start, start + size);
     }
     piece.usedBytes = to;

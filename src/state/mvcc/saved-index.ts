@@ -19,7 +19,7 @@ import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** Part of the format of a file: a reader ignores others. */
-const FORMAT = 3;
+const FORMAT = 4;
 /** As many as share an array of the index. */
 const PART_KEYS = 8192;
 /** Keys and nodes per step: half a millisecond when the keys lie all over the memory. */
