@@ -2,6 +2,7 @@
 
 import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { PREFETCH_BYTES } from "../io/io.ts";
 import { jobsOf, SLICE_MS } from "../io/job-queue.ts";
 import { minorOf } from "../server/cluster/version-monitor.ts";
 import { hashKv as hashKvOf } from "../server/integrity/corruption-check.ts";
@@ -178,7 +179,7 @@ const BLOB_BYTES = 32 * 1024;
 const QUEUED_BYTES_MAX = 512 * 1024;
 /**
  * Limits the blobs per turn, so that other requests are served in between. Usually they take less
- * than a millisecond. But the disk may be slow, and V8 may collect garbage at each blob.
+ * than a millisecond. But V8 may collect garbage at each blob.
  */
 const BLOBS_PER_TURN = 16;
 
@@ -207,6 +208,7 @@ class SnapshotStream {
   readonly #startedAtMs: number;
   #image: BackendSnapshot | undefined;
   #sentBytes = 0;
+  #fetchedBytes = 0;
   #isCancelled = false;
 
   constructor(member: Member, call: StreamCall) {
@@ -253,6 +255,13 @@ class SnapshotStream {
       }
       if (this.#sentBytes === image.sizeBytes) {
         this.#finish(image);
+        return;
+      }
+      if (this.#sentBytes >= this.#fetchedBytes) {
+        this.#fetchedBytes += PREFETCH_BYTES;
+        image.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
+          jobsOf(this.#member.clock).clients.take(this.#pump),
+        );
         return;
       }
       this.#sendBlob(image);

@@ -8,7 +8,7 @@ import type { RpcError } from "../wire/status.ts";
 import { failWith } from "./send.ts";
 
 /** What this needs of a member. */
-type RunForCallMember = Pick<Member, "clock" | "log">;
+type RunForCallMember = Pick<Member, "clock" | "log" | "mvcc">;
 
 /** The call that waits for the result. `fail` ends it. */
 export interface Awaited extends Caller {
@@ -58,7 +58,7 @@ export function runForCall(
     }
     if (!isOver) {
       if (holder !== undefined) memory.count(holder);
-      queue.take(next);
+      member.mvcc.records.afterPrefetch(() => queue.take(next));
       return;
     }
     close();

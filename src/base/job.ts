@@ -2,6 +2,8 @@
 export interface Job {
   /** Works for about half a millisecond. Returns true when the job is done. */
   step(): boolean;
+  /** For a job that may wait for the disk: calls `task`, perhaps at once, when it can go on. */
+  whenReady?(task: () => void): void;
 }
 
 /** Joins phases to one job: each is repeated until it returns true. */

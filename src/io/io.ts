@@ -84,6 +84,11 @@ export interface File {
    */
   read(target: Uint8Array, position: number): number;
   /**
+   * Fills `target` from `position` without waiting for the disk. Returns false if the system does
+   * not have all of that in memory, or if the file ends before.
+   */
+  readCached(target: Uint8Array, position: number): boolean;
+  /**
    * Reads a part of the file into the system's memory off this thread, so that a `read` after
    * `done` does not wait for the disk. That one reports what is wrong.
    */
@@ -202,9 +207,14 @@ export interface SnapshotSource {
   readonly sizeBytes: number;
   /** Fills `target` from `position`. Returns the number of bytes read. */
   read(position: number, target: Uint8Array): number;
+  /** Calls `done` when `read` can have this part without waiting for the disk. */
+  prefetch(position: number, lengthBytes: number, done: () => void): void;
   /** Releases the snapshot. Must be called even if it was not read completely. */
   close(): void;
 }
+
+/** How much a reader of a whole snapshot prefetches at a time: a few milliseconds of a disk. */
+export const PREFETCH_BYTES: number = 1 << 20;
 
 /** Receives a database. Exactly one of `end` and `abort` is called at the end. */
 export interface SnapshotSink {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { JobQueue, ReadPace, SLICE_MS } from "./job-queue.ts";
+import { JobQueue, SLICE_MS } from "./job-queue.ts";
 
 const STEP_MS = 0.5;
 
@@ -102,21 +102,4 @@ test("work that throws does not stop the queue", () => {
   assert.throws(() => bench.turn(), /fault/);
   bench.turn();
   assert.deepEqual(bench.ended, ["next"]);
-});
-
-test("steps that read begin small, stay small on a slow disk, and grow on a fast one", () => {
-  let nowMs = 1000;
-  const pace = new ReadPace({ monotonicMs: () => nowMs });
-  const read = (count: number, readMs: number): number[] =>
-    Array.from({ length: count }, () =>
-      pace.step((share) => {
-        const keys = Math.ceil(256 * share);
-        nowMs += keys * readMs;
-        return keys;
-      }),
-    );
-  assert.deepEqual(read(5, 10), [16, 4, 1, 1, 1]);
-  assert.deepEqual(read(10, 0.001), [1, 2, 4, 8, 16, 32, 64, 128, 256, 256]);
-  nowMs += 10_000;
-  assert.deepEqual(read(5, 0.001), [16, 32, 64, 128, 256]);
 });

@@ -90,7 +90,8 @@ export class JobQueue {
   run(job: Job, purpose: Purpose, done: () => void): void {
     const slice = (untilMs?: number): void => {
       if (runSlice(this.#clock, job, purpose, untilMs)) done();
-      else this.take(slice);
+      else if (job.whenReady === undefined) this.take(slice);
+      else job.whenReady(() => this.take(slice));
     };
     if (this.isBusy) this.take(slice);
     else slice();
@@ -139,42 +140,10 @@ export function runSlice(
   return false;
 }
 
-// Reads of records wait for the disk if their pages are not in memory. A step that reads hundreds
-// of them from a slow disk would hold the thread for seconds, and with it heartbeats. So such steps
-// begin small, and grow as long as they are quick.
-
-const FIRST_SHARE = 1 / 16;
-const LEAST_SHARE = 1 / 256;
-/** After this time the pages of the next records may have left the memory. */
-const FORGOTTEN_MS = 5000;
-
-export class ReadPace {
-  readonly #clock: Pick<Clock, "monotonicMs">;
-  #share = FIRST_SHARE;
-  #readMs = 0;
-
-  constructor(clock: Pick<Clock, "monotonicMs">) {
-    this.#clock = clock;
-  }
-
-  /** Runs a step that reads records. It gets the share of its usual amount that it may read. */
-  step<Result>(read: (share: number) => Result): Result {
-    const beganMs = this.#clock.monotonicMs();
-    if (beganMs - this.#readMs > FORGOTTEN_MS) this.#share = Math.min(this.#share, FIRST_SHARE);
-    const result = read(this.#share);
-    this.#readMs = this.#clock.monotonicMs();
-    const isSlow = this.#readMs - beganMs > SLICE_MS;
-    this.#share = Math.min(1, Math.max(LEAST_SHARE, this.#share * (isSlow ? 1 / 4 : 2)));
-    return result;
-  }
-}
-
 interface MemberJobs {
   /** What the member does for itself and for other members. */
   readonly own: JobQueue;
   readonly clients: JobQueue;
-  /** For what clients read from the database. */
-  readonly reading: ReadPace;
 }
 
 const queues = new WeakMap<object, MemberJobs>();
@@ -183,8 +152,7 @@ const queues = new WeakMap<object, MemberJobs>();
 export function jobsOf(clock: TurnClock): MemberJobs {
   let known = queues.get(clock);
   if (known === undefined) {
-    const reading = new ReadPace(clock);
-    known = { own: new JobQueue(clock), clients: new JobQueue(clock), reading };
+    known = { own: new JobQueue(clock), clients: new JobQueue(clock) };
     queues.set(clock, known);
   }
   return known;

@@ -1,5 +1,6 @@
 // Calls functions of the C library that Node lacks, through the package koffi: locks that Go
-// programs respect (file-lock.ts) and datagrams on Unix sockets (unix-datagram.ts).
+// programs respect (file-lock.ts), datagrams on Unix sockets (unix-datagram.ts), and reads that do
+// not wait for the disk (node-disk.ts).
 //
 // The package is an optional dependency with prebuilt binaries. It is loaded at the first call,
 // which takes some milliseconds. Each caller must handle its absence. The released server contains
@@ -21,6 +22,7 @@ interface Koffi {
   /** null loads the libraries of this process, which always include the C library. */
   load(path: null): { func(declaration: string): LibcFunction };
   errno(): number;
+  address(bytes: Uint8Array): bigint;
 }
 
 let library: { readonly koffi: Koffi; readonly handle: ReturnType<Koffi["load"]> } | null;
@@ -51,9 +53,18 @@ function open(folder: string | undefined): typeof library {
   }
 }
 
+/** Returns where the bytes are in memory. `libcFunction` must have returned a function. */
+export function addressOf(bytes: Uint8Array): bigint {
+  return library!.koffi.address(bytes);
+}
+
+/** Returns the error number of the last call. */
+export function lastErrno(): number {
+  return library?.koffi.errno() ?? 0;
+}
+
 /** Returns the error of the last call, with its name as `code`, like the errors of node:fs. */
 export function lastError(call: string): Error & { readonly code: string } {
-  const number = library?.koffi.errno() ?? 0;
-  const code = getSystemErrorName(-number);
+  const code = getSystemErrorName(-lastErrno());
   return Object.assign(new Error(`${call}: ${code}`), { code });
 }

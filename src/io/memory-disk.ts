@@ -133,6 +133,10 @@ class MemoryFile implements File {
     return this.#contents.read(target, position);
   }
 
+  readCached(target: Uint8Array, position: number): boolean {
+    return this.read(target, position) === target.length;
+  }
+
   prefetch(_position: number, _lengthBytes: number, done: () => void): void {
     setImmediate(done);
   }

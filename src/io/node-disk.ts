@@ -6,12 +6,13 @@
 // each one costs a whole turn of the event loop when it is busy.
 
 import * as fs from "node:fs";
-import { devNull } from "node:os";
+import { constants, devNull } from "node:os";
 import { dirname } from "node:path";
 import { assert } from "../base/assert.ts";
 import { FileError } from "../base/file-error.ts";
 import { type LockKind, lockFile } from "./file-lock.ts";
 import type { Disk, Done, File, OpenOptions } from "./io.ts";
+import { addressOf, type LibcFunction, lastErrno, libcFunction } from "./libc.ts";
 import { stallMeter } from "./stall-meter.ts";
 
 const { O_RDONLY, O_RDWR, O_CREAT, O_EXCL, O_DSYNC } = fs.constants;
@@ -164,11 +165,28 @@ function named(operation: string, path: string, error: Error | null): Error | nu
 const DISCARDED_BYTES = 1 << 20;
 let discarded: Uint8Array | undefined;
 
+/** With this flag, Linux's preadv2 fails instead of waiting for the disk. */
+const RWF_NOWAIT = 8;
+/** The struct iovec of a 64-bit system: address and length. */
+const vector = new BigUint64Array(new ArrayBuffer(16));
+/** Without that flag, a read that takes longer than this has waited for the disk. */
+const SLOW_READ_MS = 1;
+/** Then nothing counts as cached for this many times as long, so such reads take a tenth at most. */
+const COLD_FACTOR = 9;
+
+function findPreadv2(): LibcFunction | null {
+  if (!process.arch.endsWith("64")) return null;
+  return libcFunction("long preadv2(int, void *, int, int64_t, int)") ?? null;
+}
+
 class NodeFile implements File {
   readonly path: string;
   readonly #descriptor: number;
   #inFlight = 0;
   #open = true;
+  /** null if the system or this file system does not have it; undefined before the first use. */
+  #preadv2: LibcFunction | null | undefined;
+  #coldUntilMs = 0;
 
   constructor(path: string, descriptor: number) {
     this.path = path;
@@ -192,6 +210,24 @@ class NodeFile implements File {
       throw new FileError("read", this.path, error);
     }
     return filled;
+  }
+
+  readCached(target: Uint8Array, position: number): boolean {
+    assert(this.#open, "read from a closed file", this.path);
+    if (this.#preadv2 === undefined) this.#preadv2 = findPreadv2();
+    if (this.#preadv2 !== null) {
+      vector[0] = addressOf(target);
+      vector[1] = BigInt(target.length);
+      const count = this.#preadv2(this.#descriptor, vector, 1, position, RWF_NOWAIT);
+      if (count >= 0 || lastErrno() === constants.errno.EAGAIN) return count === target.length;
+      this.#preadv2 = null;
+    }
+    const beganMs = performance.now();
+    if (beganMs < this.#coldUntilMs) return false;
+    const count = this.read(target, position);
+    const nowMs = performance.now();
+    if (nowMs - beganMs > SLOW_READ_MS) this.#coldUntilMs = nowMs + COLD_FACTOR * (nowMs - beganMs);
+    return count === target.length;
   }
 
   prefetch(position: number, lengthBytes: number, done: () => void): void {

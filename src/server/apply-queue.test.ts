@@ -55,6 +55,7 @@ class Bench {
         this.turns += ` ${this.#index}`;
         return true;
       },
+      afterPrefetch: (task: () => void) => task(),
       applied: () => {
         this.turns += " |";
       },

@@ -33,6 +33,8 @@ export interface ApplyHooks {
    * waiting reads.
    */
   applied(): void;
+  /** Calls `task` when the records that the last slice missed are in memory; at once if none. */
+  afterPrefetch(task: () => void): void;
   /** The monotonic clock as read after the last entry. */
   readonly nowMs: number;
 }
@@ -90,7 +92,7 @@ export class ApplyQueue {
     }
     if (!this.#isHalfDone && this.#hooks.nowMs < this.#untilMs) return;
     this.#isBehind = true;
-    this.#clock.endOfTurn(this.#slice);
+    this.#continueLater();
   }
 
   /** Ends the batch of this turn and reports it as applied. */
@@ -110,6 +112,10 @@ export class ApplyQueue {
     if (!this.#isHalfDone) done();
   }
 
+  #continueLater(): void {
+    this.#hooks.afterPrefetch(() => this.#clock.endOfTurn(this.#slice));
+  }
+
   readonly #slice = (): void => {
     if (this.#whenStopped !== undefined && !this.#isHalfDone) return;
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
@@ -124,9 +130,8 @@ export class ApplyQueue {
       if (this.#clock.monotonicMs() >= untilMs) break;
     }
     this.#hooks.applied();
-    if (this.#isHalfDone || this.#next < this.#waiting.length) {
-      this.#clock.endOfTurn(this.#slice);
-    } else {
+    if (this.#isHalfDone || this.#next < this.#waiting.length) this.#continueLater();
+    else {
       this.#waiting = [];
       this.#next = 0;
       this.#isBehind = false;

@@ -658,6 +658,10 @@ class LoopCallbacks implements LoopHooks {
     return isDone;
   }
 
+  afterPrefetch(task: () => void): void {
+    this.#parts.backend.afterPrefetch(task);
+  }
+
   applySlice(): boolean {
     const isDone = this.#applier.applySlice();
     if (isDone) this.#parts.duties.agreement.applied();

@@ -13,6 +13,7 @@ import type { Clock, Random, Timer } from "../io/io.ts";
 import { jobsOf, type Purpose, runSlice } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
+import type { Backend } from "../storage/backend.ts";
 
 /**
  * Maximum length of a pause relative to the slice before it: slices then take a twentieth of the
@@ -33,6 +34,8 @@ const PROGRESS_JITTER = 0.1;
 
 const LISTENING: Purpose = { what: "changes of locks and elections", peer: null };
 
+type WatchedBackend = Pick<Backend, "appliedIndex" | "afterPrefetch">;
+
 class WatchMetrics {
   /** Seconds to send one response, and seconds per event of a response. */
   readonly streamSeconds: Histogram = newHistogram();
@@ -46,7 +49,7 @@ export class WatchFeed {
   readonly #clock: Clock;
   readonly #random: Random;
   readonly #store: WatchableStore;
-  readonly #appliedIndex: () => number;
+  readonly #backend: WatchedBackend;
   readonly #progressMs: number;
   #timer: Timer | undefined;
   #pauseTimer: Timer | undefined;
@@ -69,13 +72,13 @@ export class WatchFeed {
     clock: Clock;
     random: Random;
     store: WatchableStore;
-    appliedIndex: () => number;
+    backend: WatchedBackend;
     progressNotifyMs: number;
   }) {
     this.#clock = parts.clock;
     this.#random = parts.random;
     this.#store = parts.store;
-    this.#appliedIndex = parts.appliedIndex;
+    this.#backend = parts.backend;
     this.#progressMs = parts.progressNotifyMs;
   }
 
@@ -140,7 +143,7 @@ export class WatchFeed {
     const store = this.#store;
     if (store.isDelivering && !this.#isContinuing) {
       this.#isContinuing = true;
-      this.#clock.endOfTurn(this.#continue);
+      this.#backend.afterPrefetch(() => this.#clock.endOfTurn(this.#continue));
     }
     if (store.hasWork && !this.#isScheduled) {
       this.#isScheduled = true;
@@ -188,14 +191,16 @@ export class WatchFeed {
     stallMeter.about("history for watchers");
     const beganMs = this.#clock.monotonicMs();
     this.#send("step", beganMs);
-    if (store.hasWork) this.#schedule(this.#clock.monotonicMs() - beganMs);
+    if (!store.hasWork) return;
+    const tookMs = this.#clock.monotonicMs() - beganMs;
+    this.#isScheduled = true;
+    this.#backend.afterPrefetch(() => this.#schedule(tookMs));
   };
 
   #schedule(tookMs: number): void {
-    const applied = this.#appliedIndex();
+    const applied = this.#backend.appliedIndex;
     const isBusy = applied !== this.#appliedBefore;
     this.#appliedBefore = applied;
-    this.#isScheduled = true;
     if (!isBusy) {
       this.#clock.endOfTurn(this.#step);
       return;

@@ -53,9 +53,9 @@ export class BackendSnapshot {
     return length;
   }
 
-  /** See `File`. */
+  /** Calls `done` when `read` can have this part without waiting for the disk. */
   prefetch(position: number, lengthBytes: number, done: () => void): void {
-    this.#store.file.prefetch(position, lengthBytes, done);
+    this.#store.prefetch(position, lengthBytes, done);
   }
 
   /**

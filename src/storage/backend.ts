@@ -86,9 +86,19 @@ export class Backend {
     );
   }
 
-  /** Copies many records at once; all of them must exist. */
-  copyRecords(copies: RecordCopies): void {
-    copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
+  /** Runs `read`; returns false if it was ended because a page is not in memory (`Prefetcher`). */
+  attempt(read: () => void): boolean {
+    return this.#queue.store.prefetcher.attempt(read);
+  }
+
+  /** Calls `task` when the pages that the last attempts missed are in memory; at once if none. */
+  afterPrefetch(task: () => void): void {
+    this.#queue.store.prefetcher.afterPrefetch(task);
+  }
+
+  /** Copies many records, which must exist. It is an attempt: false means that some are missing. */
+  copyRecords(copies: RecordCopies): boolean {
+    return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
   }
 
   get foundBytes(): Uint8Array {
@@ -325,7 +335,10 @@ export class HashJob implements Job {
   /** Hashes about `countMax` entries. Returns true when the hash is complete. */
   step(countMax: number = STEP_ENTRIES): boolean {
     let left = countMax;
-    while (left > 0 && this.#bucket < this.#names.length) left = this.#hashBucket(left);
+    // A step that misses a page changes nothing in that bucket.
+    this.#store.prefetcher.attempt(() => {
+      while (left > 0 && this.#bucket < this.#names.length) left = this.#hashBucket(left);
+    });
     if (this.#bucket < this.#names.length) return false;
     this.close();
     return true;
@@ -345,10 +358,8 @@ export class HashJob implements Job {
   /** Returns what is left of `countMax`: more than 0 when the bucket is finished. */
   #hashBucket(countMax: number): number {
     const name = this.#names[this.#bucket]!;
-    if (this.#from === null) {
-      const bytes = Buffer.from(name);
-      this.#crc = crc32c(bytes, 0, bytes.length, this.#crc);
-    }
+    const bytesOfName = Buffer.from(this.#from === null ? name : "");
+    let crc = crc32c(bytesOfName, 0, bytesOfName.length, this.#crc);
     const isMeta = name === Bucket.meta;
     let left = countMax;
     const isComplete = scanBucket(
@@ -362,11 +373,12 @@ export class HashJob implements Job {
         }
         left -= 1 + Math.floor(valueSize / ENTRY_BYTES);
         if (isMeta && SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) return true;
-        this.#crc = crc32c(bytes, keyStart, keyEnd + valueSize, this.#crc);
+        crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
         return true;
       },
       this.#memory,
     );
+    this.#crc = crc;
     if (!isComplete) return 0;
     this.#bucket++;
     this.#from = null;

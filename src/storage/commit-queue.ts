@@ -451,16 +451,17 @@ export class CommitJob {
 
   #fill(): void {
     let cost = -this.tx.work * COST_NODE;
-    while (cost + this.tx.work * COST_NODE < STEP_COST) {
+    const { prefetcher } = this.#options.store;
+    do {
       const { value, done } = this.#filling.next();
       if (done === true) {
         this.#settle();
         return;
       }
       cost += value;
-    }
+    } while (cost + this.tx.work * COST_NODE < STEP_COST && !prefetcher.hasMissed);
     this.#enqueue(this.tx.takeRuns());
-    this.#later(() => this.#fill());
+    prefetcher.afterPrefetch(() => this.#later(() => this.#fill()));
   }
 
   #settle(): void {
@@ -587,7 +588,7 @@ function* fillFromBatch(tx: Tx, batch: Batch, buckets: readonly string[]): Gener
   if (batch.records.count === 0 && batch.deletedRecords.isEmpty) return;
   const tree = tx.bucket(Bucket.key, FILL_APPEND);
   for (const key of batch.deletedRecords.keys) {
-    tree.delete(key, 0, key.length);
+    while (!tx.attempt(() => tree.delete(key, 0, key.length))) yield 0;
     yield COST_CHANGE;
   }
   yield* appendRecords(tree, batch.records);

@@ -8,7 +8,6 @@
 
 import { assert } from "../base/assert.ts";
 import type { Batch } from "./batch.ts";
-import type { BucketView } from "./bolt/bucket.ts";
 import type { View } from "./bolt/db.ts";
 import {
   elementsProblem,
@@ -20,6 +19,7 @@ import {
   readHeader,
   viewOf,
 } from "./bolt/page.ts";
+import type { PageCache } from "./bolt/page-cache.ts";
 import { findRecord } from "./overlay.ts";
 import { indexOfRevision, LeafFinder, newFoundRecord } from "./revision-search.ts";
 import { Bucket, REVISION_BYTES } from "./schema.ts";
@@ -28,6 +28,8 @@ import { Bucket, REVISION_BYTES } from "./schema.ts";
 const PAGES_BYTES = 256 << 10;
 /** Reading this many unneeded pages costs less than another system call. */
 const GAP_PAGES = 3;
+/** Limits the leaves that one call asks the disk for: each takes this thread some 30 µs. */
+const MISSES_MAX = 32;
 /** Limits the records of one call. */
 export const COPIES_MAX = 1024;
 /** The usual size of `piece`; a single record may need more. */
@@ -67,19 +69,21 @@ const found = newFoundRecord();
  */
 const wanted = new Float64Array(COPIES_MAX);
 
-export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): void {
-  const bucket = view.bucket(Bucket.key);
+/** Returns false if pages are not in memory. All of them are then fetched side by side. */
+export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);
-  const isOnePage = bucket === undefined || bucket.height === 0;
   let count = 0;
-  const finder = isOnePage ? undefined : new LeafFinder(bucket);
-  for (let at = 0; at < copies.count; at++) {
-    const main = copies.mains[at]!;
-    if (main >= firstInMemory || finder === undefined) copyOne(view, batches, copies, at);
-    else wanted[count++] = finder.find(main, copies.subs[at]!) * COPIES_MAX + at;
-  }
-  if (count > 0) new LeafRuns(view, batches, bucket!, copies).copy(count);
+  const hasBranches = view.cache.attempt(() => {
+    const bucket = view.bucket(Bucket.key);
+    const finder = bucket === undefined || bucket.height === 0 ? undefined : new LeafFinder(bucket);
+    for (let at = 0; at < copies.count; at++) {
+      const main = copies.mains[at]!;
+      if (main >= firstInMemory || finder === undefined) copyOne(view, batches, copies, at);
+      else wanted[count++] = finder.find(main, copies.subs[at]!) * COPIES_MAX + at;
+    }
+  });
+  return hasBranches && (count === 0 || new LeafRuns(view.cache, copies).copy(count));
 }
 
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
@@ -100,37 +104,41 @@ let pagesView: DataView = viewOf(pages);
 
 /** Reads the leaves of `wanted` in runs of neighbours. */
 class LeafRuns {
-  readonly #view: View;
-  readonly #batches: readonly Batch[];
-  readonly #bucket: BucketView;
+  readonly #cache: PageCache;
   readonly #copies: RecordCopies;
   readonly #pageSize: number;
   /** Number of the first page in `pages`. */
   #first = 0;
   #pageCount = 0;
 
-  constructor(view: View, batches: readonly Batch[], bucket: BucketView, copies: RecordCopies) {
-    this.#view = view;
-    this.#batches = batches;
-    this.#bucket = bucket;
+  constructor(cache: PageCache, copies: RecordCopies) {
+    this.#cache = cache;
     this.#copies = copies;
-    this.#pageSize = bucket.cache.pageSize;
+    this.#pageSize = cache.pageSize;
     const length = Math.max(PAGES_BYTES, this.#pageSize);
     if (pages.length >= length) return;
     pages = rawMemory(length);
     pagesView = viewOf(pages);
   }
 
-  copy(count: number): void {
+  /** Returns false if some leaves are not in memory. */
+  copy(count: number): boolean {
     wanted.subarray(0, count).sort();
-    let leaf: Page | undefined;
-    for (let at = 0; at < count; at++) {
-      const id = Math.floor(wanted[at]! / COPIES_MAX);
-      if (leaf?.id !== id) leaf = this.#leaf(id, at, count);
-      const number = wanted[at]! % COPIES_MAX;
-      if (leaf.overflow > 0) copyOne(this.#view, this.#batches, this.#copies, number);
-      else this.#copyFrom(leaf, number);
+    const idAt = (at: number): number => Math.floor(wanted[at]! / COPIES_MAX);
+    let at = 0;
+    const copyRest = (): void => {
+      let leaf: Page | undefined;
+      for (; at < count; at++) {
+        if (leaf?.id !== idAt(at)) leaf = this.#leaf(idAt(at), at, count);
+        this.#copyFrom(leaf, wanted[at]! % COPIES_MAX);
+      }
+    };
+    let misses = 0;
+    while (!this.#cache.attempt(copyRest) && ++misses < MISSES_MAX) {
+      const end = Math.max(this.#first + this.#pageCount, idAt(at) + 1);
+      while (at < count && idAt(at) < end) at++;
     }
+    return misses === 0;
   }
 
   #copyFrom(leaf: Page, number: number): void {
@@ -147,34 +155,42 @@ class LeafRuns {
 
   /** @throws BoltError when the page is damaged */
   #leaf(id: number, at: number, count: number): Page {
-    const cached = this.#bucket.cache.cached(id);
+    const cached = this.#cache.cached(id);
     if (cached !== undefined) return cached;
-    if (id >= this.#first + this.#pageCount) this.#fill(id, at, count);
+    if (id >= this.#first + this.#pageCount) this.#read(id, this.#runLength(id, at, count));
     const pageSize = this.#pageSize;
-    const start = (id - this.#first) * pageSize;
-    const header = readHeader(pagesView, start);
+    const header = readHeader(pagesView, (id - this.#first) * pageSize);
     let problem = headerProblem(header, id);
     if (problem === null && header.flags !== PageFlag.leaf) problem = "a leaf is expected";
-    if (problem === null && header.overflow === 0) {
-      problem = elementsProblem(pagesView, start, pageSize, header);
+    const length = (1 + header.overflow) * pageSize;
+    if (problem === null && id + header.overflow >= this.#first + this.#pageCount) {
+      if (length > pages.length) return this.#cache.page(id);
+      this.#read(id, 1 + header.overflow);
     }
+    const start = (id - this.#first) * pageSize;
+    problem ??= elementsProblem(pagesView, start, length, header);
     if (problem !== null) throw pageError(id, pageSize, problem);
     return new Page(pages, pagesView, start, header);
   }
 
-  #fill(id: number, from: number, count: number): void {
-    const pageSize = this.#pageSize;
-    const idMax = id + Math.floor(PAGES_BYTES / pageSize);
+  /** Returns how many pages to read for this leaf and the wanted ones near it. */
+  #runLength(id: number, from: number, count: number): number {
+    const idMax = id + Math.floor(PAGES_BYTES / this.#pageSize);
     let last = id;
     for (let at = from; at < count; at++) {
       const next = Math.floor(wanted[at]! / COPIES_MAX);
       if (next > last + 1 + GAP_PAGES || next >= idMax) break;
       last = next;
     }
+    return last + 1 - id;
+  }
+
+  #read(id: number, pageCount: number): void {
+    const pageSize = this.#pageSize;
     this.#first = id;
-    this.#pageCount = last + 1 - id;
+    this.#pageCount = pageCount;
     const target = pages.subarray(0, this.#pageCount * pageSize);
-    const read = this.#bucket.cache.source.read(target, id * pageSize);
+    const read = this.#cache.source.read(target, id * pageSize);
     if (read < target.length) throw pageError(id, pageSize, "the file ends behind it");
   }
 }

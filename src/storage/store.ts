@@ -10,6 +10,7 @@ import type { Span } from "./bolt/free-pages.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
 import { BoltError, PAGE_SIZE_DEFAULT } from "./bolt/page.ts";
 import { DamagedError } from "./damaged-error.ts";
+import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
 
 /** The file grows by this much beyond what is needed (etcd's AllocSize). A smaller file doubles. */
@@ -47,6 +48,7 @@ interface StoreOptions {
 
 export class Store {
   readonly file: File;
+  readonly prefetcher: Prefetcher;
   readonly db: Db;
   #fileSizeBytes: number;
   #pinCount = 0;
@@ -55,7 +57,8 @@ export class Store {
   /** For `findsFree` see `Db`. @throws DatabaseDamagedError */
   constructor(file: File, findsFree = true) {
     this.file = file;
-    this.db = soundly(file, () => new Db(file, findsFree));
+    this.prefetcher = new Prefetcher(file, this.prefetch);
+    this.db = soundly(file, () => new Db(this.prefetcher, findsFree));
     this.#fileSizeBytes = file.sizeBytes();
   }
 
@@ -82,6 +85,15 @@ export class Store {
     };
     clock.endOfTurn(step);
   }
+
+  /** Reads a part into the system's memory off this thread. The file stays open until `done`. */
+  readonly prefetch = (position: number, lengthBytes: number, done: () => void): void => {
+    this.#pinCount++;
+    this.file.prefetch(position, lengthBytes, () => {
+      done();
+      if (--this.#pinCount === 0) this.#closeRetired();
+    });
+  };
 
   /** The length that this process gave the file. */
   get fileSizeBytes(): number {

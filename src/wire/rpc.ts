@@ -90,6 +90,8 @@ export interface ResponseSource {
    * bytes are valid until the next call of any source. Not called again after the last part.
    */
   next(maxBytes: number): Uint8Array;
+  /** Calls `task`, perhaps at once, when it is worth asking again after an empty part. */
+  whenReady?(task: () => void): void;
   /** Called once, when everything was sent or the client has disconnected. */
   close(): void;
 }

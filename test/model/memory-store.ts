@@ -83,11 +83,21 @@ export class MemoryStore implements RecordStore {
     return true;
   }
 
-  copyRecords({ count, mains, subs, targets, bytes }: RecordCopies): void {
+  attempt(read: () => void): boolean {
+    read();
+    return true;
+  }
+
+  afterPrefetch(task: () => void): void {
+    task();
+  }
+
+  copyRecords({ count, mains, subs, targets, bytes }: RecordCopies): boolean {
     for (let at = 0; at < count; at++) {
       if (!this.findRecord(mains[at]!, subs[at]!)) throw new Error(`no record ${mains[at]}`);
       bytes.set(this.foundBytes.subarray(this.foundStart, this.foundEnd), targets[at]);
     }
+    return true;
   }
 
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor): void {

@@ -76,6 +76,12 @@ export class SimDisk implements Disk {
   #callsUntilDeath = Infinity;
   /** The result of `freeBytes`. Tests set it; writes do not reduce it. */
   roomBytes: number = Number.POSITIVE_INFINITY;
+  /** True if the system has only those pages in memory that were prefetched. */
+  isCold = false;
+  /** The numbers of those pages, in whichever file. */
+  readonly cachedPages: Set<number> = new Set();
+  /** The number of reads that have waited for other pages. */
+  waitedCount = 0;
   /** Asynchronous writes and syncs in progress, which a crash now may tear. */
   underWay = 0;
   /** Incremented by a crash: files and operations of an earlier epoch belong to a dead process. */
@@ -293,6 +299,14 @@ export class SimDisk implements Disk {
   }
 }
 
+const PAGE_BYTES = 4096;
+
+function pagesOf(position: number, lengthBytes: number): number[] {
+  const first = Math.floor(position / PAGE_BYTES);
+  const length = Math.ceil((position + lengthBytes) / PAGE_BYTES) - first;
+  return Array.from({ length }, (_, at) => first + at);
+}
+
 class SimFile implements File {
   readonly path: string;
   readonly #disk: SimDisk;
@@ -316,12 +330,32 @@ class SimFile implements File {
 
   read(target: Uint8Array, position: number): number {
     this.#disk.count("read", this.path);
+    if (!this.#isCached(position, target.length)) this.#disk.waitedCount++;
     return this.#file("read").visible.read(target, position);
   }
 
-  prefetch(_position: number, _lengthBytes: number, done: () => void): void {
+  readCached(target: Uint8Array, position: number): boolean {
+    if (this.#isCached(position, target.length))
+      return this.read(target, position) === target.length;
+    // The system leaves the part that it had.
+    target.fill(0xcd);
+    return false;
+  }
+
+  prefetch(position: number, lengthBytes: number, done: () => void): void {
     this.#check();
-    this.#later(this.#drawMs(this.#disk.writeMs), done);
+    this.#later(this.#drawMs(this.#disk.writeMs), () => {
+      if (this.#disk.isCold)
+        for (const page of pagesOf(position, lengthBytes)) this.#disk.cachedPages.add(page);
+      done();
+    });
+  }
+
+  #isCached(position: number, lengthBytes: number): boolean {
+    return (
+      !this.#disk.isCold ||
+      pagesOf(position, lengthBytes).every((page) => this.#disk.cachedPages.has(page))
+    );
   }
 
   writeNow(bytes: Uint8Array, position: number): void {

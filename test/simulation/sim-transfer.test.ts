@@ -37,6 +37,7 @@ class Transfer {
         target.set(part);
         return part.length;
       },
+      prefetch: (_position: number, _lengthBytes: number, done: () => void) => done(),
       close: () => {
         assert.ok(!this.isClosed, "closed once");
         this.isClosed = true;

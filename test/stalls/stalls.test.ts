@@ -15,6 +15,8 @@ const KEYS = 20_000;
 const KEYS_PER_TXN = 100;
 /** A slice has up to eight steps, each of about a thousand keys with their records. */
 const WORK_MAX = 9000;
+/** Commits read the pages that the last one wrote, which only this disk forgets. */
+const WAITED_MAX = 30;
 const LIMIT_MS = 600_000;
 
 /** Sends requests to a simulated member and counts what it does between two events. */
@@ -23,6 +25,9 @@ class CountingClient implements HeavyClient {
   /** In keys that are looked up and read. */
   mostWork = 0;
   #work = 0;
+
+  /** The disk of the member. */
+  readonly disk = this.#member.world.machine(1n).disk;
 
   constructor() {
     const { world } = this.#member;
@@ -39,6 +44,14 @@ class CountingClient implements HeavyClient {
       world.runUntil(() => calls.every(({ response }) => response !== undefined), LIMIT_MS),
     );
     this.#countWork();
+  }
+
+  /** Commits everything, and makes the system forget the pages of the database. */
+  cool(): void {
+    this.#member.world.runFor(10_000);
+    this.disk.isCold = true;
+    this.disk.cachedPages.clear();
+    this.disk.waitedCount = 0;
   }
 
   call(path: string, request: Uint8Array): Promise<number> {
@@ -144,6 +157,19 @@ test("no request makes a member work for long without a pause", async () => {
       client.mostWork = 0;
       await run(client);
       assert.ok(client.mostWork <= WORK_MAX, `${name}: ${client.mostWork} keys in one turn`);
+    }
+  }
+});
+
+test("no request makes the main thread wait for the records of a cold database", async () => {
+  for (const list of rounds(KEYS)) {
+    const client = new CountingClient();
+    for (const { name, isHttp, run } of list) {
+      if (isHttp === true) continue;
+      client.cool();
+      await run(client);
+      const { waitedCount } = client.disk;
+      assert.ok(waitedCount <= WAITED_MAX, `${name}: ${waitedCount} reads have waited`);
     }
   }
 });

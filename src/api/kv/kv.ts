@@ -127,14 +127,17 @@ export class KvService {
       return;
     }
     if (view.revision > 0) member.care.noteRead(view.revision);
-    if (view.rangeEndStart !== view.rangeEndEnd) {
+    const { metrics, clock, mvcc } = member;
+    const result = this.#result;
+    const beganMs = clock.monotonicMs();
+    let error: RpcError | null = null;
+    const readKey = (): void => {
+      error = range(mvcc, bytes, view, result);
+    };
+    if (view.rangeEndStart !== view.rangeEndEnd || !mvcc.records.attempt(readKey)) {
       new RangeResponder(member, call).start(bytes, view);
       return;
     }
-    const result = this.#result;
-    const beganMs = member.clock.monotonicMs();
-    const error = range(member.mvcc, bytes, view, result);
-    const { metrics, clock } = member;
     if (error === null) sendRange(member, call, result);
     else call.fail(error);
     const seconds = error === null ? metrics.rangeSeconds : metrics.rangeFamily.with("false");

@@ -73,15 +73,14 @@ export class RangeResponder {
       this.#observe(response.keys, response.bytes, response.readMs),
     );
     if (isMeasured) flow.send();
-    else jobsOf(this.#member.clock).clients.take(flow.start);
+    else flow.measureLater();
     return true;
   }
 
   #read(bytes: Uint8Array, view: RangeView): void {
     const result = this.#result;
     const reader = openRange(this.#member.mvcc, bytes, view, result);
-    const { reading } = jobsOf(this.#member.clock);
-    const job = new RangeJob(reader, result, KEYS_PER_STEP, reading);
+    const job = new RangeJob(reader, result, KEYS_PER_STEP);
     runForCall(this.#member, this.#call, METHOD, job, () => this.#send());
   }
 
@@ -147,8 +146,16 @@ class RangeFlow implements ResponseSource {
     this.#readMs = member.clock.monotonicMs() - beganMs;
   }
 
-  /** Continues measuring the range if necessary, then sends it. */
-  readonly start = (untilMs: number): void => {
+  /** Measures the rest of the range in later turns, then sends it. */
+  measureLater(): void {
+    this.whenReady(() => jobsOf(this.#member.clock).clients.take(this.#measure));
+  }
+
+  whenReady(task: () => void): void {
+    this.#member.mvcc.records.afterPrefetch(task);
+  }
+
+  readonly #measure = (untilMs: number): void => {
     if (this.#call.isCancelled) {
       this.close();
       return;
@@ -161,7 +168,7 @@ class RangeFlow implements ResponseSource {
       const isMeasured = runSlice(clock, job, purpose, untilMs);
       this.#readMs += clock.monotonicMs() - beganMs;
       if (isMeasured) this.send();
-      else jobsOf(clock).clients.take(this.start);
+      else this.measureLater();
     } catch (error) {
       this.close();
       failWith(this.#member, METHOD, this.#call, error);

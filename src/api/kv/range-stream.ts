@@ -162,14 +162,19 @@ class RangeStream {
       if (!this.#isPinned && this.#failsAt(this.#revision)) return;
       if (!this.#isSorted) this.#readSlice();
       else if (!this.#sortAll()) {
-        jobsOf(this.#member.clock).clients.take(this.#pump);
+        this.#pumpLater();
         return;
       }
     }
     if (this.#sendPiece()) {
       this.cancel();
       this.#call.end();
-    } else jobsOf(this.#member.clock).clients.take(this.#pump);
+    } else this.#pumpLater();
+  }
+
+  #pumpLater(): void {
+    const { clock, mvcc } = this.#member;
+    mvcc.records.afterPrefetch(() => jobsOf(clock).clients.take(this.#pump));
   }
 
   /** Continues after the client has read enough. */

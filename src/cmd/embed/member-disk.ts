@@ -100,6 +100,10 @@ class MemberFile implements File {
     return this.#open.read(target, position);
   }
 
+  readCached(target: Uint8Array, position: number): boolean {
+    return this.#open.readCached(target, position);
+  }
+
   prefetch(position: number, lengthBytes: number, done: () => void): void {
     this.#begin(done, (end) => this.#file.prefetch(position, lengthBytes, () => end(null)));
   }

@@ -186,6 +186,10 @@ export class LargeMessage implements ResponseStream {
     const part = this.#source.next(PART_BYTES);
     // The source failed, and the response was abandoned.
     if (this.#isOver) return;
+    if (part.length === 0 && this.#source.whenReady !== undefined) {
+      this.#source.whenReady(this.#takeTurn);
+      return;
+    }
     const text = this.#textOf(part);
     if (text === undefined) {
       this.abandon();

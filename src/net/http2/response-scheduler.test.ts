@@ -11,8 +11,6 @@ import {
   TICKS_PER_SWEEP,
 } from "../limits.ts";
 import { ErrorCode, FrameType, Setting } from "./frames.ts";
-import { type ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
-import type { Http2Stream } from "./stream.ts";
 
 /** Produces bytes that encode their position, in pieces of an odd size, like KeyValues. */
 class Counting implements ResponseSource {
@@ -175,40 +173,4 @@ test("a response above the maximum message size is refused before any part is pr
   assert.equal(Counting.open, 0);
   client.destroy();
   await server.close();
-});
-
-test("parts that come from a slow disk are small, so that others have their turns", () => {
-  let nowMs = 0;
-  const turns: (() => void)[] = [];
-  const clock = {
-    ...{ monotonicMs: () => nowMs, wallMs: () => 0, after: () => assert.fail("no timer") },
-    endOfTurn: (task: () => void) => turns.push(task),
-  };
-  const scheduler = new ResponseScheduler(clock, 1 << 20);
-  const stream = {} as Http2Stream;
-  let msPerPage = 10;
-  const sizes: number[] = [];
-  const feeder: ResponseFeeder = {
-    feed(_, maxBytes) {
-      sizes.push(maxBytes);
-      nowMs += (msPerPage * maxBytes) / 1024;
-      scheduler.want(feeder, stream);
-      return maxBytes;
-    },
-  };
-  scheduler.want(feeder, stream);
-  const longestOf = (count: number): number => {
-    let longestMs = 0;
-    for (let n = 0; n < count; n++) {
-      const beganMs = nowMs;
-      turns.shift()!();
-      longestMs = Math.max(longestMs, nowMs - beganMs);
-    }
-    return longestMs;
-  };
-  longestOf(4);
-  assert.equal(longestOf(20), 10, "one read in a turn");
-  msPerPage = 0.001;
-  longestOf(10);
-  assert.equal(sizes.at(-1), LARGE_RESPONSE_PART_BYTES);
 });

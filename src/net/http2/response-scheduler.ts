@@ -9,12 +9,9 @@
 // When many clients read slowly, each gets one small part at a time. None has to wait for another.
 // A client that does not read costs almost nothing, because without a window no part is built for
 // it. After a minute its stream is reset, because the revision that it reads is kept for it.
-//
-// What a part is read from may lie on a slow disk. Then parts are small (`ReadPace`), so that
-// heartbeats and other requests have their turns in between.
 
 import type { Clock } from "../../io/io.ts";
-import { ReadPace, SLICE_MS } from "../../io/job-queue.ts";
+import { SLICE_MS } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import {
   LARGE_RESPONSE_BACKLOG_BYTES,
@@ -49,11 +46,9 @@ export class ResponseScheduler {
   #line: Waiting[] = [];
   #next = 0;
   #isArmed = false;
-  readonly #pace: ReadPace;
 
   constructor(clock: Clock, limitBytes: number) {
     this.#clock = clock;
-    this.#pace = new ReadPace(clock);
     this.limitBytes = limitBytes;
   }
 
@@ -114,7 +109,7 @@ export class ResponseScheduler {
         this.#line = [];
         this.#next = 0;
       }
-      const bytes = this.#pace.step((share) => feeder.feed(stream, Math.ceil(share * partBytes)));
+      const bytes = feeder.feed(stream, partBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();
       if (this.#fedMs.has(stream)) this.#fedMs.set(stream, nowMs);

@@ -1096,6 +1096,10 @@ class ResponseFeed implements ResponseFeeder {
     const part = response.source.next(wanted);
     // It could not be made, and the stream was reset.
     if (stream.unsentResponse === null) return -1;
+    if (part.length === 0 && response.source.whenReady !== undefined) {
+      response.source.whenReady(() => this.#responses.want(this, stream));
+      return 0;
+    }
     response.leftBytes -= part.length;
     const { leftBytes } = response;
     assert(leftBytes >= 0, "source of a large response produced too much: bytes left", leftBytes);

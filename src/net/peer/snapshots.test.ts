@@ -75,6 +75,10 @@ class Database implements SnapshotSource {
     return count;
   }
 
+  prefetch(_position: number, _lengthBytes: number, done: () => void): void {
+    setImmediate(done);
+  }
+
   close(): void {
     this.closedCount++;
   }

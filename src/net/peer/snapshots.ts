@@ -7,7 +7,7 @@
 
 import type { ClientRequest } from "node:http";
 import { humanSize } from "../../base/human-size.ts";
-import type { SnapshotSink, SnapshotSource, Timer } from "../../io/io.ts";
+import { PREFETCH_BYTES, type SnapshotSink, type SnapshotSource, type Timer } from "../../io/io.ts";
 import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { sendPlainError } from "../http1/exchange.ts";
@@ -51,6 +51,7 @@ export class SnapshotUpload {
   readonly #beganMs: number;
   #request: ClientRequest | null = null;
   #positionBytes = 0;
+  #fetchedBytes = 0;
   /** Holds one piece at a time. */
   readonly #piece = Buffer.allocUnsafeSlow(SEND_BYTES);
   #loggedMs: number;
@@ -124,6 +125,11 @@ export class SnapshotUpload {
     const leftBytes = this.#database.sizeBytes - this.#positionBytes;
     if (leftBytes === 0) {
       this.#request!.end();
+      return;
+    }
+    if (this.#positionBytes >= this.#fetchedBytes) {
+      this.#fetchedBytes = this.#positionBytes + PREFETCH_BYTES;
+      this.#database.prefetch(this.#positionBytes, PREFETCH_BYTES, () => this.#writePiece());
       return;
     }
     const piece = this.#piece.subarray(0, leftBytes);

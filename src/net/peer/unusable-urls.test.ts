@@ -41,7 +41,7 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
   a.transport.send(lost.map(({ id }) => ({ ...message, to: id })));
   await a.handlers.until(() => lost.every(({ id }) => a.handlers.unreachableIds.includes(id)));
   for (const urls of UNUSABLE) a.transport.updatePeer(B, urls);
-  const database = { sizeBytes: 1, read: () => 1, close() {} };
+  const database = { sizeBytes: 1, prefetch() {}, read: () => 1, close() {} };
   a.transport.sendSnapshot({ ...message, type: MessageType.MsgSnap }, database);
   await a.handlers.until(() => a.handlers.sent.length > 0);
   assert.deepEqual(a.handlers.sent, [[100n, false]]);

@@ -281,16 +281,21 @@ function writeImage(
       ? new Uint8Array(Math.min(PIECE_BYTES, image.sizeBytes - at))
       : Uint8Array.from(hash.digest());
     if (isImage) {
-      image.read(at, piece);
+      const unreadable = attempt(() => image.read(at, piece));
+      if (unreadable !== null) {
+        end(unreadable);
+        return;
+      }
       hash.update(piece);
     }
     target.write(piece, at, (error) => {
       if (error !== null) end(error.message);
-      else if (isImage) next(at + piece.length);
+      else if (isImage) fetch(at + piece.length);
       else target.sync((failed) => end(failed?.message ?? null, at + piece.length));
     });
   };
-  next(0);
+  const fetch = (at: number): void => image.prefetch(at, PIECE_BYTES, () => next(at));
+  fetch(0);
 }
 
 function attempt(task: () => void): string | null {

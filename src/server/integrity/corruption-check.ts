@@ -610,7 +610,8 @@ export function hashKv(
       return true;
     }
   };
-  jobsOf(clock).clients.run({ step }, { what: "HashKV", peer: null }, () => {
+  const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
+  jobsOf(clock).clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
     job.close();
     if (isCancelled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);

@@ -52,10 +52,8 @@ const PART = ".part";
 
 // The leader's side.
 
-interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read"> {
+interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch"> {
   readonly number: number;
-  /** See `File`. */
-  prefetch(position: number, lengthBytes: number, done: () => void): void;
 }
 
 /** A database on its way to a follower, with its saved index. */
@@ -100,12 +98,11 @@ export class Offer {
 
   /** What the transport sends. The database stays open while the follower fetches the rest. */
   get source(): SnapshotSource {
-    const { sizeBytes } = this.#database;
     const close = (): void => {
       this.#isClosed = true;
       if (this.#isStopped) this.#end(false);
     };
-    return { sizeBytes, read: this.#database.read.bind(this.#database), close };
+    return { ...this.#readable.get(DATABASE_PATH)!, close };
   }
 
   /** Called when the transport has closed the source and knows the result. */

@@ -10,6 +10,7 @@ import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
+import { SLICE_MS, SLICE_STEPS } from "../../io/job-queue.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -30,6 +31,8 @@ const AWAITED_PAUSE_FACTOR = 1;
 const PAUSE_MS_MAX = 50;
 /** Delay before checking again when readers or the saved index still need the revisions. */
 const BLOCKED_RETRY_MS = 10;
+/** Limits the size of the records that one commit deletes: it holds their pages in memory. */
+const COMMIT_BYTES = 4 << 20;
 
 class CompactionMetrics {
   readonly keys: Counter = new Counter();
@@ -54,6 +57,8 @@ export class Compactor {
   #job: CompactionJob | undefined;
   #beganMs = 0;
   #deletedBefore = 0;
+  /** `Compaction.deletedBytes` at the last commit that this has asked for. */
+  #committedBytes = 0;
 
   constructor(parts: {
     clock: Clock;
@@ -100,7 +105,15 @@ export class Compactor {
       job.mayDelete = this.#indexSaver.mayDelete(job, isUrgent);
     }
     const beganMs = this.#clock.monotonicMs();
-    const result = compaction.step();
+    let result = compaction.step();
+    // Clients write megabytes in a turn, so one step in each would not keep up with them.
+    for (
+      let left = SLICE_STEPS - 1;
+      left > 0 && result === "records" && this.#isAwaited();
+      left--
+    ) {
+      if (this.#clock.monotonicMs() - beganMs < SLICE_MS) result = compaction.step();
+    }
     const tookMs = this.#clock.monotonicMs() - beganMs;
     switch (result) {
       case "idle":
@@ -115,10 +128,7 @@ export class Compactor {
         return;
       case "records":
         this.metrics.pauseMs.observe(tookMs);
-        this.#timer = this.#clock.after(
-          this.#pauseMs(tookMs, this.#sleepMs * compaction.stepShare),
-          this.#step,
-        );
+        this.#continueAfter(this.#pauseMs(tookMs, this.#sleepMs * compaction.stepShare));
         return;
       case "finished":
         this.metrics.pauseMs.observe(tookMs);
@@ -129,6 +139,20 @@ export class Compactor {
         this.#timer = this.#clock.after(this.#pauseMs(0, this.#sleepMs), this.#step);
     }
   };
+
+  /** Schedules the next slice of records, which also waits for the disk where that is behind. */
+  #continueAfter(pauseMs: number): void {
+    const pause = (): void => {
+      if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);
+    };
+    const { deletedBytes } = this.#state.compaction;
+    if (deletedBytes - this.#committedBytes < COMMIT_BYTES || this.#isAwaited()) {
+      this.#backend.afterPrefetch(pause);
+      return;
+    }
+    this.#committedBytes = deletedBytes;
+    this.#backend.commit(pause);
+  }
 
   #pauseMs(tookMs: number, leastMs: number): number {
     if (this.#isAwaited()) return Math.min(tookMs * AWAITED_PAUSE_FACTOR, PAUSE_MS_MAX);

@@ -17,13 +17,13 @@
 // client's request to compact it still succeeds once, as it would without self-care. While
 // self-care is ahead of the clients, meta has the highest revision that they have asked for.
 
-import type { RecordVisitor } from "../../storage/overlay.ts";
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { writeNumber } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Hasher, isRecordKept, Kept, keyOfRecord, type StoredHashes } from "./hash.ts";
 import type { Mvcc } from "./mvcc.ts";
+import { RecordScan, recordCost, type SliceVisitor } from "./record-store.ts";
 
 /** Keys of the index per step: half a millisecond when each has ten revisions. */
 const INDEX_STEP_KEYS = 512;
@@ -50,9 +50,8 @@ export class CompactionJob {
   keptCount = 0;
   kept: Kept | undefined;
   hasher: Hasher | undefined;
-  /** Where the pass over the records continues. */
-  fromMain = 0;
-  fromSub = 0;
+  /** The pass over the records. */
+  readonly scan: RecordScan = new RecordScan(0);
   /** True when all records were looked at: what follows changes only the records. */
   isCounted = false;
   readonly doomed: RevisionList = new RevisionList();
@@ -98,18 +97,25 @@ type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 export class Compaction {
   readonly #mvcc: Mvcc;
   readonly #hashes: StoredHashes;
-  /** The fraction of a batch that one step processes. */
-  readonly stepShare: number;
+  readonly #batchLimit: number;
+  /** The number of records that the last step has looked at. */
+  #visited = 0;
   readonly #stepRecords: number;
   readonly #jobs: CompactionJob[] = [];
-  /** Records deleted by all jobs. */
+  /** Records deleted by all jobs, and their size. */
   deletedTotal = 0;
+  deletedBytes = 0;
 
   constructor(mvcc: Mvcc, hashes: StoredHashes, batchLimit: number) {
     this.#mvcc = mvcc;
     this.#hashes = hashes;
     this.#stepRecords = Math.min(RECORD_STEP_MAX, batchLimit);
-    this.stepShare = this.#stepRecords / batchLimit;
+    this.#batchLimit = batchLimit;
+  }
+
+  /** The fraction of a batch that the last step has looked at. */
+  get stepShare(): number {
+    return this.#visited / this.#batchLimit;
   }
 
   /** The job that the next step works on. */
@@ -164,6 +170,7 @@ export class Compaction {
 
   step(): CompactionStep {
     const job = this.#jobs[0];
+    this.#visited = 0;
     if (job === undefined) return "idle";
     if (this.#mvcc.isPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
     if (job.fromKey !== undefined) {
@@ -226,45 +233,42 @@ export class Compaction {
   #countRecords(job: CompactionJob): boolean {
     const kept = job.kept!;
     const hasher = job.hasher!;
-    const limit = this.#stepRecords;
-    let count = 0;
-    const visit: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
-      if (main > job.revision) return false;
+    const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept = isRecordKept(kept, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
-      if (!isKept) {
-        job.doomed.push(main, sub, tombstone);
-        if (!job.wasCounted) this.#subtract(tombstone, bytes, start, end);
-      }
-      job.fromMain = main;
-      job.fromSub = sub + 1;
-      return ++count < limit;
+      this.#visited++;
+      if (isKept) return;
+      job.doomed.push(main, sub, tombstone, end - start);
+      if (!job.wasCounted) this.#subtract(tombstone, bytes, start, end);
     };
-    this.#mvcc.records.scanRecords(job.fromMain, job.fromSub, visit);
-    return count < limit;
+    return job.scan.step(this.#mvcc.records, job.revision, this.#stepRecords, visit);
   }
 
   #deleteRecords({ doomed }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
-    while (this.deletedTotal - before < DELETED_PER_RECORD * this.#stepRecords && doomed.next()) {
+    let left = DELETED_PER_RECORD * this.#stepRecords;
+    for (; left > 0 && doomed.next(); left -= recordCost(doomed.sizeBytes)) {
       records.deleteRecord(doomed.main, doomed.sub, doomed.tombstone);
       this.deletedTotal++;
+      this.deletedBytes += doomed.sizeBytes;
     }
+    this.#visited ||= (this.deletedTotal - before) / DELETED_PER_RECORD;
   }
 }
 
 const CHUNK_BYTES = 1 << 16;
-/** Two numbers of 64 bits. */
-const ENTRY_BYTES_MAX = 20;
+/** Three numbers of 64 bits. */
+const ENTRY_BYTES_MAX = 30;
 
-/** A queue of ascending revisions, in about two bytes each. */
+/** A queue of ascending revisions with the sizes of their records, in about four bytes each. */
 class RevisionList {
   /** The revision that `next` has taken. */
   main = 0;
   sub = 0;
   tombstone = false;
-  /** The numbers are varints: the distance of `main`, doubled for the tombstone, and `sub`. */
+  sizeBytes = 0;
+  /** Varints: the distance of `main`, doubled for the tombstone, then `sub` and the size. */
   readonly #chunks: Uint8Array[] = [];
   #end = CHUNK_BYTES;
   #lastMain = 0;
@@ -275,7 +279,7 @@ class RevisionList {
     return this.#count === 0;
   }
 
-  push(main: number, sub: number, tombstone: boolean): void {
+  push(main: number, sub: number, tombstone: boolean, sizeBytes: number): void {
     if (this.#end > CHUNK_BYTES - ENTRY_BYTES_MAX) {
       this.#chunks.push(new Uint8Array(CHUNK_BYTES));
       this.#end = 0;
@@ -283,6 +287,7 @@ class RevisionList {
     const chunk = this.#chunks.at(-1)!;
     this.#end = writeNumber(chunk, this.#end, 2 * (main - this.#lastMain) + (tombstone ? 1 : 0));
     this.#end = writeNumber(chunk, this.#end, sub);
+    this.#end = writeNumber(chunk, this.#end, sizeBytes);
     this.#lastMain = main;
     this.#count++;
   }
@@ -299,6 +304,7 @@ class RevisionList {
     this.main += Math.floor(distance / 2);
     this.tombstone = distance % 2 === 1;
     this.sub = this.#read();
+    this.sizeBytes = this.#read();
     this.#count--;
     return true;
   }

@@ -19,6 +19,7 @@ import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { Mvcc } from "./mvcc.ts";
+import { RecordScan, type SliceVisitor } from "./record-store.ts";
 
 /** Limits the remembered hashes: etcd's hashStorageMaxSize. */
 const STORED_MAX = 10;
@@ -107,8 +108,7 @@ export class KeyValueHashJob {
   /** Undefined until it is known whether any revision is kept. */
   #hasher: Hasher | undefined;
   #fromKey = "";
-  #fromMain = 1;
-  #fromSub = 0;
+  readonly #records = new RecordScan(1);
   #isOpen = true;
 
   /** `hashError` must have accepted the revision. */
@@ -164,26 +164,12 @@ export class KeyValueHashJob {
 
   #scan(budget: number): boolean {
     const hasher = this.#hasher!;
-    let left = budget;
-    let isDone = true;
-    this.#mvcc.records.scanRecords(
-      this.#fromMain,
-      this.#fromSub,
-      (main, sub, tombstone, bytes, start, end) => {
-        if (main > this.#revision) return false;
-        if (left-- <= 0) {
-          isDone = false;
-          this.#fromMain = main;
-          this.#fromSub = sub;
-          return false;
-        }
-        const isKept =
-          hasher.needsKept(main) && isRecordKept(this.#kept, main, sub, bytes, start, end);
-        hasher.add(main, sub, tombstone, bytes, start, end, isKept);
-        return true;
-      },
-    );
-    return isDone;
+    const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
+      const isKept =
+        hasher.needsKept(main) && isRecordKept(this.#kept, main, sub, bytes, start, end);
+      hasher.add(main, sub, tombstone, bytes, start, end, isKept);
+    };
+    return this.#records.step(this.#mvcc.records, this.#revision, budget, visit);
   }
 }
 

@@ -25,7 +25,7 @@ import type { Store } from "../../storage/store.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { UnfinishedCompaction } from "./compaction.ts";
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
-import type { RecordStore } from "./record-store.ts";
+import { type RecordStore, recordCost } from "./record-store.ts";
 import { type Attachments, IndexLoading, IndexSaving, SavedIndexError } from "./saved-index.ts";
 
 const ATTACHED_PER_STEP = 512;
@@ -75,12 +75,13 @@ export class Restore {
       this.#fromMain,
       this.#fromSub,
       (main, sub, tombstone, bytes, start, end) => {
-        if (left-- <= 0) {
+        if (left <= 0) {
           isDone = false;
           this.#fromMain = main;
           this.#fromSub = sub;
           return false;
         }
+        left -= recordCost(end - start);
         this.#add(main, sub, tombstone, bytes, start, end);
         return true;
       },
@@ -271,8 +272,18 @@ export class FileRecords implements RecordStore {
     return findRecord(this.#store.db.view, [], main, sub, found) && !found.tombstone;
   }
 
-  copyRecords(copies: RecordCopies): void {
-    copyRecords(this.#store.db.view, [], copies);
+  /** Waits for the disk: tools have nothing else to do. */
+  attempt(read: () => void): boolean {
+    read();
+    return true;
+  }
+
+  afterPrefetch(task: () => void): void {
+    task();
+  }
+
+  copyRecords(copies: RecordCopies): boolean {
+    return copyRecords(this.#store.db.view, [], copies);
   }
 
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void {

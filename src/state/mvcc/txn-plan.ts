@@ -14,6 +14,7 @@ import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import { putCostBytes } from "../quota.ts";
 import { type Mvcc, rangeEndText } from "./mvcc.ts";
+import { recordCost } from "./record-store.ts";
 
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;
@@ -299,8 +300,8 @@ const compareOfKey = new CompareView();
 const keyValue = new KeyValueView();
 
 /**
- * Reports whether the encoded Compare holds at the revision. For a range it returns a job that
- * finds out.
+ * Reports whether the encoded Compare holds at the revision. For a range, and for a record that
+ * has to come from the disk, it returns a job that finds out.
  */
 function holds(
   mvcc: Mvcc,
@@ -317,7 +318,12 @@ function holds(
   const { index } = mvcc;
   const slot = index.find(bytes, compare.keyStart, compare.keyEnd);
   if (slot < 0 || !index.history.find(slot, revision)) return holdsForMissing(compare);
-  return holdsForKey(mvcc, compare, bytes);
+  if (!needsRecord(compare)) return holdsForKey(mvcc, compare, bytes);
+  let result: boolean | undefined;
+  mvcc.records.attempt(() => {
+    result = holdsForKey(mvcc, compare, bytes);
+  });
+  return result ?? new CompareJob(mvcc, bytes, start, end, revision);
 }
 
 /** Reads the encoded Compare like `holds`. Returns false when its key is empty. */
@@ -346,19 +352,29 @@ class CompareJob implements Job {
     this.#bytes = bytes;
     this.#revision = revision;
     this.#from = latin1(bytes, compare.keyStart, compare.keyEnd);
-    this.#to = rangeEndText(bytes, compare.rangeEndStart, compare.rangeEndEnd);
+    const { rangeEndStart, rangeEndEnd } = compare;
+    const isOneKey = rangeEndStart === rangeEndEnd;
+    this.#to = isOneKey ? `${this.#from}\0` : rangeEndText(bytes, rangeEndStart, rangeEndEnd);
     this.#slots = new Uint32Array(mvcc.sliceKeys);
   }
 
   step(): boolean {
-    const { index } = this.#mvcc;
+    const { index, records } = this.#mvcc;
     const slots = this.#slots;
     const count = index.collect(this.#from, this.#to, slots, slots.length);
-    for (let i = 0; i < count; i++) {
-      if (!index.history.find(slots[i]!, this.#revision)) continue;
-      this.#isEmpty = false;
-      this.holds = holdsForKey(this.#mvcc, this.#compare, this.#bytes);
-      if (!this.holds) return true;
+    let at = 0;
+    records.attempt(() => {
+      for (let left = slots.length; at < count && left > 0 && this.holds; at++) {
+        if (!index.history.find(slots[at]!, this.#revision)) continue;
+        this.#isEmpty = false;
+        this.holds = holdsForKey(this.#mvcc, this.#compare, this.#bytes);
+        if (needsRecord(this.#compare)) left -= recordCost(records.foundEnd - records.foundStart);
+      }
+    });
+    if (!this.holds) return true;
+    if (at < count) {
+      this.#from = index.keyOf(slots[at]!);
+      return false;
     }
     if (count === slots.length) {
       this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
@@ -387,11 +403,16 @@ function holdsForMissing(compare: CompareView): boolean {
   return isResult(compare, orderOfNumber(compare, 0, 0, 0));
 }
 
+/** Reports whether the compare is about something that the index does not know. */
+function needsRecord({ target }: CompareView): boolean {
+  return target === CompareTarget.VALUE || target === CompareTarget.LEASE;
+}
+
 /** Evaluates a compare for the revision in the found fields of the history. */
 function holdsForKey(mvcc: Mvcc, compare: CompareView, bytes: Uint8Array): boolean {
   const { target } = compare;
   const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;
-  if (target !== CompareTarget.VALUE && target !== CompareTarget.LEASE) {
+  if (!needsRecord(compare)) {
     return isResult(compare, orderOfNumber(compare, foundVersion, foundCreated, foundMain));
   }
   mvcc.loadRecord(foundMain, foundSub);

@@ -213,6 +213,8 @@ export class TxnJob implements Job {
       case OpField.Put:
         readPut(bytes, starts[at]!, ends[at]!, put);
         if (put.prevKv && isAwaited) op.previous = new KeyValueList();
+        if ((op.previous !== null || put.ignoreValue || put.ignoreLease) && this.#postpones(put))
+          return false;
         executePut(mvcc, bytes, put, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -223,6 +225,7 @@ export class TxnJob implements Job {
           this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
           return this.#continueOp();
         }
+        if (op.previous !== null && this.#postpones(deletion)) return false;
         op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -236,6 +239,16 @@ export class TxnJob implements Job {
     }
   }
 
+  /** Leaves the operation to the next step if its key's record has to come from the disk. */
+  #postpones({ keyStart, keyEnd }: PutView | DeleteView): boolean {
+    const mvcc = this.#mvcc;
+    const slot = mvcc.index.find(this.#bytes, keyStart, keyEnd);
+    if (mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision))) return false;
+    (this.result as TxnResult).ops.pop();
+    this.#at--;
+    return true;
+  }
+
   #read(op: OpResult, start: number, end: number): boolean {
     const mvcc = this.#mvcc;
     readRange(this.#bytes, start, end, rangeView);
@@ -243,8 +256,9 @@ export class TxnJob implements Job {
     op.range = new RangeResult();
     op.revision = now;
     if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
-      rangeOne(mvcc, this.#bytes, rangeView, op.range, now);
-      return true;
+      const { range } = op;
+      if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, now)))
+        return true;
     }
     const reader = openRange(mvcc, this.#bytes, rangeView, op.range, now);
     this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS, mvcc.sliceKeys));
@@ -347,13 +361,13 @@ export class DeleteJob implements Job {
       const slot = slots[at]!;
       if (previous !== null) {
         bytes += space.sizeOf(slot);
-        mvcc.pushRecordOf(slot, previous);
+        if (!mvcc.records.attempt(() => mvcc.pushRecordOf(slot, previous))) break;
       }
       mvcc.deleteSlot(slot);
     }
     this.deleted += at;
     if (at === count && count < slots.length) return true;
-    this.#from = `${index.keyOf(slots[at - 1]!)}\0`;
+    if (at > 0) this.#from = `${index.keyOf(slots[at - 1]!)}\0`;
     return false;
   }
 }

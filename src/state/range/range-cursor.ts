@@ -231,8 +231,20 @@ export class RecordLoader {
     this.kvs.clear();
   }
 
-  /** Loads records until `budget` is used up. Returns the rest of it: 0 if records are missing. */
+  /**
+   * Loads records until `budget` is used up, or one has to come from the disk; an infinite budget
+   * waits for that. Returns the rest of the budget: 0 if records are missing.
+   */
   step(budget: number): number {
+    if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
+    let left = 0;
+    this.#mvcc.records.attempt(() => {
+      left = this.#load(budget);
+    });
+    return left;
+  }
+
+  #load(budget: number): number {
     const count = this.#count;
     if (this.#next === 0 && count >= SORTED_MIN) this.#sequence = this.#byRevision();
     const { records } = this.#mvcc;
@@ -240,8 +252,8 @@ export class RecordLoader {
     while (this.#next < count) {
       if (left <= 0) return 0;
       const at = this.#sequence?.[this.#next] ?? this.#next;
-      this.#next++;
       this.#mvcc.loadRecord(this.#mains[at]!, this.#subs[at]!);
+      this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;
       this.kvs.put(at, foundBytes, foundStart, foundEnd);
       left -= 1 + Math.floor((foundEnd - foundStart) / COST_BYTES);

@@ -50,16 +50,17 @@ export function rangeOne(
   now: number,
 ): void {
   result.clear();
-  mvcc.metrics.ranges.value++;
   result.revision = now;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
   const history = mvcc.index.history;
-  if (slot < 0 || !history.find(slot, view.revision > 0 ? view.revision : now)) return;
-  result.total = 1;
-  if (view.countOnly || !passes(view, history.foundMain, history.foundCreated)) return;
-  mvcc.loadRecord(history.foundMain, history.foundSub);
-  const records = mvcc.records;
-  result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
+  const exists = slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : now);
+  if (exists) result.total = 1;
+  if (exists && !view.countOnly && passes(view, history.foundMain, history.foundCreated)) {
+    mvcc.loadRecord(history.foundMain, history.foundSub);
+    const records = mvcc.records;
+    result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
+  }
+  mvcc.metrics.ranges.value++;
 }
 
 /** Reads a range in steps. */
@@ -109,24 +110,14 @@ export class RangeResult {
 // Reads a range whose response may be large. Whenever many KeyValues were read, it encodes them
 // into pieces.
 
-/** See `ReadPace` in io/job-queue.ts. */
-interface Pace {
-  step(read: (share: number) => boolean): boolean;
-}
-
-const FULL_PACE: Pace = { step: (read) => read(1) };
-
 export class RangeJob implements Job {
   readonly #reader: RangeReader;
   readonly #result: RangeResult;
   readonly #stepKeys: number;
-  readonly #pace: Pace;
   #isRead = false;
   #isEncoded = true;
 
-  /** `pace` runs each step, perhaps with a share of the keys. */
-  constructor(reader: RangeReader, result: RangeResult, stepKeys: number, pace: Pace = FULL_PACE) {
-    this.#pace = pace;
+  constructor(reader: RangeReader, result: RangeResult, stepKeys: number) {
     this.#reader = reader;
     this.#result = result;
     this.#stepKeys = stepKeys;
@@ -138,11 +129,7 @@ export class RangeJob implements Job {
   }
 
   step(): boolean {
-    if (this.#isEncoded) {
-      this.#isRead = this.#pace.step((share) =>
-        this.#reader.step(Math.ceil(share * this.#stepKeys)),
-      );
-    }
+    if (this.#isEncoded) this.#isRead = this.#reader.step(this.#stepKeys);
     this.#isEncoded = this.#result.kvs.encodeMany(KVS_TAG);
     return this.#isRead && this.#isEncoded;
   }

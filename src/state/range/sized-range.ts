@@ -85,12 +85,19 @@ export class SizedRange {
   }
 
   #measureSome(budget: number): boolean {
-    const { index } = this.#mvcc;
+    const { index, records } = this.#mvcc;
     let left = budget;
     while (this.#from !== undefined && left > 0) {
       const limit = Math.min(slots.length, left, this.#wanted());
       const count = index.collect(this.#from, this.#to, slots, limit);
-      for (let at = 0; at < count; at++) this.#measureOne(slots[at]!);
+      let at = 0;
+      records.attempt(() => {
+        for (; at < count; at++) this.#measureOne(slots[at]!);
+      });
+      if (at < count) {
+        this.#from = index.keyOf(slots[at]!);
+        return false;
+      }
       left -= count;
       const isEnd = count < limit || this.#wanted() === 0;
       this.#from = isEnd ? undefined : `${index.keyOf(slots[count - 1]!)}\0`;
@@ -113,13 +120,29 @@ export class SizedRange {
 
   /**
    * Returns the next encoded KeyValues: as many as fit into `maxBytes`, but at least one if there
-   * is one among the next keys. The bytes are valid until the next call of any `next`.
+   * is one among the next keys; none if they have to come from the disk. The bytes are valid until
+   * the next call of any `next`.
    */
   next(maxBytes: number): Uint8Array {
     assert(
       this.#isMeasured && !this.isSent,
       "a range was read before it was measured, or beyond its end",
     );
+    const { records } = this.#mvcc;
+    const from = this.#from;
+    const sentKeys = this.#sentKeys;
+    let used = 0;
+    const isListed = records.attempt(() => {
+      used = this.#listCopies(maxBytes);
+    });
+    if (isListed && records.copyRecords(copies)) return copies.bytes.subarray(0, used);
+    this.#from = from;
+    this.#sentKeys = sentKeys;
+    return copies.bytes.subarray(0, 0);
+  }
+
+  /** Makes room in `copies` for the next KeyValues, and returns their size. */
+  #listCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
     const count = index.collect(this.#from!, this.#to, slots, this.#keysFor(maxBytes));
     copies.reset(maxBytes);
@@ -141,8 +164,7 @@ export class SizedRange {
       last = at;
     }
     if (last >= 0) this.#from = `${index.keyOf(slots[last]!)}\0`;
-    this.#mvcc.records.copyRecords(copies);
-    return copies.bytes.subarray(0, used);
+    return used;
   }
 
   /** Releases the pinned revision. */
@@ -166,14 +188,15 @@ export class SizedRange {
   #measureOne(slot: number): void {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return;
-    if (!this.#isCounted) this.total++;
-    if (this.more || !passes(this.#view, history.foundMain, history.foundCreated)) return;
-    if (this.#view.limit > 0 && this.keyCount === this.#view.limit) {
-      this.more = true;
-      return;
+    if (!this.more && passes(this.#view, history.foundMain, history.foundCreated)) {
+      this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
+      if (!this.more) {
+        // This comes first, because it may miss the record.
+        this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
+        this.keyCount++;
+      }
     }
-    this.keyCount++;
-    this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
+    if (!this.#isCounted) this.total++;
   }
 
   /** Returns the size of the found KeyValue. */

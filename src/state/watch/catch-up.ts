@@ -13,8 +13,10 @@
 // A revision with thousands of records is read in several steps (`LargeRevision`), in turn with
 // slices for the other watchers.
 
+import type { RecordVisitor } from "../../storage/overlay.ts";
 import { keyOfRecord } from "../mvcc/hash.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
+import { recordCost } from "../mvcc/record-store.ts";
 import { type EventPieces, type EventSender, PreviousRecords } from "./event-sender.ts";
 import { FanOut, type Gate } from "./fan-out.ts";
 import { type Watcher, type WatchLimits, type WatchStream, WRITE_COST } from "./watcher.ts";
@@ -232,7 +234,7 @@ export class CatchUp implements Gate {
     let ofRevision = 0;
     this.#isBeforeLarge = false;
     const { currentRevision } = this.#mvcc;
-    this.#mvcc.records.scanRecords(from, 0, (main, _sub, tombstone, bytes, start, end) => {
+    const visit: RecordVisitor = (main, _sub, tombstone, bytes, start, end) => {
       // A transaction that is being applied in slices has records already; watchers must not see
       // them yet.
       if (main > currentRevision) return false;
@@ -248,16 +250,18 @@ export class CatchUp implements Gate {
         this.#isBeforeLarge = true;
         return false;
       }
-      records++;
+      records += recordCost(end - start);
       const key = keyOfRecord(bytes, start, end);
       if (fanOut.offer(main, key, tombstone, bytes, start, end, before)) bytesRead += end - start;
       before?.note(key, main, tombstone ? null : { bytes, start, end });
       return true;
-    });
-    if (this.#isBeforeLarge) {
-      fanOut.forget(last);
+    };
+    const store = this.#mvcc.records;
+    const isRead = store.attempt(() => store.scanRecords(from, 0, visit));
+    if (this.#isBeforeLarge || !isRead) {
+      // The last revision is incomplete, or may be.
       isPartial = true;
-      last--;
+      if (last >= from) fanOut.forget(last--);
     }
     const through = isPartial ? last : currentRevision;
     before?.passedThrough(through);
@@ -284,8 +288,6 @@ export class CatchUp implements Gate {
 
 class LargeRevision {
   readonly revision: number;
-  /** True when all events are encoded and can be sent. */
-  isRead = false;
   readonly members: readonly Watcher[];
   readonly #mvcc: Mvcc;
   readonly #limits: WatchLimits;
@@ -293,6 +295,7 @@ class LargeRevision {
   readonly #index = new WatcherIndex();
   readonly #events = new Map<WatcherGroup, EventPieces>();
   #fromSub = 0;
+  #isOffered = false;
   #next = 0;
   #isOpen = true;
 
@@ -310,6 +313,11 @@ class LargeRevision {
     mvcc.pins.revocable.add(this.close);
   }
 
+  /** True when all events are encoded and can be sent. */
+  get isRead(): boolean {
+    return this.#isOffered && this.#fanOut.isEmpty;
+  }
+
   /** True when reading was aborted, because the records are being removed. */
   get isClosed(): boolean {
     return !this.#isOpen;
@@ -321,28 +329,8 @@ class LargeRevision {
       this.close();
       return;
     }
-    const { sliceRecords, sliceBytes, fragmentBytes } = this.#limits;
-    let records = 0;
-    let bytesRead = 0;
-    this.isRead = true;
-    this.#mvcc.records.scanRecords(
-      this.revision,
-      this.#fromSub,
-      (main, sub, tombstone, bytes, start, end) => {
-        if (main !== this.revision) return false;
-        if (records++ >= sliceRecords || bytesRead >= sliceBytes) {
-          this.#fromSub = sub;
-          this.isRead = false;
-          return false;
-        }
-        const key = keyOfRecord(bytes, start, end);
-        if (this.#fanOut.offer(main, key, tombstone, bytes, start, end, null)) {
-          bytesRead += end - start;
-        }
-        return true;
-      },
-    );
-    this.#fanOut.encode(fragmentBytes, (group, piece, count) => {
+    if (this.#fanOut.isEmpty) this.#offerSome();
+    this.#fanOut.encode(this.#limits.fragmentBytes, (group, piece, count) => {
       const events = this.#events.get(group);
       if (events === undefined) {
         this.#events.set(group, { pieces: [piece], count });
@@ -351,6 +339,26 @@ class LargeRevision {
       events.pieces.push(piece);
       events.count += count;
     });
+  }
+
+  #offerSome(): void {
+    const { sliceRecords, sliceBytes } = this.#limits;
+    const { records } = this.#mvcc;
+    let count = 0;
+    let bytesRead = 0;
+    let isFull = false;
+    const visit: RecordVisitor = (main, sub, tombstone, bytes, start, end) => {
+      if (main !== this.revision) return false;
+      isFull = count++ >= sliceRecords || bytesRead >= sliceBytes;
+      if (isFull) return false;
+      const key = keyOfRecord(bytes, start, end);
+      if (this.#fanOut.offer(main, key, tombstone, bytes, start, end, null))
+        bytesRead += end - start;
+      this.#fromSub = sub + 1;
+      return true;
+    };
+    const read = (): void => records.scanRecords(this.revision, this.#fromSub, visit);
+    this.#isOffered = records.attempt(read) && !isFull;
   }
 
   /**

@@ -25,6 +25,7 @@ export interface Gate {
 
 export class FanOut {
   index: WatcherIndex = new WatcherIndex();
+  readonly #records: Mvcc["records"];
   readonly #batch: EventBatch;
   readonly #limits: WatchLimits;
   readonly #found: WatcherGroup[] = [];
@@ -35,6 +36,7 @@ export class FanOut {
   #to = 0;
 
   constructor(mvcc: Mvcc, limits: WatchLimits) {
+    this.#records = mvcc.records;
     this.#batch = new EventBatch(mvcc);
     this.#limits = limits;
   }
@@ -123,7 +125,8 @@ export class FanOut {
 
   /**
    * Encodes the pending events into immutable pieces, instead of sending them. A piece has at most
-   * `pieceBytes`, unless it is a single event.
+   * `pieceBytes`, unless it is a single event. The events stay pending if previous KeyValues have to
+   * come from the disk.
    */
   encode(
     pieceBytes: number,
@@ -131,13 +134,16 @@ export class FanOut {
   ): void {
     const dirty = this.#dirty;
     if (dirty.length === 0) return;
-    this.#dirty = [];
     const batch = this.#batch;
-    // Encode in the order of events, so that those of a group are usually adjacent.
-    for (const wantsPrevious of [false, true]) {
-      if (!dirty.some((group) => group.wantsPrevious === wantsPrevious)) continue;
-      for (let place = 0; place < batch.count; place++) batch.encode(place, wantsPrevious);
-    }
+    const isEncoded = this.#records.attempt(() => {
+      // Encode in the order of events, so that those of a group are usually adjacent.
+      for (const wantsPrevious of [false, true]) {
+        if (!dirty.some((group) => group.wantsPrevious === wantsPrevious)) continue;
+        for (let place = 0; place < batch.count; place++) batch.encode(place, wantsPrevious);
+      }
+    });
+    if (!isEncoded) return;
+    this.#dirty = [];
     const bytes = batch.takeArena();
     for (const group of dirty) {
       const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.plain;
@@ -176,7 +182,11 @@ export class FanOut {
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
-        this.#to = this.#endOfResponse(group, from);
+        // Previous KeyValues may have to come from the disk.
+        this.#records.attempt(() => {
+          this.#to = this.#endOfResponse(group, from);
+        });
+        if (this.#to === from) return 0;
         group.unserved = members.length;
       }
       const to = this.#to;

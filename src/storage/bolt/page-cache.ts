@@ -81,6 +81,13 @@ export class PageCache {
     return page.bytes === this.#scratch;
   }
 
+  /** Runs `read`. Returns false if it was ended because a page has to come from the disk. */
+  attempt(read: () => void): boolean {
+    if (this.source.attempt !== undefined) return this.source.attempt(read);
+    read();
+    return true;
+  }
+
   /** Returns the page if it is cached. A scan of everything should not fill the cache. */
   cached(id: number): Page | undefined {
     return this.#pages.get(id);
@@ -252,6 +259,8 @@ export class ReadAhead {
     const pageSize = this.#pageSize;
     if (this.#bytes.length === 0) this.#bytes = new Uint8Array(Math.max(AHEAD_BYTES, pageSize));
     this.#first = id;
+    // A read that fails leaves nothing of use.
+    this.#count = 0;
     this.#count = Math.floor(this.#source.read(this.#bytes, id * pageSize) / pageSize);
   }
 }

@@ -51,6 +51,8 @@ export interface PageSource {
    */
   read(target: Uint8Array, position: number): number;
   sizeBytes(): number;
+  /** Runs `read`; returns false if it was ended because a page is not in memory (`Prefetcher`). */
+  attempt?(read: () => void): boolean;
 }
 
 /** A branch or leaf page. Creating it checks that no element reaches beyond it. */

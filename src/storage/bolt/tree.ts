@@ -207,6 +207,8 @@ export class Tree {
       const end = this.#fingerEnd;
       if (above && (end === undefined || compareInode(end, bytes, at, keySize) > 0)) return finger;
     }
+    // The way down may end at a page that is not in memory.
+    this.#finger = undefined;
     let node = this.#loadRoot();
     this.#fingerPath = [node];
     this.#fingerEnd = undefined;
@@ -283,16 +285,22 @@ export class Tree {
   ): Uint8Array | null {
     const first = start === null ? 0 : childIndex(node, start, 0, start.length);
     for (let i = first; i < node.inodes.length; i++) {
-      const { bytes, at, keySize, child } = node.inodes[i]!;
-      if (this.#store.work >= workEnd) return bytes.slice(at, at + keySize);
+      const { bytes, at, keySize, child, page } = node.inodes[i]!;
+      const store = this.#store;
+      if (levels === 1 && (page < moves.from || page >= moves.to || store.isFresh(page))) continue;
+      let below = child;
+      const read = (): void => {
+        below ??=
+          levels === 1 ? childOf(store, node, i) : this.#branchToMove(node, i, levels - 1, moves);
+      };
+      if (store.work >= workEnd || !store.attempt(read)) return bytes.slice(at, at + keySize);
       if (levels === 1) {
         // Merging may have put the next leaf in this place.
         if (this.#moveLeaf(node, i, moves)) i--;
         continue;
       }
-      const branch = child ?? this.#branchToMove(node, i, levels - 1, moves);
-      if (branch === undefined) continue;
-      const next = this.#moveBelow(branch, levels - 1, moves, i === first ? start : null, workEnd);
+      if (below === undefined) continue;
+      const next = this.#moveBelow(below, levels - 1, moves, i === first ? start : null, workEnd);
       if (next !== null) return next;
     }
     return null;
@@ -303,7 +311,6 @@ export class Tree {
     const inode = parent.inodes[index]!;
     const { page } = inode;
     const store = this.#store;
-    if (page < moves.from || page >= moves.to || store.isFresh(page)) return false;
     const leaf = childOf(store, parent, index);
     if (!store.output.hasRoomBelow(Math.max(page, moves.below), leaf.pageCount)) {
       moves.stuckPages += leaf.pageCount;
@@ -517,6 +524,8 @@ export interface TreeStore {
   readonly pageSize: number;
   readonly output: Output;
   readPage(id: number): Page;
+  /** Runs `read`. Returns false if it was ended because a page has to come from the disk. */
+  attempt(read: () => void): boolean;
   free(page: number, count: number): void;
   /** Reports whether this transaction wrote the page, which may then not be in the file yet. */
   isFresh(page: number): boolean;
@@ -525,8 +534,9 @@ export interface TreeStore {
 }
 
 function readNode(store: TreeStore, page: number): Node {
-  store.work++;
-  return nodeOf(store.readPage(page));
+  const node = nodeOf(store.readPage(page));
+  store.work += Math.ceil((node.pageCount * store.pageSize) / BYTES_PER_WORK);
+  return node;
 }
 
 /** Returns a child of a branch as a node; its page is read if it has not been changed yet. */

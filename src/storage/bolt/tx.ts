@@ -80,6 +80,10 @@ export class Tx implements TreeStore {
     return cache.cached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }
 
+  attempt(read: () => void): boolean {
+    return this.#db.cache.attempt(read);
+  }
+
   isFresh(page: number): boolean {
     return this.output.fresh.has(page);
   }

@@ -61,6 +61,7 @@ export class SimCluster implements NodeObserver {
     const number = this.nodes.length + 1;
     const machine = this.world.machine(BigInt(number));
     machine.disk.fates = this.plan.fates;
+    machine.disk.isCold = this.plan.isCold;
     machine.disk.writeMs = this.plan.writeMs;
     machine.disk.syncMs = this.plan.syncMs;
     useSegments(machine.disk, this.plan.walSegmentBytes);

@@ -114,6 +114,8 @@ export interface Plan {
   readonly walSegmentBytes: number;
   readonly network: NetworkFaults;
   readonly fates: readonly Fate[];
+  /** True if pages of the database have to come from the disk. */
+  readonly isCold: boolean;
   readonly writeMs: readonly [number, number];
   readonly syncMs: readonly [number, number];
   /** How long the lagging member's disk takes to sync, in runs that have one. */
@@ -166,6 +168,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
     network: drawNetwork(root.fork("network"), faults),
     // No garbled writes: they are damage, after which a member refuses to start.
     fates: root.fork("fates").pick([["kept", "lost", "torn"], ["lost"], ["torn", "kept"]]),
+    isCold: root.fork("cold").pick([false, true]),
     writeMs: root.fork("write").pick([
       [0.01, 0.1],
       [0.1, 2],
