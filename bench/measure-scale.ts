@@ -1,133 +1,239 @@
-// A store as large as Kubernetes' operators ask for, up to 30 GB where the disk has room: start,
-// memory, and the latency of changes beside that of the same server with a small store. With
-// `--small` it has 0.7 GB and takes five minutes.
+// Large stores: how long a start takes and how much memory it needs, for millions of small keys and
+// for Kubernetes' objects, up to 30 GB where the disk has room. With the objects also the latency
+// of changes beside that with a small store, and how fast a new member gets them.
+//
+// Both servers use the same directory, one after the other, because a copy would need another
+// 30 GB. `--keys` and `--objects` select a half. With `--small` all of it takes five minutes.
 
-import { execFileSync } from "node:child_process";
-import { cpSync, mkdtempSync, readdirSync, rmSync, statfsSync } from "node:fs";
+import { execFileSync, spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync, mkdtempSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../src/client/client.ts";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
-import { type Kind, type Server, startServer } from "./servers.ts";
+import { type Kind, type Server, serverArguments, startServer } from "./servers.ts";
 
 const PORT = 26590;
+const FLAGS = ["--quota-backend-bytes=100000000000"];
 /** What an object and its share of a lease take in the database. */
 const OBJECT_BYTES = 13_000;
 const FULL_BYTES = 30e9;
-/** The full directory, a copy for each server in turn, its log, and room for others. */
-const ROOM_FACTOR = 4;
-const BESIDE_OBJECTS = 9000;
+/** The directory, that of the new member, and their logs. */
+const ROOM_FACTOR = 2.3;
 const RATE = 500;
+/** Thirty gigabytes may take a quarter of an hour to write. */
+const LOAD_TIMEOUT_MS = 3600_000;
 
 interface Size {
   readonly objects: number;
+  /** How long clients change objects. A compaction begins with it. */
   readonly seconds: number;
-  readonly compactEvery: string;
 }
 
-interface Figures {
-  readonly coldMs: number;
-  readonly coldCpuMs: number;
-  readonly warmMs: number;
-  readonly anonymousBytes: number;
-  readonly p99Ms: number;
-  readonly maxMs: number;
-}
+type Both<Figures> = Record<Kind, Figures>;
 
 export async function measureScale(bench: Bench, words: readonly string[]): Promise<Row[]> {
-  const size = words.includes("--small")
-    ? { objects: 55_000, seconds: 20, compactEvery: "10s" }
-    : { objects: objectsWithRoom(), seconds: 900, compactEvery: "5m" };
-  const beside = { ...size, objects: BESIDE_OBJECTS };
-  const few = await measureBoth(bench, beside);
-  const many = await measureBoth(bench, size);
-  const of = (figure: keyof Figures, scale = 1) => {
-    return (kind: Kind): number => many[kind][figure] / scale;
-  };
-  const p99 = (figures: Record<Kind, Figures>): Record<Kind, number> => {
-    return { stock: figures.stock.p99Ms, ours: figures.ours.p99Ms };
-  };
+  const isSmall = words.includes("--small");
+  const rows: Row[] = [];
+  if (!words.includes("--objects")) {
+    rows.push(...(await keyRows(bench, 100_000, 10_000)), ...(await keyRows(bench, 2e6, 64)));
+    if (!isSmall) rows.push(...(await keyRows(bench, 25e6, 64)));
+  }
+  if (words.includes("--keys")) return rows;
+  const { bavail, bsize } = statfsSync(tmpdir());
+  const objects = Math.floor(Math.min(FULL_BYTES, (bavail * bsize) / ROOM_FACTOR) / OBJECT_BYTES);
+  const size = isSmall ? { objects: 55_000, seconds: 20 } : { objects, seconds: 300 };
+  return [...rows, ...(await objectRows(bench, size))];
+}
+
+async function keyRows(bench: Bench, keys: number, valueBytes: number): Promise<Row[]> {
+  const fill = ["fill", `--keys=${keys}`, `--val-size=${valueBytes}`, "--clients=10"];
+  const starts = await onBoth(bench, fill, (kind, dataDir) => measureStart(bench, kind, dataDir));
+  const name = `${keys.toLocaleString("en")} keys of ${valueBytes.toLocaleString("en")} B`;
+  return startRows(name, starts);
+}
+
+async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
+  const beside = { objects: 8000, seconds: Math.min(size.seconds, 40) };
+  const few = await onBoth(
+    bench,
+    ["objects", `--keys=${beside.objects}`],
+    async (kind, dataDir) => {
+      const server = await start(bench, kind, dataDir);
+      return measureLife(bench, server, beside).finally(server.stop);
+    },
+  );
+  const many = await onBoth(bench, ["objects", `--keys=${size.objects}`], async (kind, dataDir) => {
+    forget(dataDir);
+    const server = await start(bench, kind, dataDir);
+    try {
+      const life = await measureLife(bench, server, size);
+      const joining = await measureJoining(bench, server, size);
+      return { coldMs: server.startedAfterMs, ...life, ...joining };
+    } finally {
+      await server.stop();
+    }
+  });
+  const row = rowOf(many);
+  const p99 = ({ stock, ours }: Both<Life>) => ({ stock: stock.p99Ms, ours: ours.p99Ms });
   const gigabytes = ((size.objects * OBJECT_BYTES) / 1e9).toPrecision(2);
-  const name = `${gigabytes} GB of Kubernetes' objects: start with a cold disk`;
   return [
-    ratioRow(name, " ms", of("coldMs"), {}),
-    ratioRow("… CPU of that", " ms", of("coldCpuMs"), {}),
-    ratioRow("… start when the system still has the files in memory", " ms", of("warmMs"), {}),
-    ratioRow("… memory without file pages", " MB", of("anonymousBytes", 1e6), {}),
-    ratioRow(`… p99 of ${RATE} changes a second`, " ms", of("p99Ms"), {}),
-    ratioRow("… longest of them", " ms", of("maxMs"), {}),
+    row(`${gigabytes} GB of Kubernetes' objects: start with a cold disk`, " ms", "coldMs"),
+    row("… memory without file pages", " MB", "megabytes"),
+    row(`… p99 of ${RATE} changes a second`, " ms", "p99Ms"),
+    row("… longest of them", " ms", "maxMs"),
     {
       ...toIdleRow(p99(few), p99(many), 1.5),
       name: "… p99 to that with a store of 0.1 GB (stock: left, ours: right)",
     },
+    row("… a new member gets them meanwhile", " MB/s", "megabytesPerSecond"),
+    row("… dd copies them on the same disk", " MB/s", "diskMegabytesPerSecond"),
+    row("… its first response after the last byte", " ms", "firstResponseMs"),
   ];
 }
 
-function objectsWithRoom(): number {
-  const { bavail, bsize } = statfsSync(tmpdir());
-  return Math.floor(Math.min(FULL_BYTES, (bavail * bsize) / ROOM_FACTOR) / OBJECT_BYTES);
+function rowOf<Name extends string>(both: Both<Record<Name, number>>) {
+  return (name: string, unit: string, figure: Name): Row =>
+    ratioRow(name, unit, (kind) => both[kind][figure], {});
 }
 
-/** Stock fills a directory, and both servers get a copy of it, one after the other. */
-async function measureBoth(bench: Bench, size: Size): Promise<Record<Kind, Figures>> {
-  const figures = {} as Record<Kind, Figures>;
-  const full = mkdtempSync(join(tmpdir(), "quorate-bench-scale-"));
-  const copy = `${full}-copy`;
+/** Fills a directory with the load, and measures ours on it, then stock. */
+async function onBoth<Figures>(
+  bench: Bench,
+  fill: readonly string[],
+  measure: (kind: Kind, dataDir: string) => Promise<Figures>,
+): Promise<Both<Figures>> {
+  const figures = {} as Both<Figures>;
+  const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-"));
   try {
-    process.stderr.write(`${size.objects} objects …\n`);
-    const server = await start(bench, "stock", full);
-    await load(bench, server, "objects", size);
-    await server.stop();
-    for (const kind of ["stock", "ours"] as const) {
-      process.stderr.write(`${size.objects} objects, ${kind} …\n`);
-      cpSync(full, copy, { recursive: true });
-      figures[kind] = await measure(bench, kind, copy, size);
-      rmSync(copy, { recursive: true });
+    process.stderr.write(`${fill.join(" ")} …\n`);
+    const server = await start(bench, "ours", dataDir);
+    await load(bench, server, fill).finally(server.stop);
+    for (const kind of ["ours", "stock"] as const) {
+      figures[kind] = await measure(kind, dataDir);
+      process.stderr.write(`  ${kind}: ${JSON.stringify(figures[kind])}\n`);
     }
   } finally {
-    rmSync(full, { recursive: true, force: true });
-    rmSync(copy, { recursive: true, force: true });
+    rmSync(dataDir, { recursive: true, force: true });
   }
   return figures;
 }
 
-async function measure(bench: Bench, kind: Kind, dataDir: string, size: Size): Promise<Figures> {
-  // The first start of ours reads all records, because stock wrote them. The next ones count.
-  const first = await start(bench, kind, dataDir);
-  await first.stop();
+type Start = Record<"coldMs" | "warmMs" | "megabytes", number>;
+
+async function measureStart(bench: Bench, kind: Kind, dataDir: string): Promise<Start> {
   forget(dataDir);
   const cold = await start(bench, kind, dataDir);
-  const { startedAfterMs: coldMs } = cold;
-  const coldCpuMs = cold.cpuSeconds() * 1000;
   await cold.stop();
-  const server = await start(bench, kind, dataDir);
+  const warm = await start(bench, kind, dataDir);
+  // Ours completes its hash table while it serves, and that memory counts.
+  for (let before = -1; warm.cpuSeconds() - before > 0.1; await sleep(500)) {
+    before = warm.cpuSeconds();
+  }
+  const megabytes = warm.memoryBytes().anonymous / 1e6;
+  await warm.stop();
+  return { coldMs: cold.startedAfterMs, warmMs: warm.startedAfterMs, megabytes };
+}
+
+function startRows(name: string, starts: Both<Start>): Row[] {
+  const row = rowOf(starts);
+  return [
+    row(`${name}: start`, " ms", "warmMs"),
+    row("… with a cold disk", " ms", "coldMs"),
+    row("… memory without file pages", " MB", "megabytes"),
+  ];
+}
+
+type Life = Record<"p99Ms" | "maxMs" | "megabytes", number>;
+
+async function measureLife(bench: Bench, server: Server, size: Size): Promise<Life> {
   // The first changes of a process are slower, because V8 has not compiled its code yet.
-  await load(bench, server, "life", { ...size, seconds: Math.min(10, size.seconds) });
-  const life = JSON.parse(await load(bench, server, "life", size)) as Record<string, number>;
-  if (kind === "ours" && life["failed"] !== 0) throw new Error(`${life["failed"]} changes failed`);
-  const { anonymous } = server.memoryBytes();
-  await server.stop();
-  return {
-    ...{ coldMs, coldCpuMs, warmMs: server.startedAfterMs, anonymousBytes: anonymous },
-    ...{ p99Ms: life["p99"]! * 1000, maxMs: life["max"]! * 1000 },
-  };
+  await load(bench, server, [...changes({ ...size, seconds: 10 }), "--lists"]);
+  const text = await load(bench, server, [...changes(size), "--lists", "--compact=5m"]);
+  const { failed, p99, max } = JSON.parse(text) as Record<"failed" | "p99" | "max", number>;
+  if (server.kind === "ours" && failed !== 0) throw new Error(`${failed} changes failed`);
+  return { p99Ms: p99 * 1000, maxMs: max * 1000, megabytes: server.memoryBytes().anonymous / 1e6 };
+}
+
+function changes({ objects, seconds }: Size): string[] {
+  return ["life", `--keys=${objects}`, "--clients=50", `--rate=${RATE}`, `--seconds=${seconds}`];
+}
+
+/** Adds a learner while clients change objects, and removes it when it serves them. */
+async function measureJoining(bench: Bench, leader: Server, size: Size) {
+  const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-new-"));
+  const diskMegabytesPerSecond = copySpeed(join(leader.dataDir, "data/member/snap/db"), dataDir);
+  const port = PORT + 2;
+  const peer = `http://127.0.0.1:${port + 1}`;
+  const client = new Client({ endpoints: [leader.endpoint] });
+  const { member } = await client.cluster.memberAdd({ peerURLs: [peer], isLearner: true });
+  const writing = changes({ ...size, seconds: LOAD_TIMEOUT_MS / 1000 });
+  const writer = spawn(bench.tools.load, [...writing, `--endpoint=${leader.endpoint}`]);
+  const flags = [
+    ...[...FLAGS, "--name=new", "--initial-cluster-state=existing"],
+    `--initial-cluster=bench=http://127.0.0.1:${PORT + 1},new=${peer}`,
+  ];
+  const program = leader.kind === "stock" ? bench.programs.stockEtcd : bench.programs.oursEtcd;
+  const learner = spawn(program, serverArguments({ port, flags }, dataDir), { stdio: "ignore" });
+  const ended = once(learner, "exit");
+  try {
+    const beganMs = performance.now();
+    let [receivedBytes, lastByteMs] = [0, beganMs];
+    while (!(await hasObjects(port))) {
+      const isOver = learner.exitCode !== null || performance.now() - beganMs > LOAD_TIMEOUT_MS;
+      if (isOver) throw new Error("the new member has not got the objects");
+      const sizeBytes = arrivingBytes(join(dataDir, "data/member/snap"));
+      if (sizeBytes > receivedBytes) [receivedBytes, lastByteMs] = [sizeBytes, performance.now()];
+      await sleep(50);
+    }
+    const firstResponseMs = performance.now() - lastByteMs;
+    const megabytesPerSecond = receivedBytes / 1000 / (lastByteMs - beganMs);
+    return { megabytesPerSecond, diskMegabytesPerSecond, firstResponseMs };
+  } finally {
+    writer.kill();
+    learner.kill("SIGKILL");
+    await ended;
+    await client.cluster.memberRemove({ id: member!.id });
+    client.close();
+    rmSync(dataDir, { recursive: true, force: true });
+  }
+}
+
+/** Returns how many MB a second the disk copies from the beginning of the file. */
+function copySpeed(file: string, directory: string): number {
+  const copy = join(directory, "copy");
+  const beganMs = performance.now();
+  const how = ["bs=4M", "count=500", "iflag=direct", "oflag=direct", "conv=fdatasync"];
+  execFileSync("dd", [`if=${file}`, `of=${copy}`, ...how], { stdio: "ignore" });
+  const speed = statSync(copy).size / 1000 / (performance.now() - beganMs);
+  rmSync(copy);
+  return speed;
+}
+
+/** Returns the size of the database that a member is receiving into this directory. */
+function arrivingBytes(directory: string): number {
+  const name = existsSync(directory) && readdirSync(directory).find((one) => one.startsWith("tmp"));
+  return (name && statSync(join(directory, name), { throwIfNoEntry: false })?.size) || 0;
+}
+
+async function hasObjects(port: number): Promise<boolean> {
+  const key = btoa("/registry/pods/ns-000/pod-00000000");
+  const body = JSON.stringify({ key, serializable: true });
+  const request = { method: "POST", body, signal: AbortSignal.timeout(200) };
+  return fetch(`http://127.0.0.1:${port}/v3/kv/range`, request)
+    .then(async (response) => (await response.text()).includes(key))
+    .catch(() => false);
 }
 
 function start(bench: Bench, kind: Kind, dataDir: string): Promise<Server> {
-  const flags = ["--quota-backend-bytes=100000000000"];
-  return startServer({ kind, programs: bench.programs, port: PORT, dataDir, flags });
+  return startServer({ kind, programs: bench.programs, port: PORT, dataDir, flags: FLAGS });
 }
 
-function load(bench: Bench, server: Server, what: string, size: Size): Promise<string> {
-  const { objects, seconds, compactEvery } = size;
-  return capture(
-    bench.tools.load,
-    [
-      ...[what, `--endpoint=${server.endpoint}`, `--keys=${objects}`, "--clients=50"],
-      ...[`--rate=${RATE}`, `--seconds=${seconds}`, `--compact=${compactEvery}`],
-    ],
-    LOAD_TIMEOUT_MS,
-  );
+function load(bench: Bench, server: Server, words: readonly string[]): Promise<string> {
+  return capture(bench.tools.load, [...words, `--endpoint=${server.endpoint}`], LOAD_TIMEOUT_MS);
 }
 
 /** Makes the system drop the files from its memory, as after a reboot. */
@@ -140,6 +246,3 @@ function forget(directory: string): void {
     });
   }
 }
-
-/** Thirty gigabytes take a quarter of an hour to write. */
-const LOAD_TIMEOUT_MS = 3600_000;

@@ -48,24 +48,13 @@ export interface Server {
 }
 
 const CLOCK_TICKS_PER_SECOND = 100;
-const START_TIMEOUT_MS = 120_000;
+/** Stock reads all of its store at a start. */
+const START_TIMEOUT_MS = 1800_000;
 
 export async function startServer(options: ServerOptions): Promise<Server> {
   const isTemporary = options.dataDir === undefined;
   const dataDir = options.dataDir ?? mkdtempSync(join(tmpdir(), `quorate-bench-${options.kind}-`));
-  const scheme = options.tls === undefined ? "http" : "https";
-  const client = `${scheme}://127.0.0.1:${options.port}`;
-  const peer = `http://127.0.0.1:${options.port + 1}`;
-  const args = [
-    ...["--name", "bench", "--data-dir", join(dataDir, "data"), "--log-level", "error"],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--initial-cluster", `bench=${peer}`],
-    ...(options.tls === undefined
-      ? []
-      : ["--cert-file", options.tls.certFile, "--key-file", options.tls.keyFile]),
-    ...(options.flags ?? []),
-  ];
+  const args = serverArguments(options, dataDir);
   const program = options.kind === "stock" ? options.programs.stockEtcd : options.programs.oursEtcd;
   const startedAt = performance.now();
   // Stock etcd logs errors at every stop; ours must not.
@@ -90,6 +79,26 @@ export async function startServer(options: ServerOptions): Promise<Server> {
       if (isTemporary) rmSync(dataDir, { recursive: true, force: true });
     },
   };
+}
+
+/** Returns the flags of a single member. Those in `options` override the others. */
+export function serverArguments(
+  options: Pick<ServerOptions, "port" | "tls" | "flags">,
+  dataDir: string,
+): string[] {
+  const scheme = options.tls === undefined ? "http" : "https";
+  const client = `${scheme}://127.0.0.1:${options.port}`;
+  const peer = `http://127.0.0.1:${options.port + 1}`;
+  return [
+    ...["--name", "bench", "--data-dir", join(dataDir, "data"), "--log-level", "error"],
+    ...["--listen-client-urls", client, "--advertise-client-urls", client],
+    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    ...["--initial-cluster", `bench=${peer}`],
+    ...(options.tls === undefined
+      ? []
+      : ["--cert-file", options.tls.certFile, "--key-file", options.tls.keyFile]),
+    ...(options.flags ?? []),
+  ];
 }
 
 async function ready(port: number, child: ChildProcess, isTls: boolean): Promise<void> {
@@ -132,7 +141,7 @@ function stopped(child: ChildProcess): Promise<void> {
     if (child.exitCode !== null) return resolve();
     child.once("exit", () => resolve());
     child.kill("SIGTERM");
-    setTimeout(() => child.kill("SIGKILL"), 20_000).unref();
+    setTimeout(() => child.kill("SIGKILL"), 90_000).unref();
   });
 }
 

@@ -2,8 +2,9 @@
 //
 //	load objects   writes all of them, --keys
 //	load life      --rate changes a second for --seconds: four of five renew a lease, the others
-//	               rewrite an object. A reader lists all objects in pages of 500, again and again,
-//	               and history is compacted every --compact. Prints the latencies of the changes.
+//	               rewrite an object. With --lists a reader lists all objects in pages of 500, again
+//	               and again. History is compacted at once and then every --compact. Prints the
+//	               latencies of the changes.
 package main
 
 import (
@@ -110,7 +111,7 @@ func live(connections []*clientv3.Client) {
 
 func listAgain(ctx context.Context, c *clientv3.Client) {
 	prefixEnd := clientv3.GetPrefixRangeEnd(objectPrefix)
-	for from := objectPrefix; ctx.Err() == nil; {
+	for from := objectPrefix; *listing && ctx.Err() == nil; {
 		page, err := c.Get(ctx, from, clientv3.WithRange(prefixEnd), clientv3.WithLimit(pageSize))
 		if err != nil {
 			continue
@@ -127,11 +128,11 @@ func listAgain(ctx context.Context, c *clientv3.Client) {
 }
 
 func compactAgain(ctx context.Context, c *clientv3.Client) {
-	for {
+	for wait := time.Duration(0); *compact > 0; wait = *compact {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(*compact):
+		case <-time.After(wait):
 		}
 		if now, err := c.Get(ctx, "/"); err == nil {
 			if _, err = c.Compact(ctx, now.Header.Revision); err != nil && ctx.Err() == nil {

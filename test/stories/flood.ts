@@ -5,9 +5,10 @@
 //   npm run story -- flood [NAME …]    one, small, many, tight, three, large, steady; default: all
 //
 // `steady` is five minutes of 20 MB/s on a machine that is not busy: its longest put counts.
+// `hour` is the same for an hour, and runs only when it is named.
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
 import { availableParallelism, tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -38,6 +39,14 @@ interface Flood {
 }
 
 const hundred = { members: 1, quotaBytes: 100 * MIB, clients: 10, keys: 100 };
+const steady = {
+  members: 1,
+  quotaBytes: 2048 * MIB,
+  clients: 20,
+  keys: 2000,
+  valueBytes: 100 * KB,
+  everyMs: 5,
+};
 const FLOODS: Readonly<Record<string, Flood>> = {
   one: { ...hundred, quotaBytes: 24 * MIB, clients: 1, keys: 1, valueBytes: 250 * KB, puts: 600 },
   small: { ...hundred, valueBytes: 10 * KB, puts: 40_000 },
@@ -45,10 +54,8 @@ const FLOODS: Readonly<Record<string, Flood>> = {
   tight: { ...hundred, quotaBytes: 24 * MIB, keys: 10, valueBytes: 250 * KB, puts: 6000 },
   three: { ...hundred, members: 3, valueBytes: 100 * KB, puts: 6000 },
   large: { ...hundred, members: 3, keys: 10, valueBytes: 1000 * KB, puts: 600 },
-  steady: {
-    ...{ members: 1, quotaBytes: 2048 * MIB, clients: 20, keys: 2000 },
-    ...{ valueBytes: 100 * KB, puts: 60_000, everyMs: 5 },
-  },
+  steady: { ...steady, puts: 60_000 },
+  hour: { ...steady, puts: 720_000 },
 };
 
 /** Keeps two threads per core busy. */
@@ -60,10 +67,9 @@ function makeBusy(): ChildProcess[] {
   });
 }
 
-/** Returns the time of each put in milliseconds, and the errors by text. */
-async function write(load: Flood, endpoints: readonly string[]) {
+/** Appends the time of each put to `tookMs`. Returns the errors by text. */
+async function write(load: Flood, endpoints: readonly string[], tookMs: number[]) {
   const { clients, keys, valueBytes, puts, everyMs = 0 } = load;
-  const tookMs: number[] = [];
   const errors = new Map<string, number>();
   let next = 0;
   const firstMs = performance.now();
@@ -85,7 +91,23 @@ async function write(load: Flood, endpoints: readonly string[]) {
     client.close();
   };
   await Promise.all(Array.from({ length: clients }, (_, at) => writer(at)));
-  return { tookMs: tookMs.sort((a, b) => a - b), errors };
+  return errors;
+}
+
+/** Prints the largest file and the longest put of each minute. */
+function reportMinutes(cluster: ProcessCluster, tookMs: readonly number[]): NodeJS.Timeout {
+  let [seconds, fileBytes, reported] = [0, 0, 0];
+  return setInterval(() => {
+    for (const { place } of cluster.members) {
+      fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
+    }
+    if (++seconds % 60 !== 0) return;
+    const longestMs = tookMs.slice(reported).reduce((a, b) => Math.max(a, b), 0);
+    console.log(
+      `  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${longestMs.toFixed()} ms`,
+    );
+    [fileBytes, reported] = [0, tookMs.length];
+  }, 1000);
 }
 
 async function flood(name: string, load: Flood): Promise<boolean> {
@@ -98,7 +120,11 @@ async function flood(name: string, load: Flood): Promise<boolean> {
   try {
     await cluster.untilHealthy(START_MS);
     const beganMs = performance.now();
-    const { tookMs, errors } = await write(load, cluster.endpoints);
+    const tookMs: number[] = [];
+    const reports = reportMinutes(cluster, tookMs);
+    const errors = await write(load, cluster.endpoints, tookMs);
+    clearInterval(reports);
+    tookMs.sort((a, b) => a - b);
     const seconds = (performance.now() - beganMs) / 1000;
     await sleep(ALARM_MS);
     const { alarms } = await client.maintenance.alarm({});
@@ -153,7 +179,10 @@ function actionsOf({ dataDir }: MemberPlace): string {
 
 const toMib = (size: number): string => (size / MIB).toFixed();
 
-const names = process.argv.length > 3 ? process.argv.slice(3) : Object.keys(FLOODS);
+const names =
+  process.argv.length > 3
+    ? process.argv.slice(3)
+    : Object.keys(FLOODS).filter((name) => name !== "hour");
 for (const name of names) {
   const load = FLOODS[name]!;
   const loops = load.everyMs === undefined ? makeBusy() : [];
