@@ -41,7 +41,15 @@ import { LeaseReview } from "./auth/rights.ts";
 import { DetachJob } from "./lease/leases.ts";
 import { compareMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
-import { checkPut, DeleteJob, deleteKey, executePut, TxnJob, type TxnOptions } from "./mvcc/txn.ts";
+import {
+  checkPut,
+  DeleteJob,
+  deleteKey,
+  executePut,
+  missesPrevious,
+  TxnJob,
+  type TxnOptions,
+} from "./mvcc/txn.ts";
 import { txnCostBytes } from "./mvcc/txn-plan.ts";
 import { Outcome } from "./outcome.ts";
 import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./quota.ts";
@@ -261,11 +269,18 @@ const deleteView = new DeleteView();
 const AWAITED: TxnOptions = { isAwaited: true, isReadOnly: false };
 const UNAWAITED: TxnOptions = { isAwaited: false, isReadOnly: false };
 
+/** Returns a job that repeats a handler which has changed nothing, until it has its record. */
+function again(handle: Handler["handle"], ...request: Parameters<Handler["handle"]>): Job {
+  return { step: () => handle(...request) === undefined };
+}
+
 const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) => {
   const { mvcc, leases } = state;
   readPut(bytes, start, end, putView);
   outcome.error = checkPut(mvcc, leases.exists, bytes, putView);
   if (outcome.error !== null) return undefined;
+  if (missesPrevious(mvcc, bytes, putView, isAwaited))
+    return again(put, state, bytes, start, end, outcome, isAwaited);
   if (putView.prevKv && isAwaited) outcome.previous = new KeyValueList();
   mvcc.begin();
   executePut(mvcc, bytes, putView, outcome.previous);
@@ -284,9 +299,13 @@ const readKeys: Handler["handle"] = (state, bytes, start, end, outcome) => {
 const deleteRange: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) => {
   const { mvcc } = state;
   readDelete(bytes, start, end, deleteView);
+  const isOneKey = deleteView.rangeEndStart === deleteView.rangeEndEnd;
+  if (isOneKey && missesPrevious(mvcc, bytes, deleteView, isAwaited)) {
+    return again(deleteRange, state, bytes, start, end, outcome, isAwaited);
+  }
   if (deleteView.prevKv && isAwaited) outcome.previous = new KeyValueList();
   mvcc.begin();
-  if (deleteView.rangeEndStart === deleteView.rangeEndEnd) {
+  if (isOneKey) {
     outcome.deleted = deleteKey(mvcc, bytes, deleteView, outcome.previous);
     mvcc.end();
     return undefined;

@@ -213,8 +213,7 @@ export class TxnJob implements Job {
       case OpField.Put:
         readPut(bytes, starts[at]!, ends[at]!, put);
         if (put.prevKv && isAwaited) op.previous = new KeyValueList();
-        if ((op.previous !== null || put.ignoreValue || put.ignoreLease) && this.#postpones(put))
-          return false;
+        if (missesPrevious(mvcc, bytes, put, isAwaited)) return this.#postpone();
         executePut(mvcc, bytes, put, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -225,7 +224,7 @@ export class TxnJob implements Job {
           this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
           return this.#continueOp();
         }
-        if (op.previous !== null && this.#postpones(deletion)) return false;
+        if (missesPrevious(mvcc, bytes, deletion, isAwaited)) return this.#postpone();
         op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -239,14 +238,11 @@ export class TxnJob implements Job {
     }
   }
 
-  /** Leaves the operation to the next step if its key's record has to come from the disk. */
-  #postpones({ keyStart, keyEnd }: PutView | DeleteView): boolean {
-    const mvcc = this.#mvcc;
-    const slot = mvcc.index.find(this.#bytes, keyStart, keyEnd);
-    if (mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision))) return false;
+  /** Leaves the operation to the next step. */
+  #postpone(): false {
     (this.result as TxnResult).ops.pop();
     this.#at--;
-    return true;
+    return false;
   }
 
   #read(op: OpResult, start: number, end: number): boolean {
@@ -264,6 +260,18 @@ export class TxnJob implements Job {
     this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS, mvcc.sliceKeys));
     return this.#continueOp();
   }
+}
+
+/** Reports whether the change of one key needs its record, and that has to come from the disk. */
+export function missesPrevious(
+  mvcc: Mvcc,
+  bytes: Uint8Array,
+  view: PutView | DeleteView,
+  isAwaited: boolean,
+): boolean {
+  const keepsPart = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
+  if (!keepsPart && !(view.prevKv && isAwaited)) return false;
+  return !mvcc.hasRecordInMemory(mvcc.index.find(bytes, view.keyStart, view.keyEnd));
 }
 
 /** Returns why the put is impossible in the present state, or null. */
