@@ -41,3 +41,12 @@ describe("crc32c", () => {
     fc.assert(property, { numRuns: 300 });
   });
 });
+
+it("a long range has the checksum of its bytes one by one", () => {
+  const bytes = Uint8Array.from({ length: 700 }, (_, at) => (at * at + 7 * at) % 251).subarray(3);
+  let expected = 99;
+  for (let end = 6; end <= bytes.length; end++) {
+    expected = crc32c(bytes, end - 1, end, expected);
+    assert.equal(crc32c(bytes, 5, end, 99), expected, `up to ${end}`);
+  }
+});
