@@ -39,7 +39,7 @@ const PIECE_BYTES = 1 << 20;
  * seconds at the latest; one that has restarted needs another database, and soon.
  */
 const AWAITED_MS = 7000;
-/** The same after a piece was fetched. */
+/** How long a leader keeps a database after a piece of it was fetched. */
 const KEPT_MS = 30_000;
 const RETRY_MS = 500;
 const RETRIES_MAX = 40;

@@ -33,7 +33,7 @@ const LAST_SHARE = 64;
 const INTERVAL_MS = 10_000;
 /** Saving may take this share of the time at most: it costs the disk and one thread. */
 const PAUSE_FACTOR = 50;
-/** The same for a compaction, which costs more than that. */
+/** Before a compaction, saving may take a larger share, because the compaction costs more. */
 const COMPACTION_PAUSE_FACTOR = 4;
 /** An estimate for keys of usual length. */
 const KEY_BYTES = 150;

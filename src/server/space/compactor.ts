@@ -22,7 +22,7 @@ import type { IndexSaver } from "../snapshots/index-saver.ts";
  * of the thread, and its commits another ninth. A million revisions take half a minute.
  */
 const PAUSE_FACTOR = 8;
-/** The same while puts wait for the space: a compaction takes half of the thread. */
+/** A compaction takes half of the thread while puts, or the next compaction, wait for it. */
 const AWAITED_PAUSE_FACTOR = 1;
 /**
  * Maximum pause after a slice: one that was slow because the machine is busy must not stall the
@@ -156,7 +156,9 @@ export class Compactor {
 
   #pauseMs(tookMs: number, leastMs: number): number {
     if (this.#isAwaited()) return Math.min(tookMs * AWAITED_PAUSE_FACTOR, PAUSE_MS_MAX);
-    return Math.max(leastMs, Math.min(tookMs * PAUSE_FACTOR, PAUSE_MS_MAX));
+    const { current, last } = this.#state.compaction;
+    const factor = current === last ? PAUSE_FACTOR : AWAITED_PAUSE_FACTOR;
+    return Math.max(leastMs, Math.min(tookMs * factor, PAUSE_MS_MAX));
   }
 
   #begin(job: CompactionJob | undefined): void {
