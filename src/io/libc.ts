@@ -68,3 +68,19 @@ export function lastError(call: string): Error & { readonly code: string } {
   const code = getSystemErrorName(-lastErrno());
   return Object.assign(new Error(`${call}: ${code}`), { code });
 }
+
+const MADV_HUGEPAGE = 14;
+const HUGE_PAGE_BYTES = 2n << 20n;
+
+/**
+ * Asks Linux to back new memory with pages of 2 MB, as far as they fit into it. Filling it then
+ * takes a 512th of the page faults.
+ */
+export function preferHugePages(bytes: Uint8Array): void {
+  if (process.platform !== "linux" || bytes.length < 2n * HUGE_PAGE_BYTES) return;
+  const madvise = libcFunction("int madvise(uintptr_t, size_t, int)");
+  if (madvise === undefined) return;
+  const start = (addressOf(bytes) + HUGE_PAGE_BYTES - 1n) & -HUGE_PAGE_BYTES;
+  const end = (addressOf(bytes) + BigInt(bytes.length)) & -HUGE_PAGE_BYTES;
+  madvise(start, end - start, MADV_HUGEPAGE);
+}

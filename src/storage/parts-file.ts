@@ -8,9 +8,14 @@
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
 import type { Disk, Done, File } from "../io/io.ts";
+import { preferHugePages } from "../io/libc.ts";
 import { rawMemory } from "./bolt/page.ts";
 
 const HEADER_BYTES = 8;
+/** Parts share memory of this size: V8 collects garbage after each allocation of 64 MB or more. */
+const BLOCK_BYTES = 256 << 20;
+/** The largest element of an array in a part. */
+const ALIGNMENT_BYTES = 8;
 
 export class PartsWriter {
   readonly #disk: Disk;
@@ -82,6 +87,7 @@ export class PartsWriter {
 export class PartsReader {
   readonly #file: File;
   readonly #sizeBytes: number;
+  #unused: Uint8Array = new Uint8Array(0);
   #position = 0;
   #crc = 0;
 
@@ -92,7 +98,7 @@ export class PartsReader {
   }
 
   /**
-   * Returns the next part, in memory of its own, or undefined when there is none that is sound.
+   * Returns the next part, which the caller may keep, or undefined when there is none that is sound.
    */
   next(): Uint8Array | undefined {
     const header = new Uint8Array(HEADER_BYTES);
@@ -101,11 +107,22 @@ export class PartsReader {
     const length = view.getUint32(0, true);
     const start = this.#position + HEADER_BYTES;
     if (length > this.#sizeBytes - start) return undefined;
-    const part = rawMemory(length);
+    const part = this.#take(length);
     if (this.#file.read(part, start) < length) return undefined;
     this.#crc = crc32(part, this.#crc);
     if (this.#crc !== view.getUint32(4, true)) return undefined;
     this.#position = start + length;
+    return part;
+  }
+
+  #take(length: number): Uint8Array {
+    if (length > this.#unused.length) {
+      const leftBytes = this.#sizeBytes - this.#position;
+      this.#unused = rawMemory(Math.max(length, Math.min(leftBytes, BLOCK_BYTES)));
+      preferHugePages(this.#unused);
+    }
+    const part = this.#unused.subarray(0, length);
+    this.#unused = this.#unused.subarray(Math.ceil(length / ALIGNMENT_BYTES) * ALIGNMENT_BYTES);
     return part;
   }
 

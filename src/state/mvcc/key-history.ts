@@ -370,9 +370,14 @@ export class KeyHistory {
     this.#rows[slot >>> ROW_BITS] = NO_SEGMENT;
   }
 
-  /** Uses saved rows, those of the next slots. All arrays but the last must be full. */
-  loadRows(saved: Float64Array): void {
+  /**
+   * Uses saved rows, those of the next slots, and reports whether all their keys are live. All
+   * arrays but the last must be full.
+   */
+  loadRows(saved: Float64Array): boolean {
     this.#rows.push(segmentOf(saved, ROWS * ROW_WORDS));
+    for (let at = VERSION; at < saved.length; at += ROW_WORDS) if (saved[at]! <= 0) return false;
+    return true;
   }
 
   loadNodes(saved: Float64Array): void {

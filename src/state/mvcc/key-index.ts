@@ -13,14 +13,14 @@ import { type Job, jobOf } from "../../base/job.ts";
 import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyHistory } from "./key-history.ts";
-import { APPENDED_LEAF_SLOTS, KeyOrder } from "./key-order.ts";
+import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
 import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 
 /** Slots per step at the end of a restore: a few tenths of a millisecond. */
 const COLLECTED_SLOTS = 8192;
 /** Loaded keys put into the hash table per step: half a millisecond. */
 const HASHED_SLOTS = 2048;
-const APPENDED_SLOTS: number = 8 * APPENDED_LEAF_SLOTS;
+const APPENDED_SLOTS: number = 8 * LEAF_SLOTS;
 
 export class KeyIndex {
   readonly history: KeyHistory = new KeyHistory();
@@ -204,7 +204,7 @@ export class KeyIndex {
   load(rows: Float64Array, texts: SavedTexts): void {
     const first = this.#slotCount;
     const count = texts.lengths.length;
-    this.history.loadRows(rows);
+    const areLive = this.history.loadRows(rows);
     this.#texts.load(texts);
     this.#slotCount += count;
     this.keyCount += count;
@@ -215,7 +215,7 @@ export class KeyIndex {
     }
     const slots = new Uint32Array(count);
     for (let i = 0; i < count; i++) slots[i] = first + i;
-    this.#order.append(slots);
+    this.#order.append(slots, areLive);
   }
 
   /**

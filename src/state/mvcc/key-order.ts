@@ -156,21 +156,18 @@ function firstNotBelow(heads: Int32Array, from: number, to: number, head: number
 // Places (group, leaf, position) are valid until the next change. Work that pauses remembers its
 // next key and seeks it again.
 
-const LEAF_SLOTS = 256;
+export const LEAF_SLOTS = 256;
 const GROUP_LEAVES = 256;
 /** Adjacent leaves with at most this many slots together are merged after a removal. */
 const MERGED_LEAF_SLOTS = 160;
 /** How much moves to the new leaf or group when a full last one is split. */
 const APPENDED = 16;
 
-/** Restored leaves are filled to three quarters, which leaves room for new keys. */
-export const APPENDED_LEAF_SLOTS: number = (LEAF_SLOTS * 3) / 4;
-
 type KeyOf = (slot: number) => string;
 
 class Leaf extends HeadedKeys {
   live = 0;
-  /** Until it grows, a restored leaf has only a part of an array that it shares with others. */
+  /** Restored leaves have parts of one array. A short one gets its own when it grows. */
   slots: Uint32Array;
   readonly #keyOf: KeyOf;
   /** Most searches compare with the first key. */
@@ -295,7 +292,7 @@ export class KeyOrder {
   get memoryBytes(): number {
     let leaves = 0;
     for (const group of this.#groups) leaves += group.size;
-    // Leaves that nothing has touched since the start have less, some 6 bytes for each key.
+    // Leaves that were not searched since the start have no heads, and half of this.
     return leaves * LEAF_SLOTS * 8;
   }
 
@@ -355,13 +352,15 @@ export class KeyOrder {
     this.#mergeWithNext(group, Math.max(0, this.#leaf - 1));
   }
 
-  /** Appends slots whose keys are in order and follow all others. Keeps their array. */
-  append(slots: Uint32Array): void {
-    const size = APPENDED_LEAF_SLOTS;
+  /**
+   * Appends slots whose keys are in order and follow all others, and keeps their array. `areLive`
+   * saves a look at each.
+   */
+  append(slots: Uint32Array, areLive = false): void {
     let group = this.#groups.at(-1);
-    for (let at = 0; at < slots.length; at += size) {
-      const leaf = new Leaf(this.#keyOf, slots.subarray(at, at + size));
-      leaf.live = this.#countLiveSlots(leaf, 0, leaf.size);
+    for (let at = 0; at < slots.length; at += LEAF_SLOTS) {
+      const leaf = new Leaf(this.#keyOf, slots.subarray(at, at + LEAF_SLOTS));
+      leaf.live = areLive ? leaf.size : this.#countLiveSlots(leaf, 0, leaf.size);
       if (group === undefined || group.size >= (GROUP_LEAVES * 3) / 4) {
         group = new Group();
         this.#groups.push(group);
