@@ -14,7 +14,7 @@ import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { pathToFileURL } from "node:url";
+import { stockBinaries } from "../test/compat/stock-binaries.ts";
 import { median, type Result, runLoad } from "./loads.ts";
 import { measureCalm } from "./measure-calm.ts";
 import { measureCli } from "./measure-cli.ts";
@@ -53,7 +53,7 @@ async function main(): Promise<void> {
   const wants = (group: string): boolean => args.length === 0 || args.includes(group);
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-"));
   const certificate = makeCertificate(directory);
-  const bench: Bench = { ...(await tools(directory)), rounds };
+  const bench: Bench = { ...tools(directory), rounds };
   const rows: Row[] = [];
   for (const scenario of SCENARIOS.filter(({ group }) => wants(group))) {
     process.stderr.write(`${scenario.name} …\n`);
@@ -85,18 +85,15 @@ async function main(): Promise<void> {
   writeFileSync(page, addResults(readFileSync(page, "utf8"), rows, day));
 }
 
-async function tools(directory: string): Promise<{ programs: Programs; tools: Tools }> {
-  const stock = (await import(pathToFileURL(join(root, "scripts", "stock.mjs")).href)) as {
-    buildStock(set: string): Record<string, string>;
-  };
+function tools(directory: string): { programs: Programs; tools: Tools } {
   const load = join(directory, "load");
   execFileSync("go", ["build", "-o", load, "."], { cwd: join(root, "bench", "load") });
   return {
     programs: {
-      stockEtcd: stock.buildStock("3.7")["etcd"]!,
+      stockEtcd: stockBinaries("3.7")["etcd"]!,
       oursEtcd: join(root, "bin", "etcd"),
     },
-    tools: { benchmark: stock.buildStock("benchmark")["benchmark"]!, load, clientFlags: [] },
+    tools: { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] },
   };
 }
 
