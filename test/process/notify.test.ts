@@ -1,14 +1,15 @@
 // Plays systemd's part in `Type=notify`.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { JournalSink } from "../../src/cmd/etcd/logging/journal-sink.ts";
 import { watchdogMs } from "../../src/cmd/etcd/process.ts";
-import { MemberProcess } from "../compat/member-process.ts";
-import { freePorts } from "../ports.ts";
+import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
+import { freePort, freePorts } from "../ports.ts";
 import { NotifySocket } from "./notify-socket.ts";
 import { scripted } from "./scripted.ts";
 
@@ -42,6 +43,20 @@ for (const name of [join(root, "notify"), `@quorate-notify-${process.pid}`]) {
     }
     const log = readFileSync(join(dataDir, "m.log"), "utf8");
     assert.match(log, /"successfully notified init daemon"/);
+  });
+}
+
+for (const proxy of ["gateway", "grpc-proxy"]) {
+  test(`etcd ${proxy} tells systemd that it is ready`, async () => {
+    const name = join(root, proxy);
+    const manager = new NotifySocket(name);
+    after(() => manager.close());
+    const words = [proxy, "start", `--listen-addr=127.0.0.1:${await freePort()}`];
+    words.push(`--endpoints=127.0.0.1:${await freePort()}`);
+    const env = { ...process.env, NOTIFY_SOCKET: name };
+    const child = spawn(OUR_ETCD, words, { env, stdio: "ignore" });
+    after(() => child.kill());
+    assert.equal((await manager.until(/^READY=1$/)).pid, child.pid);
   });
 }
 

@@ -4,7 +4,7 @@ import { loadConfig, processSurroundings, StartRefused } from "./config/load-con
 import { keepHeapGrowth } from "./heap-growth.ts";
 import { faultText } from "./logging/fault-text.ts";
 import { createLogger } from "./logging/logger.ts";
-import { StopSignals } from "./process.ts";
+import { proxyReady, StopSignals } from "./process.ts";
 
 /** Starts the member. Resolves when it serves clients. */
 export async function main(): Promise<void> {
@@ -23,7 +23,7 @@ async function run(signals: StopSignals): Promise<void> {
   if (words[0] === "gateway" || words[0] === "grpc-proxy") {
     const { runProxy } = await import("./proxy/commands.ts");
     const log = (level: string) => createLogger({ level, format: "json", outputs: ["stderr"] });
-    const code = await runProxy(words, { log, stopBy: (stop) => signals.stopBy(stop) });
+    const code = await runProxy(words, { log, ready: (to, stop) => proxyReady(signals, to, stop) });
     if (code !== 0) throw new StartRefused(code);
     return;
   }

@@ -55,6 +55,13 @@ export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger
   };
 }
 
+/** Tells systemd that a proxy serves clients. From now on `stop` shuts it down. */
+export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
+  signals.stopBy(stop);
+  ServiceManager.of(process.env, log).ready();
+  closeDebugger();
+}
+
 // SIGTERM, SIGINT and SIGHUP shut the process down cleanly, whatever it is doing:
 //
 //   no member yet   exit at once: nothing was promised to any client

@@ -23,8 +23,8 @@ const SECOND_NS = 1e9;
 /** What a proxy needs of its process. */
 interface ProxyWorld {
   readonly log: (level: string) => ProcessLogger;
-  /** Calls `stop` when the process is told to end. */
-  readonly stopBy: (stop: () => Promise<void>) => void;
+  /** Reports that the proxy serves clients, and calls `stop` when the process is told to end. */
+  readonly ready: (log: ProcessLogger, stop: () => Promise<void>) => void;
 }
 
 /** Defines the flags that name the members. Returns a function that finds them. */
@@ -53,14 +53,14 @@ const gatewayStart: Body<ProxyWorld> = {
     );
     // etcd needs it to check the members that DNS names; here nobody looks into the connections.
     flags.string("trusted-ca-file", "", "authorities of the members that DNS names");
-    return async ({ log, stopBy }) => {
+    return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");
       const logger = log("info");
       const endpoints = await findMembers();
       const gateway = new Gateway({ endpoints, retryDelayMs: delay.value / 1e6, log: logger });
       await gateway.listen(address.value);
       logger.info("ready to proxy client requests", { endpoints, address: address.value });
-      stopBy(async () => gateway.close());
+      ready(logger, async () => gateway.close());
     };
   },
 };
@@ -240,7 +240,7 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
       "what clients learn as the only member",
     );
     const isDebug = flags.boolean("debug", false, "log more");
-    return async ({ log, stopBy }) => {
+    return async ({ log, ready }) => {
       const registration = resolver(advertised.value);
       const logger = log(isDebug.value ? "debug" : "info");
       const { GrpcProxy } = await import("./grpc-proxy.ts");
@@ -256,7 +256,7 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
       });
       await proxy.serve(address.value, metrics.value);
       logger.info("started gRPC proxy", { address: address.value });
-      stopBy(() => proxy.close());
+      ready(logger, () => proxy.close());
     };
   },
 };
