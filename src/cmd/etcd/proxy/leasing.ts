@@ -89,14 +89,21 @@ export class Leasing {
 
   /** Serves the protocol until the connections to the members are closed. */
   async run(): Promise<void> {
-    void this.#watchRevocations();
+    const key = this.#leaseKeyOf("");
     while (!this.#members.closed.aborted) {
+      const watcher = new Watcher(this.#members, { key, rangeEnd: prefixEnd(key) });
+      const watchEnded = this.#watchRevocations(watcher).catch((error: unknown) => {
+        this.#log.warn("failed to watch the lease keys", { error });
+      });
       try {
         this.#session = await Session.open({ caller: this.#members });
-        await this.#session.lost;
+        // Without the watch no value can be trusted. It ends when authentication is enabled.
+        await Promise.race([this.#session.lost, watchEnded]);
       } catch (error) {
         this.#log.warn("failed to create a session", { error });
       }
+      watcher.close();
+      void this.close();
       this.#session = undefined;
       this.#kept.clear();
       await this.#pause(RETRY_MS);
@@ -141,6 +148,8 @@ export class Leasing {
   }
 
   async #read(bytes: Uint8Array, options: CallOptions): Promise<RangeResponse | undefined> {
+    // All clients share the values, so a value that needs a login is never kept.
+    if (options.token) return undefined;
     const { key, ...rest } = decodeRangeRequest(bytes);
     // Whatever is more than a key is a question for the members.
     const isPlain = Object.values(rest).every((value) =>
@@ -278,9 +287,8 @@ export class Leasing {
   }
 
   /** Gives back the lease keys that others revoke. */
-  async #watchRevocations(): Promise<void> {
+  async #watchRevocations(watcher: Watcher): Promise<void> {
     const key = this.#leaseKeyOf("");
-    const watcher = new Watcher(this.#members, { key, rangeEnd: prefixEnd(key) });
     for await (const { events } of watcher) {
       for (const { type, kv } of events) {
         const name = this.#namespace + latin1(kv!.key, key.length, kv!.key.length);
