@@ -1,5 +1,5 @@
 // Forwards TCP connections to the members of a cluster in turn. A member that cannot be reached is
-// left out until a later attempt succeeds.
+// left out until a later attempt succeeds, or until no other member is left.
 
 import { lookup } from "node:dns/promises";
 import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
@@ -63,13 +63,14 @@ export class Gateway {
 
   #accept(client: Socket): void {
     this.#track(client);
-    this.#forward(client);
+    this.#forward(client, this.#targets);
   }
 
-  /** Connects the client with the next member that responds, or disconnects it. */
-  #forward(client: Socket): void {
-    const up = this.#targets.filter(({ isDown }) => !isDown);
-    const target = up[this.#next++ % up.length];
+  /** Connects the client with the next of `untried` that responds, or disconnects it. */
+  #forward(client: Socket, untried: readonly Target[]): void {
+    const up = untried.filter(({ isDown }) => !isDown);
+    const choice = up.length > 0 ? up : untried;
+    const target = choice[this.#next++ % choice.length];
     if (target === undefined || client.destroyed) {
       client.destroy();
       return;
@@ -93,7 +94,8 @@ export class Gateway {
           error,
         });
       }
-      this.#forward(client);
+      const others = untried.filter((one) => one !== target);
+      this.#forward(client, others);
     });
   }
 
@@ -118,6 +120,8 @@ export class Gateway {
 
   #track(socket: Socket): void {
     this.#sockets.add(socket);
+    // A small message must not wait until the one before it is acknowledged.
+    socket.setNoDelay(true);
     // The other side of the connection learns of it by "close".
     socket.on("error", () => {});
     socket.once("close", () => this.#sockets.delete(socket));
