@@ -25,6 +25,7 @@ import type { Limits } from "../../../net/limits.ts";
 import { bindAll } from "../../../net/listener.ts";
 import { ClientServer } from "../../../net/server.ts";
 import type { TlsOptions } from "../../../net/tls/options.ts";
+import { ActedErrors } from "../../../wire/acted-errors.ts";
 import { decodeRangeResponse } from "../../../wire/generated/codecs/rpc-kv.ts";
 import { MemberListResponse_DESCRIPTOR } from "../../../wire/generated/descriptors/rpc-cluster.ts";
 import { RangeRequest_DESCRIPTOR } from "../../../wire/generated/descriptors/rpc-kv.ts";
@@ -437,7 +438,7 @@ export class GrpcProxy {
     return plainText(500, "Internal server error\n");
   }
 
-  /** As in etcd, the cluster is healthy if a key can be read, or only the right is missing. */
+  /** Reports a healthy cluster if a key can be read, or only a login or the right is missing. */
   async #health() {
     const method = { path: Paths.KV.Range, effect: "read", encode: same, decode: copy } as const;
     const request = encodeMessage(RangeRequest_DESCRIPTOR, { key: Buffer.from("a") });
@@ -445,7 +446,9 @@ export class GrpcProxy {
       await this.#members.unary(method, request, { timeoutMs: HEALTH_TIMEOUT_MS });
       return json('{"health":"true","reason":""}');
     } catch (error) {
-      const isDenied = error instanceof RpcError && error.code === Code.PermissionDenied;
+      const isDenied =
+        error instanceof RpcError &&
+        (error.code === Code.PermissionDenied || error.message === ActedErrors.UserEmpty.message);
       if (isDenied) return json('{"health":"true","reason":""}');
       const reason = `GET ERROR:${(error as Error).message}`;
       const body = JSON.stringify({ health: "false", reason });

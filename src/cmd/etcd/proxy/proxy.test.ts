@@ -394,3 +394,70 @@ test("a malformed request fails alone", async () => {
   caller.close();
   await client.kv.put({ key: bytes("after"), value: bytes("1") });
 });
+
+test("a gateway whose members were all gone uses the first one that is back", async () => {
+  const port = await freePort();
+  const options = { retryDelayMs: 3_600_000, log: silentLogger };
+  const gateway = new Gateway({ ...options, endpoints: [`127.0.0.1:${port}`] });
+  const back = new Gateway({ ...options, endpoints: [member.endpoint] });
+  after(() => gateway.close());
+  after(() => back.close());
+  const url = `http://127.0.0.1:${await gateway.listen("127.0.0.1:0")}/health`;
+  await assert.rejects(fetch(url));
+  await back.listen(`127.0.0.1:${port}`);
+  assert.equal((await fetch(url)).status, 200);
+});
+
+/** Starts a member with the user root. Authentication is not enabled yet. */
+async function memberWithRoot(name: string): Promise<MemberProcess> {
+  const guarded = await MemberProcess.start(OUR_ETCD, join(root, name), await freePorts());
+  after(() => guarded.stop());
+  await guarded.client.auth.userAdd({ name: "root", password: "words" });
+  await guarded.client.auth.userGrantRole({ user: "root", role: "root" });
+  return guarded;
+}
+
+test("a proxy is healthy when its members ask for a login", async () => {
+  const guarded = await memberWithRoot("healthy");
+  await guarded.client.auth.authEnable();
+  const [, address] = await proxyWith({ endpoints: [guarded.endpoint] });
+  await until(async () => (await fetch(`http://${address}/health`)).ok, atIntervals);
+});
+
+test("once users must log in, a proxy with a leasing prefix shows strangers nothing", async () => {
+  const guarded = await memberWithRoot("leasing");
+  const [client] = await proxyWith({ endpoints: [guarded.endpoint], leasingPrefix: "leases/" });
+  const [before, secret] = [{ key: bytes("before") }, { key: bytes("secret") }];
+  await until(async () => {
+    await client.kv.range(before);
+    return (await guarded.client.kv.range({ key: bytes("leases/before") })).count === 1;
+  }, atIntervals);
+  await guarded.client.auth.authEnable();
+  const { token } = await client.auth.authenticate({ name: "root", password: "words" });
+  await client.kv.range(secret, { token });
+  await assert.rejects(client.kv.range(secret), { message: /user name is empty/ });
+  const isRefused = (): Promise<boolean> =>
+    client.kv.range(before).then(
+      () => false,
+      () => true,
+    );
+  await until(isRefused, atIntervals);
+});
+
+test("a watcher that is cancelled does not hold up the progress of the others", async () => {
+  const [client] = await proxyWith({});
+  const stream = await client.watch.watch({ timeoutMs: 30_000 });
+  stream.send({ createRequest: { key: bytes("stays") } });
+  stream.send({ createRequest: { key: bytes("goes") } });
+  stream.send({ progressRequest: {} });
+  stream.send({ cancelRequest: { watchId: 1 } });
+  while ((await stream.next())!.watchId !== -1);
+  stream.cancel();
+});
+
+test("renewals do not pile up while no member responds", async () => {
+  const [client] = await proxyWith({ endpoints: [`127.0.0.1:${await freePort()}`] });
+  const stream = await client.lease.leaseKeepAlive({ timeoutMs: 30_000 });
+  for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });
+  await assert.rejects(stream.next(), { message: /too many requests/ });
+});

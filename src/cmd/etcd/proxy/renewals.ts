@@ -4,6 +4,7 @@
 
 import type { CallEngine, CallOptions, MessageStream } from "../../../client/call-engine.ts";
 import { Lease } from "../../../client/lease.ts";
+import { Errors } from "../../../wire/errors.ts";
 import type {
   LeaseKeepAliveRequestInit,
   LeaseKeepAliveResponse,
@@ -18,6 +19,8 @@ import { Code, RpcError } from "../../../wire/status.ts";
 
 /** Pause before a lost stream is opened again. */
 const REOPEN_MS = 100;
+/** Renewals of a client's stream that wait for a response. A client may have many leases. */
+const WAITING_MAX = 100_000;
 
 interface Renewal {
   readonly response: Promise<LeaseKeepAliveResponse>;
@@ -41,6 +44,7 @@ export class JoinedRenewals {
     stream.clients++;
     let last: Promise<unknown> = Promise.resolve();
     let isOpen = true;
+    let waiting = 0;
     const leave = (): void => {
       if (!isOpen) return;
       isOpen = false;
@@ -56,6 +60,7 @@ export class JoinedRenewals {
     const renew = async (id: bigint, before: Promise<unknown>): Promise<void> => {
       const response = await stream.renew(id);
       await before;
+      waiting--;
       if (!isOpen) return;
       const bytes = encodeMessage(LeaseKeepAliveResponse_DESCRIPTOR, response);
       const at = call.reserve(bytes.length);
@@ -65,7 +70,8 @@ export class JoinedRenewals {
     return {
       onMessage(bytes, start, end) {
         const { id } = decodeMessage(LeaseKeepAliveRequest_DESCRIPTOR, bytes, start, end);
-        last = renew(id, last).catch(fail);
+        if (++waiting > WAITING_MAX) fail(Errors.RequestTooManyRequests);
+        else last = renew(id, last).catch(fail);
       },
       onEnd() {
         void last.then(() => {

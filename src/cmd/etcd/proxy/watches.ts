@@ -280,11 +280,11 @@ class ClientWatcher {
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
     const created = !this.#isCreated;
     const watchId = created ? NO_WATCHER : this.id;
-    this.stream.forget(this);
     if (cancelReason === ActedErrors.NoLeader.message) this.stream.fail(ActedErrors.NoLeader);
     else {
       const rest = { compactRevision, cancelReason };
       this.stream.send({ header, watchId, created, canceled: true, ...rest });
+      this.stream.forget(this);
     }
     this.#onAnswered();
   }
@@ -378,8 +378,11 @@ class ClientStream implements StreamHandler {
     this.#watchers.set(watcher.id, watcher);
   }
 
+  /** Forgets a watcher after the client was told of its end. */
   forget(watcher: ClientWatcher): void {
     if (this.has(watcher)) this.#watchers.delete(watcher.id);
+    // A report of the others' progress must not wait for this watcher.
+    this.reported(watcher, Number.POSITIVE_INFINITY);
   }
 
   send(response: WatchResponseInit): void {
@@ -390,7 +393,7 @@ class ClientStream implements StreamHandler {
   reported(watcher: ClientWatcher, revision: number): void {
     if (!this.#unreported.delete(watcher)) return;
     this.#reportedRevision = Math.min(this.#reportedRevision, revision);
-    if (this.#unreported.size > 0) return;
+    if (this.#unreported.size > 0 || this.#reportedRevision === Number.POSITIVE_INFINITY) return;
     const header = { ...this.header!, revision: this.#reportedRevision };
     this.send({ header, watchId: NO_WATCHER });
   }
@@ -433,8 +436,8 @@ class ClientStream implements StreamHandler {
   #cancel(id: number): void {
     const watcher = this.#watchers.get(id);
     if (watcher === undefined) return;
-    this.#watchers.delete(id);
     watcher.watch?.remove(watcher);
     this.send({ header: this.header, watchId: id, canceled: true });
+    this.forget(watcher);
   }
 }
