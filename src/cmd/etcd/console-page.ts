@@ -1,8 +1,8 @@
 // GET /console: one page for operators, with everything in one file. Its code is in cmd/console; it
 // calls the JSON gateway, so it can do nothing that its reader could not do without it.
 //
-// The page is made when somebody opens it for the first time: read, filled in and compressed on
-// another thread, and then kept.
+// The file is read at the start, because the next release may replace it while this one runs. The
+// first request fills it in and compresses it on another thread.
 
 import { createHash } from "node:crypto";
 import { readFile } from "node:fs/promises";
@@ -30,6 +30,9 @@ interface Page {
 /** Returns undefined for `off`. */
 export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | undefined {
   if (mode === "off") return undefined;
+  const file = Promise.resolve(embeddedFile("console.html") ?? readFile(PAGE));
+  // Without the file, only requests for the page fail.
+  file.catch(() => {});
   const pages = new Map<boolean, Promise<Page>>();
   return (request) => {
     if (request.path === "/console/") return redirect("../console");
@@ -38,10 +41,8 @@ export function consoleHandler(mode: "off" | "read" | "write"): HttpHandler | un
     const mayChange = mode === "write" && isFromThisMachine(request);
     let page = pages.get(mayChange);
     if (page === undefined) {
-      page = makePage(mayChange);
+      page = file.then((content) => makePage(content, mayChange));
       pages.set(mayChange, page);
-      // The file may be there again at the next request.
-      page.catch(() => pages.delete(mayChange));
     }
     return page.then((made) => answer(request, made));
   };
@@ -59,9 +60,7 @@ function isFromThisMachine({ remoteAddress, header }: HttpRequest): boolean {
   return /^(?:127\.|\[::1\]:|@)/.test(remoteAddress);
 }
 
-/** @throws Error (rejects) if the file is missing */
-async function makePage(mayChange: boolean): Promise<Page> {
-  const file = embeddedFile("console.html") ?? (await readFile(PAGE));
+async function makePage(file: Uint8Array, mayChange: boolean): Promise<Page> {
   const text = Buffer.from(file).toString();
   const filled = text.replace(CHANGES_MARK, `data-changes="${mayChange ? "here" : ""}"`);
   const plain = Buffer.from(filled);
