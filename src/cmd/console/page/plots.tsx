@@ -170,7 +170,8 @@ function optionsOf(plot: Plot, width: number, onPoint: (at: number | null) => vo
   return {
     width,
     height: HEIGHT,
-    padding: [10, 4, 0, 0],
+    // Half of the last time label lies to the right of the plot.
+    padding: [10, 18, 0, 0],
     legend: { show: false },
     cursor: { sync: { key: "history" }, drag: { x: false, y: false }, points: { size: 5 } },
     hooks: { setCursor: [({ cursor }) => onPoint(cursor.idx ?? null)] },
