@@ -66,6 +66,13 @@ export class Hosts {
     writeFileSync(this.path(host, file), this.#here(host, text));
   }
 
+  /** Starts a member that is a cluster of its own. */
+  async startAlone(host: HostName): Promise<void> {
+    const urls = Object.entries(clusterSettings(host)).filter(([name]) => name.endsWith("_URLS"));
+    this.write(host, "etc/default/etcd", urls.map(([name, url]) => `${name}=${url}\n`).join(""));
+    await this.run(host, "systemctl start etcd");
+  }
+
   /** Configures and starts a cluster of three members, with further settings for all. */
   async startCluster(settings: Readonly<Record<string, string>> = {}): Promise<void> {
     for (const host of HOST_NAMES) {

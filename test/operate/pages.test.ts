@@ -13,6 +13,8 @@ const FROM_N3 = "ETCDCTL_ENDPOINTS=10.0.0.13:2379 etcdctl";
 
 test("a cluster with TLS and users, and certificates that are replaced while it runs", async () => {
   const hosts = new Hosts();
+  // The installation has started a member of its own on each machine.
+  for (const host of ["n1", "n2", "n3"] as const) await hosts.startAlone(host);
   await hosts.runPage("cluster");
   const client =
     "export ETCDCTL_CACERT=/etc/etcd/pki/ca.crt ETCDCTL_ENDPOINTS=https://10.0.0.11:2379";
@@ -51,7 +53,10 @@ test("a client gone wild", async () => {
   const hosts = new Hosts();
   await hosts.startCluster();
   await hosts.run("n1", "for at in 1 2 3; do etcdctl put /busy $at; done");
+  const grant = "etcdctl role grant-permission shop readwrite /shop/ --prefix";
+  await hosts.run("n1", `etcdctl role add shop; ${grant}`);
   assert.match(await hosts.runPage("wild-client"), /3 writes/);
+  assert.match(await hosts.run("n1", "etcdctl role get shop"), /Read:\n.*shop.*\nKV Write:\n$/);
   await hosts.run("n1", "etcdctl put limited 1");
 });
 
@@ -92,16 +97,21 @@ test("an upgrade, and what a downgrade needs", async () => {
   assert.match(await hosts.runPage("upgrade"), /Downgrade enable success/);
 });
 
-/** Metrics that a healthy cluster does not have. */
-const ONLY_IN_TROUBLE = [
+/** Metrics that a healthy cluster without TLS does not have. */
+const ABSENT = [
   "etcd_debugging_server_alarms",
+  "quorate_certificate_expiry_timestamp_seconds",
   "quorate_limit_reached_seconds",
   "quorate_self_care_actions_total",
 ];
 
 test("what monitoring asks, and the metrics that alerts and pages name", async () => {
   const hosts = new Hosts();
-  await hosts.startCluster({ ETCD_BACKUP_DIR: "/var/backups/etcd", ETCD_BACKUP_INTERVAL: "1s" });
+  await hosts.startCluster({
+    ETCD_BACKUP_DIR: "/var/backups/etcd",
+    ETCD_BACKUP_INTERVAL: "1s",
+    ETCD_AUDIT_LOG: "/var/lib/etcd/audit",
+  });
   assert.match(await hosts.runPage("monitoring"), /etcd_server_has_leader 1/);
   const read = (...path: string[]): string => readFileSync(join(findRoot(), ...path), "utf8");
   const rules = read("deploy", "alerts.yml");
@@ -115,8 +125,12 @@ test("what monitoring asks, and the metrics that alerts and pages name", async (
   const absent = [...new Set(names.map((name) => name.replace(/_bucket$/, "")))].filter(
     (name) => !metrics.includes(`\n# TYPE ${name} `),
   );
-  assert.deepEqual(absent.sort(), ONLY_IN_TROUBLE);
-  for (const name of absent) assert.match(read("src/api/metrics/metrics.ts"), RegExp(`${name}:`));
+  assert.deepEqual(absent.sort(), ABSENT);
+  const rows = read("src/api/metrics/metrics.ts") + read("src/cmd/etcd/metric-rows.ts");
+  for (const name of absent) assert.match(rows, RegExp(`${name}:`));
+  for (const [, name] of metrics.matchAll(/# TYPE (quorate_\w+)/g)) {
+    assert.ok(page.includes(`\`${name}\``), `the manual does not explain ${name}`);
+  }
   for (const [, alert] of rules.matchAll(/alert: (\w+)/g)) assert.ok(page.includes(alert!), alert);
   for (const [, file] of rules.matchAll(/page: (\S+)/g)) read(file!);
 });
