@@ -293,6 +293,7 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   const page = await openPage(browser, last!.endpoint.slice("http://".length));
   await Promise.all(others.map((member) => member.stop()));
   await page.getByText("no quorum").waitFor();
+  await takePicture(page, "no-quorum");
   await show(page, at("known"));
   await page.getByText("by all").waitFor();
   await page.close();
@@ -314,6 +315,83 @@ async function memberAway(browser: Browser): Promise<void> {
   await again.stop();
 }
 
+async function takePicture(page: Page, name: string): Promise<void> {
+  if (pictures === undefined) return;
+  await page.screenshot({ path: join(pictures, `${name}.png`), fullPage: true });
+}
+
+/** A member whose quota is full only reads. The page says what to do, and still shows keys. */
+async function outOfSpace(browser: Browser): Promise<void> {
+  const flags = ["--quota-backend-bytes=6000000"];
+  const member = await MemberProcess.start(
+    OUR_ETCD,
+    join(folder, "tight"),
+    await freePorts(),
+    flags,
+  );
+  const value = Buffer.alloc(700_000, "line\n");
+  const flood = async (): Promise<void> => {
+    for (let n = 0; ; n++) await member.client.kv.put({ key: Buffer.from(`/logs/${n}`), value });
+  };
+  await assert.rejects(flood, { message: /database space exceeded/ });
+  const page = await openPage(browser, member.endpoint);
+  await page
+    .getByText(/etcdctl.* recover/)
+    .first()
+    .waitFor();
+  await takePicture(page, "no-space");
+  await show(page, at("/logs/0"));
+  await page.getByText("Show all").waitFor();
+  await page.close();
+  await member.stop();
+}
+
+/** Returns the 99th percentile of the puts that one client makes in ten seconds. */
+async function slowPutMs({ kv }: Client): Promise<string> {
+  const times: number[] = [];
+  for (const end = performance.now() + 10_000; performance.now() < end; ) {
+    const began = performance.now();
+    await kv.put({ key: Buffer.from("probe") });
+    times.push(performance.now() - began);
+  }
+  return times.sort((a, b) => a - b)[Math.floor(times.length * 0.99)]!.toFixed(1);
+}
+
+/** Prints how long the page takes on a million keys, and what twenty pages cost other clients. */
+async function millionKeys(browser: Browser): Promise<void> {
+  const flags = ["--max-txn-ops=1000"];
+  const member = await MemberProcess.start(
+    OUR_ETCD,
+    join(folder, "many"),
+    await freePorts(),
+    flags,
+  );
+  for (let from = 0; from < 1_000_000; from += 1000) {
+    const success = Array.from({ length: 1000 }, (_, n) => ({
+      requestPut: { key: Buffer.from(`/many/key-${from + n}`) },
+    }));
+    await member.client.kv.txn({ success });
+  }
+  const page = await openPage(browser, member.endpoint);
+  const began = performance.now();
+  await show(page, `keys/${encodeURIComponent("/many/")}`);
+  await page.getByText("key-0").waitFor();
+  console.log(`  the first keys of a million after ${Math.round(performance.now() - began)} ms`);
+  await page.getByLabel("Show the keys that begin with").fill("/many/key-98765");
+  await page.getByText("key-987654").waitFor();
+  await takePicture(page, "million");
+  await page.close();
+  const idleMs = await slowPutMs(member.client);
+  const pages: Page[] = [];
+  for (let n = 0; n < 20; n++) {
+    pages.push(await openPage(browser, member.endpoint));
+    await show(pages[n]!, VIEWS[n % VIEWS.length]!);
+  }
+  console.log(`  put p99: ${idleMs} ms alone, ${await slowPutMs(member.client)} ms with 20 pages`);
+  for (const one of pages) await one.close();
+  await member.stop();
+}
+
 async function main(): Promise<void> {
   const browser = await openBrowser();
   const empty = await MemberProcess.start(OUR_ETCD, join(folder, "empty"), await freePorts());
@@ -330,6 +408,8 @@ async function main(): Promise<void> {
     await step("a session that ends can be renewed", () => logInTwice(browser));
     await step("a member without a quorum shows what it knows", () => withoutQuorum(browser));
     await step("the page goes on when its member is back", () => memberAway(browser));
+    await step("a member that is out of space says what to do", () => outOfSpace(browser));
+    await step("a key is found among a million", () => millionKeys(browser));
   } finally {
     await browser.close();
     await empty.stop();

@@ -4,6 +4,7 @@
 //
 //   npm run story -- monitoring
 
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -85,6 +86,12 @@ async function checkDashboard(): Promise<void> {
   for (const query of empty) console.log(`  ${query}`);
 }
 
+/** Writes until a member refuses. */
+async function fillStore(): Promise<void> {
+  const value = new Uint8Array(500_000);
+  for (let n = 0; ; n++) await client.kv.put({ key: bytes(`/logs/${n}`), value });
+}
+
 try {
   for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
     execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
@@ -107,11 +114,12 @@ try {
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
   await untilFiring("EtcdLimitNear", "the quota of a prefix is full");
+  // The store must really be full: a member that has room disarms the alarm before it is scraped.
+  await assert.rejects(fillStore, { message: /database space exceeded/ });
+  await untilFiring("EtcdNoSpace", "the store is full");
   const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.place.id };
   await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
   await untilFiring("EtcdMembersDiffer", "the alarm CORRUPT");
-  await client.maintenance.alarm({ ...alarm, alarm: AlarmType.NOSPACE });
-  await untilFiring("EtcdNoSpace", "the alarm NOSPACE");
   await cluster.members[1]!.stop();
   await untilFiring("EtcdMembersDown", "a member is killed");
   await cluster.members[2]!.stop();
