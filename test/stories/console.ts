@@ -339,6 +339,7 @@ async function outOfSpace(browser: Browser): Promise<void> {
     .getByText(/etcdctl.* recover/)
     .first()
     .waitFor();
+  await page.getByText("Quota of the store").waitFor();
   await takePicture(page, "no-space");
   await show(page, at("/logs/0"));
   await page.getByText("Show all").waitFor();

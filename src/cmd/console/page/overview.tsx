@@ -177,10 +177,17 @@ function MemberRow({ member }: { readonly member: MemberHealth }) {
   );
 }
 
+/** A limit that is used this much is shown even without a date, as by the alert EtcdLimitNear. */
+const NEARLY_FULL = 0.9;
+
+function isNearlyFull({ used, total }: Limit): boolean {
+  return int(total) > 0 && int(used) >= NEARLY_FULL * int(total);
+}
+
 function Limits({ status }: { readonly status: Status }) {
   const { limits = [] } = status;
-  const near = limits.filter(({ reached_in_ms }) => int(reached_in_ms) >= 0);
-  const far = limits.filter(({ reached_in_ms }) => int(reached_in_ms) < 0);
+  const near = limits.filter((limit) => int(limit.reached_in_ms) >= 0 || isNearlyFull(limit));
+  const far = limits.filter((limit) => !near.includes(limit));
   return (
     <Section title="Limits" note="At today’s rate">
       {near.length === 0 ? (
@@ -216,13 +223,14 @@ const LIMIT_NAMES: Readonly<Record<string, string>> = {
 function LimitRow({ limit, status }: { readonly limit: Limit; readonly status: Status }) {
   const reachedInMs = int(limit.reached_in_ms);
   const [used, total] = [int(limit.used), int(limit.total)];
+  const isTight = reachedInMs < 0 && isNearlyFull(limit);
   return (
     <li>
       <div class="limit-name">
         {LIMIT_NAMES[limit.kind] ?? limit.kind} <span class="note">{limit.subject}</span>
       </div>
-      <Share part={used} whole={total} level={levelOf(reachedInMs)} />
-      <div class="limit-when">{whenText(reachedInMs)}</div>
+      <Share part={used} whole={total} level={isTight ? "watch" : levelOf(reachedInMs)} />
+      <div class="limit-when">{isTight ? "nearly full" : whenText(reachedInMs)}</div>
       <p class="note">{sentence(limit.text ?? "", namesOf(status))}</p>
     </li>
   );
