@@ -5,10 +5,18 @@ import { kubernetesObject } from "./kubernetes-object.ts";
 
 const pod = kubernetesValue({
   ...{ apiVersion: "v1", kind: "Pod", name: "web-1", namespace: "shop", labels: { app: "web" } },
-  fields: { 2: { 2: [{ 1: "main", 2: "nginx:1.27" }], 11: 1 }, 3: { 1: "Running" } },
+  fields: {
+    2: {
+      2: [{ 1: "main", 2: "nginx:1.27", 8: { 1: [{ 1: "cpu", 2: { 1: "10m" } }] } }],
+      10: "",
+      11: 1,
+      900: { 1: "new" },
+    },
+    3: { 1: "Running" },
+  },
 });
 
-test("a pod has named metadata, and its other fields by number", () => {
+test("the fields of a pod have their names, and those of a later release their numbers", () => {
   assert.deepEqual(kubernetesObject(pod), {
     apiVersion: "v1",
     kind: "Pod",
@@ -20,8 +28,12 @@ test("a pod has named metadata, and its other fields by number", () => {
       labels: { app: "web" },
       managedFields: "1 not shown",
     },
-    spec: { "2": { "1": "main", "2": "nginx:1.27" }, "11": 1 },
-    status: { "1": "Running" },
+    spec: {
+      containers: [{ name: "main", image: "nginx:1.27", resources: { limits: { cpu: "10m" } } }],
+      hostNetwork: true,
+      "900": { "1": "new" },
+    },
+    status: { phase: "Running" },
   });
 });
 

@@ -1,55 +1,25 @@
 // Kubernetes stores most objects as protobuf behind the four bytes "k8s\0". Its envelope names the
-// version and kind. Every object begins with the same metadata, whose fields have names here; all
-// others are shown by their numbers, because each release adds new ones.
+// version and kind. The fields of the usual kinds have their names here, and so have the metadata
+// of all others. What a later release adds is shown by its number.
 //
 //   k8s\0 { 1: { 1: apiVersion, 2: kind }, 2: { 1: metadata, 2: spec, 3: status, … } }
 
+import { KUBERNETES_FIELDS } from "../../wire/generated/kubernetes-fields.ts";
 import { decodeUtf8, Reader } from "../../wire/protobuf/reader.ts";
 
 const MAGIC = [0x6b, 0x38, 0x73, 0];
 
-/** Field numbers with their names; behind a colon what the field contains. */
-type Fields = Readonly<Record<number, string>>;
+const ANY_OBJECT = "1metadata:meta.ObjectMeta";
 
-const META: Fields = {
-  ...{ 1: "name", 2: "generateName", 3: "namespace", 4: "selfLink", 5: "uid" },
-  ...{ 6: "resourceVersion", 7: "generation", 8: "creationTimestamp:time" },
-  ...{ 9: "deletionTimestamp:time", 10: "deletionGracePeriodSeconds", 11: "labels:map" },
-  ...{ 12: "annotations:map", 13: "ownerReferences:owners", 14: "finalizers:list" },
-  17: "managedFields:count",
-};
-const OWNER: Fields = {
-  ...{ 1: "kind", 3: "name", 4: "uid", 5: "apiVersion", 6: "controller", 7: "blockOwnerDeletion" },
-};
-const OBJECT: Fields = { 1: "metadata:meta" };
-const WITH_STATUS: Fields = { ...OBJECT, 2: "spec", 3: "status" };
-
-/** Kinds whose other fields are known. */
-const KINDS: Readonly<Record<string, Fields>> = {
-  ConfigMap: { ...OBJECT, 2: "data:map", 3: "binaryData:map", 4: "immutable" },
-  Secret: { ...OBJECT, 2: "data:map", 3: "type", 5: "immutable" },
-  ServiceAccount: { ...OBJECT, 2: "secrets:list", 3: "imagePullSecrets:list" },
-  Lease: { ...OBJECT, 2: "spec" },
-  ...Object.fromEntries(
-    [
-      ...["Pod", "Node", "Service", "Namespace", "PersistentVolume", "PersistentVolumeClaim"],
-      ...["Deployment", "ReplicaSet", "StatefulSet", "DaemonSet", "Job", "CronJob", "Ingress"],
-      ...["ReplicationController", "ResourceQuota", "PodDisruptionBudget", "APIService"],
-      ...["HorizontalPodAutoscaler", "CertificateSigningRequest", "CustomResourceDefinition"],
-    ].map((kind) => [kind, WITH_STATUS]),
-  ),
-};
-
-type Plain = string | number | Plain[] | { [name: string]: Plain };
+type Plain = string | number | boolean | Plain[] | { [name: string]: Plain };
 
 /** Returns the object in a value that Kubernetes has stored, or undefined. */
 export function kubernetesObject(value: Uint8Array): Plain | undefined {
   if (MAGIC.some((byte, at) => value[at] !== byte)) return undefined;
   try {
     const { type, raw } = envelopeOf(new Reader(value, MAGIC.length, value.length));
-    const kind = String(type["kind"] ?? "");
-    const fields = Object.hasOwn(KINDS, kind) ? KINDS[kind]! : OBJECT;
-    return { ...type, ...messageOf(new Reader(raw, 0, raw.length), fields) };
+    const fields = KUBERNETES_FIELDS.get(`${type["apiVersion"]} ${type["kind"]}`) ?? ANY_OBJECT;
+    return { ...type, ...messageOf(raw, fields) };
   } catch {
     return undefined;
   }
@@ -60,7 +30,7 @@ function envelopeOf(reader: Reader): { type: Record<string, Plain>; raw: Uint8Ar
   let raw = new Uint8Array(0);
   while (reader.at < reader.end) {
     const tag = reader.tag();
-    if (tag === TYPE_TAG) type = nested(reader.view(), { 1: "apiVersion", 2: "kind" });
+    if (tag === TYPE_TAG) type = messageOf(reader.view(), "1apiVersion: 2kind:");
     else if (tag === RAW_TAG) raw = reader.view() as Uint8Array<ArrayBuffer>;
     else reader.skip(tag);
   }
@@ -70,41 +40,42 @@ function envelopeOf(reader: Reader): { type: Record<string, Plain>; raw: Uint8Ar
 const TYPE_TAG = (1 << 3) | 2;
 const RAW_TAG = (2 << 3) | 2;
 
-function nested(bytes: Uint8Array, fields: Fields): Record<string, Plain> {
-  return messageOf(new Reader(bytes, 0, bytes.length), fields);
-}
-
-/** @throws ProtoError if the bytes are no message */
-function messageOf(reader: Reader, fields: Fields): Record<string, Plain> {
+/** `fields` is like a row of KUBERNETES_FIELDS. @throws ProtoError if the bytes are no message */
+function messageOf(bytes: Uint8Array, fields: string): Record<string, Plain> {
+  const reader = new Reader(bytes, 0, bytes.length);
+  const known = [...fields.matchAll(/(\d+)(\w+)([:*=])(\S*)/g)];
   const object: Record<string, Plain> = {};
   while (reader.at < reader.end) {
     const tag = reader.tag();
-    const [name, content] = (fields[tag >>> 3] ?? String(tag >>> 3)).split(":") as [
-      string,
-      string?,
-    ];
-    const value = fieldOf(reader, tag, content);
+    const number = String(tag >>> 3);
+    const [, , name = number, shape, type] = known.find((field) => field[1] === number) ?? [];
     const before = object[name];
-    if (content === "count")
+    if (shape === "=") {
+      const { key = "", value = "" } = messageOf(reader.view(), `1key: 2value:${type}`);
+      object[name] = { ...(before as object), [String(key)]: value };
+      continue;
+    }
+    const value = fieldOf(reader, tag, type);
+    // Kubernetes stores the texts that are not set as well.
+    if (shape === ":" && value === "") continue;
+    if (type === "count")
       object[name] = `${Number.parseInt(String(before ?? 0), 10) + 1} not shown`;
-    else if (content === "map") object[name] = { ...(before as object), ...(value as object) };
-    else if (content === "list" || content === "owners") {
-      object[name] = [...((before as Plain[]) ?? []), value];
-    } else if (before === undefined) object[name] = value;
+    else if (before === undefined) object[name] = shape === "*" ? [value] : value;
     else if (Array.isArray(before)) before.push(value);
     else object[name] = [before, value];
   }
   return object;
 }
 
-function fieldOf(reader: Reader, tag: number, content: string | undefined): Plain {
+function fieldOf(reader: Reader, tag: number, type: string | undefined): Plain {
   switch (tag & 7) {
     case 0: {
       const value = reader.bigInt64();
+      if (type === "bool") return value !== 0n;
       return Number.isSafeInteger(Number(value)) ? Number(value) : String(value);
     }
     case 2:
-      return contentOf(reader.view(), content);
+      return contentOf(reader.view(), type);
     default: {
       const from = reader.at;
       reader.skip(tag);
@@ -113,26 +84,27 @@ function fieldOf(reader: Reader, tag: number, content: string | undefined): Plai
   }
 }
 
-function contentOf(bytes: Uint8Array, content: string | undefined): Plain {
-  switch (content) {
-    case "meta":
-      return nested(bytes, META);
-    case "owners":
-      return nested(bytes, OWNER);
+function contentOf(bytes: Uint8Array, type: string | undefined): Plain {
+  switch (type) {
+    case undefined:
+      return guess(bytes);
+    case "":
+      return textOf(bytes) ?? hexOf(bytes);
     case "count":
       return "";
     case "time": {
-      const { seconds = 0 } = nested(bytes, { 1: "seconds" });
+      const { seconds } = messageOf(bytes, "1seconds:");
+      if (seconds === undefined) return "";
       return new Date(Number(seconds) * 1000).toISOString().replace(".000Z", "Z");
     }
-    case "map": {
-      const { key = "", value = "" } = nested(bytes, { 1: "key", 2: "value:text" });
-      return { [String(key)]: value };
+    case "quantity":
+      return messageOf(bytes, "1text:")["text"] ?? "";
+    case "either": {
+      const { number = 0, text = number } = messageOf(bytes, "2number: 3text:");
+      return text;
     }
-    case "text":
-      return textOf(bytes) ?? hexOf(bytes);
     default:
-      return guess(bytes);
+      return messageOf(bytes, KUBERNETES_FIELDS.get(type) ?? "");
   }
 }
 
@@ -145,7 +117,7 @@ function guess(bytes: Uint8Array): Plain {
   const mayBeMessage = bytes.length > 1 && (text === undefined || bytes[0] === TYPE_TAG);
   if (mayBeMessage) {
     try {
-      return nested(bytes, {});
+      return messageOf(bytes, "");
     } catch {
       // It is no message.
     }
