@@ -38,6 +38,7 @@ import {
   PREFACE_TIMEOUT_MS,
   TICK_MS,
   TICKS_PER_SWEEP,
+  WAITING_CONNECTIONS_MAX,
 } from "./limits.ts";
 import { bindAll, endpointsOf, type ListenAddress, type Listener } from "./listener.ts";
 import { networkOf, remoteAddressOf } from "./remote-address.ts";
@@ -67,6 +68,8 @@ export interface ClientServerOptions {
   readonly onRefused?: ((refused: RefusedConnection) => void) | undefined;
   /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
+  /** Until `admitAll`, connections wait unless they begin with an HTTP/1.1 request like this. */
+  readonly admitsOnly?: RegExp | undefined;
 }
 
 /** Closing a connection takes some ten microseconds. */
@@ -96,6 +99,9 @@ export class ClientServer {
   readonly #sockets = new FairLines<Socket>();
   /** Sockets whose protocol is not known yet, with their deadlines. */
   readonly #undecided = new Map<Socket, number>();
+  #admitsOnly: RegExp | undefined;
+  /** Connections that wait for `admitAll`, with the function that serves each. */
+  readonly #waiting = new Map<Socket, () => void>();
   #isClosing = false;
   #timer: Timer | null = null;
   #ticks = 0;
@@ -106,6 +112,7 @@ export class ClientServer {
     const limits = { ...defaultLimits, ...options.limits };
     this.#options = options;
     this.#limits = limits;
+    this.#admitsOnly = options.admitsOnly;
     const grpcMetrics = options.grpcMetrics ?? new GrpcMetrics(options.methods);
     this.#grpc = new GrpcService(options.methods, limits.messageBytesMax, grpcMetrics);
     this.#outbox = new Outbox(clock);
@@ -137,6 +144,7 @@ export class ClientServer {
         ? null
         : new TlsAcceptor({
             ...{ clock, log, tls, endpoint: "client" },
+            prefersHttp1: () => this.#admitsOnly !== undefined,
             checksCaller: options.checksCaller === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
@@ -185,6 +193,13 @@ export class ClientServer {
     }
   }
 
+  /** Ends `admitsOnly`, and serves the connections that have waited. */
+  admitAll(): void {
+    this.#admitsOnly = undefined;
+    for (const serve of this.#waiting.values()) this.#context.input.take(serve);
+    this.#waiting.clear();
+  }
+
   flush(): void {
     this.#outbox.flush();
   }
@@ -212,7 +227,7 @@ export class ClientServer {
   close(graceMs: number): Promise<void> {
     this.#closeListeners();
     this.#isClosing = true;
-    for (const socket of this.#undecided.keys()) socket.destroy();
+    for (const socket of [...this.#undecided.keys(), ...this.#waiting.keys()]) socket.destroy();
     this.#tls?.close();
     for (const connection of this.#connections) connection.drain();
     this.#http1.drain();
@@ -290,8 +305,12 @@ export class ClientServer {
 
   #serve(socket: Socket, protocol: Protocol, bytes: Buffer): void {
     const traffic = this.#options.traffic ?? "grpc+http";
-    if (this.#isClosing) {
+    if (this.#isClosing || socket.destroyed) {
       socket.destroy();
+    } else if (
+      this.#admitsOnly?.test(protocol === "http1" ? bytes.toString("latin1") : "") === false
+    ) {
+      this.#keepWaiting(socket, () => this.#serve(socket.resume(), protocol, bytes));
     } else if (protocol === "http2") {
       const address = remoteAddressOf(socket);
       const connection = new Http2Connection(this.#context, socket, address, (closed) =>
@@ -304,6 +323,12 @@ export class ClientServer {
     } else {
       socket.destroy();
     }
+  }
+
+  #keepWaiting(socket: Socket, serve: () => void): void {
+    this.#waiting.set(socket.pause(), serve);
+    socket.on("close", () => this.#waiting.delete(socket));
+    if (this.#waiting.size > WAITING_CONNECTIONS_MAX) socket.destroy();
   }
 
   #open(stream: Http2Stream, head: RequestHead): StreamSink {

@@ -10,6 +10,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/client.ts";
 import { startEtcd } from "../../src/cmd/embed/start-etcd.ts";
 import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
@@ -297,6 +298,14 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await show(page, at("known"));
   await page.getByText("by all").waitFor();
   await page.close();
+  await last!.stop();
+  const started = last!.start();
+  await sleep(1000);
+  const alone = await openPage(browser, last!.endpoint.slice("http://".length));
+  await alone.getByText("no quorum").waitFor();
+  await takePicture(alone, "started-alone");
+  await alone.close();
+  await Promise.all([started, others[0]!.start()]);
   await cluster.stop();
 }
 

@@ -4,6 +4,7 @@
 //   new ClientPorts   the port of --listen-metrics-urls answers from now on, so that a kubelet sees
 //                     a living process whatever the other members do
 //   open(member)      the member takes part in raft: health and metrics come from it
+//                     if it finds no majority in some seconds, its console tells why
 //   serve()           the member has joined the cluster: clients are served
 
 import { Api } from "../../api/api.ts";
@@ -16,7 +17,7 @@ import {
 import type { Metric } from "../../api/metrics/exposition.ts";
 import { memberMetrics } from "../../api/metrics/metrics.ts";
 import { pushAll } from "../../base/lists.ts";
-import type { Clock } from "../../io/io.ts";
+import type { Clock, Timer } from "../../io/io.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { JsonGateway } from "../../net/gateway/gateway.ts";
@@ -60,6 +61,11 @@ const RESERVED_DESCRIPTORS = 150;
 /** Pages of other sites must not read the metrics, so this port sends no CORS headers. */
 const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 
+/** A start in a cluster that has its majority takes less than this. */
+const CONSOLE_AFTER_MS = 3000;
+/** The request for the console's page, and those that the page makes. */
+const CONSOLE_REQUEST = /^GET \/console\b|\r\nquorate-console:/i;
+
 /** TLS state shared by all ports of the member. */
 export interface Security {
   /** TLS options of the client ports. */
@@ -78,7 +84,7 @@ interface ClientPortsParts {
   readonly auditFile: AuditFile | undefined;
 }
 
-type ServedParts = Pick<ClientServerOptions, "methods" | "http" | "access"> & {
+type ServedParts = Pick<ClientServerOptions, "methods" | "http" | "access" | "admitsOnly"> & {
   readonly grpcMetrics: GrpcMetrics;
 };
 
@@ -91,8 +97,9 @@ export class ClientPorts {
   readonly held: SharedBudget;
   readonly #disks: DiskWatch;
   #probes: HttpHandler;
-  /** Starts the client servers. Set by `open`. */
-  #serve: (() => void) | undefined;
+  /** Starts the client servers. Set from `open` until it is called. */
+  #serve: ((admitsOnly?: RegExp) => void) | undefined;
+  #consoleTimer: Timer | undefined;
 
   constructor(parts: ClientPortsParts) {
     const { ports, security, auditFile, clock } = parts;
@@ -161,11 +168,19 @@ export class ClientPorts {
     const audit = this.#audit;
     const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
     const methods = tracing === undefined ? audited : tracing.trace(audited);
-    this.#serve = () => this.#serveClients({ methods, http, grpcMetrics, access });
+    this.#serve = (admitsOnly) => {
+      this.#serve = undefined;
+      this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
+    };
+    // A member that has never served clients does not know yet whether they need a login.
+    if (page === undefined || member.members.find(member.id)?.clientUrls[0] === undefined) return;
+    this.#consoleTimer = clock.after(CONSOLE_AFTER_MS, () => this.#serve?.(CONSOLE_REQUEST));
   }
 
   serve(): void {
     this.#serve?.();
+    for (const server of this.#servers) server.admitAll();
+    this.#logTraffic();
   }
 
   /** Returns what the member cannot know of its process and machine. */
@@ -190,6 +205,7 @@ export class ClientPorts {
 
   /** Closes the ports. Calls in progress get up to `graceMs` to finish. */
   async close(graceMs: number): Promise<void> {
+    this.#consoleTimer?.cancel();
     this.#parts.security.expiry.close();
     await Promise.all(this.#servers.map((server) => server.close(graceMs)));
     this.#parts.auditFile?.close();
@@ -213,13 +229,13 @@ export class ClientPorts {
     if (hasOwnHttp) {
       this.#newServer({ ...web, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
     }
-    this.#logTraffic(client.addresses, traffic);
   }
 
-  #logTraffic(addresses: readonly string[], traffic: string): void {
+  #logTraffic(): void {
     const { config, log } = this.#parts.loaded;
+    const traffic = config.listenClientHttpUrls.length > 0 ? "grpc" : "grpc+http";
     config.listenClientUrls.forEach((url, at) => {
-      const fields = { traffic, address: addresses[at] ?? url.host };
+      const fields = { traffic, address: this.#parts.ports.client[at]?.address ?? url.host };
       if (isSecure(url)) log.info("serving client traffic securely", fields);
       else {
         log.info("serving client traffic insecurely; this is strongly discouraged!", fields);

@@ -45,6 +45,8 @@ interface TlsAcceptorOptions {
   /** If true, a client's certificate must be valid for the address that the client calls from. */
   readonly checksCaller: boolean;
   /** Shared by all ports of a process. */
+  /** Reports whether a client that speaks both versions of HTTP, as browsers do, gets 1.1. */
+  readonly prefersHttp1?: () => boolean;
   readonly handshakes: HandshakeQueue;
   onSecure(socket: TLSSocket): void;
   /** Called after a refused connection has been logged. */
@@ -150,7 +152,12 @@ export class TlsAcceptor {
       secureContext: this.#context.current(),
       // Members use HTTP/1.1 among themselves. etcd offers h2 as well, and curl then gets no
       // answer.
-      ALPNProtocols: endpoint === "peer" ? ["http/1.1"] : ["h2", "http/1.1"],
+      ALPNProtocols:
+        endpoint === "peer"
+          ? ["http/1.1"]
+          : this.#options.prefersHttp1?.()
+            ? ["http/1.1", "h2"]
+            : ["h2", "http/1.1"],
       requestCert: this.#demands,
       rejectUnauthorized: this.#demands,
     }) as ServerSocket;

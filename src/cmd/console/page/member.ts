@@ -86,7 +86,11 @@ export async function* stream<T>(method: string, body: object, quietMs: number):
 
 async function send(method: string, body: object, signal: AbortSignal): Promise<Response> {
   const token = login.peek()?.token;
-  const headers: HeadersInit = token === undefined ? {} : { Authorization: token };
+  // A member that has not found the others yet responds only to requests with the first one.
+  const headers = {
+    "Quorate-Console": "1",
+    ...(token === undefined ? {} : { Authorization: token }),
+  };
   // Relative, for proxies that serve the member below a path of their own.
   const sent = fetch(`v3/${method}`, {
     method: "POST",

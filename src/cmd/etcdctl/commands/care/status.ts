@@ -30,7 +30,7 @@ const PATIENCE_MS = 1500;
 
 const SILENCE =
   "no endpoint responds. Start the members: one that has started responds when it has found most " +
-  "of the others. See docs/operate/lost-majority.md";
+  "of the others; until then only its page /console does. See docs/operate/lost-majority.md";
 
 /** The member works, but does not tell this user. */
 const REFUSALS: readonly Code[] = [
