@@ -11,7 +11,7 @@
 
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
-import { FairLines } from "../base/fair-lines.ts";
+import { FairQueue } from "../base/fair-queue.ts";
 import type { Logger } from "../base/log.ts";
 import { Counter } from "../base/metrics.ts";
 import { every } from "../io/every.ts";
@@ -96,7 +96,7 @@ export class ClientServer {
   readonly #listeners: Listener[] = [];
   readonly #connections = new Set<Http2Connection>();
   /** Every accepted connection, including those in a TLS handshake or speaking HTTP/1.1. */
-  readonly #sockets = new FairLines<Socket>();
+  readonly #sockets = new FairQueue<Socket>();
   /** Sockets whose protocol is not known yet, with their deadlines. */
   readonly #undecided = new Map<Socket, number>();
   #admitsOnly: RegExp | undefined;

@@ -69,7 +69,7 @@ import { Compactor } from "./space/compactor.ts";
 import { MemoryRoom, type ProcessMemory } from "./space/memory-room.ts";
 import { SpaceAlarm, StoreRoom } from "./space/store-room.ts";
 import { type Booted, boot } from "./start/boot.ts";
-import { WatchFeed } from "./watch-feed.ts";
+import { WatchScheduler } from "./watch-scheduler.ts";
 
 /** Delay between a member's removal and its stop, as in etcd. */
 const REMOVED_DELAY_MS = 1000;
@@ -113,7 +113,7 @@ export class Member {
   /** Tells how much memory is used and refuses new keys when there is none left. */
   readonly memory: MemoryRoom;
   readonly watch: WatchableStore;
-  readonly watchFeed: WatchFeed;
+  readonly watchScheduler: WatchScheduler;
   /** Monitors who fills the store, and compacts and defragments it. */
   readonly care: Care;
   /** Tells whether the cluster is well. */
@@ -195,8 +195,8 @@ export class Member {
     this.#snapshots = new LogSnapshots(kit);
     this.#publisher = newPublisher(kit, parts.onReady);
     this.#autoCompactor = newAutoCompactor(kit);
-    this.watch = newWatchableStore(kit, this.header, () => this.watchFeed.wake());
-    this.watchFeed = newWatchFeed(kit, this.watch);
+    this.watch = newWatchableStore(kit, this.header, () => this.watchScheduler.wake());
+    this.watchScheduler = newWatchScheduler(kit, this.watch);
     const { program, hasher } = parts;
     this.care = new Care({ ...parts, ...kit, room, watch: this.watch });
     this.auth = new Authentication({ ...kit, hasher });
@@ -441,7 +441,7 @@ export class Member {
     this.#snapshots.stop();
     this.#indexSaver.stop();
     this.#publisher.stop();
-    this.watchFeed.stop();
+    this.watchScheduler.stop();
     this.leaseClock.stop();
     this.#peers.stop();
     this.duties.stop();
@@ -478,10 +478,18 @@ export class Member {
   }
 
   #newCallbacks(kit: Kit & Pick<LoopCallbacksParts, "timeouts" | "sender">): LoopCallbacks {
-    const { leaseClock, compactor, duties, care, watch, watchFeed } = this;
+    const { leaseClock, compactor, duties, care, watch, watchScheduler } = this;
     return new LoopCallbacks({
       ...kit,
-      ...{ leaseClock, compactor, duties, care, watch, watchFeed, indexSaver: this.#indexSaver },
+      ...{
+        leaseClock,
+        compactor,
+        duties,
+        care,
+        watch,
+        watchScheduler,
+        indexSaver: this.#indexSaver,
+      },
       spaceAlarm: this.#spaceAlarm,
       peers: this.#peers,
       publisher: this.#publisher,
@@ -566,10 +574,10 @@ function newWatchableStore(
   return new WatchableStore({ mvcc: state.mvcc, header, term, fragmentBytes, onWork });
 }
 
-function newWatchFeed(kit: Kit, store: WatchableStore): WatchFeed {
+function newWatchScheduler(kit: Kit, store: WatchableStore): WatchScheduler {
   const random = kit.random.fork("watch");
   const progressNotifyMs = kit.options.watchProgressNotifyMs;
-  return new WatchFeed({ ...kit, random, store, progressNotifyMs });
+  return new WatchScheduler({ ...kit, random, store, progressNotifyMs });
 }
 
 function newLeaseClock(kit: Kit, auth: Authentication): LeaseClock {
@@ -602,7 +610,7 @@ interface LoopCallbacksParts extends Kit {
   readonly duties: ClusterDuties;
   readonly care: Care;
   readonly watch: WatchableStore;
-  readonly watchFeed: WatchFeed;
+  readonly watchScheduler: WatchScheduler;
   /** The commit index last written to the log. */
   readonly handedCommit: () => number;
   /** Called after a batch of responses: the connections can write them now. */
@@ -685,10 +693,10 @@ class LoopCallbacks implements LoopHooks {
   }
 
   applied(): void {
-    const { reads, duties, watchFeed, care, spaceAlarm, onAnswered } = this.#parts;
+    const { reads, duties, watchScheduler, care, spaceAlarm, onAnswered } = this.#parts;
     reads.answerApplied();
     duties.answerApplied();
-    watchFeed.deliver();
+    watchScheduler.deliver();
     care.checkAfterApply();
     spaceAlarm.endRemoved();
     onAnswered();

@@ -352,8 +352,8 @@ function healthMetrics(health: MetricParts["health"], guard: MetricParts["guard"
 
 // Metrics of watchers and leases. Names that begin with quorate are ours.
 
-function watchMetrics({ watch, watchFeed }: Member): Metric[] {
-  const m = watchFeed.metrics;
+function watchMetrics({ watch, watchScheduler }: Member): Metric[] {
+  const m = watchScheduler.metrics;
   return [
     ...counters({
       etcd_debugging_mvcc_events_total: ["Events sent to watchers.", () => watch.eventsSent],

@@ -96,7 +96,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       this.#hold([...this.#held, { request, sizeBytes: end - start }]);
     }
     const tookMs = this.#member.clock.monotonicMs() - beganMs;
-    this.#member.watchFeed.metrics.controlSeconds.observe(tookMs / 1000);
+    this.#member.watchScheduler.metrics.controlSeconds.observe(tookMs / 1000);
   }
 
   get ranges(): WatchStream["watchers"] {
@@ -228,8 +228,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   }
 
   #scheduleProgress(): void {
-    const { clock, watchFeed } = this.#member;
-    this.#timer = clock.after(watchFeed.nextProgressMs(), () => {
+    const { clock, watchScheduler } = this.#member;
+    this.#timer = clock.after(watchScheduler.nextProgressMs(), () => {
       this.#isProgressWanted = false;
       this.#notifyProgress(this.stream.watchers.values());
     });
@@ -240,7 +240,7 @@ class WatchCall implements StreamHandler, JudgedCall {
    * notification, some thousand per turn.
    */
   #notifyProgress(watchers: Iterator<Watcher>): void {
-    const { watch, watchFeed, clock } = this.#member;
+    const { watch, watchScheduler, clock } = this.#member;
     const beganMs = clock.monotonicMs();
     watch.flush();
     let isDone = false;
@@ -249,7 +249,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       if (next.done === true) isDone = true;
       else this.#notify(next.value);
     }
-    watchFeed.metrics.progressSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
+    watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
     if (!isDone) {
       clock.endOfTurn(() => this.#notifyProgress(watchers));
       return;

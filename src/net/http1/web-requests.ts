@@ -4,7 +4,7 @@
 // A page of metrics takes milliseconds, and thousands of requests may arrive together. So requests
 // to the plain endpoints share a slice of each turn, and networks take turns in it.
 
-import { FairLines } from "../../base/fair-lines.ts";
+import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { jobsOf } from "../../io/job-queue.ts";
@@ -39,7 +39,7 @@ const GO_BUFFER_BYTES = 2048;
 export class WebRequests {
   readonly #options: WebOptions;
   /** Requests to the plain endpoints that wait for their turn, by network. */
-  readonly #waiting = new FairLines<() => void>();
+  readonly #waiting = new FairQueue<() => void>();
   #isArmed = false;
 
   constructor(options: WebOptions) {

@@ -2,7 +2,7 @@
 // can send it. All connections share one queue: a stream that has sent a part goes to the end, so a
 // hundred large responses progress at the same pace.
 //
-//   window open, socket has room ──► line ──(a turn's worth)──► sender.feed ──┐
+//   window open, socket has room ─► queue ──(a turn's worth)──► sender.feed ──┐
 //        ▲                                                                    │
 //        └──────── window update, bytes taken by the kernel ◄─────────────────┘
 //
@@ -10,6 +10,7 @@
 // A client that does not read costs almost nothing, because without a window no part is built for
 // it. After a minute its stream is reset, because the revision that it reads is kept for it.
 
+import { Fifo } from "../../base/fifo.ts";
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
@@ -43,8 +44,7 @@ export class ResponseScheduler {
   readonly #clock: Clock;
   /** When each stream last produced a part. */
   readonly #fedMs = new Map<Http2Stream, number>();
-  #line: Waiting[] = [];
-  #next = 0;
+  readonly #queue = new Fifo<Waiting>();
   #isArmed = false;
 
   constructor(clock: Clock, limitBytes: number) {
@@ -72,7 +72,7 @@ export class ResponseScheduler {
 
   /** Queues a stream that can take a part now. */
   want(feeder: ResponseFeeder, stream: Http2Stream): void {
-    this.#line.push({ feeder, stream });
+    this.#queue.push({ feeder, stream });
     this.#arm();
   }
 
@@ -90,7 +90,7 @@ export class ResponseScheduler {
   }
 
   #arm(): void {
-    if (this.#isArmed || this.#next === this.#line.length) return;
+    if (this.#isArmed || this.#queue.length === 0) return;
     this.#isArmed = true;
     this.#clock.endOfTurn(this.#turn);
   }
@@ -101,14 +101,10 @@ export class ResponseScheduler {
     let left = LARGE_RESPONSE_TURN_BYTES;
     // A part of short KeyValues takes much longer than one of large ones.
     const untilMs = this.#clock.monotonicMs() + SLICE_MS;
-    while (left > 0 && this.#next < this.#line.length) {
+    while (left > 0 && this.#queue.length > 0) {
       const isShort = this.usedBytes > this.limitBytes;
       const partBytes = isShort ? LARGE_RESPONSE_PART_BYTES / 4 : LARGE_RESPONSE_PART_BYTES;
-      const { feeder, stream } = this.#line[this.#next++]!;
-      if (this.#next === this.#line.length) {
-        this.#line = [];
-        this.#next = 0;
-      }
+      const { feeder, stream } = this.#queue.shift();
       const bytes = feeder.feed(stream, partBytes);
       if (bytes < 0) continue;
       const nowMs = this.#clock.monotonicMs();

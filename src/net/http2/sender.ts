@@ -4,7 +4,7 @@
 //           HEADERS and trailers in one go: | 9 | 88 bf | 9 | 0 length | message … | 9 | be |
 //   queued  it does not fit, or earlier data of the stream waits: it gets a buffer of its own, and
 //           `SendQueue` sends it frame by frame as windows allow, with the streams taking turns
-//   fed     it is too large to be built at once: `ResponseFeed` sends it part by part
+//   fed     it is too large to be built at once: `PartSender` sends it part by part
 //
 // Header blocks are encoded when written, as HPACK requires.
 
@@ -42,7 +42,7 @@ export class Http2Sender {
   readonly #owner: SenderOwner;
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
-  readonly #feed: ResponseFeed;
+  readonly #feed: PartSender;
   #reservedFor: Http2Stream | null = null;
   #reservedBytes = 0;
   #isDirect = false;
@@ -59,7 +59,7 @@ export class Http2Sender {
     this.#owner = owner;
     this.#frames = new FrameWriter(output, outbox);
     this.#queue = new SendQueue(this.#frames, outbox, goOn);
-    this.#feed = new ResponseFeed(this.#frames, this.#queue, responses, goOn);
+    this.#feed = new PartSender(this.#frames, this.#queue, responses, goOn);
     this.buffer = output.bytes;
   }
 
@@ -219,7 +219,7 @@ export class Http2Sender {
   addStreamWindow(stream: Http2Stream, bytes: number): boolean {
     if (!this.#frames.addStreamWindow(stream, bytes)) return false;
     if (stream.isQueued || stream.unsentResponse !== null) {
-      this.#queue.lineUp(stream);
+      this.#queue.enqueue(stream);
       this.#queue.pump();
     }
     return true;
@@ -594,17 +594,17 @@ function writeHeaders(
 }
 
 // Data that waits for a window or for the socket. The streams of a connection take turns: the first
-// one in line sends one frame and goes to the end, as long as the windows and the socket have room.
-// A stream whose own window is shut waits in a second line. After a slice of time the others go on
+// one sends one frame and goes to the end, as long as the windows and the socket have room.
+// A stream whose own window is shut waits in a second queue. After a slice of time the others go on
 // in a later turn, in turn with other long work.
 
 class SendQueue {
   readonly #frames: FrameWriter;
   readonly #outbox: Outbox;
   readonly #onEmpty: (stream: Http2Stream) => void;
-  readonly #line = new Line();
+  readonly #ready = new StreamQueue();
   /** Streams that wait for their own windows. */
-  readonly #shut = new Line();
+  readonly #shut = new StreamQueue();
   /** What the queued data of all streams costs. */
   #heldBytes = 0;
   /** True inside `pump`, and while the rest of its work waits for a later turn. */
@@ -638,18 +638,18 @@ class SendQueue {
     else backlog.last.next = data;
     backlog.last = data;
     backlog.sizeBytes += bytes.length;
-    this.lineUp(stream);
+    this.enqueue(stream);
   }
 
-  /** Puts a stream that can send at the end of the line. */
-  lineUp(stream: Http2Stream): void {
+  /** Puts a stream that can send at the end of the queue. */
+  enqueue(stream: Http2Stream): void {
     const backlog = backlogOf(stream);
     if (backlog.isWaiting) {
       if (!backlog.isShut) return;
       backlog.leave();
     }
     backlog.isShut = false;
-    this.#line.add(backlog);
+    this.#ready.add(backlog);
   }
 
   /** Lets a stream wait until its own window opens. */
@@ -662,7 +662,7 @@ class SendQueue {
 
   /** The windows of all streams have grown. */
   openAll(): void {
-    this.#line.append(this.#shut);
+    this.#ready.append(this.#shut);
     this.pump();
   }
 
@@ -673,7 +673,7 @@ class SendQueue {
     const { clock } = this.#outbox;
     let untilMs = 0;
     while (this.#frames.windowBytes > 0 && !this.#frames.output.isBacklogged) {
-      const backlog = this.#line.takeFirst();
+      const backlog = this.#ready.takeFirst();
       if (backlog === null) break;
       untilMs ||= clock.monotonicMs() + SLICE_MS;
       this.#sendSome(backlog.stream, backlog);
@@ -739,7 +739,7 @@ class SendQueue {
       if (data.next === null) backlog.last = null;
     }
     this.#frames.touch();
-    if (backlog.first !== null) this.lineUp(stream);
+    if (backlog.first !== null) this.enqueue(stream);
     else this.#onEmpty(stream);
     this.#checkDrained(backlog);
   }
@@ -891,11 +891,11 @@ function endRest(one: Resting): void {
   one.onRested();
 }
 
-// The queued data of a stream, and lines of streams that wait. A line is a ring with one fixed
-// member, so a stream leaves its line, and a whole line joins another one, in a few steps: a client
-// may have 65,536 streams wait, and change all their windows with one frame.
+// The queued data of a stream, and queues of streams that wait. A queue is a ring with one fixed
+// member, so a stream leaves its queue, and a whole queue joins another one, in a few steps: a
+// client may have 65,536 streams wait, and change all their windows with one frame.
 //
-//   ┌─► line ◄─► stream 7 ◄─► stream 3 ◄─► stream 9 ◄─┐
+//   ┌─► queue ◄─► stream 7 ◄─► stream 3 ◄─► stream 9 ◄─┐
 //   └─────────────────────────────────────────────────┘
 
 interface QueuedData {
@@ -936,7 +936,7 @@ export class Backlog extends Place {
   }
 }
 
-class Line extends Place {
+class StreamQueue extends Place {
   add(one: Backlog): void {
     one.previous = this.previous;
     one.next = this;
@@ -951,8 +951,8 @@ class Line extends Place {
     return first;
   }
 
-  /** Moves all streams of `other` to the end of this line. */
-  append(other: Line): void {
+  /** Moves all streams of `other` to the end of this queue. */
+  append(other: StreamQueue): void {
     if (!other.isWaiting) return;
     const { next: first, previous: last } = other;
     other.next = other.previous = other;
@@ -1041,7 +1041,7 @@ export interface UnsentResponse {
   leftBytes: number;
 }
 
-class ResponseFeed implements ResponseFeeder {
+class PartSender implements ResponseFeeder {
   readonly #frames: FrameWriter;
   readonly #queue: SendQueue;
   readonly #responses: ResponseScheduler;
@@ -1060,7 +1060,7 @@ class ResponseFeed implements ResponseFeeder {
     this.#responses = responses;
     this.#onComplete = onComplete;
     this.#account = new ResponseAccount(responses, frames.output, (streams) => {
-      for (const stream of streams) queue.lineUp(stream);
+      for (const stream of streams) queue.enqueue(stream);
       queue.pump();
     });
   }
@@ -1074,7 +1074,7 @@ class ResponseFeed implements ResponseFeeder {
     this.#account.begin(stream);
   }
 
-  /** Asks for a turn, unless the socket has too much; then the stream lines up later. */
+  /** Asks for a turn, unless the socket has too much; then the stream is queued later. */
   want(stream: Http2Stream): void {
     if (!this.#account.isBlocked(stream)) this.#responses.want(this, stream);
   }
@@ -1088,7 +1088,7 @@ class ResponseFeed implements ResponseFeeder {
     }
     const frames = this.#frames;
     if (frames.windowBytes <= 0) {
-      this.#queue.lineUp(stream);
+      this.#queue.enqueue(stream);
       return -1;
     }
     const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
@@ -1106,7 +1106,7 @@ class ResponseFeed implements ResponseFeeder {
     const sent = frames.writeLargeData(stream, part);
     if (leftBytes === 0) this.end(stream);
     if (sent < part.length) this.#queue.add(stream, part.slice(sent));
-    else if (leftBytes > 0) this.#queue.lineUp(stream);
+    else if (leftBytes > 0) this.#queue.enqueue(stream);
     else this.#onComplete(stream);
     frames.flush();
     this.#account.settle();

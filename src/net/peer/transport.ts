@@ -8,7 +8,7 @@
 
 import type { Socket } from "node:net";
 import { assert } from "../../base/assert.ts";
-import { FairLines } from "../../base/fair-lines.ts";
+import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
 import type {
   Clock,
@@ -72,7 +72,7 @@ export class PeerTransport implements Network, PeerDirectory {
   readonly #remotes = new Map<bigint, Remote>();
   readonly #sockets = new Set<Socket>();
   /** Those that count towards `CALLERS_MAX`, by the addresses at their other ends. */
-  readonly #callers = new FairLines<string>();
+  readonly #callers = new FairQueue<string>();
   readonly #callerSockets = new Map<string, Socket>();
   #context: PeerContext | null = null;
   #server: PeerServer | null = null;

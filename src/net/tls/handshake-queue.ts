@@ -12,7 +12,7 @@
 // does not lock out the others.
 
 import type { Socket } from "node:net";
-import { FairLines } from "../../base/fair-lines.ts";
+import { FairQueue } from "../../base/fair-queue.ts";
 import { Counter } from "../../base/metrics.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
@@ -58,10 +58,10 @@ export class HandshakeQueue {
   readonly #limits: { readonly waiting: number; readonly underWay: number };
   /** Returns the seconds that the thread has worked since the start, without handshakes. */
   readonly #workedSeconds: () => number;
-  readonly #waiting = new FairLines<Handshake>();
+  readonly #waiting = new FairQueue<Handshake>();
   /** Waiting handshakes whose first message has arrived. */
-  readonly #ready = new FairLines<Handshake>();
-  readonly #underWay = new FairLines<Handshake>();
+  readonly #ready = new FairQueue<Handshake>();
+  readonly #underWay = new FairQueue<Handshake>();
   /** All handshakes in order of arrival, so the first ones time out first. */
   readonly #all = new Set<Handshake>();
   #isScheduled = false;
@@ -151,8 +151,8 @@ export class HandshakeQueue {
     return workedMs > (this.#clock.monotonicMs() - this.#last.atMs) * BUSY_SHARE;
   }
 
-  #evictFrom(lines: FairLines<Handshake>): void {
-    const handshake = lines.evict();
+  #evictFrom(queue: FairQueue<Handshake>): void {
+    const handshake = queue.evict();
     if (handshake === undefined) return;
     this.evicted.add();
     this.#refuse(handshake, "too many handshakes");

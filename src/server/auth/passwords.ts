@@ -1,6 +1,6 @@
 // Checks and hashes passwords with bcrypt, which is slow on purpose: 50 ms and more. To keep logins
 // from delaying other requests, bcrypt runs elsewhere (`PasswordHasher`), one job at a time, with a
-// bounded queue (base/fair-lines.ts). Hosts take turns, so that a client that guesses passwords
+// bounded queue (base/fair-queue.ts). Hosts take turns, so that a client that guesses passwords
 // only delays its own host.
 //
 //   verified before? ─► a keyed hash in memory confirms it, in microseconds
@@ -10,7 +10,7 @@
 // response takes the same time.
 
 import { createHmac } from "node:crypto";
-import { FairLines } from "../../base/fair-lines.ts";
+import { FairQueue } from "../../base/fair-queue.ts";
 import type { Random } from "../../io/io.ts";
 import { type Accounts, noPasswordUser } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -63,7 +63,7 @@ export class Passwords {
   /** Calls that wait for the same check: same user, password and hash. */
   readonly #asked = new Map<string, PasswordDone[]>();
   /** Queued jobs by host. */
-  readonly #waiting = new FairLines<Job>();
+  readonly #waiting = new FairQueue<Job>();
   #isBusy = false;
 
   constructor(parts: PasswordsParts) {

@@ -8,7 +8,7 @@
 //   renew       POST <leader>/leases            a LeaseKeepAliveRequest
 //   timeToLive  POST <leader>/leases/internal   a LeaseInternalRequest
 
-import { FairLines } from "../../base/fair-lines.ts";
+import { FairQueue } from "../../base/fair-queue.ts";
 import type { Clock, Network, PeerResponse } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { Members } from "../../state/members.ts";
@@ -100,7 +100,7 @@ interface RemoteTimeToLive {
 export class LeaseForwarding {
   readonly #parts: LeaseForwardingParts;
   /** Requests that wait, by client. */
-  readonly #waiting = new FairLines<Waiting>();
+  readonly #waiting = new FairQueue<Waiting>();
   #inProgress = 0;
   #isStopped = false;
 

@@ -7,7 +7,7 @@ import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { ServerMetrics } from "../server-metrics.ts";
-import { Proposals, UNCOMMITTED_BYTES_MAX, WaitingRoom } from "./proposals.ts";
+import { Proposals, UNCOMMITTED_BYTES_MAX, WaiterRing } from "./proposals.ts";
 
 type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
 
@@ -105,7 +105,7 @@ test("a request that was lost with its leader fails soon after the next one has 
   assert.deepEqual(failed, [`lost: ${Errors.TimeoutDueToLeaderFail.message}`]);
 });
 
-describe("WaitingRoom", () => {
+describe("WaiterRing", () => {
   it("behaves like a Map for any order of responses and any gaps between ids", () => {
     const step = fc.oneof(
       fc.record({ kind: fc.constant("add" as const), gap: fc.integer({ min: 1, max: 700 }) }),
@@ -113,7 +113,7 @@ describe("WaitingRoom", () => {
     );
     fc.assert(
       fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, isFar) => {
-        const room = new WaitingRoom<object>();
+        const room = new WaiterRing<object>();
         const model = new Map<number, object>();
         let id = isFar ? 2 ** 47 + 123 : 0;
         for (const step of steps) {
@@ -139,7 +139,7 @@ describe("WaitingRoom", () => {
   });
 
   it("finds no waiter before the first id or after the last", () => {
-    const room = new WaitingRoom<string>();
+    const room = new WaiterRing<string>();
     assert.equal(room.get(5), undefined);
     room.add(5000, "a");
     assert.equal(room.get(5000 - 1024), undefined);

@@ -128,7 +128,7 @@ export class Proposals {
   readonly #timeouts: Pick<Timeouts, "reason">;
   readonly #ids: RequestIds;
   readonly #slab = new EntrySlab();
-  readonly #waiting = new WaitingRoom<Waiter>();
+  readonly #waiting = new WaiterRing<Waiter>();
   readonly #failures: DueResponses<Failure>;
   readonly #room: Room;
   /** Requests held while there is no leader, or it transfers its leadership, and their size. */
@@ -409,7 +409,7 @@ export class Proposals {
 /** Initial number of slots: more than a busy member has clients. The ring grows by doubling. */
 const SLOTS_MIN = 1024;
 
-export class WaitingRoom<Waiter> {
+export class WaiterRing<Waiter> {
   #slots: (Waiter | undefined)[] = emptySlots(SLOTS_MIN);
   /** No id below this one has a waiter. */
   #tail = 0;

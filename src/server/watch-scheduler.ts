@@ -44,7 +44,7 @@ class WatchMetrics {
   readonly progressSeconds: Histogram = newHistogram();
 }
 
-export class WatchFeed {
+export class WatchScheduler {
   readonly metrics: WatchMetrics = new WatchMetrics();
   readonly #clock: Clock;
   readonly #random: Random;

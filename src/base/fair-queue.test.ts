@@ -1,0 +1,30 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FairQueue } from "./fair-queue.ts";
+
+test("owners take turns, and the newest item of each comes first", () => {
+  const queues = new FairQueue<number>();
+  for (const item of [1, 2, 3]) queues.add("greedy", item);
+  queues.add("modest", 4);
+  assert.deepEqual([queues.next(), queues.next(), queues.next(), queues.next()], [3, 4, 2, 1]);
+  assert.deepEqual([queues.next(), queues.size], [undefined, 0]);
+});
+
+test("the owner with the most items loses its oldest one", () => {
+  const queues = new FairQueue<number>();
+  queues.add("modest", 1);
+  for (const item of [2, 3, 4]) queues.add("greedy", item);
+  assert.deepEqual([queues.evict(), queues.evict(), queues.size], [2, 3, 2]);
+  assert.equal(queues.delete("modest", 1), true);
+  assert.equal(queues.delete("modest", 1), false);
+  assert.deepEqual([queues.evict(), queues.evict()], [4, undefined]);
+});
+
+test("an owner's items may also be taken in their order, and its newest one evicted", () => {
+  const queues = new FairQueue<number>();
+  for (const item of [1, 2, 3]) queues.add("greedy", item);
+  for (const item of [4, 5]) queues.add("modest", item);
+  assert.deepEqual([queues.evictNewest("modest"), queues.evictNewest("modest")], [3, 5]);
+  assert.deepEqual([queues.nextOldest(), queues.nextOldest(), queues.nextOldest()], [1, 4, 2]);
+  assert.deepEqual([queues.nextOldest(), queues.evictNewest("modest")], [undefined, undefined]);
+});
