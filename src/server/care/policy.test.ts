@@ -82,6 +82,19 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     { ...at80, windowRevision: 0, writtenBytesPerMs: MB / 20 },
     { action: "compact", isUrgent: true },
   ],
+  [
+    "… sooner in a large store, whose first compaction will take long",
+    {
+      ...{
+        quotaBytes: 2000 * MB,
+        fileBytes: 1500 * MB,
+        inUseBytes: 1500 * MB,
+        historyBytes: 1300 * MB,
+      },
+      ...{ windowRevision: 0, writtenBytesPerMs: MB / 50 },
+    },
+    { action: "compact", isUrgent: true },
+  ],
   ["… more, if more is older than the window", at96, { action: "compact", revision: 9_000 }],
   ["… past recent readers", { ...at96, windowRevision: 0, readRevision: 5 }, { revision: 2_500 }],
   ["… not past a watcher", { ...at96, windowRevision: 0, watchedRevision: 900 }, { revision: 900 }],

@@ -35,6 +35,8 @@ const URGENT_WIN = 0.2;
  */
 const COMPACTION_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
+/** A compaction hashes all values, with a ninth of the thread: 100 MB a second. */
+const COMPACTION_MS_PER_BYTE = 1e-5;
 /** The next compaction may take longer than the last, and clients may write faster. */
 const RESERVE_FACTOR = 2;
 /**
@@ -197,8 +199,9 @@ function decideCompaction(figures: Figures): Decision {
 
 /** Returns the share of the quota that must be free when an urgent compaction begins. */
 function reserveOf(figures: Figures): number {
-  const { compactionMs, recordCount, writtenBytesPerMs } = figures;
-  const expectedMs = compactionMs || COMPACTION_MS + COMPACTION_MS_PER_RECORD * recordCount;
+  const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = figures;
+  const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
+  const expectedMs = compactionMs || COMPACTION_MS + readMs;
   const share = (RESERVE_FACTOR * writtenBytesPerMs * expectedMs) / quotaOf(figures);
   return Math.min(1 - FIRST_WATERMARK, Math.max(1 - LAST_WATERMARK, share));
 }
