@@ -171,7 +171,7 @@ const RWF_NOWAIT = 8;
 const vector = new BigUint64Array(new ArrayBuffer(16));
 /** Without that flag, a read that takes longer than this has waited for the disk. */
 const SLOW_READ_MS = 1;
-/** Then nothing counts as cached for this many times as long, so such reads take a tenth at most. */
+/** Then nothing counts as cached for this many times as long: such reads take a tenth at most. */
 const COLD_FACTOR = 9;
 
 function findPreadv2(): LibcFunction | null {

@@ -98,7 +98,7 @@ export class PartsReader {
   }
 
   /**
-   * Returns the next part, which the caller may keep, or undefined when there is none that is sound.
+   * Returns the next part, which the caller may keep, or undefined if there is none that is sound.
    */
   next(): Uint8Array | undefined {
     const header = new Uint8Array(HEADER_BYTES);

@@ -125,7 +125,7 @@ export class FanOut {
 
   /**
    * Encodes the pending events into immutable pieces, instead of sending them. A piece has at most
-   * `pieceBytes`, unless it is a single event. The events stay pending if previous KeyValues have to
+   * `pieceBytes`, unless it is a single event. Events stay pending if previous KeyValues have to
    * come from the disk.
    */
   encode(
