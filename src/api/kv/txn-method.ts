@@ -385,7 +385,9 @@ function read(member: Member, call: UnaryCall, bytes: Uint8Array): void {
     answer();
     return;
   }
-  mvcc.pins.add(job.revision);
+  // Its later ranges may ask for any revision that is not compacted yet.
+  const { compactRevision } = mvcc;
+  mvcc.pins.add(compactRevision);
   const pinned = {
     step: () => job.step(),
     get heldBytes() {
@@ -393,7 +395,7 @@ function read(member: Member, call: UnaryCall, bytes: Uint8Array): void {
     },
     close: () => {
       job.close();
-      mvcc.pins.remove(job.revision);
+      mvcc.pins.remove(compactRevision);
     },
   };
   runForCall(member, call, METHOD, pinned, answer);
