@@ -7,6 +7,7 @@ import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/requests/fault.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
+import { Errors } from "../../wire/errors.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
 import {
@@ -188,7 +189,9 @@ class RangeFlow implements ResponseSource {
   /** Aborts the response because a snapshot is about to replace the database. */
   revoke(): void {
     this.close();
-    this.#abandon?.();
+    // While the range is measured nothing has been sent; clients retry a read after this error.
+    if (this.#abandon === undefined) this.#call.fail(Errors.Timeout);
+    else this.#abandon();
   }
 
   next(maxBytes: number): Uint8Array {
