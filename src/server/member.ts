@@ -667,7 +667,7 @@ class LoopCallbacks implements LoopHooks {
   }
 
   afterPrefetch(task: () => void): void {
-    this.#parts.backend.afterPrefetch(task);
+    this.#parts.backend.afterPrefetch(task, true);
   }
 
   applySlice(): boolean {

@@ -143,7 +143,7 @@ export class WatchScheduler {
     const store = this.#store;
     if (store.isDelivering && !this.#isContinuing) {
       this.#isContinuing = true;
-      this.#backend.afterPrefetch(() => this.#clock.endOfTurn(this.#continue));
+      this.#backend.afterPrefetch(() => this.#clock.endOfTurn(this.#continue), true);
     }
     if (store.hasWork && !this.#isScheduled) {
       this.#isScheduled = true;

@@ -92,8 +92,8 @@ export class Backend {
   }
 
   /** Calls `task` when the pages that the last attempts missed are in memory; at once if none. */
-  afterPrefetch(task: () => void): void {
-    this.#queue.store.prefetcher.afterPrefetch(task);
+  afterPrefetch(task: () => void, isUrgent = false): void {
+    this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);
   }
 
   /** Copies many records, which must exist. It is an attempt: false means that some are missing. */

@@ -461,7 +461,7 @@ export class CommitJob {
       cost += value;
     } while (cost + this.tx.work * COST_NODE < STEP_COST && !prefetcher.hasMissed);
     this.#enqueue(this.tx.takeRuns());
-    prefetcher.afterPrefetch(() => this.#later(() => this.#fill()));
+    prefetcher.afterPrefetch(() => this.#later(() => this.#fill()), true);
   }
 
   #settle(): void {

@@ -36,6 +36,9 @@ export class Prefetcher implements PageSource {
   readonly #prefetch: File["prefetch"];
   /** What to fetch, and the tasks that wait for everything before them. */
   readonly #waiting = new Fifo<Fetch | (() => void)>();
+  /** Like `#waiting`, but served first. */
+  readonly #urgent = new Fifo<Fetch | (() => void)>();
+  #lastMiss: Fetch | undefined;
   /**
    * Position → length of the last fetches. These parts are read whatever the system says, so that
    * a reader gets its error if the disk cannot read them.
@@ -59,7 +62,8 @@ export class Prefetcher implements PageSource {
     const mayMiss = this.#isAttempt && this.#waiting.length < WAITING_MAX;
     if (!mayMiss || this.#isFetched(position, length)) return this.#file.read(target, position);
     if (this.#file.readCached(target, position)) return length;
-    this.#waiting.push({ position, lengthBytes: Math.max(length, FETCH_BYTES_MIN) });
+    this.#lastMiss = { position, lengthBytes: Math.max(length, FETCH_BYTES_MIN) };
+    this.#waiting.push(this.#lastMiss);
     if (!this.#isFetching) this.#fetchSome();
     throw MISS;
   }
@@ -83,12 +87,18 @@ export class Prefetcher implements PageSource {
     }
   }
 
-  /** Calls `task` when the pages that the last attempts missed are in memory; at once if none. */
-  afterPrefetch(task: () => void): void {
+  /**
+   * Calls `task` when the pages that the last attempts missed are in memory; at once if none. An
+   * urgent task, one that all clients wait for, gets the last of them ahead of other readers.
+   */
+  afterPrefetch(task: () => void, isUrgent = false): void {
     const mustWait = this.hasMissed && this.#isFetching;
     this.hasMissed = false;
-    if (mustWait) this.#waiting.push(task);
-    else task();
+    if (!mustWait) task();
+    else if (isUrgent) {
+      this.#urgent.push(this.#lastMiss!);
+      this.#urgent.push(task);
+    } else this.#waiting.push(task);
   }
 
   #isFetched(position: number, lengthBytes: number): boolean {
@@ -100,8 +110,8 @@ export class Prefetcher implements PageSource {
     const fetches = new Map<number, number>();
     const ready: (() => void)[] = [];
     const later: (() => void)[] = [];
-    while (this.#waiting.length > 0 && fetches.size < FETCHES_MAX) {
-      const next = this.#waiting.shift();
+    while (this.#urgent.length + this.#waiting.length > 0 && fetches.size < FETCHES_MAX) {
+      const next = (this.#urgent.length > 0 ? this.#urgent : this.#waiting).shift();
       if (typeof next === "function") (fetches.size === 0 ? ready : later).push(next);
       else if (!this.#isFetched(next.position, next.lengthBytes)) {
         fetches.set(next.position, Math.max(next.lengthBytes, fetches.get(next.position) ?? 0));
