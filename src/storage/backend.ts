@@ -335,7 +335,6 @@ export class HashJob implements Job {
   /** Hashes about `countMax` entries. Returns true when the hash is complete. */
   step(countMax: number = STEP_ENTRIES): boolean {
     let left = countMax;
-    // A step that misses a page changes nothing in that bucket.
     this.#store.prefetcher.attempt(() => {
       while (left > 0 && this.#bucket < this.#names.length) left = this.#hashBucket(left);
     });
@@ -367,10 +366,10 @@ export class HashJob implements Job {
       this.#from,
       (bytes, keyStart, keySize, valueSize) => {
         const keyEnd = keyStart + keySize;
-        if (left <= 0) {
-          this.#from = bytes.slice(keyStart, keyEnd);
-          return false;
-        }
+        // The next step begins at this entry also if the page behind it is not in memory.
+        this.#from = bytes.slice(keyStart, keyEnd);
+        this.#crc = crc;
+        if (left <= 0) return false;
         left -= 1 + Math.floor(valueSize / ENTRY_BYTES);
         if (isMeta && SKIPPED_META_KEYS.has(latin1(bytes, keyStart, keyEnd))) return true;
         crc = crc32c(bytes, keyStart, keyEnd + valueSize, crc);
