@@ -64,6 +64,19 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
     );
 
     it(
+      "readCached fills the target from memory, and fails where the file ends",
+      withDisk((disk, root) => {
+        const file = disk.open(`${root}/a`, { mode: "create" });
+        file.writeNow(text("hello"), 0);
+        const target = text(".....");
+        assert.ok(file.readCached(target.subarray(1, 4), 2));
+        assert.deepEqual(target, text(".llo."));
+        for (const position of [1, 5, 2 ** 32]) assert.ok(!file.readCached(target, position));
+        file.close();
+      }),
+    );
+
+    it(
       "writes durably, also large pieces",
       withDisk(async (disk, root) => {
         const file = disk.open(`${root}/a`, { mode: "create", durable: true });

@@ -262,3 +262,16 @@ test("a file that cannot be closed is no backup, and the member goes on", () => 
   assert.match(bench.run(bench.backups()) ?? "", /quota exceeded/);
   assert.deepEqual(bench.names(), []);
 });
+
+test("an unreadable page fails the backup, and the member goes on", () => {
+  const bench = new Bench(1);
+  const { world } = bench.cluster;
+  const backups = bench.backups();
+  world.runFor(10_000);
+  // The first read is that of the directory's mark.
+  world.machine(1n).disk.failAt("read", 2, "EIO");
+  assert.match(bench.run(backups) ?? "", /EIO.*snap\/db/);
+  assert.deepEqual(bench.names(), []);
+  bench.write("second");
+  assert.equal(bench.run(backups), null);
+});

@@ -1,0 +1,57 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { SimWorld } from "../../test/simulation/world.ts";
+import { Prefetcher } from "./prefetcher.ts";
+
+/** Returns a prefetcher of a file that is never in memory. The test ends each fetch. */
+function cold() {
+  const { disk } = new SimWorld(1).machine(1n);
+  const file = disk.open("/db", { mode: "create" });
+  disk.isCold = true;
+  const fetches: (() => void)[] = [];
+  const prefetcher = new Prefetcher(file, (_position, _length, done) => fetches.push(done));
+  const read = (page: number) => prefetcher.read(new Uint8Array(8), page * 4096);
+  const attempt = (page: number) => prefetcher.attempt(() => read(page));
+  return { disk, fetches, prefetcher, read, attempt };
+}
+
+test("a page that was missed twice is fetched once, and the next attempt succeeds", () => {
+  const { fetches, prefetcher, attempt } = cold();
+  const results = [attempt(1), attempt(1)];
+  prefetcher.afterPrefetch(() => results.push(attempt(1)));
+  assert.deepEqual(results, [false, false]);
+  fetches.shift()!();
+  assert.deepEqual([results, fetches], [[false, false, true], []]);
+});
+
+test("four fetches run at a time, and each reader continues once with its page", () => {
+  const { fetches, prefetcher, attempt } = cold();
+  const pages = [...Array(20).keys()];
+  const continued: number[] = [];
+  for (const page of pages) {
+    attempt(page);
+    prefetcher.afterPrefetch(() => continued.push(attempt(page) ? page : -1));
+  }
+  prefetcher.afterPrefetch(() => continued.push(99));
+  assert.equal(continued.pop(), 99, "a reader that has missed nothing waits");
+  for (; fetches.length > 0; fetches.pop()!()) assert.ok(fetches.length <= 4);
+  assert.deepEqual(
+    continued.toSorted((a, b) => a - b),
+    pages,
+  );
+});
+
+test("the reader gets the error of an unreadable page, and later reads are no attempts", () => {
+  const { disk, fetches, read, attempt } = cold();
+  disk.failAt("read", 1, "EIO");
+  assert.equal(attempt(1), false);
+  fetches.shift()!();
+  assert.throws(() => attempt(1), /i\/o error/);
+  read(2);
+  assert.deepEqual([disk.waitedCount, fetches], [1, []]);
+});
+
+test("attempts wait for the disk when the queue is full", () => {
+  const { attempt } = cold();
+  for (let page = 0; !attempt(page); page++) assert.ok(page < 20_000);
+});
