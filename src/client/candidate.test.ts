@@ -295,3 +295,18 @@ test("an observer sees every leader and each value it proclaims", async () => {
   controller.abort();
   assert.equal((await end).done, true);
 });
+
+test("a session stops waiting soon, even if no member can delete its key", async (t) => {
+  const cluster = new FakeCluster();
+  cluster.put("lock/x", "", 0x99n);
+  const stop = new AbortController();
+  cluster.onCall = (name) => {
+    if (name !== "Range") return;
+    cluster.connection.become("failed");
+    stop.abort();
+  };
+  const lock = new Candidate(await open(t, cluster.client()), "lock");
+  const sinceMs = cluster.clock.monotonicMs();
+  await assert.rejects(lock.enter(undefined, { signal: stop.signal }));
+  assert.equal(cluster.clock.monotonicMs() - sinceMs, 1000);
+});

@@ -27,11 +27,15 @@ import {
   searchOf,
 } from "../wire/lock-queue.ts";
 import { Code, RpcError } from "../wire/status.ts";
+import { within } from "./balancer.ts";
 import { bytes, text } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { Kv } from "./kv.ts";
 import type { HasCaller, Session } from "./session.ts";
 import { Watcher } from "./watcher.ts";
+
+/** Limits how long a call that has failed waits for the deletion of its key, which then goes on. */
+const GIVE_UP_MS = 1_000;
 
 /** Options of the calls that are made while waiting; `signal` stops it. */
 interface WaitOptions extends CallOptions {
@@ -188,7 +192,8 @@ export class Candidate {
     try {
       // The key may exist even if the outcome of joining is unknown.
       const remove = leaveQueue(this.key, created);
-      await this.#kv.txn(created > 0 ? remove : { success: remove.success }, options);
+      const removed = this.#kv.txn(created > 0 ? remove : { success: remove.success }, options);
+      await within(this.#session.caller.clock, removed, GIVE_UP_MS, undefined);
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
     }

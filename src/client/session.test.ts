@@ -91,3 +91,18 @@ test("a session takes over an existing lease and rejects an expired one", async 
     (error) => error === Errors.LeaseNotFound,
   );
 });
+
+test("a session whose grant took long is never trusted for longer than its TTL", async () => {
+  const cluster = new FakeCluster();
+  const { clock } = cluster;
+  cluster.leases.set(0x77n, 30);
+  cluster.onStream = () => new Promise((resolve) => clock.after(25_000, resolve));
+  let renewedMs = 0;
+  cluster.onCall = () => {
+    renewedMs = clock.monotonicMs();
+  };
+  const session = await Session.open(cluster.client(), { lease: 0x77n });
+  cluster.onCall = (name) => cluster.fail(name, UNAVAILABLE, { isDone: false });
+  await session.lost;
+  assert.ok(clock.monotonicMs() - renewedMs <= 30_000);
+});

@@ -75,14 +75,17 @@ export class Session {
   /** Grants a lease, or takes over `options.lease`. @throws RpcError */
   static async open(client: HasCaller, options: SessionOptions = {}): Promise<Session> {
     const { caller } = client;
-    const sinceMs = caller.clock.monotonicMs();
+    const { lease, ttlSeconds = SESSION_TTL_SECONDS, call } = options;
     const service = new Lease(caller);
-    if (options.lease !== undefined) {
-      const { id, ttl } = await service.leaseKeepAliveOnce(options.lease, options.call);
-      return new Session(caller, id, ttl, sinceMs);
+    let sinceMs = caller.clock.monotonicMs();
+    const { id, ttl } = await (lease === undefined
+      ? service.leaseGrant({ ttl: ttlSeconds }, call)
+      : service.leaseKeepAliveOnce(lease, call));
+    // After a call that has waited through an outage, the age of the lease is unknown.
+    if (caller.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
+      sinceMs = caller.clock.monotonicMs();
+      await service.leaseKeepAliveOnce(id, call);
     }
-    const wanted = options.ttlSeconds ?? SESSION_TTL_SECONDS;
-    const { id, ttl } = await service.leaseGrant({ ttl: wanted }, options.call);
     return new Session(caller, id, ttl, sinceMs);
   }
 
@@ -131,7 +134,7 @@ export class Session {
     const wake = (): void => this.#wake();
     onAbort(closed, wake);
     let isKnown = true;
-    await this.#sleep((this.ttlSeconds * 1000) / RENEWALS_PER_TTL);
+    await this.#sleep(this.leftMs / RENEWALS_PER_TTL);
     while (isKnown && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
       const sentMs = clock.monotonicMs();
       const timeoutMs = Math.min(this.#endMs - sentMs, (this.ttlSeconds * 1000) / TIMEOUTS_PER_TTL);

@@ -3,6 +3,9 @@
 
 import { bytes, text } from "../../src/client/bytes.ts";
 import { Client } from "../../src/client/client.ts";
+import { utf8 } from "../../src/client/etcd/codec.ts";
+import { Scope } from "../../src/client/etcd/scope.ts";
+import { Store } from "../../src/client/etcd/store.ts";
 import type { Clock, Timer } from "../../src/io/io.ts";
 import { NodeRandom } from "../../src/io/node-random.ts";
 import type { ChannelState, Connection, Peer } from "../../src/net/grpc/client.ts";
@@ -87,6 +90,14 @@ export class FakeCluster {
       random: new NodeRandom(),
       connect: () => this.connection,
     });
+  }
+
+  /** Returns the store of a new client. */
+  store(): Store {
+    const { caller } = this.client();
+    return new Store(
+      new Scope({ caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }),
+    );
   }
 
   /** Makes the next call of that name fail, after processing it (`isDone`) or without. */

@@ -1,20 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeCluster } from "../../../test/client/fake-cluster.ts";
+import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
-import { utf8 } from "./codec.ts";
-import { Scope } from "./scope.ts";
-import { Store } from "./store.ts";
-
-function storeOf(cluster: FakeCluster): Store {
-  const { caller } = cluster.client();
-  return new Store(new Scope({ caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }));
-}
 
 test("an observer goes on after an outage that was longer than the patience of its calls", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");
-  const leaders = storeOf(cluster).election("e").observe();
+  const leaders = cluster.store().election("e").observe();
   assert.equal((await leaders.next()).value, "1");
   const next = leaders.next();
   for (let n = 0; n < 150; n++) cluster.fail("Range", Errors.LeaderChanged, { isDone: false });
@@ -26,11 +19,33 @@ test("an observer goes on after an outage that was longer than the patience of i
 test("a session that an outage has ended waits again with a new one", async () => {
   const cluster = new FakeCluster();
   cluster.put("l/x", "", 0x99n);
-  const lock = storeOf(cluster).lock("l", { ttlSeconds: 1e9 });
+  const lock = cluster.store().lock("l", { ttlSeconds: 1e9 });
   await cluster.until(() => cluster.watched.length === 1);
   cluster.revoke(0x10n);
   cluster.delete("l/x");
   await cluster.until(() => cluster.keys.has("l/11"));
   await (await lock).release();
   assert.equal(cluster.keys.size, 0);
+});
+
+test("a lock that was asked for during a long outage is not lost at once", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store();
+  await store.get("a");
+  cluster.connection.become("failed");
+  cluster.clock.after(60_000, () => cluster.connection.become("ready"));
+  assert.equal(await store.lock("l", () => "done"), "done");
+});
+
+test("a session whose lease ends before it is in the queue begins again", async () => {
+  const cluster = new FakeCluster();
+  cluster.onCall = () => cluster.revoke(0x10n);
+  assert.equal(await cluster.store().lock("l", () => "done"), "done");
+});
+
+test("an observer goes on after a login that took too long", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("e/a", "1");
+  cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isDone: false });
+  assert.equal((await cluster.store().election("e").observe().next()).value, "1");
 });

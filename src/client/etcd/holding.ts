@@ -192,7 +192,7 @@ export async function leader<Value>(
   const found = await scope.call("leader", name, "read", options, (call) =>
     firstInQueue({ caller }, prefix + name, call),
   );
-  return found === undefined ? undefined : scope.decode(found.key, found.value);
+  return found === undefined ? undefined : scope.decode(found.key, found.value, found.modRevision);
 }
 
 /** See `Leadership.observe`. */
@@ -283,7 +283,10 @@ async function waitForTurn(
 /** Reports whether the call may succeed later. The session of a waiting one may also have ended. */
 function isOutage(error: unknown): boolean {
   if (!isEtcdError(error)) return false;
-  return error.mayHaveHappened || (error.cause as RpcError | undefined)?.code === Code.Unavailable;
+  if (error.mayHaveHappened || error.code === "LeaseNotFound") return true;
+  const code = (error.cause as RpcError | undefined)?.code;
+  // These calls have no deadline, but the login before them has one.
+  return code === Code.Unavailable || code === Code.DeadlineExceeded;
 }
 
 /** Opens a session for a candidate, and closes it again if it does not get its turn. */

@@ -3,14 +3,9 @@ import { test } from "node:test";
 import { FakeCluster } from "../../../test/client/fake-cluster.ts";
 import { until } from "../../../test/until.ts";
 import { Errors } from "../../wire/errors.ts";
-import { utf8 } from "./codec.ts";
-import { Scope } from "./scope.ts";
-import { Store } from "./store.ts";
 
 test("a mirror that can neither follow nor read everything again keeps trying", async () => {
   const cluster = new FakeCluster();
-  const { caller } = cluster.client();
-  const scope = { caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost: () => {} };
   cluster.put("a", "1");
   cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
   cluster.onCall = (name) => {
@@ -18,7 +13,7 @@ test("a mirror that can neither follow nor read everything again keeps trying", 
     cluster.onCall = () => {};
     for (let n = 0; n < 3; n++) cluster.fail("Range", Errors.PermissionDenied, { isDone: false });
   };
-  using mirror = await new Store(new Scope(scope)).mirror("a");
+  using mirror = await cluster.store().mirror("a");
   const errors: string[] = [];
   mirror.on("error", (error) => {
     errors.push(String(error));
