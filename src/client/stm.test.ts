@@ -175,3 +175,15 @@ test("a transaction whose read revision was compacted starts again", async () =>
   });
   assert.deepEqual([runs, result], [2, 1]);
 });
+
+test("reads that a function begins at the same time see one revision", async () => {
+  const cluster = new FakeCluster();
+  cluster.onCall = () => {
+    const value = `${cluster.revision}`;
+    for (const key of ["a", "b"]) cluster.put(key, value);
+  };
+  const { result } = await transact(cluster.client(), (stm) =>
+    Promise.all([number(stm, "a"), number(stm, "b")]),
+  );
+  assert.equal(result[0], result[1]);
+});

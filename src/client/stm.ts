@@ -52,8 +52,8 @@ interface TransactOptions extends CallOptions {
    * with the values that the failed commit returns.
    */
   readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
-  /** An additional condition for the commit, such as holding a lock. */
-  readonly guard?: CompareInit | undefined;
+  /** Returns additional conditions for the commit, such as holding a lock. */
+  readonly guards?: (() => readonly CompareInit[]) | undefined;
 }
 
 /** The argument of the transaction's function. Strings stand for their UTF-8 bytes. */
@@ -169,6 +169,8 @@ class Attempt implements Stm {
   readonly #writes = new Map<string, Write>();
   /** The revision of the first read; 0 before it. */
   #firstRevision = 0;
+  /** The first read while it is under way: other reads need its revision. */
+  #firstRead: Promise<void> | undefined;
 
   constructor(caller: CallEngine, options: TransactOptions, known: ReadSet) {
     this.#caller = caller;
@@ -225,8 +227,7 @@ class Attempt implements Stm {
       this.#isSerializable && conflicts.length > 0
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
         : [];
-    const { guard } = this.#options;
-    const compare = [...(guard === undefined ? [] : [guard]), ...conflicts];
+    const compare = [...(this.#options.guards?.() ?? []), ...conflicts];
     const success = inGroups(
       [...this.#writes.values()].map(({ op }) => op),
       compare.length,
@@ -254,10 +255,19 @@ class Attempt implements Stm {
   }
 
   async #fetch(keys: readonly Uint8Array[]): Promise<void> {
+    while (this.#firstRead !== undefined) await this.#firstRead;
+    if (this.isPinned || !this.#isSerializable) return this.#read(keys);
+    this.#firstRead = this.#read(keys).finally(() => {
+      this.#firstRead = undefined;
+    });
+    return this.#firstRead;
+  }
+
+  async #read(keys: readonly Uint8Array[]): Promise<void> {
     for (const key of keys) {
       const name = nameOf(key);
       const known = this.#known.get(name);
-      if (known !== undefined && !this.#reads.has(name)) this.#add(name, known);
+      if (known !== undefined) this.#add(name, known);
     }
     const missing = keys.filter((key) => !this.#reads.has(nameOf(key)));
     for (let from = 0; from < missing.length; from += OPERATIONS_MAX) {
@@ -274,7 +284,8 @@ class Attempt implements Stm {
   }
 
   #add(name: string, result: ReadResult): void {
-    this.#reads.set(name, result);
+    // The function may have used the value of an earlier response, so the commit compares that one.
+    if (!this.#reads.has(name)) this.#reads.set(name, result);
     // Later reads use this revision, or are not compared with it.
     if (this.#firstRevision === 0) this.#firstRevision = result.revision;
   }

@@ -1,8 +1,9 @@
 // Locks, elections, registrations, transactions and mirrors against a real member.
 
 import assert from "node:assert/strict";
-import { test } from "node:test";
+import { mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { BasicKv } from "../../src/client/basic-kv.ts";
 import {
   type InvalidEntry,
   isEtcdError,
@@ -357,4 +358,40 @@ test("a mirror of 100,000 keys is complete and follows their changes", async () 
   for (const [key, value] of pairs()) if (mirror.get(key) !== value) assert.fail(key);
   assert.equal(await app.deleteAll("key-9"), 11_111);
   await until(() => mirror.size === count - 11_111);
+});
+
+test("transactions and registrations through the store of a lost lock are refused", async () => {
+  const app = space();
+  const { store, release } = await app.lock("l");
+  await app.transaction((tx) => tx.in(store).put("a", "held"));
+  await release();
+  const writes = [
+    () => app.transaction((tx) => tx.in(store).put("a", "lost")),
+    () => store.transaction((tx) => tx.put("a", "lost")),
+    () => store.register("a", "lost"),
+  ];
+  for (const write of writes) await assert.rejects(write, { code: "LockLost" });
+  assert.equal(await app.get("a"), "held");
+});
+
+test("an update is not lost while its key is being registered again", async () => {
+  const app = space();
+  await using registration = await app.register("a", "old");
+  const id = BigInt(`0x${registration.lease}`);
+  // The client has a new lease, and sends the old value with it.
+  const { put } = BasicKv.prototype;
+  let updated: Promise<void> | undefined;
+  const spy = mock.method(
+    BasicKv.prototype,
+    "put",
+    function (this: BasicKv, ...args: Parameters<typeof put>) {
+      if (args[0].lease !== id) updated ??= registration.update("new");
+      return put.apply(this, args);
+    },
+  );
+  await member.etcd.raw.lease.leaseRevoke({ id });
+  await until(() => updated !== undefined);
+  spy.mock.restore();
+  await updated;
+  assert.equal(await app.get("a"), "new");
 });

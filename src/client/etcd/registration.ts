@@ -6,11 +6,12 @@
 //                    └──────────────────────────────────┘
 
 import { Session } from "../session.ts";
-import { nothing } from "./codec.ts";
+import { binary, nothing } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { type Key, leaseText, type RequestOptions, Scope, show, TIMEOUT_MS } from "./scope.ts";
 import { wholeSeconds } from "./ttl.ts";
 import { Watching } from "./watching.ts";
+import { Writes } from "./writes.ts";
 
 export interface RegisterOptions extends RequestOptions {
   /** How long the key remains after this process has died. Default: 15 seconds. */
@@ -136,7 +137,7 @@ export class Registration<Input = string> {
         await this.#put(session, { signal: this.#closing.signal });
         return true;
       } catch (error) {
-        if (!isEtcdError(error) || error.code === "LeaseNotFound" || session.signal.aborted) {
+        if (isFinal(error) || isEtcdError(error, "LeaseNotFound") || session.signal.aborted) {
           return false;
         }
         await this.#scope.pause(RETRY_MS);
@@ -152,8 +153,7 @@ export class Registration<Input = string> {
         await this.#register({ signal });
         return true;
       } catch (error) {
-        // Everything else is the reason of an aborted signal.
-        if (!isEtcdError(error) || isEtcdError(error, "Closed")) return false;
+        if (isFinal(error)) return false;
         await this.#scope.pause(RETRY_MS);
       }
     }
@@ -165,7 +165,11 @@ export class Registration<Input = string> {
       Session.open(this.#scope.options, { ttlSeconds, call: { ...call, isRepeatable: true } }),
     );
     try {
-      await this.#put(session, options);
+      // Until the session is known, an update relies on this loop to write its value.
+      for (let sent: Uint8Array | undefined; sent !== this.#value; ) {
+        sent = this.#value;
+        await this.#put(session, options);
+      }
       this.#session = session;
     } catch (error) {
       session.close().catch(() => {});
@@ -174,11 +178,13 @@ export class Registration<Input = string> {
   }
 
   async #put(session: Session, options: RequestOptions | undefined): Promise<void> {
-    const key = this.#scope.key(this.#key);
-    const request = { key, value: this.#value, lease: session.lease };
-    const { header } = await this.#scope.call("register", this.#key, "write", options, (call) =>
-      this.#scope.kv.put(request, call),
-    );
-    this.#revision = header?.revision ?? 0;
+    const writes = new Writes(new Scope({ ...this.#scope.options, codec: binary }));
+    const lease = leaseText(session.lease);
+    this.#revision = await writes.put(this.#key, this.#value, { ...options, lease });
   }
+}
+
+/** Reports whether another attempt is useless. An error of another class is a signal's reason. */
+function isFinal(error: unknown): boolean {
+  return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";
 }

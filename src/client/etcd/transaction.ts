@@ -1,11 +1,12 @@
 // Transactions written as functions, in the namespace and with the codec of their store: see
 // ../stm.ts.
 
+import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { type Isolation, type Stm, transact } from "../stm.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { type Key, type LeaseId, leaseOf, type Scope, scopes, type WriteOptions } from "./scope.ts";
 import type { Store } from "./store.ts";
-import { takeTurn } from "./writes.ts";
+import { takeTurn, Writes } from "./writes.ts";
 
 export interface TransactionOptions extends WriteOptions {
   /** Default: the strictest, "serializable snapshot". */
@@ -24,6 +25,8 @@ const CONFLICT_PAUSE_MAX_MS = 200;
 
 /** One run of the function. */
 class Run {
+  /** A scope for each lock through whose store the function has worked. */
+  readonly guarded: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
   #isOver = false;
   #reads = 0;
@@ -68,6 +71,8 @@ export class Transaction<Value = string, Input = Value> {
   constructor(scope: Scope<Value, Input>, run: Run) {
     this.#scope = scope;
     this.#run = run;
+    const { guard } = scope.options;
+    if (guard !== undefined) run.guarded.set(guard.compare, scope);
   }
 
   /**
@@ -120,12 +125,17 @@ export async function transaction<Value, Input, Result>(
   run: (tx: Transaction<Value, Input>) => Promise<Result> | Result,
   options: TransactionOptions = {},
 ): Promise<Result> {
-  const { caller, guard } = scope.options;
+  const { caller, prefix } = scope.options;
   const attemptsMax = options.attempts ?? ATTEMPTS_MAX;
   let attempts = 0;
+  let once: Run;
   let endTurn: () => void = () => {};
   const onConflict = async (key: Uint8Array): Promise<void> => {
     endTurn();
+    // If the commit has failed because a lock is lost, even an empty write says so.
+    for (const guarded of once.guarded.values()) {
+      await new Writes(guarded).write("transaction in", prefix, [], [], options);
+    }
     if (++attempts >= attemptsMax) {
       const text = `transaction: other clients changed what it reads ${attempts} times in a row`;
       throw new EtcdError("Conflict", text);
@@ -133,11 +143,11 @@ export async function transaction<Value, Input, Result>(
     await scope.pause(Math.min(CONFLICT_PAUSE_MAX_MS, CONFLICT_PAUSE_MS * attempts));
     endTurn = await takeTurn(caller, key, options.signal ?? scope.options.defaults.signal);
   };
-  return scope.call("transaction in", scope.options.prefix, "write", options, async (call) => {
+  return scope.call("transaction in", prefix, "write", options, async (call) => {
     const { isolation } = options;
-    const stmOptions = { ...call, isolation, onConflict, guard: guard?.compare };
+    const stmOptions = { ...call, isolation, onConflict, guards: () => [...once.guarded.keys()] };
     const apply = async (stm: Stm): Promise<Result> => {
-      const once = new Run(stm);
+      once = new Run(stm);
       const result = await run(new Transaction(scope, once));
       once.end();
       return result;
