@@ -184,3 +184,10 @@ test("a closed watcher ends", async () => {
   one.close();
   assert.equal(await one.next(), undefined);
 });
+
+test("a watcher that comes back too late has been lost since its last stream", async () => {
+  const compacted = { canceled: true, compactRevision: 15 };
+  const one = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
+  await one.next();
+  assert.equal(one.lostMs, 200);
+});

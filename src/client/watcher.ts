@@ -82,7 +82,8 @@ export class Watcher {
   #stream: Stream | undefined;
   #isCreated = false;
   #wantsProgress = false;
-  #lostMs: number | undefined;
+  /** Since when changes may be missing. A new stream may still find that they are compacted. */
+  #lostMs: number;
   #ended = false;
   /** Consecutive streams that were rejected because of their token. */
   #refusals = 0;
@@ -112,7 +113,7 @@ export class Watcher {
 
   /** How long the watcher has had no stream on which changes could arrive; 0 while it has one. */
   get lostMs(): number {
-    return this.#lostMs === undefined ? 0 : this.#caller.clock.monotonicMs() - this.#lostMs;
+    return this.#isCreated ? 0 : this.#caller.clock.monotonicMs() - this.#lostMs;
   }
 
   /**
@@ -169,8 +170,8 @@ export class Watcher {
   #lose(): void {
     this.#stream?.cancel();
     this.#stream = undefined;
+    if (this.#isCreated) this.#lostMs = this.#caller.clock.monotonicMs();
     this.#isCreated = false;
-    this.#lostMs ??= this.#caller.clock.monotonicMs();
   }
 
   /**
@@ -213,6 +214,7 @@ export class Watcher {
         this.#lose();
         return false;
       }
+      this.#isCreated = false;
       this.close();
       return true;
     }
@@ -223,9 +225,11 @@ export class Watcher {
     else if (response.created ? this.#nextRevision === 0 : revision >= this.#nextRevision) {
       this.#nextRevision = revision + 1;
     }
-    if (!response.created) return true;
+    if (!response.created) {
+      this.#lostMs = this.#caller.clock.monotonicMs();
+      return true;
+    }
     this.#refusals = 0;
-    this.#lostMs = undefined;
     this.#isCreated = true;
     this.#onCreated(response);
     this.#sendProgressRequest();

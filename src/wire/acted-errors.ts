@@ -1,13 +1,11 @@
-// The errors on which a client acts itself: it fetches a new token, asks another member, opens a
-// watch again, or tells the application where to continue. A client loads the texts of all others
-// (`Errors`) only when a call has failed.
+// The errors on which a client acts itself: it fetches a new token, asks another member, or opens a
+// watch again. A client loads the texts of all others (`Errors`) only when a call has failed.
 
 import { Code, RpcError } from "./status.ts";
 
 export type ActedErrorName =
   | "AuthNotEnabled"
   | "AuthOldRevision"
-  | "Compacted"
   | "InvalidAuthToken"
   | "NoLeader"
   | "NotSupportedForLearner"
@@ -17,7 +15,6 @@ export type ActedErrorName =
 export const ActedErrors: Readonly<Record<ActedErrorName, RpcError>> = {
   AuthNotEnabled: makeActed(Code.FailedPrecondition, "authentication is not enabled"),
   AuthOldRevision: makeActed(Code.InvalidArgument, "revision of auth store is old"),
-  Compacted: makeActed(Code.OutOfRange, "mvcc: required revision has been compacted"),
   InvalidAuthToken: makeActed(Code.Unauthenticated, "invalid auth token"),
   NoLeader: makeActed(Code.Unavailable, "no leader"),
   NotSupportedForLearner: makeActed(Code.FailedPrecondition, "rpc not supported for learner"),

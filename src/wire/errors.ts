@@ -67,6 +67,7 @@ const NOT_FOUND = {
 } as const;
 
 const OUT_OF_RANGE = {
+  Compacted: "mvcc: required revision has been compacted",
   FutureRev: "mvcc: required revision is a future revision",
   LeaseTTLTooLarge: "too large lease TTL",
 } as const;

@@ -3,6 +3,7 @@
 
 import { CLIENT_IS_CLOSING, Unreachable } from "../../net/grpc/client-errors.ts";
 import { type ErrorName, Errors } from "../../wire/errors.ts";
+import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
 import { isError, RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
 import { EtcdError, type EtcdErrorCode } from "./etcd-error.ts";
@@ -71,8 +72,13 @@ function reasonOf({ message }: RpcError): string {
   return wrapped?.[1] ?? message;
 }
 
-/** Returns the error of a watch that the server has ended for this reason. */
-export function explainCancel(reason: string, operation: string): unknown {
+/** Returns the error of a watch that the server has ended with this response. */
+export function explainCancel(response: WatchResponse, operation: string): unknown {
+  const { compactRevision: revision, cancelReason: reason } = response;
+  if (revision > 0) {
+    const text = `${operation}: changes before revision ${revision} are compacted`;
+    return new EtcdError("Compacted", text, { cause: Errors.Compacted, revision });
+  }
   const known = Object.values(Errors).find(({ message }) => reason.includes(message));
   return known === undefined
     ? new EtcdError("Unknown", `${operation}: ${reason}`)

@@ -196,7 +196,8 @@ export class Mirror<Value = string>
       onInvalid: (entry: InvalidEntry, error: EtcdError) => this.#reject(error, entry),
     };
     const range = this.#scope.range(this.#prefix);
-    this.#watching = new Watching(this.#undecoded, range, show(this.#prefix), options);
+    // Only reading everything again finds all values that a restored backup has set back.
+    this.#watching = new Watching(this.#undecoded, range, show(this.#prefix), options, true);
     void this.#watching.started.then(onStart, () => {});
     for await (const change of this.#watching) {
       this.#revision = change.revision;

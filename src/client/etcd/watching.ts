@@ -8,8 +8,10 @@
 //
 //   12 keys at revision 100 ─► one is new at 105 ─► no member … history until 900 is compacted
 //     ─► at 900 there are 13 keys, none changed after 105 ─► go on from 901
+//
+// A cluster that was restored from a backup may have as many keys, but with older values. So the
+// last change that the watch has reported must still be there, too.
 
-import { ActedErrors } from "../../wire/acted-errors.ts";
 import type { Event, KeyValue } from "../../wire/generated/codecs/kv.ts";
 import { EventType } from "../../wire/generated/enums/kv.ts";
 import type { RangeRequestInit, RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
@@ -76,17 +78,20 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   /** The number of keys when the watch began, and how many more there are since; see above. */
   readonly #keysBefore: Promise<number | undefined>;
   #keysSince = 0;
+  #last: KeyValue | undefined;
   #isClosed = false;
   /** The changes of the last response; the loop has taken the first `#taken` of them. */
   #events: readonly Event[] = [];
   #taken = 0;
   #receiving: Promise<unknown> | undefined;
 
+  /** With `isStrict`, the watch ends whenever a compaction has overtaken it. */
   constructor(
     scope: Scope<Value, never>,
     range: KeyRange,
     what: string,
     options: WatchOptions = {},
+    isStrict = false,
   ) {
     this.#scope = scope;
     this.#range = range;
@@ -102,11 +107,11 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     this.started = Promise.race([created, this.#next]).then(() => {});
     this.started.catch(() => {});
     this.#keysBefore = created
-      .then(({ header }) => {
+      .then(async ({ header }) => {
+        if (isStrict) return undefined;
         const revision = options.from ? options.from - 1 : (header?.revision ?? 0);
-        return this.#read({ revision: Math.max(1, revision), countOnly: true });
+        return (await this.#read({ revision: Math.max(1, revision), countOnly: true })).count;
       })
-      .then(({ count }) => count)
       .catch(() => undefined);
   }
 
@@ -180,12 +185,14 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
       if (response === undefined) return false;
       if (response.canceled && !(await this.#goesOn(response))) {
         this.close();
-        throw await this.#error(response);
+        this.#signal?.throwIfAborted();
+        throw (await loadExplain()).explainCancel(response, `watch ${this.#what}`);
       }
       this.#next = this.#ask();
       for (const { type, kv } of response.events) {
         if (type === EventType.DELETE) this.#keysSince--;
         else if (kv!.version === 1) this.#keysSince++;
+        this.#last = kv;
       }
       this.#events = response.events;
       this.#taken = 0;
@@ -203,6 +210,12 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
       const changed = { minModRevision: nextRevision, keysOnly: true, limit: 1 };
       const { kvs, count } = await this.#read({ ...changed, revision: compactRevision });
       if (kvs.length > 0 || count !== before + this.#keysSince) return false;
+      if (this.#last !== undefined) {
+        const { key, version, modRevision } = this.#last;
+        const { kvs } = await this.#read({ key, rangeEnd: undefined, revision: compactRevision });
+        // A deletion has the version 0.
+        if (kvs[0]?.modRevision !== (version === 0 ? undefined : modRevision)) return false;
+      }
       nextRevision = compactRevision + 1;
     } catch {
       // There is no member again, or the next compaction was faster: ask for its revision.
@@ -249,18 +262,5 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     } catch {
       return undefined;
     }
-  }
-
-  async #error({ compactRevision, cancelReason }: WatchResponse): Promise<unknown> {
-    if (this.#signal?.aborted === true) return this.#signal.reason;
-    if (compactRevision > 0) {
-      const text = `watch ${this.#what}: changes before revision ${compactRevision} are compacted`;
-      return new EtcdError("Compacted", text, {
-        cause: ActedErrors.Compacted,
-        revision: compactRevision,
-      });
-    }
-    const { explainCancel } = await loadExplain();
-    return explainCancel(cancelReason, `watch ${this.#what}`);
   }
 }
