@@ -265,18 +265,24 @@ export class CallEngine {
     options: CallOptions = {},
   ): Promise<Response> {
     const message = method.encode(request);
+    const unanswered: RpcError[] = [];
     this.#openCalls++;
     try {
-      return await this.#insist(method, message, options);
+      return await this.#insist(method, message, options, unanswered);
+    } catch (error) {
+      // An earlier attempt may have been applied. That does not matter if its lease is gone.
+      throw (error as RpcError).code === Code.NotFound ? error : (unanswered[0] ?? error);
     } finally {
       if (--this.#openCalls === 0) this.#onIdle();
     }
   }
 
+  /** Makes the attempts; adds to `unanswered` the errors of writes whose outcome is unknown. */
   async #insist<Request, Response>(
     method: UnaryMethod<Request, Response>,
     message: Uint8Array,
     options: CallOptions,
+    unanswered: RpcError[],
   ): Promise<Response> {
     const endMs = this.#endMs(options);
     const isRepeatable = method.effect === "read" || options.isRepeatable === true;
@@ -305,13 +311,12 @@ export class CallEngine {
         if (attempt + 1 >= ATTEMPTS_MAX) throw error;
         // The server rejects a bad token before it processes the call: even a write is repeated.
         if (this.isTokenError(error, token) && renewals++ < RENEWALS_MAX) continue;
-        if (error.code === Code.DeadlineExceeded && this.#leftMs(endMs) !== 0) {
-          if (attemptMs === Number.POSITIVE_INFINITY) throw error;
-          attemptMs *= 2;
-        } else {
-          const mayRepeat = isRepeatable && error.code === Code.Unavailable;
-          const isUnprocessed = thrown instanceof Unprocessed || this.#isRefusal(error);
-          if (!mayRepeat && !isUnprocessed) throw error;
+        if (!(thrown instanceof Unprocessed || this.#isRefusal(error))) {
+          // Only an attempt with a limit of its own can be late before the call is.
+          const isLate = error.code === Code.DeadlineExceeded && this.#leftMs(endMs) > 0;
+          if (isLate && options.isRepeatable) attemptMs *= 2;
+          else if (!isRepeatable || error.code !== Code.Unavailable) throw error;
+          if (method.effect === "write") unanswered.push(error);
         }
         await this.#pause(attempt, endMs);
       }

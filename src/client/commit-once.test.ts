@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeConnection, SkippingClock } from "../../test/client/fake-cluster.ts";
 import { NodeRandom } from "../io/node-random.ts";
+import { Errors } from "../wire/errors.ts";
 import {
   CompareTarget,
   encodeTxnResponse,
@@ -44,4 +45,14 @@ test("a commit that is only slow succeeds, although its copy is refused", async 
   assert.equal((await commit(slow, copy)).header?.revision, 7);
   // If both are refused, another client was faster.
   assert.equal((await commit(refused)).succeeded, false);
+});
+
+test("a commit that is only slow succeeds, although its copy fails", async () => {
+  const failed = Promise.reject(Errors.NoSpace);
+  failed.catch(() => {});
+  const slow = (async () => {
+    for (let turn = 0; turn < 5; turn++) await new Promise(setImmediate);
+    return applied;
+  })();
+  assert.equal((await commit(slow, failed)).header?.revision, 7);
 });

@@ -3,7 +3,7 @@
 // copy arrives first is applied then, and no other.
 
 import type { Clock, Timer } from "../io/io.ts";
-import { Unreachable } from "../net/grpc/client-errors.ts";
+import { CONTEXT_DEADLINE_EXCEEDED, Unreachable } from "../net/grpc/client-errors.ts";
 import {
   type CompareInit,
   CompareResult,
@@ -59,19 +59,22 @@ export async function commitOnce(
       const mayHelp = error instanceof RpcError && error.code === Code.Unavailable;
       if (mayHelp && !(error instanceof Unreachable)) unanswered = error;
       else failure = error;
+      // This copy may have been applied, whatever becomes of the others.
+      if (error === CONTEXT_DEADLINE_EXCEEDED) unanswered ??= CONTEXT_DEADLINE_EXCEEDED;
     }
   };
   for (let waitMs = COPY_MS; ; waitMs *= 2) {
     const leftMs = endMs - clock.monotonicMs();
     // A false condition stays false, so another copy would say the same.
-    if (refused === undefined && (leftMs > RETRY_MS || unanswered === undefined)) {
+    const isOpen = refused === undefined && failure === undefined;
+    if (isOpen && (leftMs > RETRY_MS || unanswered === undefined)) {
       const copy: Promise<void> = send(leftMs).finally(() => copies.delete(copy));
       copies.add(copy);
     }
-    await firstOf(copies, clock, refused === undefined ? waitMs : undefined);
+    await firstOf(copies, clock, isOpen ? waitMs : undefined);
     if (applied !== undefined) return applied;
-    if (failure !== undefined) throw unanswered ?? failure;
     if (copies.size > 0) continue;
+    if (failure !== undefined) throw unanswered ?? failure;
     if (refused !== undefined && unanswered === undefined) return refused;
     if (refused !== undefined || endMs - clock.monotonicMs() <= RETRY_MS) throw unanswered;
     await firstOf([], clock, random.below(RETRY_MS) + 1);

@@ -18,6 +18,8 @@ const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   ...(["Canceled", "DeadlineExceeded", "Internal", "Unavailable", "Unknown"] as const),
   ...(["LeaderChanged", "Stopped", "Timeout", "TimeoutDueToConnectionLost"] as const),
   ...(["TimeoutDueToLeaderFail", "TimeoutWaitAppliedIndex"] as const),
+  // It may be the last error of a write that was sent several times.
+  "NoLeader",
 ]);
 
 /** Under load, followers are some milliseconds behind the leader. */

@@ -67,9 +67,8 @@ export class SharedLease {
   static async open(scope: Scope<unknown, never>, options: HoldOptions = {}): Promise<SharedLease> {
     const { caller, prefix } = scope.options;
     const ttlSeconds = wholeSeconds(options.ttlSeconds ?? TTL_SECONDS);
-    const { signal } = options;
-    const session = await scope.call("lease in", prefix, "write", { signal }, (call) =>
-      Session.open({ caller }, { ttlSeconds, call }),
+    const session = await scope.call("lease in", prefix, "write", options, (call) =>
+      Session.open({ caller }, { ttlSeconds, call: { ...call, isRepeatable: true } }),
     );
     return new SharedLease(scope, session);
   }

@@ -13,7 +13,7 @@ import {
 import type { CallEngine } from "../call-engine.ts";
 import { commitOnce } from "../commit-once.ts";
 import { Lease } from "../lease.ts";
-import { EtcdError } from "./etcd-error.ts";
+import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import {
   type Entry,
   type Key,
@@ -51,8 +51,10 @@ export interface Changes<Input> {
 interface PutRequest {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
-  readonly lease: bigint;
 }
+
+/** Limits how long a write that was not made waits for the revocation of its lease. */
+const REVOKE_MS = 2_000;
 
 /** Longest random pause after a conflict, so that two writers do not retry in step. */
 const CONFLICT_PAUSE_MS = 20;
@@ -74,15 +76,15 @@ export class Writes<Value, Input> {
   }
 
   async put(key: Key, value: Input, options: PutOptions | undefined): Promise<number> {
-    const request = await this.#putRequest(key, value, options);
-    if (this.#scope.options.guard !== undefined) {
-      const response = await this.write("put", key, [], [{ requestPut: request }], options);
-      return response.header?.revision ?? 0;
-    }
-    const { header } = await this.#scope.call("put", key, "write", options, (call) =>
-      this.#scope.kv.put(request, call),
-    );
-    return header?.revision ?? 0;
+    const scope = this.#scope;
+    const request = this.#putRequest(key, value);
+    return this.#withLease(key, options, async (lease) => {
+      const requestPut = { ...request, lease };
+      const { header } = await (scope.options.guard === undefined
+        ? scope.call("put", key, "write", options, (call) => scope.kv.put(requestPut, call))
+        : this.write("put", key, [], [{ requestPut }], options));
+      return header?.revision ?? 0;
+    });
   }
 
   /** Writes a key whose last change was at `revision`; see `Store.putIf`. */
@@ -92,12 +94,12 @@ export class Writes<Value, Input> {
     revision: number,
     options: PutOptions | undefined,
   ): Promise<boolean> {
-    const request = await this.#putRequest(key, value, options);
+    const request = this.#putRequest(key, value);
     const compare = [unchangedSince(request.key, revision)];
-    const operations = [{ requestPut: request }];
-    const { succeeded } = await this.write("putIf", key, compare, operations, options);
-    if (!succeeded) await this.#giveBack(key, request, options);
-    return succeeded;
+    return this.#withLease(key, options, async (lease) => {
+      const operations = [{ requestPut: { ...request, lease } }];
+      return (await this.write("putIf", key, compare, operations, options)).succeeded;
+    });
   }
 
   /** Deletes a key whose last change was at `revision`. */
@@ -122,44 +124,53 @@ export class Writes<Value, Input> {
     for await (const [key, revision] of pairsOf(revisions)) {
       compare.push(unchangedSince(this.#scope.key(key), revision));
     }
-    const operations: RequestOpInit[] = [];
-    let first: PutRequest | undefined;
+    const puts: PutRequest[] = [];
     for await (const [key, value] of pairsOf(changes.put ?? {})) {
-      const own = { key: this.#scope.key(key), value: this.#scope.encode(key, value) };
-      first ??= await this.#putRequest(key, value, options);
-      operations.push({ requestPut: { ...own, lease: first.lease } });
+      puts.push(this.#putRequest(key, value));
     }
-    for (const key of changes.delete ?? []) {
-      operations.push({ requestDeleteRange: { key: this.#scope.key(key) } });
-    }
+    const deletes = (changes.delete ?? []).map((key) => ({
+      requestDeleteRange: { key: this.#scope.key(key) },
+    }));
     const { prefix } = this.#scope.options;
-    const { succeeded } = await this.write("writeIf in", prefix, compare, operations, options);
-    if (!succeeded && first !== undefined) await this.#giveBack(prefix, first, options);
-    return succeeded;
+    return this.#withLease(prefix, puts.length > 0 ? options : undefined, async (lease) => {
+      const operations = [...puts.map((put) => ({ requestPut: { ...put, lease } })), ...deletes];
+      return (await this.write("writeIf in", prefix, compare, operations, options)).succeeded;
+    });
   }
 
-  /** Revokes the lease that was granted for a write that was not made. */
-  async #giveBack(key: Key, { lease }: PutRequest, options: PutOptions | undefined): Promise<void> {
-    if (options?.ttlSeconds === undefined || options.lease !== undefined) return;
-    const revoked = this.#scope.call("lease for", key, "write", options, (call) =>
-      new Lease(this.#scope.options.caller).leaseRevoke({ id: lease }, call),
-    );
-    // Without a response it ends by itself.
-    await revoked.catch(() => {});
+  #putRequest(key: Key, value: Input): PutRequest {
+    return { key: this.#scope.key(key), value: this.#scope.encode(key, value) };
   }
 
-  async #putRequest(key: Key, value: Input, options: PutOptions | undefined): Promise<PutRequest> {
-    const request = { key: this.#scope.key(key), value: this.#scope.encode(key, value) };
+  /**
+   * Runs a write with the lease that the options ask for. Revokes a new lease if the write returns
+   * false or has certainly failed. The client never renews it, so otherwise it expires.
+   */
+  async #withLease<Result>(
+    key: Key,
+    options: PutOptions | undefined,
+    write: (lease: bigint) => Promise<Result>,
+  ): Promise<Result> {
     const { ttlSeconds, lease } = options ?? {};
-    if (lease !== undefined || ttlSeconds === undefined) {
-      return { ...request, lease: leaseOf(lease) };
-    }
+    if (lease !== undefined || ttlSeconds === undefined) return write(leaseOf(lease));
     const ttl = wholeSeconds(ttlSeconds);
-    // The client never renews this lease, so it expires with its keys.
-    const granted = await this.#scope.call("lease for", key, "write", options, (call) =>
-      new Lease(this.#scope.options.caller).leaseGrant({ ttl }, call),
+    const service = new Lease(this.#scope.options.caller);
+    // The grant changes no key, and a second one only leaves a lease that expires.
+    const { id } = await this.#scope.call("lease for", key, "read", options, (call) =>
+      service.leaseGrant({ ttl }, { ...call, isRepeatable: true }),
     );
-    return { ...request, lease: granted.id };
+    const revoke = () => service.leaseRevoke({ id }, { timeoutMs: REVOKE_MS }).catch(() => {});
+    try {
+      const result = await write(id);
+      if (result === false) await revoke();
+      return result;
+    } catch (error) {
+      // The reason of a signal says nothing about the write, even if it is an EtcdError.
+      const signals = [options?.signal, this.#scope.options.defaults.signal];
+      const isAborted = signals.some((signal) => signal?.aborted);
+      if (isEtcdError(error) && !error.mayHaveHappened && !isAborted) await revoke();
+      throw error;
+    }
   }
 
   /** Replaces a value until no other client interferes; see `Store.update`. */
@@ -191,7 +202,7 @@ export class Writes<Value, Input> {
 
   async #replace(
     key: Key,
-    request: Pick<PutRequest, "key" | "value">,
+    request: PutRequest,
     now: Entry<Value> | undefined,
     options: RequestOptions | undefined,
   ): Promise<boolean> {
