@@ -192,7 +192,8 @@ export class OutageWorld {
       this.#follow("watch", etcd.watch("ticks/"));
       this.#repeat("lock", WORK_MS, () => etcd.lock("lock", () => sleep(WORK_MS)));
     }
-    for (let n = 0; n < 3; n++) this.#mirror(await etcd.mirror("ticks/"));
+    // Other calls take turns with theirs, so it takes many to have one at each member.
+    for (let n = 0; n < 12; n++) this.#mirror(await etcd.mirror("ticks/"));
     let reigns = 0;
     const election = etcd.election("election");
     for (let n = 0; n < 2; n++) {

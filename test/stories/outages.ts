@@ -16,15 +16,15 @@ const WANTED = process.argv[4] ?? "";
 /** Etcd's defaults. */
 const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
 const RECOVERY_MS = 30_000;
-/** Until the client is connected to all members again; it pauses for less between attempts. */
-const CALM_MS = 5_000;
 
-const world = await OutageWorld.start(FLAGS, process.argv[5]);
-const names = [...new Set(world.parts.map(({ name }) => name))];
-console.log(`| fault | ${names.join(" | ")} | told after | all after |`);
-console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|`);
-for (const { name, strike } of OUTAGES) {
-  if (!name.includes(WANTED)) continue;
+for (const [at, { name, strike }] of OUTAGES.filter((one) => one.name.includes(WANTED)).entries()) {
+  // Watches stay away from a member that has failed, so a second fault there would miss them.
+  const world = await OutageWorld.start(FLAGS, process.argv[5]);
+  const names = [...new Set(world.parts.map((part) => part.name))];
+  if (at === 0) {
+    console.log(`| fault | ${names.join(" | ")} | told after | all after |`);
+    console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|`);
+  }
   for (const part of world.parts) part.forget();
   let told = "–";
   const beganMs = performance.now();
@@ -36,10 +36,9 @@ for (const { name, strike } of OUTAGES) {
   forget();
   const cells = names.map((one) => cell(world.parts.filter((part) => part.name === one)));
   world.heal();
-  console.log(`| ${name} | ${cells.join(" | ")} | ${told} | ${await recovery()} |`);
-  await sleep(CALM_MS);
+  console.log(`| ${name} | ${cells.join(" | ")} | ${told} | ${await recovery(world)} |`);
+  await world.close();
 }
-await world.close();
 process.exit();
 
 /** Describes the worst of several equal parts. */
@@ -54,7 +53,7 @@ function cell(parts: readonly Progress[]): string {
 }
 
 /** Returns the seconds until everything goes on after the network is back, or what does not. */
-async function recovery(): Promise<string> {
+async function recovery(world: OutageWorld): Promise<string> {
   const beganMs = performance.now();
   const counts = world.parts.map(({ count }) => count);
   const late = () => world.parts.filter(({ count }, at) => count < counts[at]! + 2);
