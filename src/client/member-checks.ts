@@ -19,7 +19,7 @@ import type { Route } from "./balancer.ts";
 
 /** How often members are asked. A question costs a member some 20 µs. */
 const CHECK_MS = 500;
-/** The same while one of them is useless: another may soon have a leader. */
+/** How often members are asked while one of them is useless: another may soon have a leader. */
 const CHECK_AGAIN_MS = 200;
 /** A member that does not answer for this long is useless. Pauses of a healthy one are shorter. */
 const SILENCE_MS = 1_000;
@@ -33,7 +33,7 @@ const ALONE_MAX_MS = 60_000;
 const OVERLOAD_MS = 10_000;
 /** How long calls that cannot move may still wait for a useless member: it may only be busy. */
 const GRACE_MS = 500;
-/** The same if there is no other. Members themselves give writes up after seven seconds. */
+/** How long calls that cannot move wait for the only member. It gives writes up after 7 s. */
 const GRACE_ALONE_MS = 5_000;
 
 const SILENT = new RpcError(Code.Unavailable, "the member does not respond");

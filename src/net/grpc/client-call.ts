@@ -225,7 +225,7 @@ export class Http2Call implements ClientStream, ResponseSink, OpenCall {
     if (!this.#settled) this.#session.end(this.#stream);
   }
 
-  /** Sends the only message and returns the only answer. @throws RpcError | Unprocessed */
+  /** Sends the only message and returns the only response. @throws RpcError | Unprocessed */
   async exchange(message: Uint8Array): Promise<Uint8Array> {
     this.#isUnary = true;
     if (!this.#settled) {

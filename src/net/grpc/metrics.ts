@@ -36,7 +36,7 @@ export class GrpcMetrics {
   readonly sentBytes: Counter = new Counter();
   /** Durations of calls; null when they are not measured. */
   readonly handlingFamily: Family<Histogram> | null = null;
-  /** The same histograms, by method. */
+  /** The histograms of `handlingFamily`, by method. */
   readonly handlingSeconds: readonly Histogram[] | null = null;
 
   constructor(table: MethodTable, hasTimes = false) {

@@ -795,7 +795,7 @@ interface Resting {
 interface Flushable {
   /** True while the connection is in the outbox's list; only the outbox changes it. */
   isListed: boolean;
-  /** The same for the list of connections whose output may wait for a response. */
+  /** True while the connection is in the list of those whose output may wait for a response. */
   isDelayed: boolean;
   flush(): void;
 }

@@ -39,7 +39,7 @@ import { fullestText, KeySurvey } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
 const CHECK_INTERVAL_MS = 10_000;
-/** The same while the NOSPACE alarm is active. */
+/** The interval between checks while the NOSPACE alarm is active. */
 const FULL_INTERVAL_MS = 1000;
 /** Minimum time between two decisions under pressure. */
 const CHECK_INTERVAL_MIN_MS = 100;

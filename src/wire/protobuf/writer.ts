@@ -10,7 +10,7 @@ const TWO_TO_32 = 0x1_0000_0000;
 
 /** Below this length a loop is faster than `TypedArray.prototype.set`. */
 const SHORT_COPY_BYTES = 16;
-/** The same limit for a part of an array, for which `set` also needs a new view. */
+/** Below this length a loop copies a part of an array faster than `set`, which needs a view. */
 const SHORT_RANGE_BYTES = 40;
 
 /** Returns the size of a number in 0 … 2^32 - 1. */
