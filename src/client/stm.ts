@@ -67,6 +67,8 @@ export interface Stm {
   getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]>;
   /** Returns the revision of the key's last change; 0 if it does not exist. @throws RpcError */
   revision(key: string | Uint8Array): Promise<number>;
+  /** Returns the revision of the value that `get` has returned; undefined for an own write. */
+  revisionRead(key: Uint8Array): number | undefined;
   put(key: string | Uint8Array, value: string | Uint8Array, lease?: bigint): void;
   delete(key: string | Uint8Array): void;
 }
@@ -206,6 +208,11 @@ class Attempt implements Stm {
     const wanted = toBytes(key);
     await this.#fetch([wanted]);
     return this.#reads.get(nameOf(wanted))?.kv?.modRevision ?? 0;
+  }
+
+  revisionRead(key: Uint8Array): number | undefined {
+    const name = nameOf(key);
+    return this.#writes.has(name) ? undefined : this.#reads.get(name)?.kv?.modRevision;
   }
 
   put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {

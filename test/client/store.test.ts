@@ -127,6 +127,8 @@ test("entries that cannot be read are left out, reported or thrown, as the calle
   const at = (await app.entry("b"))!.revision;
   await assert.rejects(numbers.list().toMap(), { code: "InvalidValue", key: "b", revision: at });
   await assert.rejects(numbers.getMany(["b"]), { code: "InvalidValue", key: "b", revision: at });
+  const reading = numbers.transaction((tx) => tx.get("b"));
+  await assert.rejects(reading, { code: "InvalidValue", key: "b", revision: at });
   const seen: unknown[] = [];
   const onInvalid = (entry: InvalidEntry): void => void seen.push(entry);
   assert.deepEqual([...(await numbers.list("", { onInvalid }).toMap())], [["a", 1]]);

@@ -51,6 +51,10 @@ class Run {
     }
   }
 
+  revisionRead(key: Uint8Array): number | undefined {
+    return this.#stm.revisionRead(key);
+  }
+
   /** @throws EtcdError when the function has not waited for all that it has read */
   end(): void {
     this.#isOver = true;
@@ -105,7 +109,9 @@ export class Transaction<Value = string, Input = Value> {
     const names = keys.map((key) => this.#scope.key(key));
     const values = await this.#run.read(names);
     return values.map((value, at) =>
-      value === undefined ? undefined : this.#scope.decode(names[at]!, value),
+      value === undefined
+        ? undefined
+        : this.#scope.decode(names[at]!, value, this.#run.revisionRead(names[at]!)),
     );
   }
 
