@@ -303,6 +303,16 @@ test("a registered key comes back when somebody deletes it", async () => {
   assert.equal((await app.entry("web/a"))!.lease, registration.lease);
 });
 
+test("a registered key that is not UTF-8 comes back after a delete", async () => {
+  const [app, key] = [space(), Uint8Array.of(0xff, 0xfe)];
+  await using registration = await app.register(key, "1", { ttlSeconds: 60 });
+  for (const value of ["1", "2"]) {
+    await registration.update(value);
+    await app.delete(key);
+    await until(async () => (await app.get(key)) === value);
+  }
+});
+
 test("an update waits until a registration that has lost its lease is made again", async () => {
   const app = space();
   const lost: string[] = [];

@@ -25,6 +25,13 @@ const RETRY_MS = 1_000;
 /** How often an update looks whether the key is registered again. */
 const UPDATE_PAUSE_MS = 50;
 
+/** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
+class NamelessScope extends Scope<undefined, never> {
+  override name(): string {
+    return "";
+  }
+}
+
 /** A key that this process keeps alive: see `Store.register`. */
 export class Registration<Input = string> {
   readonly #scope: Scope<unknown, unknown>;
@@ -118,7 +125,7 @@ export class Registration<Input = string> {
   /** Resolves with false when the key has been deleted. */
   async #deleted(): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
-    const scope = new Scope({ ...this.#scope.options, codec: nothing });
+    const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
     try {
       this.#watching = new Watching(scope, range, show(this.#key), options);
