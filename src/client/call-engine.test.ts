@@ -25,7 +25,7 @@ import { Code, RpcError } from "../wire/status.ts";
 import { bytes } from "./bytes.ts";
 import type { CallEngine } from "./call-engine.ts";
 import { type ClientOptions, dial } from "./dial.ts";
-import { failureLogger } from "./error-text.ts";
+import { failureLogger } from "./failure-logger.ts";
 import { Kv } from "./kv.ts";
 import { Maintenance } from "./maintenance.ts";
 

@@ -1,7 +1,5 @@
 // The texts of errors as etcd's tools print them.
 
-import type { Logger } from "../base/log.ts";
-import type { Peer } from "../net/grpc/client.ts";
 import {
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
@@ -10,7 +8,6 @@ import {
 import { type ErrorName, Errors } from "../wire/errors.ts";
 import { RpcError } from "../wire/status.ts";
 import { statusText } from "../wire/status-text.ts";
-import type { Failure } from "./call-engine.ts";
 
 /** Server errors that etcd's clients do not recognise; they print these with their gRPC code. */
 const foreign: ReadonlySet<ErrorName> = new Set<ErrorName>([
@@ -44,27 +41,4 @@ export function errorText(error: unknown): string {
     return statusText(error);
   }
   return error instanceof Error ? error.message : String(error);
-}
-
-/** Returns a function that logs failed attempts as etcd's own clients do. */
-export function failureLogger(
-  log: Logger,
-  endpoints: readonly string[],
-): (failure: Failure) => void {
-  const target = `etcd-endpoints:///${endpoints[0]?.replace(/^\w+:\/\//, "") ?? ""}`;
-  return ({ method, attempt, error, peer }) =>
-    log.warn("retrying of unary invoker failed", {
-      ...{ target, peer: peerText(peer), method, attempt, error: statusText(error) },
-    });
-}
-
-/** Formats a peer like grpc-go. */
-function peerText(peer: Peer | undefined): string {
-  if (peer?.remoteAddress === undefined) {
-    return "Peer{Addr: <nil>, LocalAddr: <nil>, AuthInfo: <nil>}";
-  }
-  const remote = `${peer.remoteAddress}:${peer.remotePort}`;
-  const local = `${peer.localAddress}:${peer.localPort}`;
-  const security = "encrypted" in peer ? "tls" : "insecure";
-  return `Peer{Addr: '${remote}', LocalAddr: '${local}', AuthInfo: '${security}'}`;
 }

@@ -8,7 +8,7 @@ import { FileError } from "../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import type { CallEngine, CallOptions, Failure } from "../../client/call-engine.ts";
 import type { ClientOptions } from "../../client/dial.ts";
-import { failureLogger } from "../../client/error-text.ts";
+import { failureLogger } from "../../client/failure-logger.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
 import { systemAuthorities } from "../../net/tls/context.ts";
 import { Code } from "../../wire/status.ts";

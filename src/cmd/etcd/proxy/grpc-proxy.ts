@@ -17,7 +17,7 @@ import { Gauge } from "../../../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../../../client/call-engine.ts";
 import { Cluster } from "../../../client/cluster.ts";
 import { dial } from "../../../client/dial.ts";
-import { failureLogger } from "../../../client/error-text.ts";
+import { failureLogger } from "../../../client/failure-logger.ts";
 import { NodeClock } from "../../../io/node-clock.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
 import { GrpcMetrics } from "../../../net/grpc/metrics.ts";
