@@ -36,8 +36,6 @@ import {
   AuthDisableResponse_DESCRIPTOR,
   AuthEnableRequest_DESCRIPTOR,
   AuthEnableResponse_DESCRIPTOR,
-  AuthenticateRequest_DESCRIPTOR,
-  AuthenticateResponse_DESCRIPTOR,
   AuthRoleAddRequest_DESCRIPTOR,
   AuthRoleAddResponse_DESCRIPTOR,
   AuthRoleDeleteRequest_DESCRIPTOR,
@@ -68,6 +66,7 @@ import {
   AuthUserRevokeRoleResponse_DESCRIPTOR,
 } from "../wire/generated/descriptors/rpc-auth.ts";
 import { AuthPaths } from "../wire/generated/paths/auth.ts";
+import { authenticate } from "./authenticate.ts";
 import type { CallOptions, Calls } from "./call-engine.ts";
 import { unaryMethod } from "./methods.ts";
 
@@ -88,12 +87,6 @@ const authStatus = /* @__PURE__ */ unaryMethod(
   "read",
   AuthStatusRequest_DESCRIPTOR,
   AuthStatusResponse_DESCRIPTOR,
-);
-const authenticate = /* @__PURE__ */ unaryMethod(
-  AuthPaths.Authenticate,
-  "write",
-  AuthenticateRequest_DESCRIPTOR,
-  AuthenticateResponse_DESCRIPTOR,
 );
 const userAdd = /* @__PURE__ */ unaryMethod(
   AuthPaths.UserAdd,

@@ -4,7 +4,7 @@ import type { Clock } from "../io/io.ts";
 import { type Jitter, systemJitter } from "../io/jitter.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { type Address, Channel, type ChannelState, type Connection } from "../net/grpc/client.ts";
-import type { ClientTls } from "../net/grpc/client-tls.ts";
+import type { ClientTls, TlsDialer } from "../net/grpc/client-tls.ts";
 import { CallEngine, type Failure } from "./call-engine.ts";
 
 export interface ClientOptions {
@@ -44,20 +44,32 @@ export interface ClientOptions {
 
 const DIAL_TIMEOUT_MS = 2_000;
 
-function connectTo(endpoint: Endpoint, options: ClientOptions): Connection {
+/** Provides the code for TLS, which a bundle contains only if it names this function. */
+export async function loadTls(options: ClientTls): Promise<TlsDialer> {
+  const { TlsDialer } = await import("../net/grpc/client-tls.ts");
+  return new TlsDialer(options);
+}
+
+export type LoadTls = typeof loadTls;
+
+function connectTo(endpoint: Endpoint, options: ClientOptions, load?: LoadTls): Connection {
   if (options.connect !== undefined) return options.connect(endpoint);
   const tls =
     endpoint.tls === "never"
       ? undefined
       : (options.tls ?? (endpoint.tls === "always" ? {} : undefined));
-  return new Channel({ ...options, ...endpoint, tls });
+  if (tls === undefined) return new Channel({ ...options, ...endpoint, tls });
+  if (load === undefined)
+    throw new TypeError("TLS needs the option loadTls of quorate-client/core");
+  return new Channel({ ...options, ...endpoint, tls: () => load(tls) });
 }
 
 async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<string> {
   // Loaded on demand, because few clients authenticate.
-  const { Auth } = await import("./auth.ts");
+  const { authenticate } = await import("./authenticate.ts");
   const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
-  const response = await new Auth(caller).authenticate(
+  const response = await caller.unary(
+    authenticate,
     { name: options.username ?? "", password: options.password ?? "" },
     // Zero means no timeout. A login can be repeated, but etcd's own clients do not.
     {
@@ -75,11 +87,16 @@ async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<stri
  * Creates the caller; it connects with the first call. @throws RpcError when there are no endpoints
  */
 export function dial(options: ClientOptions): CallEngine {
+  return dialWith(loadTls, options);
+}
+
+/** Creates a caller that may lack TLS. @throws TypeError if an endpoint needs it then */
+export function dialWith(load: LoadTls | undefined, options: ClientOptions): CallEngine {
   // Like etcd's clients, ignore a name without a password and call without a user.
   const hasUser = (options.username ?? "") !== "" && (options.password ?? "") !== "";
   const connect = (text: string): Connection => {
     const endpoint = parseEndpoint(text);
-    const connection = connectTo(endpoint, options);
+    const connection = connectTo(endpoint, options, load);
     const { onState } = options;
     connection.onChange(() => onState?.(endpoint, connection.state, connection.lastError));
     return connection;

@@ -18,8 +18,10 @@ export {
   type SchemaResult,
   utf8,
 } from "./etcd/codec.ts";
+export type { ConnectOptions, EtcdEvents } from "./etcd/connecting.ts";
+export type { CoreStore, ReadOptions } from "./etcd/core-store.ts";
 export type { Emitter } from "./etcd/emitter.ts";
-export { type ConnectOptions, connect, Etcd, type EtcdEvents } from "./etcd/etcd.ts";
+export { connect, Etcd } from "./etcd/etcd.ts";
 export {
   type ClientErrorName,
   EtcdError,
@@ -44,7 +46,7 @@ export type {
   StoreOptions,
   WriteOptions,
 } from "./etcd/scope.ts";
-export type { GetManyOptions, ReadOptions, Store, UpdateOptions } from "./etcd/store.ts";
+export type { GetManyOptions, Store, UpdateOptions } from "./etcd/store.ts";
 export type { Transaction, TransactionOptions } from "./etcd/transaction.ts";
 export type { SharedLease } from "./etcd/ttl.ts";
 export type { Change, Watching, WatchOptions } from "./etcd/watching.ts";

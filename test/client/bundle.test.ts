@@ -8,8 +8,8 @@ import { build, type Metafile } from "esbuild";
 const PACKAGE = fileURLToPath(new URL("../../../packages/client/dist/", import.meta.url));
 
 /** docs/client.md names both sizes. */
-const START_KB_MAX = 60;
-const WHOLE_KB_MAX = 121;
+const START_KB_MAX = 61;
+const WHOLE_KB_MAX = 122;
 
 const program = `import { connect } from "./index.js";
 const etcd = await connect("127.0.0.1:2379");

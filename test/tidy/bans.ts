@@ -99,7 +99,7 @@ function callAround(code: string, position: number): string {
  * module that gathers what the client loads later.
  */
 const FRONT_DOORS = [
-  ...["src/client/index.ts", "src/client/etcd/rare.ts"],
+  ...["src/client/index.ts", "src/client/core.ts", "src/client/etcd/rare.ts"],
   ...["client", "index", "program"].map((name) => `src/cmd/embed/${name}.ts`),
 ];
 

@@ -5,10 +5,9 @@
 // with their first use, and a bundler can keep it apart. Gets, plain puts and deletes are sent
 // before the method returns, so that they reach the server in the order of the calls.
 
-import type { KeyValue } from "../../wire/generated/messages/kv.ts";
-import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import type { BulkOptions } from "./bulk.ts";
 import { type Codec, nothing } from "./codec.ts";
+import { CoreStore, deleteKeys, putKey, type ReadOptions, readKey } from "./core-store.ts";
 import type { HoldOptions, Lock } from "./holding.ts";
 import { Leadership } from "./leadership.ts";
 import { Listing, type ListOptions } from "./listing.ts";
@@ -16,31 +15,17 @@ import { loadRare } from "./load-rare.ts";
 import type { Mirror, MirrorOptions } from "./mirror.ts";
 import type { RegisterOptions, Registration } from "./registration.ts";
 import {
-  type Entry,
   type Key,
-  leaseOf,
   type ManyOptions,
   type RequestOptions,
   Scope,
   type StoreOptions,
   scopes,
-  show,
   type WriteOptions,
 } from "./scope.ts";
 import type { Transaction, TransactionOptions } from "./transaction.ts";
 import type { SharedLease } from "./ttl.ts";
-import { Watching, type WatchOptions } from "./watching.ts";
 import type { Changes, Pairs, PutOptions, Writes } from "./writes.ts";
-
-export interface ReadOptions extends RequestOptions {
-  /** Reads the store as of this revision. */
-  readonly revision?: number | undefined;
-  /**
-   * Allows any member to answer without asking the leader: faster and available without a quorum,
-   * but possibly slightly stale.
-   */
-  readonly serializable?: boolean | undefined;
-}
 
 /** A value that is left out as invalid is undefined, like that of a missing key. */
 export interface GetManyOptions extends ReadOptions, ManyOptions {}
@@ -55,21 +40,17 @@ export interface UpdateOptions<Value> extends RequestOptions {
  * of strings. Functions that take a `Store` accept clients, namespaces, and what resembles them in
  * tests.
  */
-export class Store<Value = string, Input = Value> {
+export class Store<Value = string, Input = Value> extends CoreStore<Value, Input> {
   readonly #scope: Scope<Value, Input>;
 
   constructor(scope: Scope<Value, Input>) {
+    super(scope);
     this.#scope = scope;
     scopes.set(this, scope);
   }
 
-  /** The prefix of all keys of this store. Callers pass and receive keys without it. */
-  get prefix(): string {
-    return this.#scope.options.prefix;
-  }
-
   /** Returns the store of all keys that begin with `prefix`. */
-  namespace(prefix: string): Store<Value, Input> {
+  override namespace(prefix: string): Store<Value, Input> {
     return this.typed(prefix, this.#scope.options.codec);
   }
 
@@ -80,7 +61,7 @@ export class Store<Value = string, Input = Value> {
    * const users = etcd.typed("users/", json<{ name: string }>());
    * await users.put("17", { name: "Anna" });
    */
-  typed<Other, OtherInput = Other>(
+  override typed<Other, OtherInput = Other>(
     prefix: string,
     codec: Codec<Other, OtherInput>,
   ): Store<Other, OtherInput> {
@@ -94,21 +75,9 @@ export class Store<Value = string, Input = Value> {
    * @example
    * const patient = etcd.with({ timeoutMs: 60_000, retry: "idempotent" });
    */
-  with(defaults: StoreOptions): Store<Value, Input> {
+  override with(defaults: StoreOptions): Store<Value, Input> {
     const { options } = this.#scope;
     return new Store(new Scope({ ...options, defaults: { ...options.defaults, ...defaults } }));
-  }
-
-  /** Returns the value of a key, or undefined when it does not exist. @throws EtcdError */
-  async get(key: Key, options?: ReadOptions): Promise<Value | undefined> {
-    const kv = await this.#read(key, options);
-    return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
-  }
-
-  /** Returns a key with its value and revisions. @throws EtcdError */
-  async entry(key: Key, options?: ReadOptions): Promise<Entry<Value> | undefined> {
-    const kv = await this.#read(key, options);
-    return kv === undefined ? undefined : this.#scope.entry(kv);
   }
 
   /** Returns the values of any number of keys, all from one snapshot. @throws EtcdError */
@@ -126,17 +95,12 @@ export class Store<Value = string, Input = Value> {
    * @example
    * await etcd.put("sessions/anna", "logged in", { ttlSeconds: 600 });
    */
-  async put(key: Key, value: Input, options?: PutOptions): Promise<number> {
+  override async put(key: Key, value: Input, options?: PutOptions): Promise<number> {
     const scope = this.#scope;
     if (options?.ttlSeconds !== undefined || scope.options.guard !== undefined) {
       return (await this.#writes()).put(key, value, options);
     }
-    const lease = leaseOf(options?.lease);
-    const request = { key: scope.key(key), value: scope.encode(key, value), lease };
-    const { header } = await scope.call("put", key, "write", options, (call) =>
-      scope.kv.put(request, call),
-    );
-    return header?.revision ?? 0;
+    return await putKey(scope, key, value, options);
   }
 
   /** Writes a key if it does not exist; reports whether it wrote. @throws EtcdError */
@@ -214,7 +178,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /** Deletes a key; reports whether it existed. @throws EtcdError */
-  async delete(key: Key, options?: WriteOptions): Promise<boolean> {
+  override async delete(key: Key, options?: WriteOptions): Promise<boolean> {
     return (await this.#delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
   }
 
@@ -226,13 +190,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /** Deletes all keys that begin with `prefix`; returns how many there were. @throws EtcdError */
-  async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
+  override async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
     return this.#delete("deleteAll", prefix, this.#scope.range(prefix), options);
-  }
-
-  /** Returns the number of keys that begin with `prefix`. @throws EtcdError */
-  async count(prefix: Key = "", options?: ReadOptions): Promise<number> {
-    return (await this.#range("count", prefix, this.#scope.range(prefix), options)).count;
   }
 
   /**
@@ -260,21 +219,6 @@ export class Store<Value = string, Input = Value> {
         ? new Scope({ ...this.#scope.options, codec: nothing })
         : this.#scope;
     return new Listing<Value | undefined>(scope, prefix, options);
-  }
-
-  /**
-   * Watches all keys that begin with `prefix`, from now on or from a given revision.
-   *
-   * @example
-   * for await (const { type, key, value } of etcd.watch("jobs/")) console.log(type, key, value);
-   */
-  watch(prefix: Key = "", options?: WatchOptions): Watching<Value> {
-    return new Watching(this.#scope, this.#scope.range(prefix), show(prefix), options);
-  }
-
-  /** Watches one key. */
-  watchKey(key: Key, options?: WatchOptions): Watching<Value> {
-    return new Watching(this.#scope, { key: this.#scope.key(key) }, show(key), options);
   }
 
   /**
@@ -384,10 +328,7 @@ export class Store<Value = string, Input = Value> {
     if (scope.options.guard !== undefined) {
       return (await this.#writes()).delete(verb, key, request, options);
     }
-    const response = await scope.call(verb, key, "write", options, (call) =>
-      scope.kv.deleteRange(request, call),
-    );
-    return response.deleted;
+    return await deleteKeys(scope, verb, key, request, options);
   }
 
   /** Returns the writes that are more than one put or delete. */
@@ -396,29 +337,12 @@ export class Store<Value = string, Input = Value> {
     return new Writes(this.#scope);
   }
 
-  async #read(key: Key, options?: ReadOptions): Promise<KeyValue | undefined> {
-    return (await this.#range("get", key, { key: this.#scope.key(key) }, options)).kvs[0];
-  }
-
   async #timeToLive(
     key: Key,
     renews: boolean,
     options: RequestOptions | undefined,
   ): Promise<number | undefined> {
     const { timeToLive } = await loadRare();
-    return timeToLive(this.#scope, key, () => this.#read(key, options), renews, options);
-  }
-
-  #range(
-    verb: "count" | "get",
-    name: Key,
-    { key, rangeEnd }: { key: Uint8Array; rangeEnd?: Uint8Array },
-    options: ReadOptions | undefined,
-  ): Promise<RangeResponse> {
-    const { revision, serializable } = options ?? {};
-    const request = { key, rangeEnd, revision, serializable, countOnly: verb === "count" };
-    return this.#scope.call(verb, name, "read", options, (call) =>
-      this.#scope.kv.range(request, call),
-    );
+    return timeToLive(this.#scope, key, () => readKey(this.#scope, key, options), renews, options);
   }
 }

@@ -53,7 +53,12 @@ function forwardingStore(
 ): TestStore {
   const store = Object.defineProperty({}, "cluster", { get: cluster });
   const original: object = Object.getPrototypeOf(Etcd.prototype);
-  for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(original))) {
+  // A `Store` inherits some of its methods from `CoreStore`.
+  const members = {
+    ...Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(original)),
+    ...Object.getOwnPropertyDescriptors(original),
+  };
+  for (const [name, { value }] of Object.entries(members)) {
     const read = (): unknown => Reflect.get(present(), name);
     const call = (...args: never[]): unknown => Reflect.apply(value, present(), args);
     const own = value === undefined ? { get: read } : { value: call, writable: true };

@@ -21,13 +21,14 @@ import {
   tooLarge,
 } from "./client-call.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
-import type { ClientTls, TlsDialer } from "./client-tls.ts";
+import type { TlsDialer } from "./client-tls.ts";
 
 export interface ChannelOptions extends CallLimits {
   readonly address: Address;
   /** The `:authority` of the calls. */
   readonly authority: string;
-  readonly tls?: ClientTls | undefined;
+  /** Loads what makes TLS connections; without it they are plain. */
+  readonly tls?: (() => Promise<TlsDialer>) | undefined;
   /** After how long without a ping a server with open calls gets one. 0: never. */
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
@@ -191,10 +192,9 @@ export class Channel implements Connection {
     else void this.#dialWithTls(address, tls);
   }
 
-  async #dialWithTls(address: ReachableAddress, tls: ClientTls): Promise<void> {
+  async #dialWithTls(address: ReachableAddress, load: () => Promise<TlsDialer>): Promise<void> {
     try {
-      const { TlsDialer } = await import("./client-tls.ts");
-      this.#dialer = new TlsDialer(tls);
+      this.#dialer = await load();
     } catch (error) {
       this.#failed(undefined, (error as Error).message);
       return;
