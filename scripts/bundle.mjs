@@ -21,6 +21,7 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { copyDeclarations } from "./declarations.mjs";
+import { INTERNAL_PROPERTIES, withStaticImports } from "./small-client.mjs";
 
 /** The module of each program, which exports its `main`. The server's also exports `startEtcd`. */
 const PROGRAMS = {
@@ -52,6 +53,8 @@ const ENTRIES = {
  * not use them, because they are a module.
  */
 const CLIENT = { index: "src/client/index" };
+/** Has a build of its own: parts shared with the whole client would make both larger. */
+const CORE = { core: "src/client/core" };
 const MESSAGES = { messages: "src/wire/generated/api-messages" };
 const CLIENT_PACKAGE = { "src/client/index": "quorate-client" };
 
@@ -132,8 +135,13 @@ export async function bundle(root) {
     const common = { ...format, plugins, inject };
     const smaller = { ...common, ...split, plugins: [...plugins, constants(join(dist, "src"))] };
     await build({ ...smaller, entryPoints: entriesOf(CLIENT), outdir: client });
+    const core = {
+      mangleProps: INTERNAL_PROPERTIES,
+      plugins: [constants(join(dist, "src"), withStaticImports)],
+    };
+    await build({ ...common, ...core, entryPoints: entriesOf(CORE), outdir: client });
     await build({ ...common, entryPoints: entriesOf(MESSAGES), outdir: client });
-    copyDeclarations(dist, Object.values(CLIENT), join(client, "types"), extension);
+    copyDeclarations(dist, Object.values({ ...CLIENT, ...CORE }), join(client, "types"), extension);
     await build({ ...common, entryPoints: entriesOf(ENTRIES), outdir: own });
     const [modules, types] = [Object.values(ENTRIES), join(own, "types")];
     copyDeclarations(dist, modules, types, extension, CLIENT_PACKAGE);
@@ -246,8 +254,9 @@ function neighbours(paths) {
 /**
  * Replaces members of enums by their values, as compilers do with a `const enum`. Otherwise each
  * program that uses the client has the names of all frame types, error codes and methods.
+ * `prepare` changes each module first, because only one plugin can load it.
  */
-function constants(folder) {
+function constants(folder, prepare = (text) => text) {
   const enums =
     /^export const (\w+) = \{((?:\s*\w+: (?:\d\w*|"[^"]*"),?|\s*\/\*\*.*?\*\/)+\s*)\};$/gm;
   const files = readdirSync(folder, { recursive: true })
@@ -268,7 +277,7 @@ function constants(folder) {
     name: "constants",
     setup(build) {
       build.onLoad({ filter: /\.js$/ }, ({ path }) => ({
-        contents: readFileSync(path, "utf8").replace(
+        contents: prepare(readFileSync(path, "utf8")).replace(
           /\b[A-Z]\w+\.[A-Z]\w*\b/g,
           (key) => values.get(key) ?? key,
         ),

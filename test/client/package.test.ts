@@ -28,7 +28,8 @@ interface Packed {
 
 /** Nine tenths are the programs, which contain their packages. */
 const SIZE_MAX_BYTES = 1_400_000;
-const CLIENT_SIZE_MAX_BYTES = 210_000;
+/** The package has two entries, each as a module and as CommonJS. */
+const CLIENT_SIZE_MAX_BYTES = 270_000;
 const repository = findRoot();
 const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
 const modules = join(project, "node_modules");
