@@ -266,19 +266,19 @@ export function pairsOf<Input>(
 // The writers of one client that compete for a key try one after the other. If all tried at the
 // same time, one would succeed, and all others would have to read the key again.
 
-interface Line {
+interface KeyQueue {
   /** Resolves when the last writer has had its turn. */
   last: Promise<void> | undefined;
   /** When a turn has ended last. */
   movedMs: number;
 }
 
-/** The line before each key, by client. */
-const lines = new WeakMap<object, Map<string, Line>>();
+/** The queue before each key, by client. */
+const queues = new WeakMap<object, Map<string, KeyQueue>>();
 
 /**
- * A writer may wait for another one that waits for it. So all go on when the line has not moved for
- * this long.
+ * A writer may wait for another one that waits for it. So all go on when the queue has not moved
+ * for this long.
  */
 const STANDSTILL_MS = 2_000;
 
@@ -292,18 +292,18 @@ export async function takeTurn(
   signal: AbortSignal | undefined,
 ): Promise<() => void> {
   const { clock } = caller;
-  const own = lines.get(caller) ?? new Map<string, Line>();
-  lines.set(caller, own);
+  const own = queues.get(caller) ?? new Map<string, KeyQueue>();
+  queues.set(caller, own);
   const name = Buffer.from(key).toString("latin1");
-  const line = own.get(name) ?? { last: undefined, movedMs: 0 };
-  own.set(name, line);
-  const before = line.last;
+  const queue = own.get(name) ?? { last: undefined, movedMs: 0 };
+  own.set(name, queue);
+  const before = queue.last;
   let end: () => void = () => {};
   const ended = new Promise<void>((resolve) => {
     end = resolve;
   });
   const last = before === undefined ? ended : before.then(() => ended);
-  line.last = last;
+  queue.last = last;
   if (before !== undefined && signal?.aborted !== true) {
     const sinceMs = clock.monotonicMs();
     await new Promise<void>((resolve) => {
@@ -314,7 +314,7 @@ export async function takeTurn(
         resolve();
       };
       const look = (): void => {
-        const leftMs = Math.max(sinceMs, line.movedMs) + STANDSTILL_MS - clock.monotonicMs();
+        const leftMs = Math.max(sinceMs, queue.movedMs) + STANDSTILL_MS - clock.monotonicMs();
         if (leftMs <= 0) go();
         else timer = clock.after(leftMs, look);
       };
@@ -325,7 +325,7 @@ export async function takeTurn(
   }
   return () => {
     end();
-    line.movedMs = clock.monotonicMs();
-    if (line.last === last) own.delete(name);
+    queue.movedMs = clock.monotonicMs();
+    if (queue.last === last) own.delete(name);
   };
 }
