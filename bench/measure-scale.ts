@@ -26,6 +26,8 @@ const ROOM_FACTOR = 2.3;
 const RATE = 500;
 /** Thirty gigabytes may take a quarter of an hour to write. */
 const LOAD_TIMEOUT_MS = 3600_000;
+/** With 30 GB a new member of stock may never serve; its row then has no figure. */
+const JOINING_TIMEOUT_MS = 900_000;
 
 interface Size {
   readonly objects: number;
@@ -182,14 +184,16 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
   try {
     const beganMs = performance.now();
     let [receivedBytes, lastByteMs] = [0, beganMs];
+    let hasFailed = false;
     while (!(await hasObjects(port))) {
-      const isOver = learner.exitCode !== null || performance.now() - beganMs > LOAD_TIMEOUT_MS;
-      if (isOver) throw new Error("the new member has not got the objects");
+      hasFailed = learner.exitCode !== null || performance.now() - beganMs > JOINING_TIMEOUT_MS;
+      if (hasFailed && leader.kind === "ours") throw new Error("the new member does not serve");
+      if (hasFailed) break;
       const sizeBytes = arrivingBytes(join(dataDir, "data/member/snap"));
       if (sizeBytes > receivedBytes) [receivedBytes, lastByteMs] = [sizeBytes, performance.now()];
       await sleep(50);
     }
-    const firstResponseMs = performance.now() - lastByteMs;
+    const firstResponseMs = hasFailed ? Number.NaN : performance.now() - lastByteMs;
     const megabytesPerSecond = receivedBytes / 1000 / (lastByteMs - beganMs);
     return { megabytesPerSecond, diskMegabytesPerSecond, firstResponseMs };
   } finally {
