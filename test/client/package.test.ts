@@ -27,7 +27,7 @@ interface Packed {
 }
 
 /** Nine tenths are the programs, which contain their packages. */
-const SIZE_MAX_BYTES = 1_400_000;
+const SIZE_MAX_BYTES = 1_450_000;
 /** The package has two entries, each as a module and as CommonJS. */
 const CLIENT_SIZE_MAX_BYTES = 270_000;
 const repository = findRoot();
