@@ -22,6 +22,8 @@ const OVERLOAD_BATCHES = 10;
 /** Below these limits a batch is small. */
 const SMALL_BYTES = 2 << 20;
 const SMALL_COUNT = 4096;
+/** Larger changes do not wait, because the quota sees them only when they are in the file. */
+const SMALL_CHANGE_BYTES = 32 << 10;
 
 /** A key directly followed by its value, or a key to delete. */
 export interface Change {
@@ -64,7 +66,9 @@ export class Batch {
 
   /** Reports whether the batch has only a few small changes. */
   get isSmall(): boolean {
-    return this.records.count + this.changeCount < SMALL_COUNT && this.sizeBytes < SMALL_BYTES;
+    const count = this.records.count + this.changeCount;
+    const bytesMax = Math.min(SMALL_BYTES, (count + 1) * SMALL_CHANGE_BYTES);
+    return count < SMALL_COUNT && this.sizeBytes < bytesMax;
   }
 
   /** Reports whether callers must wait: a commit hangs and this batch has grown too much. */

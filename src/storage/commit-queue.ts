@@ -165,6 +165,8 @@ export class CommitQueue {
     this.#open.hasApplied = true;
     const isCutDue = this.#isPartial && this.#isCutWanted;
     this.#isPartial = false;
+    // `change` has seen the batch only before the last change was in it.
+    if (this.#isCalm) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
