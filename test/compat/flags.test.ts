@@ -41,7 +41,7 @@ test("the proxies have every flag of etcd's", () => {
       return [...stdout.matchAll(/^ {6}--[a-z0-9-]+/gm)].map(([flag]) => flag.trim());
     });
     assert.deepEqual(ours, theirs);
-    assert.ok(ours!.length > 7, `${ours}`);
+    assert.ok(ours!.includes("--listen-addr"), `${ours}`);
   }
 });
 

@@ -105,7 +105,7 @@ test("a member runs without a quota, and with one above the advised maximum", as
     await client.kv.put({ key: bytes("more"), value: bytes("1") });
   };
   await onCopy("off", ["--quota-backend-bytes=-1"], put);
-  const dataDir = await onCopy("vast", [`--quota-backend-bytes=${9 * 1024 ** 3}`], put);
+  const dataDir = await onCopy("vast", [`--quota-backend-bytes=${101 * 1024 ** 3}`], put);
   assert.match(readFileSync(`${dataDir}.log`, "utf8"), /quota.*exceeds/i);
 });
 

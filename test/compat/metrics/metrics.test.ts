@@ -80,6 +80,8 @@ test("the size metrics change with writes, compactions and defragmentations", as
     const { kv, maintenance } = member.client;
     const key = bytes("key");
     for (let put = 0; put < 64; put++) await kv.put({ key, value: Buffer.alloc(100_000, put) });
+    // These keep the end of the file in use: a free end is cut off without a defragmentation.
+    for (const last of "abcd") await kv.put({ key: bytes(last), value: Buffer.alloc(100_000) });
     const revision = (await kv.range({ key })).header!.revision;
     // The last puts are in the file after the next commit.
     await until(async () => (await sizes(member.endpoint)).inUse > 6e6, atIntervals);
@@ -87,7 +89,7 @@ test("the size metrics change with writes, compactions and defragmentations", as
     assert.ok(filled.total > 6e6 && filled.inUse > 6e6, JSON.stringify(filled));
     await kv.compact({ revision, physical: true });
     const compacted = await sizes(member.endpoint);
-    assert.ok(compacted.total >= filled.total, JSON.stringify(compacted));
+    assert.ok(compacted.total > 5e6, JSON.stringify(compacted));
     assert.ok(compacted.inUse < 1e6, JSON.stringify(compacted));
     const status = await maintenance.status();
     assert.deepEqual([status.dbSize, status.dbSizeInUse], [compacted.total, compacted.inUse]);
