@@ -104,7 +104,9 @@ test("during a change of the authority no request fails, and afterwards the old 
     await last.stop();
     cluster.restart(last);
     await cluster.untilHealthy(last);
-    for (const { log } of cluster.members) assert.doesNotMatch(log, /rejected connection on peer/);
+    for (const { log } of cluster.members) {
+      assert.equal(/rejected connection on peer.*/.exec(log)?.[0], undefined);
+    }
   } finally {
     await writers.stop();
     await cluster.close();

@@ -44,9 +44,9 @@ interface TlsAcceptorOptions {
   readonly endpoint: "client" | "peer";
   /** If true, a client's certificate must be valid for the address that the client calls from. */
   readonly checksCaller: boolean;
-  /** Shared by all ports of a process. */
   /** Reports whether a client that speaks both versions of HTTP, as browsers do, gets 1.1. */
   readonly prefersHttp1?: () => boolean;
+  /** Shared by all ports of a process. */
   readonly handshakes: HandshakeQueue;
   onSecure(socket: TLSSocket): void;
   /** Called after a refused connection has been logged. */
@@ -332,7 +332,7 @@ function watchedRevocations(
 }
 
 function plainText(error: Error & { code?: string }): string {
-  return error.code === "ECONNRESET" ? "EOF" : error.message.trim();
+  return error.code === "ECONNRESET" || error.code === "EPIPE" ? "EOF" : error.message.trim();
 }
 
 // Checks whether a client's certificate is valid for the address that it calls from: the
