@@ -30,14 +30,13 @@ interface Fetch {
 }
 
 export class Prefetcher implements PageSource {
-  /** True if an attempt has failed since the last call of `afterPrefetch`. */
-  hasMissed = false;
   readonly #file: File;
   readonly #prefetch: File["prefetch"];
   /** What to fetch, and the tasks that wait for everything before them. */
   readonly #waiting = new Fifo<Fetch | (() => void)>();
   /** Like `#waiting`, but served first. */
   readonly #urgent = new Fifo<Fetch | (() => void)>();
+  /** What the last attempt has missed, until `afterPrefetch` is called. */
   #lastMiss: Fetch | undefined;
   /**
    * Position → length of the last fetches. These parts are read whatever the system says, so that
@@ -51,6 +50,11 @@ export class Prefetcher implements PageSource {
   constructor(file: File, prefetch: File["prefetch"]) {
     this.#prefetch = prefetch;
     this.#file = file;
+  }
+
+  /** True if an attempt has failed since the last call of `afterPrefetch`. */
+  get hasMissed(): boolean {
+    return this.#lastMiss !== undefined;
   }
 
   sizeBytes(): number {
@@ -80,7 +84,6 @@ export class Prefetcher implements PageSource {
       return true;
     } catch (error) {
       if (error !== MISS) throw error;
-      this.hasMissed = true;
       return false;
     } finally {
       this.#isAttempt = wasAttempt;
@@ -92,11 +95,11 @@ export class Prefetcher implements PageSource {
    * urgent task, one that all clients wait for, gets the last of them ahead of other readers.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
-    const mustWait = this.hasMissed && this.#isFetching;
-    this.hasMissed = false;
-    if (!mustWait) task();
+    const miss = this.#lastMiss;
+    this.#lastMiss = undefined;
+    if (miss === undefined || !this.#isFetching) task();
     else if (isUrgent) {
-      this.#urgent.push(this.#lastMiss!);
+      this.#urgent.push(miss);
       this.#urgent.push(task);
     } else this.#waiting.push(task);
   }

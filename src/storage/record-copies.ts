@@ -28,7 +28,7 @@ import { Bucket, REVISION_BYTES } from "./schema.ts";
 const PAGES_BYTES = 256 << 10;
 /** Reading this many unneeded pages costs less than another system call. */
 const GAP_PAGES = 3;
-/** Limits the leaves that one call asks the disk for: each takes this thread some 30 µs. */
+/** Limits the leaves that one call asks the disk for, because each costs a system call. */
 const MISSES_MAX = 32;
 /** Limits the records of one call. */
 export const COPIES_MAX = 1024;
@@ -69,7 +69,7 @@ const found = newFoundRecord();
  */
 const wanted = new Float64Array(COPIES_MAX);
 
-/** Returns false if pages are not in memory. All of them are then fetched side by side. */
+/** Returns false if pages are not in memory. Several are then fetched side by side. */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);

@@ -251,11 +251,6 @@ export class Mvcc {
     return true;
   }
 
-  /** Attempts to read the current record of a key; true also if there is none. */
-  hasRecordInMemory(slot: number): boolean {
-    return this.records.attempt(() => this.findRecordOf(slot, this.readRevision));
-  }
-
   /** Loads a record that exists according to the index. */
   loadRecord(main: number, sub: number): void {
     if (this.records.findRecord(main, sub)) return;

@@ -271,7 +271,8 @@ export function missesPrevious(
 ): boolean {
   const keepsPart = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
   if (!keepsPart && !(view.prevKv && isAwaited)) return false;
-  return !mvcc.hasRecordInMemory(mvcc.index.find(bytes, view.keyStart, view.keyEnd));
+  const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
+  return !mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
 
 /** Returns why the put is impossible in the present state, or null. */

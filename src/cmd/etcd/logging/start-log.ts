@@ -18,9 +18,9 @@ import { showClusterUrls, urlTexts } from "../config/urls.ts";
 import { architectureName, runtimeName } from "../product-version.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
-/** etcd warns above these limits, because databases and requests of that size are not tested. */
 /** etcd warns above 8 GiB. Ours is measured with 30 GB, for which this quota has room to spare. */
 const QUOTA_BYTES_ADVISED = 100 * 1024 ** 3;
+/** etcd warns above this limit, because requests of that size are not tested. */
 const REQUEST_BYTES_ADVISED = 10 * 1024 ** 2;
 
 interface StartFacts {

@@ -23,7 +23,7 @@ const SECOND_NS = 1e9;
 /** What a proxy needs of its process. */
 interface ProxyWorld {
   readonly log: (level: string) => ProcessLogger;
-  /** Reports that the proxy serves clients, and calls `stop` when the process is told to end. */
+  /** Reports that the proxy serves clients. A signal that ends the process calls `stop`. */
   readonly ready: (log: ProcessLogger, stop: () => Promise<void>) => void;
 }
 
