@@ -64,6 +64,9 @@ test("each failed TryLock of a Go program adds a put and a deletion to the log",
     assert.ok(now >= applied + 2 * poll, `${applied}, and after ${poll} polls ${now}`);
   }
   await poller.kill();
+  // The poller may have died between its put and its deletion. When its key expired, the waiter of
+  // the next test would wake up and try again.
+  await member.client.lease.leaseRevoke({ id: BigInt(`0x${poller.lease}`) });
 });
 
 test("a waiter that watches adds nothing to the log, and neither does our tryLock", async () => {
@@ -76,8 +79,7 @@ test("a waiter that watches adds nothing to the log, and neither does our tryLoc
   for (let i = 0; i < POLLS; i++) assert.equal(await ours.tryEnter(), false);
   // Let some time pass while all clients are alive: two renewals of the holder's lease.
   for (let i = 0; i < 2; i++) await untilRenewed(holder.lease);
-  // The killed poller's lease may expire in the meantime, which adds one entry.
-  assert.ok((await appliedIndex()) <= applied + 1);
+  assert.equal(await appliedIndex(), applied);
   await session.close();
 });
 
