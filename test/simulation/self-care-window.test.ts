@@ -1,6 +1,7 @@
 // Self-care keeps the revisions that clients still need. Any response names a revision in its
 // header; five minutes later clients can still read and watch from it, even with more than three
-// quarters of the quota in use. Self-care compacts earlier only when writes would soon be refused.
+// quarters of the quota in use. Self-care compacts earlier only when writes would soon be refused,
+// and when clients go on writing so fast that five minutes do not fit.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -123,4 +124,22 @@ test("when writes would soon be refused, recent history is compacted, the oldest
   assert.ok(cluster.awaitResponses());
   assert.deepEqual(cluster.failures, [], "no write was refused");
   assert.ok(cluster.leader!.mvcc.compactRevision > first);
+});
+
+test("during a flood every member stays below three quarters of the quota, with recent history", () => {
+  const cluster = startedCluster(44, 3);
+  cluster.world.runFor(6 * MINUTE_MS);
+  // The quota would be full in 100 seconds.
+  const named: number[] = [];
+  for (let i = 0; i < 3000; i++) {
+    cluster.put(cluster.leader!, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));
+    cluster.world.runFor(100);
+    named.push(cluster.leader!.revision);
+    for (const member of cluster.running) {
+      assert.ok(usageOf(member) < 0.75, `${usageOf(member)} of the quota after ${i} puts`);
+      assert.equal(errorOfPage(member, named.at(-200) ?? 0), undefined, "20 seconds stay");
+    }
+  }
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
 });

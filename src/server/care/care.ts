@@ -25,7 +25,7 @@ import type { StoreRoom } from "../space/store-room.ts";
 import { Backups, type TryRestore, type WhenReachable } from "./backups.ts";
 import { History, type Note } from "./history.ts";
 import type { ProgramFigures } from "./limits.ts";
-import { FIRST_WATERMARK, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
+import { FIRST_WATERMARK, type Figures, HISTORY_WINDOW_MS, HistoryWindow } from "./policy.ts";
 import { PrefixQuotas } from "./prefix-quotas.ts";
 import {
   answerNeeds,
@@ -83,8 +83,7 @@ export class Care {
   readonly backups: Backups | undefined;
   readonly #parts: CareParts;
   readonly #startedMs: number;
-  /** The current revision at several times in the last minutes, oldest first. */
-  readonly #revisions: { readonly atMs: number; readonly revision: number }[] = [];
+  readonly #window: HistoryWindow;
   readonly #createsBefore = new Float64Array(PREFIX_NODES_MAX);
   readonly #intervals = new Uint16Array(PREFIX_NODES_MAX);
   readonly #pressureBytes: number;
@@ -101,6 +100,7 @@ export class Care {
     this.#parts = parts;
     this.#startedMs = parts.clock.monotonicMs();
     this.#pressureBytes = FIRST_WATERMARK * parts.state.quota.quotaBytes;
+    this.#window = new HistoryWindow(parts.state.quota.quotaBytes);
     this.backups = newBackups(parts);
     parts.watch.onLeftBehind = (nextRevision) => this.noteRead(nextRevision);
     this.quotas = new PrefixQuotas(parts.state.mvcc, parts.log, parts.clock);
@@ -156,7 +156,7 @@ export class Care {
     if (request.path !== NEEDED_REVISION_PATH) return false;
     const nowMs = this.#parts.clock.monotonicMs();
     const watched = this.#parts.watch.oldestNeeded();
-    const window = this.#windowRevision(nowMs) ?? Number.POSITIVE_INFINITY;
+    const window = this.#window.revision(nowMs) ?? Number.POSITIVE_INFINITY;
     respond(answerNeeds({ revision: Math.min(watched, window, this.#oldestRead(nowMs)), watched }));
     return true;
   }
@@ -201,7 +201,7 @@ export class Care {
       recordCount: mvcc.space.total(Column.Keys) + mvcc.space.total(Column.HistoryRecords),
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
-      windowRevision: this.#windowRevision(now.atMs) ?? 0,
+      windowRevision: this.#window.revision(now.atMs) ?? 0,
       watchedRevision: watch.oldestNeeded(),
       readRevision: this.#oldestRead(now.atMs),
       fullest: () => fullestText(mvcc.space),
@@ -238,13 +238,10 @@ export class Care {
   }
 
   #checkPeriodically(): void {
-    const { clock, state } = this.#parts;
+    const { clock, state, backend } = this.#parts;
     const nowMs = clock.monotonicMs();
-    this.#revisions.push({ atMs: nowMs, revision: state.mvcc.currentRevision });
-    // Keep one revision from before the window: it was current when the window began.
-    while (this.#revisions.length > 1 && nowMs - this.#revisions[1]!.atMs >= HISTORY_WINDOW_MS) {
-      this.#revisions.shift();
-    }
+    const { writtenBytes } = backend;
+    this.#window.note({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
     this.#noteFigures();
     if (nowMs - this.#countedMs >= COUNT_INTERVAL_MS) {
       this.#countedMs = nowMs;
@@ -254,16 +251,6 @@ export class Care {
     const isFull = this.self.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
     const delayMs = isFull ? FULL_INTERVAL_MS : CHECK_INTERVAL_MS;
     this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
-  }
-
-  /**
-   * Returns the revision that was current one window ago. All responses sent since then carry newer
-   * revisions. undefined if this process has not run for that long.
-   */
-  #windowRevision(nowMs: number): number | undefined {
-    const first = this.#revisions[0];
-    if (first === undefined || nowMs - first.atMs < HISTORY_WINDOW_MS) return undefined;
-    return first.revision;
   }
 
   #noteFigures(): void {

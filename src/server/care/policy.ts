@@ -16,7 +16,8 @@
 // Above it, every revision that a response has carried stays readable for five minutes, so that a
 // client can fetch the next page of a list, watch from where the list ended, or reconnect. History
 // that a watcher has not received yet is compacted only if nothing else makes room for writes, and
-// no history is when a retention flag is set.
+// no history is when a retention flag is set. During a flood, five minutes would not fit into the
+// quota, and the window is shorter (`HistoryWindow`).
 
 /** Share of the quota in use from which old history is compacted. */
 export const FIRST_WATERMARK = 0.5;
@@ -44,6 +45,10 @@ const RESERVE_FACTOR = 2;
  * minutes.
  */
 export const HISTORY_WINDOW_MS: number = 5 * 60_000;
+/** Clients must have written too fast for this long to make a flood: a burst is none. */
+const FLOOD_MS_MIN = 60_000;
+/** Share of the quota that the window has during a flood. */
+const FLOOD_WINDOW_SHARE = 0.25;
 /** Minimum gain of a compaction, as a share of the quota. Less is not worth the work. */
 const COMPACTION_WIN_MIN = 0.05;
 /**
@@ -147,7 +152,7 @@ export function copyBytesOf(
   return Math.ceil(COPY_OVERHEAD * recordBytes + COPY_BASE_BYTES);
 }
 
-function quotaOf({ quotaBytes }: Figures): number {
+function quotaOf({ quotaBytes }: Pick<Figures, "quotaBytes">): number {
   return Number.isFinite(quotaBytes) ? quotaBytes : QUOTA_ASSUMED_BYTES;
 }
 
@@ -239,4 +244,55 @@ function warning(reason: string): Decision {
 
 export function percent(share: number): string {
   return `${Math.round(share * 100)} %`;
+}
+
+interface Sample {
+  readonly atMs: number;
+  readonly revision: number;
+  readonly writtenBytes: number;
+}
+
+/**
+ * Tells which history is recent: that of the last five minutes, or less during a flood. Clients
+ * flood the store if they have written half of the quota without a pause, at a pace at which five
+ * minutes do not fit into it. To keep all that fits would win some seconds of history, and hold the
+ * store at the end of its quota, where any delay of a compaction stops the writers.
+ */
+export class HistoryWindow {
+  readonly #quotaBytes: number;
+  /** Oldest first. The first one is from before the window, if the process is as old. */
+  readonly #samples: Sample[] = [];
+  /** The sample since which clients write too fast; the last one if they do not. */
+  #fastSince: Sample | undefined;
+
+  constructor(quotaBytes: number) {
+    this.#quotaBytes = quotaOf({ quotaBytes });
+  }
+
+  /** Takes a sample. Call it every few seconds. */
+  note(now: Sample): void {
+    const samples = this.#samples;
+    const last = samples.at(-1) ?? now;
+    const fittingBytes = (this.#quotaBytes * (now.atMs - last.atMs)) / HISTORY_WINDOW_MS;
+    if (now.writtenBytes - last.writtenBytes <= fittingBytes) this.#fastSince = now;
+    samples.push(now);
+    while (samples.length > 1 && now.atMs - samples[1]!.atMs >= HISTORY_WINDOW_MS) samples.shift();
+  }
+
+  /**
+   * Returns the revision that was current when the window began. All responses sent since then
+   * carry newer ones. Returns undefined if this process has not run for that long.
+   */
+  revision(nowMs: number): number | undefined {
+    const last = this.#samples.at(-1);
+    const since = this.#fastSince;
+    if (last === undefined || since === undefined) return undefined;
+    const isFlood =
+      last.atMs - since.atMs >= FLOOD_MS_MIN &&
+      last.writtenBytes - since.writtenBytes >= FIRST_WATERMARK * this.#quotaBytes;
+    const keptBytes = isFlood ? FLOOD_WINDOW_SHARE * this.#quotaBytes : Number.POSITIVE_INFINITY;
+    const isOlder = ({ atMs, writtenBytes }: Sample): boolean =>
+      nowMs - atMs >= HISTORY_WINDOW_MS || last.writtenBytes - writtenBytes >= keptBytes;
+    return this.#samples.findLast(isOlder)?.revision;
+  }
 }
