@@ -49,7 +49,7 @@ export class Api {
       ...watchMethods(member, judged),
       ...leaseMethods(member),
       ...lockMethods(member, locks),
-      ...electionMethods(member, locks, judged),
+      ...electionMethods(member, locks),
       ...maintenanceMethods(member),
       ...clusterMethods(member),
       ...careMethods(member, this.limited),

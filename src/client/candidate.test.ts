@@ -296,6 +296,19 @@ test("an observer sees every leader and each value it proclaims", async () => {
   assert.equal((await end).done, true);
 });
 
+test("an observer sees a leader that joined before the last proclamation of another", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("e/a", "1");
+  cluster.put("e/b", "other");
+  cluster.put("e/a", "2");
+  const seen = observeElection(cluster.client(), "e");
+  const next = async (): Promise<string> => said(((await seen.next()).value as First).kv);
+  assert.equal(await next(), "e/a=2");
+  cluster.delete("e/a");
+  assert.equal(await next(), "e/b=other");
+  await seen.return();
+});
+
 test("a session stops waiting soon, even if no member can delete its key", async (t) => {
   const cluster = new FakeCluster();
   cluster.put("lock/x", "", 0x99n);

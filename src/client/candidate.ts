@@ -14,15 +14,18 @@ import { JoinedAbort } from "../base/on-abort.ts";
 import { CONTEXT_CANCELED } from "../net/grpc/client-errors.ts";
 import { EventType, type KeyValue } from "../wire/generated/messages/kv.ts";
 import { newResponseHeader, type ResponseHeader } from "../wire/generated/messages/rpc.ts";
+import type { RangeRequestInit } from "../wire/generated/messages/rpc-kv.ts";
 import type { CompareInit, ResponseOp } from "../wire/generated/messages/rpc-txn.ts";
-import type { WatchResponse } from "../wire/generated/messages/rpc-watch.ts";
 import {
+  awaitLeader,
+  awaitTurn,
   changeValue,
   createdAt,
   endOfQueue,
   joinQueue,
   leaveQueue,
   NOT_LEADER,
+  type QueueReader,
   SESSION_EXPIRED,
   searchOf,
 } from "../wire/lock-queue.ts";
@@ -32,7 +35,7 @@ import { bytes, text } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { Kv } from "./kv.ts";
 import type { HasCaller, Session } from "./session.ts";
-import { Watcher } from "./watcher.ts";
+import { type WatchCreate, Watcher } from "./watcher.ts";
 
 /** Limits how long a call that has failed waits for the deletion of its key, which then goes on. */
 const GIVE_UP_MS = 1_000;
@@ -101,8 +104,8 @@ export class Candidate {
       const join = joinQueue({ key: this.key, lease, value }, look);
       const { header, responses } = await this.#kv.txn(join, waiting);
       created = createdIn(responses.at(-2));
-      const isFirst = createdIn(responses.at(-1)) === created;
-      this.#header = isFirst ? header : await this.#waitForFront(created, waiting);
+      if (createdIn(responses.at(-1)) === created) this.#header = header;
+      else await this.#awaitTurn(created, waiting);
       this.#revision = created;
     } catch (error) {
       if (this.#revision === 0) await this.#giveUp(created);
@@ -119,7 +122,7 @@ export class Candidate {
    */
   async tryEnter(options: CallOptions = {}): Promise<boolean> {
     this.#revision = 0;
-    const { header, kv } = await firstOf(this.#session, this.#prefix, options);
+    const { header, kv } = await firstOf(this.#kv, searchOf(this.#prefix), options);
     this.#header = header;
     if (kv !== undefined) {
       if (Buffer.compare(kv.key, this.key) === 0) this.#revision = kv.createRevision;
@@ -162,28 +165,14 @@ export class Candidate {
     this.#revision = 0;
   }
 
-  async #waitForFront(created: number, options: WaitOptions): Promise<ResponseHeader> {
-    for (;;) {
-      const { header, kvs } = await this.#kv.range(searchOf(this.#prefix, created), options);
-      const before = kvs[0];
-      if (before === undefined) break;
-      if (options.refusesForeign === true) refuseForeign(before);
-      await this.#untilDeleted(before.key, (header?.revision ?? 0) + 1, options);
-    }
-    // The session's own key may have expired meanwhile with its lease.
-    const { header, kvs } = await this.#kv.range({ key: this.key }, options);
-    if (kvs[0]?.createRevision !== created) throw SESSION_EXPIRED;
-    return header ?? newResponseHeader();
-  }
-
-  async #untilDeleted(key: Uint8Array, startRevision: number, options: CallOptions): Promise<void> {
-    const watcher = new Watcher(this.#session.caller, { key, startRevision }, options);
-    for await (const response of watcher) {
-      if (options.signal?.aborted === true) throw CONTEXT_CANCELED;
-      throwIfFailed(response);
-      // After a compaction changes may have been missed, so read the queue again.
-      if (response.canceled || response.events.some(isDeletion)) return;
-    }
+  #awaitTurn(createRevision: number, options: WaitOptions): Promise<void> {
+    const reader = new RemoteReader(this.#session, this.#prefix, options);
+    const confirm = (then: (createRevision: number) => void): void =>
+      reader.read({ key: this.key }, ({ header, kv }) => {
+        this.#header = header;
+        then(kv?.createRevision ?? 0);
+      });
+    return reader.run((then) => awaitTurn(reader, { createRevision, confirm }, then));
   }
 
   /** Tries to delete the session's key; if that fails, the key expires with its lease. */
@@ -217,7 +206,7 @@ export async function firstInQueue(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): Promise<KeyValue | undefined> {
-  return (await firstOf(client, prefixOf(name), options)).kv;
+  return (await firstOf(new Kv(client.caller), searchOf(prefixOf(name)), options)).kv;
 }
 
 /**
@@ -230,82 +219,102 @@ export async function* observeElection(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): AsyncGenerator<First, void, undefined> {
-  const prefix = prefixOf(name);
-  let lastRevision = 0;
+  const reader = new RemoteReader({ caller }, prefixOf(name), options);
+  let last: First | undefined;
   try {
     for (;;) {
-      const { header, kv } = await firstOf({ caller }, prefix, options);
-      const leader = kv
-        ? { header, kv }
-        : await firstPut(caller, prefix, header.revision + 1, options);
-      if (leader === undefined) continue;
+      const leader = (await reader.run<Seen>((then) => awaitLeader(reader, last, then))) as First;
       // After a compaction it may be the same as before.
-      if (leader.kv.modRevision > lastRevision) yield leader;
-      lastRevision = leader.kv.modRevision;
-      const after = leader.header.revision + 1;
-      for await (const next of proclamations(caller, leader.kv.key, after, options)) {
-        lastRevision = next.kv.modRevision;
-        yield next;
-      }
+      if (last === undefined || !isSame(leader.kv, last.kv)) yield leader;
+      last = leader;
     }
   } catch (error) {
     if (options.signal?.aborted !== true && !caller.closed.aborted) throw error;
+  } finally {
+    await reader.endWatch();
   }
 }
 
-/**
- * Waits for the next candidate. Returns undefined if its revision was compacted; the caller then
- * reads again.
- */
-async function firstPut(
-  caller: CallEngine,
-  prefix: Uint8Array,
-  startRevision: number,
-  options: CallOptions,
-): Promise<First | undefined> {
-  const range = { key: prefix, rangeEnd: endOfQueue(prefix), startRevision };
-  for await (const response of new Watcher(caller, range, options)) {
-    throwIfFailed(response);
-    const kv = response.events.find((event) => !isDeletion(event))?.kv;
-    // One response may cover several revisions; the caller continues after this one.
-    if (kv !== undefined) {
-      return { header: { ...response.header!, revision: kv.modRevision }, kv };
+interface Seen {
+  readonly header: ResponseHeader;
+  readonly kv: KeyValue | undefined;
+}
+
+/** Reads a queue with ranges and watches. */
+class RemoteReader implements QueueReader<Seen> {
+  fail: (error: unknown) => void = () => {};
+  readonly #caller: CallEngine;
+  readonly #prefix: Uint8Array;
+  readonly #options: WaitOptions;
+  #puts: AsyncGenerator<First, void, undefined> | undefined;
+
+  constructor({ caller }: HasCaller, prefix: Uint8Array, options: WaitOptions) {
+    this.#caller = caller;
+    this.#prefix = prefix;
+    this.#options = options;
+  }
+
+  /** Resolves with the result of the waiting, or rejects with the first failure. */
+  run<Result>(wait: (then: (result: Result) => void) => void): Promise<Result> {
+    return new Promise((resolve, reject) => {
+      this.fail = reject;
+      wait(resolve);
+    });
+  }
+
+  read(range: RangeRequestInit, then: (seen: Seen) => void): void {
+    firstOf(new Kv(this.#caller), range, this.#options).then(then).catch(this.fail);
+  }
+
+  search(before: number | undefined, then: (seen: Seen) => void): void {
+    this.read(searchOf(this.#prefix, before), (seen) => {
+      if (seen.kv !== undefined && this.#options.refusesForeign === true) refuseForeign(seen.kv);
+      then(seen);
+    });
+  }
+
+  awaitChange(seen: Seen, then: (seen: Seen) => void): void {
+    this.#nextPut(seen).then(then).catch(this.fail);
+  }
+
+  async endWatch(): Promise<void> {
+    await this.#puts?.return();
+    this.#puts = undefined;
+  }
+
+  async #nextPut({ header, kv }: Seen): Promise<Seen> {
+    const prefix = this.#prefix;
+    const keys = kv === undefined ? { key: prefix, rangeEnd: endOfQueue(prefix) } : { key: kv.key };
+    this.#puts ??= this.#watch({ ...keys, startRevision: header.revision + 1 });
+    const { done, value } = await this.#puts.next();
+    if (done !== true && kv !== undefined) return value;
+    await this.endWatch();
+    if (done === true) return { header, kv: undefined };
+    // One response may cover several revisions; the watch of the new key begins after its own.
+    return { header: { ...value.header, revision: value.kv.modRevision }, kv: value.kv };
+  }
+
+  /** Yields the puts until a key is deleted, or until a compaction ends the watch. */
+  async *#watch(create: WatchCreate): AsyncGenerator<First, void, undefined> {
+    for await (const response of new Watcher(this.#caller, create, this.#options)) {
+      const { header, events, canceled, compactRevision, cancelReason } = response;
+      if (this.#options.signal?.aborted === true) throw CONTEXT_CANCELED;
+      if (canceled && compactRevision === 0) throw new RpcError(Code.Unknown, cancelReason);
+      for (const { type, kv } of events) {
+        if (type === EventType.DELETE || kv === undefined) return;
+        yield { header: header!, kv };
+      }
     }
   }
-  return undefined;
 }
 
-async function* proclamations(
-  caller: CallEngine,
-  key: Uint8Array,
-  startRevision: number,
-  options: CallOptions,
-): AsyncGenerator<First, void, undefined> {
-  for await (const response of new Watcher(caller, { key, startRevision }, options)) {
-    throwIfFailed(response);
-    for (const event of response.events) {
-      if (isDeletion(event) || event.kv === undefined) return;
-      yield { header: response.header!, kv: event.kv };
-    }
-  }
-}
-
-function isDeletion({ type }: { readonly type: EventType }): boolean {
-  return type === EventType.DELETE;
-}
-
-/** A watch that ended because of a compaction has not failed: its caller reads again. */
-function throwIfFailed({ canceled, compactRevision, cancelReason }: WatchResponse): void {
-  if (canceled && compactRevision === 0) throw new RpcError(Code.Unknown, cancelReason);
-}
-
-async function firstOf(
-  { caller }: HasCaller,
-  prefix: Uint8Array,
-  options: CallOptions,
-): Promise<{ readonly header: ResponseHeader; readonly kv: KeyValue | undefined }> {
-  const { header, kvs } = await new Kv(caller).range(searchOf(prefix), options);
+async function firstOf(kv: Kv, range: RangeRequestInit, options: CallOptions): Promise<Seen> {
+  const { header, kvs } = await kv.range(range, options);
   return { header: header ?? newResponseHeader(), kv: kvs[0] };
+}
+
+function isSame(a: KeyValue, b: KeyValue): boolean {
+  return a.modRevision === b.modRevision && Buffer.compare(a.key, b.key) === 0;
 }
 
 function prefixOf(name: string | Uint8Array): Uint8Array {

@@ -7,7 +7,8 @@
 //   name/2a  created 15   waits for the deletion of name/1f
 //   name/0b  created 19   waits for the deletion of name/2a, then looks again
 //
-// These are the requests, from which clients and members build the rest.
+// Here are the requests, and the waiting: `awaitTurn` and `awaitLeader`. A client reads the queue
+// for them with calls (client/candidate.ts), a member in its store (api/locks/lock-queue.ts).
 
 import { type RangeRequestInit, SortOrder, SortTarget } from "./generated/messages/rpc-kv.ts";
 import {
@@ -77,4 +78,60 @@ export function endOfQueue(prefix: Uint8Array): Uint8Array {
   const end = new Uint8Array(prefix);
   end[end.length - 1]!++;
   return end;
+}
+
+/** A key of the queue at some revision, or that there is none. */
+interface Seen {
+  readonly kv: object | undefined;
+}
+
+/** Each method calls `then` once, perhaps before it returns, unless the reader fails or ends. */
+export interface QueueReader<One extends Seen> {
+  /** Finds what `searchOf` asks for. */
+  search(before: number | undefined, then: (seen: One) => void): void;
+  /**
+   * Waits for the next value of the key that was seen last, or for any key if the queue was empty.
+   * Reports none if the key is deleted, or if changes were missed.
+   */
+  awaitChange(seen: One, then: (seen: One) => void): void;
+  fail(error: RpcError): void;
+}
+
+interface Place {
+  readonly createRevision: number;
+  /** Reads the creation revision of the session's key as the cluster has it now; 0: deleted. */
+  confirm(then: (createRevision: number) => void): void;
+}
+
+/** Calls `then` when all sessions before this place have left, and it is still there. */
+export function awaitTurn<One extends Seen>(
+  reader: QueueReader<One>,
+  place: Place,
+  then: () => void,
+): void {
+  const look = (): void =>
+    reader.search(place.createRevision, (before) => {
+      if (before.kv !== undefined) follow(before);
+      // The lease may have ended meanwhile, and a later session may hold the lock.
+      else place.confirm((now) => (now === place.createRevision ? then() : expire()));
+    });
+  const follow = (before: One): void =>
+    before.kv === undefined ? look() : reader.awaitChange(before, follow);
+  const expire = (): void => reader.fail(SESSION_EXPIRED);
+  look();
+}
+
+/** Calls `then` with the proclamation after `last`, or with the current one, once there is one. */
+export function awaitLeader<One extends Seen>(
+  reader: QueueReader<One>,
+  last: One | undefined,
+  then: (leader: One) => void,
+): void {
+  const look = (): void =>
+    reader.search(undefined, (first) =>
+      first.kv === undefined ? reader.awaitChange(first, onChange) : then(first),
+    );
+  const onChange = (seen: One): void => (seen.kv === undefined ? look() : then(seen));
+  if (last === undefined) look();
+  else reader.awaitChange(last, onChange);
 }

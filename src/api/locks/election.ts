@@ -3,7 +3,6 @@
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Member } from "../../server/member.ts";
-import type { KeyEvent } from "../../state/watch/watcher-index.ts";
 import {
   decodeCampaignRequest,
   decodeLeaderRequest,
@@ -20,28 +19,31 @@ import {
   writeLeaderResponse,
 } from "../../wire/generated/messages/v3election.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import { changeValue, leaveQueue, NO_LEADER, NOT_LEADER } from "../../wire/lock-queue.ts";
+import {
+  awaitLeader,
+  changeValue,
+  leaveQueue,
+  NO_LEADER,
+  NOT_LEADER,
+} from "../../wire/lock-queue.ts";
 import { type Method, type StreamCall, type UnaryCall, unary } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import type { JudgedCall, JudgedCalls, JudgedRange } from "../auth/judged-calls.ts";
+import type { Awaited } from "../run-for-call.ts";
 import { type Encoder, plain, sendBytes, sendOne } from "../send.ts";
 import {
   copyOf,
   endOfPrefix,
-  isThere,
   type LockQueue,
   prefixOf,
+  QueueCall,
   refuseQueue,
+  type Seen,
   searchQueue,
 } from "./lock-queue.ts";
 
 const missingLeader = new RpcError(Code.Unknown, '"leader" field must be provided');
 
-export function electionMethods(
-  member: Member,
-  queue: LockQueue,
-  judged: JudgedCalls,
-): [string, Method][] {
+export function electionMethods(member: Member, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Election.Campaign,
@@ -80,7 +82,7 @@ export function electionMethods(
         kind: "server-stream",
         handle: (call, bytes, start, end) => {
           const prefix = prefixOf(decodeLeaderRequest(bytes, start, end).name);
-          return new ObserveCall(member, judged, call, prefix);
+          return new ObserveCall(queue, call, prefix);
         },
       },
     ],
@@ -117,22 +119,24 @@ function resign(member: Member, queue: LockQueue, call: UnaryCall, { key, rev }:
 }
 
 function sendLeader(member: Member, call: UnaryCall, prefix: string): void {
-  const waiter = {
-    ready: () => {
-      const refusal = refuseQueue(member, call, prefix);
-      if (refusal !== null) {
-        call.fail(refusal);
-        return;
-      }
-      const header = member.headerAt();
-      searchQueue(member, call, { prefix }, (leader) => {
-        if (leader === undefined) call.fail(NO_LEADER);
-        else sendBytes(call, encodeLeaderResponse({ header, kv: leader.kv }));
-      });
-    },
-    fail: (error: RpcError) => call.fail(plain(error)),
+  whenReadable(member, call, prefix, () => {
+    const header = member.headerAt();
+    searchQueue(member, call, { prefix }, (leader) => {
+      if (leader === undefined) call.fail(NO_LEADER);
+      else sendBytes(call, encodeLeaderResponse({ header, kv: leader.kv }));
+    });
+  });
+}
+
+/** Calls `then` when a linearizable read of the queue may be served to this caller. */
+function whenReadable(member: Member, call: Awaited, prefix: string, then: () => void): void {
+  const fail = (error: RpcError): void => call.fail(plain(error));
+  const ready = (): void => {
+    const refusal = refuseQueue(member, call, prefix);
+    if (refusal === null) then();
+    else fail(refusal);
   };
-  if (member.confirmRead(waiter)) waiter.ready();
+  if (member.confirmRead({ ready, fail })) ready();
 }
 
 // Election.Observe: streams the leader and its proclamations from now on. Each proclamation is a
@@ -147,110 +151,28 @@ const encoder: Encoder<LeaderResponseInit> = {
   write: writeLeaderResponse,
 };
 
-class ObserveCall implements JudgedCall {
-  readonly ranges: ReadonlySet<JudgedRange>;
-  readonly username: string;
-  readonly #member: Member;
-  readonly #judged: JudgedCalls;
+class ObserveCall extends QueueCall {
   readonly #call: StreamCall;
-  readonly #prefix: string;
-  #stop: () => void = () => {};
-  #leader: string | undefined;
-  /** Events up to this revision are covered by the last read of the store. */
-  #seenRevision = 0;
-  /** True while the queue is searched, perhaps over several turns. */
-  #isSearching = false;
-  #hasChanged = false;
-  #isBehind = false;
-  #isClosed = false;
 
-  constructor(member: Member, judged: JudgedCalls, call: StreamCall, prefix: string) {
-    this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
-    this.username = member.auth.whoIs(call).username;
-    this.#member = member;
-    this.#judged = judged;
+  constructor(queue: LockQueue, call: StreamCall, prefix: string) {
+    super(queue, call, prefix);
     this.#call = call;
-    this.#prefix = prefix;
-    const waiter = {
-      ready: () => this.#begin(),
-      fail: (error: RpcError) => call.fail(plain(error)),
-    };
-    if (member.confirmRead(waiter)) waiter.ready();
+    whenReadable(queue.member, call, prefix, () => {
+      if (this.isOver) return;
+      queue.judged.add(this);
+      this.listen(prefix, endOfPrefix(prefix));
+      awaitLeader(this, undefined, this.#send);
+    });
   }
 
-  onCancel(): void {
-    this.#isClosed = true;
-    this.#judged.delete(this);
-    this.#stop();
-  }
-
-  /** Ends the stream. */
-  fail(error: RpcError): void {
-    this.onCancel();
-    this.#call.fail(error);
-  }
-
-  #begin(): void {
-    if (this.#isClosed) return;
-    const refusal = refuseQueue(this.#member, this.#call, this.#prefix);
-    if (refusal !== null) {
-      this.#call.fail(refusal);
+  readonly #send = (leader: Seen): void => {
+    const call = this.#call;
+    if (call.queuedBytes > QUEUED_BYTES_MAX) {
+      call.whenDrained(QUEUED_BYTES_MAX / 2, () => awaitLeader(this, undefined, this.#send));
       return;
     }
-    this.#judged.add(this);
-    const { watch } = this.#member;
-    this.#stop = watch.listen(this.#prefix, endOfPrefix(this.#prefix), (event) => {
-      if (event === null) this.#sendLeader();
-      else this.#onEvent(event);
-    });
-    this.#sendLeader();
-  }
-
-  /** Searches the current leader in the store and sends it, if there is one. */
-  #sendLeader(): void {
-    this.#hasChanged = true;
-    if (this.#isClosed || this.#isSearching) return;
-    this.#isSearching = true;
-    this.#hasChanged = false;
-    searchQueue(this.#member, this.#call, { prefix: this.#prefix }, (leader) => {
-      this.#isSearching = false;
-      const { mvcc } = this.#member;
-      if (leader === undefined ? this.#hasChanged : !isThere(mvcc, leader)) {
-        this.#sendLeader();
-        return;
-      }
-      this.#seenRevision = mvcc.currentRevision;
-      this.#leader = leader?.key;
-      if (leader === undefined) return;
-      // The leader may have proclaimed another value since the search began.
-      mvcc.findRecordOf(mvcc.index.findText(leader.key), this.#seenRevision);
-      const { foundBytes, foundStart, foundEnd } = mvcc.records;
-      this.#send(this.#seenRevision, foundBytes.subarray(foundStart, foundEnd));
-    });
-  }
-
-  #onEvent(event: KeyEvent): void {
-    const { key, revision, tombstone, bytes, start, end } = event;
-    this.#hasChanged = true;
-    if (this.#isClosed || this.#isBehind || this.#isSearching) return;
-    if (revision <= this.#seenRevision) return;
-    if (tombstone) {
-      if (key === this.#leader) this.#sendLeader();
-    } else if (this.#leader === undefined || key === this.#leader) {
-      this.#leader = key;
-      this.#send(revision, bytes.subarray(start, end));
-    }
-  }
-
-  #send(revision: number, kv: Uint8Array): void {
-    if (this.#call.queuedBytes <= QUEUED_BYTES_MAX) {
-      sendOne(this.#call, encoder, { header: this.#member.headerAt(revision), kv });
-      return;
-    }
-    this.#isBehind = true;
-    this.#call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
-      this.#isBehind = false;
-      this.#sendLeader();
-    });
-  }
+    const header = this.queue.member.headerAt(leader.revision);
+    sendOne(call, encoder, { header, kv: leader.kv!.kv });
+    awaitLeader(this, leader, this.#send);
+  };
 }

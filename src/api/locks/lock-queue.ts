@@ -1,7 +1,7 @@
-// The calls of Lock and Campaign that wait in the queues of wire/lock-queue.ts. A member that was
-// paused may see its client at the front of the queue when the client's lease has ended long ago
-// and another one holds the lock. So a client that has waited gets the lock only after the member
-// has caught up with the cluster.
+// The member's side of wire/lock-queue.ts: Lock, Campaign and Observe read a queue in the store.
+// A member that was paused may see its client at the front of the queue when the client's lease has
+// ended long ago and another one holds the lock. So a client that has waited gets the lock only
+// after the member has caught up with the cluster.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
@@ -13,6 +13,7 @@ import { txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import type { Outcome } from "../../state/outcome.ts";
 import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
+import type { Listener } from "../../state/watch/watcher-index.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeDeleteRangeRequest,
@@ -23,7 +24,13 @@ import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/mess
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { RangeView, readRange } from "../../wire/kv-requests.ts";
-import { joinQueue, SESSION_EXPIRED, searchOf } from "../../wire/lock-queue.ts";
+import {
+  awaitTurn,
+  joinQueue,
+  type QueueReader,
+  SESSION_EXPIRED,
+  searchOf,
+} from "../../wire/lock-queue.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { JudgedCall, JudgedCalls, JudgedRange } from "../auth/judged-calls.ts";
@@ -53,13 +60,13 @@ interface EnterRequest {
 /** The calls of this member that wait in queues. */
 export class LockQueue {
   readonly member: Member;
-  readonly #judged: JudgedCalls;
+  readonly judged: JudgedCalls;
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
   constructor(member: Member, judged: JudgedCalls) {
     this.member = member;
-    this.#judged = judged;
+    this.judged = judged;
   }
 
   /**
@@ -83,10 +90,15 @@ export class LockQueue {
     this.withLease(lease, call, (lease) => {
       const key = latin1Bytes(prefix + lease.toString(16));
       this.propose(joinQueue({ key, lease, value }), call, (outcome) => {
-        const place = { prefix, lease, sinceMs, outcome, granted };
-        const contender = new Contender(this, call, place);
-        if (call.isCancelled) contender.leave();
-        else contender.look();
+        const contender = new Contender(this, call, { prefix, lease, sinceMs }, outcome);
+        if (call.isCancelled) return contender.leave();
+        this.#waiting.add(contender);
+        this.judged.add(contender);
+        this.#watchCalls();
+        awaitTurn(contender, contender, () => {
+          this.end(contender);
+          granted(contender);
+        });
       });
     });
   }
@@ -105,13 +117,13 @@ export class LockQueue {
     }
     const id = member.nextLeaseId();
     const body = encodeLeaseGrantRequest({ id, ttl: SESSION_TTL_SECONDS });
-    this.#propose(RequestField.LeaseGrant, body, call, () => then(id));
+    this.proposeEncoded(RequestField.LeaseGrant, body, call, () => then(id));
   }
 
   propose(txn: TxnRequestInit, call: UnaryCall, then: (outcome: Outcome) => void): void {
     const body = encodeTxnRequest(txn);
     const refusal = this.member.refuseOverQuota(txnCostBytes(body, 0, body.length));
-    if (refusal === null) this.#propose(RequestField.Txn, body, call, then);
+    if (refusal === null) this.proposeEncoded(RequestField.Txn, body, call, then);
     else this.#refuse(call, refusal);
   }
 
@@ -119,7 +131,8 @@ export class LockQueue {
     this.member.refuse({ fail: (error) => call.fail(plain(error)) }, refusal);
   }
 
-  #propose(
+  /** Proposes in the caller's name, and calls `then` unless that fails the call. */
+  proposeEncoded(
     field: number,
     body: Uint8Array,
     call: UnaryCall,
@@ -135,19 +148,9 @@ export class LockQueue {
     proposeFor(this.member, call, field, body, 0, body.length, waiter);
   }
 
-  has(contender: Contender): boolean {
-    return this.#waiting.has(contender);
-  }
-
-  add(contender: Contender): void {
-    this.#waiting.add(contender);
-    this.#judged.add(contender);
-    this.#watchCalls();
-  }
-
-  delete(contender: Contender): void {
+  end(contender: Contender): void {
     this.#waiting.delete(contender);
-    this.#judged.delete(contender);
+    contender.onCancel();
   }
 
   #watchCalls(): void {
@@ -176,8 +179,88 @@ export class LockQueue {
   }
 }
 
+export interface Seen {
+  readonly revision: number;
+  readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
+}
+
+/** A call that reads a queue in the member's store, for as long as its user may. */
+export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
+  readonly ranges: ReadonlySet<JudgedRange>;
+  readonly username: string;
+  protected isOver = false;
+  protected readonly queue: LockQueue;
+  readonly #call: Awaited;
+  readonly #prefix: string;
+  readonly #stops: (() => void)[] = [];
+  #awaited: Listener | undefined;
+  /** True if an event has come since the search began, which may take several turns. */
+  #hasChanged = false;
+
+  constructor(queue: LockQueue, call: Awaited, prefix: string) {
+    this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
+    this.username = queue.member.auth.whoIs(call).username;
+    this.queue = queue;
+    this.#call = call;
+    this.#prefix = prefix;
+  }
+
+  /** Reports the key as it is at the end of the search, so the listeners get all later changes. */
+  search(before: number | undefined, then: (seen: Seen) => void): void {
+    const { member } = this.queue;
+    this.#hasChanged = false;
+    searchQueue(member, this.#call, { prefix: this.#prefix, before }, (found) => {
+      if (this.isOver) return;
+      const { mvcc } = member;
+      if (found === undefined ? this.#hasChanged : !isThere(mvcc, found)) this.search(before, then);
+      else then({ revision: mvcc.currentRevision, kv: found && newestOf(mvcc, found.key) });
+    });
+  }
+
+  awaitChange({ revision, kv }: Seen, then: (seen: Seen) => void): void {
+    const key = kv?.key;
+    this.#awaited = (event) => {
+      if (event !== null) {
+        if (event.revision <= revision) return;
+        if (key === undefined ? event.tombstone : event.key !== key) return;
+      }
+      this.#awaited = undefined;
+      if (event === null || event.tombstone) then({ revision, kv: undefined });
+      else {
+        const kv = event.bytes.subarray(event.start, event.end);
+        then({ revision: event.revision, kv: { key: event.key, kv } });
+      }
+    };
+  }
+
+  fail(error: RpcError): void {
+    this.onCancel();
+    this.#call.fail(error);
+  }
+
+  /** Stops reading. */
+  onCancel(): void {
+    this.isOver = true;
+    this.queue.judged.delete(this);
+    this.stopListening();
+  }
+
+  protected listen(from: string, to: string, listener: Listener = this.#onEvent): void {
+    this.#stops.push(this.queue.member.watch.listen(from, to, listener));
+  }
+
+  protected stopListening(): void {
+    for (const stop of this.#stops.splice(0)) stop();
+  }
+
+  readonly #onEvent: Listener = (event) => {
+    this.#hasChanged = true;
+    this.#awaited?.(event);
+  };
+}
+
 /** A call with a place in a queue. */
-class Contender implements JudgedCall {
+class Contender extends QueueCall {
   readonly call: UnaryCall;
   readonly key: string;
   readonly lease: bigint;
@@ -187,117 +270,83 @@ class Contender implements JudgedCall {
   readonly enteredRevision: number;
   /** The revision at which it was found at the front. */
   revision: number;
-  readonly ranges: ReadonlySet<JudgedRange>;
-  readonly username: string;
-  readonly #queue: LockQueue;
-  readonly #prefix: string;
   /** True if this call has created the key. */
   readonly #isOwn: boolean;
-  readonly #granted: (contender: Contender) => void;
   /** This member certainly knew everything that the cluster had committed at this time. */
   #knownMs: number;
-  #stop = (): void => {};
 
   constructor(
     queue: LockQueue,
     call: UnaryCall,
-    place: {
-      readonly prefix: string;
-      readonly lease: bigint;
-      readonly sinceMs: number;
-      readonly outcome: Outcome;
-      readonly granted: (contender: Contender) => void;
-    },
+    { prefix, lease, sinceMs }: { prefix: string; lease: bigint; sinceMs: number },
+    joined: Outcome,
   ) {
-    const { prefix, lease, outcome } = place;
-    const { member } = queue;
+    super(queue, call, prefix);
     this.call = call;
     this.key = prefix + lease.toString(16);
     this.lease = lease;
-    this.createRevision = createRevisionOf(member.mvcc, this.key);
-    this.revision = this.enteredRevision = outcome.revision;
-    this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
-    this.username = member.auth.whoIs(call).username;
-    this.#queue = queue;
-    this.#prefix = prefix;
-    this.#isOwn = outcome.txn!.succeeded;
-    this.#granted = place.granted;
-    this.#knownMs = place.sinceMs;
+    this.createRevision = createRevisionOf(queue.member.mvcc, this.key);
+    this.revision = this.enteredRevision = joined.revision;
+    this.#isOwn = joined.txn!.succeeded;
+    this.#knownMs = sinceMs;
   }
 
-  /** Looks for the place before this one: waits for its deletion, or has the lock. */
-  look(): void {
-    const queue = this.#queue;
-    const { mvcc } = queue.member;
-    if (!isThere(mvcc, this)) {
-      queue.delete(this);
-      this.call.fail(SESSION_EXPIRED);
-      return;
-    }
-    queue.add(this);
-    const before = { prefix: this.#prefix, before: this.createRevision };
-    searchQueue(queue.member, this.call, before, (found) => {
-      if (!queue.has(this)) return;
-      if (!isThere(mvcc, this) || (found !== undefined && !isThere(mvcc, found))) this.look();
-      else if (found !== undefined) this.#awaitDeletion(found.key);
-      else if (queue.member.isLongAgo(this.#knownMs)) this.#catchUp();
-      else {
-        queue.delete(this);
-        this.#granted(this);
-      }
+  /** Listens to the key that it finds, and to its own. */
+  override search(before: number | undefined, then: (seen: Seen) => void): void {
+    this.stopListening();
+    super.search(before, (seen) => {
+      if (this.#expires()) return;
+      then(seen);
+      if (seen.kv === undefined) return;
+      this.#knownMs = Number.NEGATIVE_INFINITY;
+      this.listen(seen.kv.key, seen.kv.key);
+      this.listen(this.key, this.key, () => this.#expires());
     });
   }
 
-  /** Looks again when the key before this one, or its own, is deleted. */
-  #awaitDeletion(before: string): void {
-    const { watch } = this.#queue.member;
-    const again = (event: { tombstone: boolean } | null): void => {
-      if (event?.tombstone === false || !this.#queue.has(this)) return;
-      this.#stop();
-      this.#knownMs = Number.NEGATIVE_INFINITY;
-      this.look();
-    };
-    const stops = [before, this.key].map((key) => watch.listen(key, key, again));
-    this.#stop = () => {
-      for (const stop of stops) stop();
-    };
-  }
-
-  /** Looks again when this member knows what the cluster has committed until now. */
-  #catchUp(): void {
-    const { member } = this.#queue;
+  confirm(then: (createRevision: number) => void): void {
+    const { member } = this.queue;
+    if (!member.isLongAgo(this.#knownMs)) {
+      then(createRevisionOf(member.mvcc, this.key));
+      return;
+    }
     const askedMs = member.clock.monotonicMs();
     const ready = (): void => {
-      if (!this.#queue.has(this)) return;
+      if (this.isOver) return;
       this.#knownMs = askedMs;
       this.revision = member.revision;
-      this.look();
+      this.confirm(then);
     };
     const fail = (error: RpcError): void => {
-      if (!this.#queue.has(this)) return;
+      if (this.isOver) return;
       // While the cluster has no leader, clients go on waiting.
       if (error === Errors.Stopped) this.fail(error);
-      else this.#catchUp();
+      else this.confirm(then);
     };
     if (member.confirmRead({ ready, fail })) ready();
   }
 
-  /** Ends the call before its turn. */
-  fail(error: RpcError): void {
+  override fail(error: RpcError): void {
     this.leave();
     this.call.fail(plain(error));
   }
 
   /** Removes the key that this call has created, so that those behind it can proceed. */
   leave(): void {
-    this.#stop();
-    this.#queue.delete(this);
-    if (!this.#isOwn) return;
+    const { member } = this.queue;
+    this.queue.end(this);
+    if (!this.#isOwn || !isThere(member.mvcc, this)) return;
     const body = encodeDeleteRangeRequest({ key: latin1Bytes(this.key) });
     const waiter = { settle: () => {}, fail: () => {} };
-    const { member } = this.#queue;
     // Deleted in the member's own name, because the caller's token may have expired.
     member.propose(RequestField.DeleteRange, body, 0, body.length, waiter, member.auth.self);
+  }
+
+  /** Ends the call if its key is gone; reports whether it was. */
+  #expires(): boolean {
+    const isGone = !isThere(this.queue.member.mvcc, this);
+    if (isGone) this.fail(SESSION_EXPIRED);
+    return isGone;
   }
 }
 
@@ -335,11 +384,18 @@ function createRevisionOf(mvcc: Mvcc, key: string): number {
 }
 
 /** Reports whether the key still exists, and was not created again. */
-export function isThere(
+function isThere(
   mvcc: Mvcc,
   { key, createRevision }: Pick<QueueKey, "key" | "createRevision">,
 ): boolean {
   return createRevisionOf(mvcc, key) === createRevision;
+}
+
+/** Returns a key that exists, with its KeyValue. */
+function newestOf(mvcc: Mvcc, key: string): Seen["kv"] {
+  mvcc.findRecordOf(mvcc.index.findText(key), mvcc.currentRevision);
+  const { foundBytes, foundStart, foundEnd } = mvcc.records;
+  return { key, kv: foundBytes.subarray(foundStart, foundEnd) };
 }
 
 interface QueueKey {
@@ -358,7 +414,7 @@ interface QueueKey {
 export function searchQueue(
   member: Member,
   call: Awaited,
-  { prefix, before }: { readonly prefix: string; readonly before?: number },
+  { prefix, before }: { readonly prefix: string; readonly before?: number | undefined },
   then: (found: QueueKey | undefined) => void,
 ): void {
   const { mvcc } = member;

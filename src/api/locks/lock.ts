@@ -4,7 +4,6 @@
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import type { Member } from "../../server/member.ts";
-import type { Waiter } from "../../server/requests/proposals.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeDeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -15,18 +14,11 @@ import {
 } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
-import { proposeFor } from "../propose-for.ts";
+import { type Method, unary } from "../../wire/rpc.ts";
 import { plain, sendBytes } from "../send.ts";
 import { copyOf, type LockQueue } from "./lock-queue.ts";
 
-/** What this needs of a member. */
-type LockMember = Pick<
-  Member,
-  "auth" | "awaitRead" | "care" | "hasLeader" | "headerAt" | "isReadReady" | "propose" | "state"
->;
-
-export function lockMethods(member: LockMember, queue: LockQueue): [string, Method][] {
+export function lockMethods(member: Member, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Lock.Lock,
@@ -41,24 +33,13 @@ export function lockMethods(member: LockMember, queue: LockQueue): [string, Meth
     [
       Paths.Lock.Unlock,
       unary((call, bytes, start, end) => {
-        unlock(member, call, decodeUnlockRequest(bytes, start, end).key);
+        const { key } = decodeUnlockRequest(bytes, start, end);
+        if (key.length === 0) return call.fail(plain(Errors.EmptyKey));
+        const body = encodeDeleteRangeRequest({ key });
+        queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
+          sendBytes(call, encodeUnlockResponse({ header: member.headerAt(revision) }));
+        });
       }),
     ],
   ];
-}
-
-function unlock(member: LockMember, call: UnaryCall, key: Uint8Array): void {
-  if (key.length === 0) {
-    call.fail(plain(Errors.EmptyKey));
-    return;
-  }
-  const body = encodeDeleteRangeRequest({ key });
-  const waiter: Waiter = {
-    settle: ({ error, revision }) => {
-      if (error !== null) call.fail(plain(error));
-      else sendBytes(call, encodeUnlockResponse({ header: member.headerAt(revision) }));
-    },
-    fail: (error) => call.fail(plain(error)),
-  };
-  proposeFor(member, call, RequestField.DeleteRange, body, 0, body.length, waiter);
 }
