@@ -4,7 +4,7 @@
 
 import { Counter, Family } from "../base/metrics.ts";
 import type { Timer } from "../io/io.ts";
-import { jobsOf } from "../io/job-queue.ts";
+import { JobQueue } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Member } from "../server/member.ts";
 import { Errors } from "../wire/errors.ts";
@@ -222,7 +222,7 @@ class LeaderRequired {
       if (isLost) this.#leaderlessChecks = 0;
       const left = this.#streams.values();
       const purpose = { what: "streams that require a leader", peer: null };
-      jobsOf(clock).clients.run({ step: () => this.#checkSome(left, isLost) }, purpose, () => {
+      JobQueue.of(clock).clients.run({ step: () => this.#checkSome(left, isLost) }, purpose, () => {
         this.#timer = undefined;
         this.#schedule();
       });

@@ -3,7 +3,7 @@
 import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
-import { jobsOf, SLICE_MS } from "../io/job-queue.ts";
+import { JobQueue, SLICE_MS } from "../io/job-queue.ts";
 import { minorOf } from "../server/cluster/version-monitor.ts";
 import { hashKv as hashKvOf } from "../server/integrity/corruption-check.ts";
 import type { Member } from "../server/member.ts";
@@ -226,7 +226,7 @@ class SnapshotStream {
     const fields = { "total-bytes": image.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
     // One commit may serve many clients.
-    jobsOf(this.#member.clock).clients.take(this.#pump);
+    JobQueue.of(this.#member.clock).clients.take(this.#pump);
   }
 
   cancel(): void {
@@ -260,14 +260,14 @@ class SnapshotStream {
       if (this.#sentBytes >= this.#fetchedBytes) {
         this.#fetchedBytes += PREFETCH_BYTES;
         image.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
-          jobsOf(this.#member.clock).clients.take(this.#pump),
+          JobQueue.of(this.#member.clock).clients.take(this.#pump),
         );
         return;
       }
       this.#sendBlob(image);
       if (this.#member.clock.monotonicMs() >= untilMs) break;
     }
-    jobsOf(this.#member.clock).clients.take(this.#pump);
+    JobQueue.of(this.#member.clock).clients.take(this.#pump);
   }
 
   #sendBlob(image: BackendSnapshot): void {

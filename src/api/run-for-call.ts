@@ -1,7 +1,8 @@
-// Runs long work for a call in slices, in turn with that of other calls.
+// Puts the job of a call into the member's `JobQueue`, and ties it to the call: its cancellation,
+// its faults, the pages that it waits for, and the memory of its response.
 
 import type { Job } from "../base/job.ts";
-import { jobsOf, runSlice } from "../io/job-queue.ts";
+import { JobQueue } from "../io/job-queue.ts";
 import type { Member } from "../server/member.ts";
 import type { Caller } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";
@@ -34,43 +35,43 @@ export function runForCall(
   job: ClosableJob,
   done: () => void,
 ): void {
-  const { clock } = member;
-  const purpose = { what: method, peer: call.origin };
-  const queue = jobsOf(clock).clients;
   const memory = heldMemoryOf(member);
   const holder = isHolder(job) ? job : undefined;
-  const close = (): void => {
+  /** True from the end of a slice until the memory allows the next one. */
+  let isHeld = false;
+  let fault: { readonly error: unknown } | undefined;
+  const step = (): boolean => {
+    if (call.isCancelled) return true;
+    isHeld &&= !memory.mayGoOn(holder!);
+    try {
+      return !isHeld && job.step();
+    } catch (error) {
+      fault = { error };
+      return true;
+    }
+  };
+  const whenReady = (task: () => void): void => {
+    if (isHeld) {
+      memory.wait(task);
+      return;
+    }
+    if (holder !== undefined) memory.count(holder);
+    isHeld = holder !== undefined;
+    member.mvcc.records.afterPrefetch(task);
+  };
+  const end = (): void => {
     job.close?.();
     if (holder !== undefined) memory.end(holder);
-  };
-  const next = (untilMs: number): void => {
-    if (call.isCancelled || holder === undefined || memory.mayGoOn(holder)) slice(untilMs);
-    else memory.wait(() => queue.take(next));
-  };
-  const slice = (untilMs?: number, stepsMax?: number): void => {
-    let isOver = call.isCancelled;
     try {
-      isOver ||= runSlice(clock, job, purpose, untilMs, stepsMax);
-    } catch (error) {
-      close();
-      failWith(member, method, call, error);
-      return;
-    }
-    if (!isOver) {
-      if (holder !== undefined) memory.count(holder);
-      member.mvcc.records.afterPrefetch(() => queue.take(next));
-      return;
-    }
-    close();
-    if (call.isCancelled) return;
-    try {
-      done();
+      if (fault !== undefined) throw fault.error;
+      if (!call.isCancelled) done();
     } catch (error) {
       failWith(member, method, call, error);
     }
   };
+  const purpose = { what: method, peer: call.origin };
   // The first step may need the request's bytes, which are gone later.
-  slice(undefined, queue.isBusy ? 1 : undefined);
+  JobQueue.of(member.clock).clients.run({ step, whenReady }, purpose, end, true);
 }
 
 function isHolder(job: ClosableJob): job is Holder & ClosableJob {

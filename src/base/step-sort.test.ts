@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { finish } from "./job.ts";
+import { Job } from "./job.ts";
 import { StepSort } from "./step-sort.ts";
 
 function sorted(values: readonly number[]): number[] {
   const sort = new StepSort(values.length, (a, b) => values[a]! - values[b]!);
-  finish(sort);
+  Job.finish(sort);
   return [...sort.order];
 }
 

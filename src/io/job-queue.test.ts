@@ -48,6 +48,16 @@ test("a hundred long jobs get one slice together in each turn, and a short one d
   assert.equal(bench.turn(), 0);
 });
 
+test("a job that must begin now makes one step before those that wait", () => {
+  const bench = new Bench();
+  bench.begin("long", 100);
+  let steps = 0;
+  bench.queue.run({ step: () => ++steps === 3 }, { what: "urgent", peer: null }, () => {}, true);
+  assert.deepEqual([steps, bench.queue.waitingCount], [1, 2]);
+  const tookMs = bench.turn() + bench.turn();
+  assert.deepEqual([steps, bench.queue.waitingCount, bench.queue.busyMs], [3, 1, tookMs]);
+});
+
 test("slices are short while clients connect", () => {
   const bench = new Bench();
   bench.begin("long", 100);

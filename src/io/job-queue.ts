@@ -3,10 +3,10 @@
 // event loop. A hundred clients that each sort a million keys delay the others by one slice, not by
 // a hundred.
 //
-//   run(job), take(slice) ─► queue ─► 4 ms ─► sockets, heartbeats, the log ─► 4 ms ─► …
+//   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, the log ─► 4 ms ─► …
 //
-// A member has one queue for its own work and one for that of clients (`jobsOf`); each port has one
-// for what it receives.
+// Priorities are queues: a member has one for its own work and one for that of clients
+// (`JobQueue.of`), so no number of clients delays its own. Each port has one for what it receives.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
@@ -34,7 +34,17 @@ type Slice = (untilMs: number) => void;
 
 type TurnClock = Pick<Clock, "monotonicMs" | "endOfTurn">;
 
+interface MemberJobs {
+  /** What the member does for itself and for other members. */
+  readonly own: JobQueue;
+  readonly clients: JobQueue;
+}
+
+const queuesOfMembers = new WeakMap<object, MemberJobs>();
+
 export class JobQueue {
+  /** The time of all turns so far. */
+  busyMs = 0;
   readonly #clock: TurnClock;
   readonly #waiting = new Fifo<Slice>();
   /** When the last turn of this queue ended. */
@@ -49,6 +59,16 @@ export class JobQueue {
     this.#clock = clock;
   }
 
+  /** Returns the queues of the member that has this clock. */
+  static of(clock: TurnClock): MemberJobs {
+    let known = queuesOfMembers.get(clock);
+    if (known === undefined) {
+      known = { own: new JobQueue(clock), clients: new JobQueue(clock) };
+      queuesOfMembers.set(clock, known);
+    }
+    return known;
+  }
+
   /**
    * Makes slices short in this turn and in the next, because a connection was accepted. Node
    * accepts one per turn of the event loop. With four queues at work that is 60 per second, and
@@ -61,6 +81,10 @@ export class JobQueue {
   /** How long a slice may take now. */
   get sliceMs(): number {
     return this.#hurriedTurns > 0 ? SHORT_SLICE_MS : SLICE_MS;
+  }
+
+  get waitingCount(): number {
+    return this.#waiting.length;
   }
 
   /** True while work waits for its turn. */
@@ -86,15 +110,33 @@ export class JobQueue {
     if (this.#armedMs < 0) this.#arm(this.#clock.monotonicMs());
   }
 
-  /** Runs the job to its end and then calls `done`, at once if one slice is enough. */
-  run(job: Job, purpose: Purpose, done: () => void): void {
-    const slice = (untilMs?: number): void => {
-      if (runSlice(this.#clock, job, purpose, untilMs)) done();
-      else if (job.whenReady === undefined) this.take(slice);
-      else job.whenReady(() => this.take(slice));
-    };
-    if (this.isBusy) this.take(slice);
-    else slice();
+  /**
+   * Runs the job to its end and then calls `done`, at once if one slice is enough. Behind other
+   * work it waits, but with `beginsNow` it makes one step first.
+   */
+  run(job: Job, purpose: Purpose, done: () => void, beginsNow = false): void {
+    if (!this.isBusy) this.#slice(job, purpose, done, this.#clock.monotonicMs() + SLICE_MS);
+    else if (beginsNow) this.#slice(job, purpose, done, Number.NEGATIVE_INFINITY);
+    else this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
+  }
+
+  /** Runs the job to its end in later turns, and then calls `done`. */
+  add(job: Job, purpose: Purpose, done: () => void): void {
+    const take = (): void => this.take((untilMs) => this.#slice(job, purpose, done, untilMs));
+    if (job.whenReady === undefined) take();
+    else job.whenReady(take);
+  }
+
+  #slice(job: Job, purpose: Purpose, done: () => void, untilMs: number): void {
+    stallMeter.about(purpose.what, purpose.peer);
+    for (let left = SLICE_STEPS; left > 0; left--) {
+      if (job.step()) {
+        done();
+        return;
+      }
+      if (this.#clock.monotonicMs() >= untilMs) break;
+    }
+    this.add(job, purpose, done);
   }
 
   #arm(nowMs: number): void {
@@ -103,7 +145,8 @@ export class JobQueue {
   }
 
   readonly #turn = (): void => {
-    let nowMs = this.#clock.monotonicMs();
+    const beganMs = this.#clock.monotonicMs();
+    let nowMs = beganMs;
     const untilMs = nowMs + this.sliceMs;
     if (this.#hurriedTurns > 0) this.#hurriedTurns--;
     // Work that is not done then goes to the end of the queue, for a later turn.
@@ -114,46 +157,10 @@ export class JobQueue {
         nowMs = this.#clock.monotonicMs();
       }
     } finally {
+      this.busyMs += nowMs - beganMs;
       this.#idleSinceMs = nowMs;
       this.#armedMs = -1;
       if (this.isBusy) this.#arm(nowMs);
     }
   };
-}
-
-/**
- * Runs steps of the job until it is done or the clock says `untilMs`, but no more than `stepsMax`.
- * Returns true when the job is done.
- */
-export function runSlice(
-  clock: Pick<Clock, "monotonicMs">,
-  job: Job,
-  { what, peer }: Purpose,
-  untilMs: number = clock.monotonicMs() + SLICE_MS,
-  stepsMax: number = SLICE_STEPS,
-): boolean {
-  stallMeter.about(what, peer);
-  for (let left = stepsMax; left > 0; left--) {
-    if (job.step()) return true;
-    if (clock.monotonicMs() >= untilMs) break;
-  }
-  return false;
-}
-
-interface MemberJobs {
-  /** What the member does for itself and for other members. */
-  readonly own: JobQueue;
-  readonly clients: JobQueue;
-}
-
-const queues = new WeakMap<object, MemberJobs>();
-
-/** Returns the queues of the member that has this clock. */
-export function jobsOf(clock: TurnClock): MemberJobs {
-  let known = queues.get(clock);
-  if (known === undefined) {
-    known = { own: new JobQueue(clock), clients: new JobQueue(clock) };
-    queues.set(clock, known);
-  }
-  return known;
 }

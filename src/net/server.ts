@@ -16,7 +16,7 @@ import type { Logger } from "../base/log.ts";
 import { Counter } from "../base/metrics.ts";
 import { every } from "../io/every.ts";
 import type { Clock, Timer } from "../io/io.ts";
-import { JobQueue, jobsOf } from "../io/job-queue.ts";
+import { JobQueue } from "../io/job-queue.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
 import type { HttpHandler, MethodTable, Origin, RefusedConnection } from "../wire/rpc.ts";
 import { BufferPool } from "./buffer-pool.ts";
@@ -137,7 +137,7 @@ export class ClientServer {
       goAwayCounts: this.goAwayCounts,
       open: (stream, head) => this.#open(stream, head),
     };
-    const { own, clients } = jobsOf(clock);
+    const { own, clients } = JobQueue.of(clock);
     this.#queues = [this.#context.input, this.#http1.input, own, clients];
     this.#tls =
       tls === undefined
@@ -219,7 +219,7 @@ export class ClientServer {
       return false;
     };
     const purpose = { what: "connections to close", peer: null };
-    jobsOf(this.#options.clock).own.run({ step }, purpose, () => {});
+    JobQueue.of(this.#options.clock).own.run({ step }, purpose, () => {});
     return meant.length;
   }
 

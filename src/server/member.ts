@@ -1,7 +1,7 @@
 // One member: assembles the parts, each in a file of its own, and offers what the API needs. Below
 // it are what its main loop (loop.ts) calls, and what it does for the other members.
 
-import { runSteps } from "../base/job.ts";
+import { Job } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import { every } from "../io/every.ts";
 import type {
@@ -151,7 +151,7 @@ export class Member {
    * Opens the data directory at once, unless the caller has done so in steps with `boot`. @throws
    * Error naming the file and the remedy if the directory cannot be used
    */
-  constructor(parts: MemberParts, booted: Booted = runSteps(boot(parts))) {
+  constructor(parts: MemberParts, booted: Booted = Job.finish(boot(parts))) {
     const { world, options } = parts;
     this.#parts = parts;
     this.options = options;

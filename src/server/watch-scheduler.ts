@@ -10,7 +10,7 @@
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
-import { jobsOf, type Purpose, runSlice } from "../io/job-queue.ts";
+import { JobQueue, type Purpose } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -151,15 +151,12 @@ export class WatchScheduler {
     }
     if (store.areListenersBehind && !this.#isCalling) {
       this.#isCalling = true;
-      jobsOf(this.#clock).clients.take(this.#callListeners);
+      const job = { step: () => this.#isStopped || store.callListeners() };
+      JobQueue.of(this.#clock).clients.add(job, LISTENING, () => {
+        this.#isCalling = false;
+        this.wake();
+      });
     }
-  };
-
-  readonly #callListeners = (untilMs: number): void => {
-    this.#isCalling = false;
-    const job = { step: () => this.#store.callListeners() };
-    runSlice(this.#clock, job, LISTENING, untilMs);
-    this.wake();
   };
 
   readonly #continue = (): void => {

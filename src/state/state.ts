@@ -9,7 +9,7 @@
 //   ├── alarms       full quotas, corrupt members     (bucket alarm)
 //   └── accounts     users, roles, permissions        (buckets auth, authUsers, authRoles)
 
-import { type Job, jobOf, type Steps } from "../base/job.ts";
+import { Job } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Logger } from "../base/log.ts";
 import { Bucket, MetaKey } from "../storage/schema.ts";
@@ -264,7 +264,7 @@ export class Opening {
   }
 
   /** See `Restore.saving`. */
-  saving(write: (part: Uint8Array) => void): Steps<void> {
+  saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     return this.#keys.saving(write);
   }
 
@@ -372,10 +372,7 @@ export class KeySpace {
     this.#restore = new Restore(mvcc, log, saved);
     const leasesRead = leases.restoring(mvcc.records);
     const accountsRead = accounts.restoring(mvcc.records);
-    this.#first = jobOf(
-      () => leasesRead.step(),
-      () => accountsRead.step(),
-    );
+    this.#first = Job.of([() => leasesRead.step(), () => accountsRead.step()]);
   }
 
   /** The number of records read so far. */
@@ -392,7 +389,7 @@ export class KeySpace {
   }
 
   /** See `Restore.saving`. */
-  saving(write: (part: Uint8Array) => void): Steps<void> {
+  saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     return this.#restore.saving(write);
   }
 

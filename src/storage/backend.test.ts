@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimWorld } from "../../test/simulation/world.ts";
-import { finish } from "../base/job.ts";
+import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend, type HashJob } from "./backend.ts";
 import type { BackendOptions } from "./backend-options.ts";
@@ -123,7 +123,7 @@ class Harness {
     let hash = 0;
     this.until((done) =>
       this.backend.hashJob((job) => {
-        finish(job);
+        Job.finish(job);
         hash = job.value;
         done();
       }),

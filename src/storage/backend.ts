@@ -10,7 +10,7 @@
 
 import { assert } from "../base/assert.ts";
 import { crc32c } from "../base/crc32c.ts";
-import type { Job, Steps } from "../base/job.ts";
+import type { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
@@ -267,7 +267,7 @@ export class Backend {
    * Copies the database at a start, without pauses: no client is served yet. @throws what the disk
    * throws, or BoltError; the old file then stays in use
    */
-  *defragmentNow(): Steps<void> {
+  *defragmentNow(): Generator<undefined, void> {
     const { batches, store } = this.#queue;
     const isUnchanged = batches.every(
       (batch) => batch.changeCount === 0 && batch.records.count === 0,

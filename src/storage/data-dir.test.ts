@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it, test } from "node:test";
 import type { SimDisk } from "../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
-import { finish, runSteps } from "../base/job.ts";
+import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
 import { checkDiskRoom, checkWritable, DataDir, DiskRoomError } from "./data-dir.ts";
@@ -39,11 +39,11 @@ describe("DataDir", () => {
     }
     for (const operation of ["list", "remove"] as const) {
       disk.failAt(operation, 1, "EIO");
-      finish(directory.purgeSnapshots(1));
+      Job.finish(directory.purgeSnapshots(1));
       disk.failAt(operation, 1, "EIO");
       directory.removeDatabasesBefore(2);
     }
-    finish(directory.purgeSnapshots(1));
+    Job.finish(directory.purgeSnapshots(1));
     assert.deepEqual(disk.list(directory.snapDirectory), ["0000000000000002.snap.db"]);
   });
 
@@ -160,7 +160,7 @@ test("only an offline defragmentation needs room on the disk", () => {
     onFatal: (error) => assert.fail(error),
   });
   world.machine(1n).disk.roomBytes = 100;
-  assert.throws(() => runSteps(backend.defragmentNow()), DiskRoomError);
+  assert.throws(() => Job.finish(backend.defragmentNow()), DiskRoomError);
   assert.deepEqual(disk.list("/data"), ["db"]);
   let result: Error | null | undefined;
   backend.defragment((error) => {

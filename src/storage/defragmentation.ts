@@ -9,7 +9,6 @@
 import { dirname } from "node:path/posix";
 import { durationText } from "../base/duration-text.ts";
 import { humanSize } from "../base/human-size.ts";
-import type { Steps } from "../base/job.ts";
 import type { Fields, Logger } from "../base/log.ts";
 import type { Clock, Disk, Timer } from "../io/io.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
@@ -205,7 +204,7 @@ interface DefragmentNowOptions {
  * Replaces the store by a copy without free pages. Closes it and returns the new one.
  * @throws DiskRoomError, what the disk throws, or BoltError; then everything is as it was
  */
-export function* defragmentNow(options: DefragmentNowOptions): Steps<Store> {
+export function* defragmentNow(options: DefragmentNowOptions): Generator<undefined, Store> {
   const { disk, clock, log, path, metrics, store } = options;
   const beganMs = clock.monotonicMs();
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };
@@ -234,7 +233,7 @@ export function* defragmentNow(options: DefragmentNowOptions): Steps<Store> {
   return copy;
 }
 
-function* copyAll(store: Store, copy: Store): Steps<void> {
+function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
   const copying = new Copy(store.db.view);
   while (!copying.isComplete) {
     const tx = copy.db.begin();

@@ -2,7 +2,7 @@
 // that was replaced is closed when the last reader leaves.
 
 import { basename, dirname } from "node:path/posix";
-import { runSteps, type Steps } from "../base/job.ts";
+import { Job } from "../base/job.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
@@ -193,11 +193,11 @@ function lock(file: File, path: string): void {
  * DatabaseDamagedError, or what the disk throws
  */
 export function openStore(options: StoreOptions): Store {
-  return runSteps(openingStore(options));
+  return Job.finish(openingStore(options));
 }
 
 /** `openStore` in steps. */
-export function* openingStore(options: StoreOptions): Steps<Store> {
+export function* openingStore(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFree(options);
   if (mayFindFreeLater(store, options)) return store;
   try {

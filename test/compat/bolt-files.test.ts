@@ -6,7 +6,7 @@ import { copyFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { finish } from "../../src/base/job.ts";
+import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
@@ -218,7 +218,7 @@ class Session {
   hash(): Promise<number> {
     return new Promise((resolve) => {
       this.backend.hashJob((job) => {
-        finish(job);
+        Job.finish(job);
         resolve(job.value);
       });
     });

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { crc32c } from "../../src/base/crc32c.ts";
-import { finish } from "../../src/base/job.ts";
+import { Job } from "../../src/base/job.ts";
 import { silentLogger } from "../../src/base/log.ts";
 import { apply, applySlice } from "../../src/state/apply.ts";
 import { KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
@@ -342,7 +342,7 @@ export class Pair {
     while (!pieces.size());
     const body = new Uint8Array(pieces.sizeBytes);
     assert.equal(writeTxnBody(outcome.txn!, body, 0), body.length);
-    finish(pieces);
+    Job.finish(pieces);
     assert.deepEqual(new Uint8Array(Buffer.concat(pieces.pieces)), body);
     assert.deepEqual(plain(decodeTxnResponse(body)), plain(expected.response));
     assert.equal(outcome.revision, expected.revision);

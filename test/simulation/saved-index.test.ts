@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { runSteps } from "../../src/base/job.ts";
+import { Job } from "../../src/base/job.ts";
 import { type Fields, silentLogger } from "../../src/base/log.ts";
 import type { World } from "../../src/io/io.ts";
 import { Member } from "../../src/server/member.ts";
@@ -311,7 +311,7 @@ test("a defragmentation of a stopped member's database does no harm", () => {
     ...{ clock, disk, path: DATABASE, log: silentLogger, onFatal: assert.fail },
     ...{ batchIntervalMs: 100, batchLimit: 1000 },
   });
-  runSteps(backend.defragmentNow());
+  Job.finish(backend.defragmentNow());
   let isClosed = false;
   backend.close(() => {
     isClosed = true;

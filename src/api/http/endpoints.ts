@@ -1,9 +1,9 @@
 // The plain HTTP endpoints of the client port: health, version, metrics, debug.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import { jobOf } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { RaftStatus } from "../../raft/ready.ts";
 import type { Member } from "../../server/member.ts";
 import { idText } from "../../state/members.ts";
@@ -180,7 +180,7 @@ class MetricsPage {
       readers.shift()?.resolve(page!);
       return readers.length === 0;
     };
-    const { step } = jobOf(render, send);
+    const { step } = Job.of([render, send]);
     const contained = (): boolean => {
       try {
         return step();
@@ -189,10 +189,14 @@ class MetricsPage {
         return true;
       }
     };
-    jobsOf(this.#clock).clients.run({ step: contained }, { what: "/metrics", peer: null }, () => {
-      this.#isBusy = false;
-      this.#render();
-    });
+    JobQueue.of(this.#clock).clients.run(
+      { step: contained },
+      { what: "/metrics", peer: null },
+      () => {
+        this.#isBusy = false;
+        this.#render();
+      },
+    );
   }
 }
 

@@ -2,7 +2,7 @@
 // response is encoded in place. A large one in key order is sent while it is read
 // (`RangeFlow`). Any other is read in slices, and encoded into pieces meanwhile.
 
-import { jobsOf, runSlice } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/requests/fault.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
@@ -149,31 +149,32 @@ class RangeFlow implements ResponseSource {
 
   /** Measures the rest of the range in later turns, then sends it. */
   measureLater(): void {
-    this.whenReady(() => jobsOf(this.#member.clock).clients.take(this.#measure));
+    const { clock } = this.#member;
+    const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
+    JobQueue.of(clock).clients.add(job, { what: METHOD, peer: this.#call.origin }, () => {});
   }
 
   whenReady(task: () => void): void {
     this.#member.mvcc.records.afterPrefetch(task);
   }
 
-  readonly #measure = (untilMs: number): void => {
-    if (this.#call.isCancelled) {
-      this.close();
-      return;
-    }
+  readonly #measure = (): boolean => {
     const { clock } = this.#member;
     const beganMs = clock.monotonicMs();
-    const job = { step: () => this.#range.measure(SIZES_PER_STEP) };
-    const purpose = { what: METHOD, peer: this.#call.origin };
     try {
-      const isMeasured = runSlice(clock, job, purpose, untilMs);
+      if (this.#call.isCancelled) {
+        this.close();
+        return true;
+      }
+      const isMeasured = this.#range.measure(SIZES_PER_STEP);
       this.#readMs += clock.monotonicMs() - beganMs;
-      if (isMeasured) this.send();
-      else this.measureLater();
+      if (!isMeasured) return false;
+      this.send();
     } catch (error) {
       this.close();
       failWith(this.#member, METHOD, this.#call, error);
     }
+    return true;
   };
 
   send(): void {

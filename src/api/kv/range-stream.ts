@@ -3,7 +3,7 @@
 // Backpressure from the client limits how far the member reads ahead.
 
 import { writeLatin1 } from "../../base/latin1.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/requests/fault.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
@@ -174,7 +174,7 @@ class RangeStream {
 
   #pumpLater(): void {
     const { clock, mvcc } = this.#member;
-    mvcc.records.afterPrefetch(() => jobsOf(clock).clients.take(this.#pump));
+    mvcc.records.afterPrefetch(() => JobQueue.of(clock).clients.take(this.#pump));
   }
 
   /** Continues after the client has read enough. */

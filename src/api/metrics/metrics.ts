@@ -4,6 +4,7 @@
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, Gauge } from "../../base/metrics.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/care/backups.ts";
 import type { Limit } from "../../server/care/limits.ts";
 import { usageOf } from "../../server/care/usage.ts";
@@ -33,6 +34,7 @@ export function memberMetrics(parts: MetricParts): Metric[] {
     ...leaseMetrics(member),
     ...careMetrics(member),
     ...limitMetrics(member),
+    ...jobMetrics(member),
     ...laterMetrics(),
   ];
 }
@@ -499,6 +501,26 @@ function limitMetrics(member: Member): Metric[] {
           })),
     ],
   });
+}
+
+function jobMetrics({ clock }: Member): Metric[] {
+  const queues: [string, JobQueue][] = Object.entries(JobQueue.of(clock));
+  const each = (read: (queue: JobQueue) => number) => (): Sample[] =>
+    queues.map(([name, queue]) => ({ labels: [["queue", name]], value: read(queue) }));
+  return [
+    ...gauges({
+      quorate_jobs_waiting: [
+        "Long work that waits for its next slice.",
+        each((queue) => queue.waitingCount),
+      ],
+    }),
+    ...counters({
+      quorate_jobs_seconds_total: [
+        "Time of the slices that had waited in the queue.",
+        each((queue) => queue.busyMs / 1000),
+      ],
+    }),
+  ];
 }
 
 function backupMetrics(backups: Backups): Metric[] {

@@ -9,7 +9,6 @@ import { existsSync, rmSync, stat } from "node:fs";
 import { constants, setPriority } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { runStepsWithPauses } from "../../base/job.ts";
 import { isOneFile } from "../../io/embedded-files.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { LockedFile } from "../../io/locked-file.ts";
@@ -20,7 +19,7 @@ import { PeerTransport } from "../../net/peer/transport.ts";
 import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import { Member, type MemberParts } from "../../server/member.ts";
-import { boot } from "../../server/start/boot.ts";
+import { type Booted, boot } from "../../server/start/boot.ts";
 import { idText } from "../../state/members.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import type { HttpHandler } from "../../wire/rpc.ts";
@@ -39,6 +38,9 @@ import { type PreparedStart, prepareStart } from "./prepare-start.ts";
 import type { Host } from "./process.ts";
 import { processFacts, processMemory } from "./process-facts.ts";
 import type { Tracing } from "./tracing.ts";
+
+/** Limits how long signals and probes wait while the data directory is read. */
+const BOOT_SLICE_MS = 10;
 
 /** How long calls in progress may take to finish after a signal. */
 const STOP_GRACE_MS = 1000;
@@ -171,9 +173,21 @@ export class Running {
       const { Tracing } = await import("./tracing.ts");
       this.#tracing = new Tracing(config.tracing, log);
     }
-    const booted = await runStepsWithPauses(boot(this.#parts), this.#clock);
-    this.#member = new Member(this.#parts, booted);
+    this.#member = new Member(this.#parts, await this.#boot());
     if (config.locksDatabase) await this.#lockDatabase(memberPaths(this.#parts.options).database);
+  }
+
+  /** Not in a `JobQueue`: a start delays no client, so its long steps must not count as stalls. */
+  async #boot(): Promise<Booted> {
+    const steps = boot(this.#parts);
+    for (;;) {
+      const untilMs = this.#clock.monotonicMs() + BOOT_SLICE_MS;
+      do {
+        const { done, value } = steps.next();
+        if (done === true) return value;
+      } while (this.#clock.monotonicMs() < untilMs);
+      await new Promise<void>((resolve) => this.#clock.endOfTurn(resolve));
+    }
   }
 
   /** Keeps the database in memory. As in etcd, the member does not start if it may not. */

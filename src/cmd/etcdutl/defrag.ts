@@ -1,4 +1,4 @@
-import { runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { Exit } from "../etcdctl/exit.ts";
 import type { Body } from "../flags/command.ts";
@@ -12,7 +12,7 @@ async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   session.checkExists(path, describe);
   const backend = await session.openToWrite(path);
   try {
-    runSteps(backend.defragmentNow());
+    Job.finish(backend.defragmentNow());
   } catch (error) {
     throw new Exit(1, describe((error as Error).message));
   } finally {

@@ -5,7 +5,7 @@ import { memberOptions } from "../../../test/simulation/member-options.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
-import { runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -127,7 +127,7 @@ function refusalOf(disk: SimDisk): string | undefined {
   };
   const world = { clock: new NodeClock(), disk: draft, random: new SimRandom(1) };
   try {
-    runSteps(boot({ world, log: silentLogger, options: memberOptions(), onFatal }));
+    Job.finish(boot({ world, log: silentLogger, options: memberOptions(), onFatal }));
     return undefined;
   } catch (error) {
     return (error as Error).message;

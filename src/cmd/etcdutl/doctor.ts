@@ -1,7 +1,7 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
-import { finish, runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Disk } from "../../io/io.ts";
@@ -140,7 +140,7 @@ function tryStart({ world }: UtlSession, dataDir: string, report: Report): void 
     },
   };
   try {
-    runSteps(boot(parts));
+    Job.finish(boot(parts));
     report.ok("a start on trial");
   } catch (error) {
     report.damaged(dataDir, error instanceof DamagedError ? error.what : (error as Error).message);
@@ -289,7 +289,7 @@ function compareWithAccount(store: Store, path: string, scan: RecordScan, report
   const mvcc = new Mvcc({ records, leases, index, onChanges() {} });
   const restore = new Restore(mvcc, silentLogger);
   while (!restore.step(STEP));
-  finish(restore.finishing(leases, () => true));
+  Job.finish(restore.finishing(leases, () => true));
   const { keys, liveBytes, historyBytes } = scan.result();
   const { space } = mvcc;
   const pairs = [

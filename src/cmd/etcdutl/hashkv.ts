@@ -1,7 +1,7 @@
 // Computes the checksum of `etcdctl endpoint hashkv` from a file, which is only read. An unfinished
 // compaction counts as finished, as on a server.
 
-import { finish } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
@@ -34,7 +34,7 @@ function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   const mvcc = new Mvcc({ records, leases: noLeases, index, onChanges: () => {} });
   const restore = new Restore(mvcc, silentLogger);
   while (!restore.step(STEP));
-  finish(restore.finishing(noLeases, () => true));
+  Job.finish(restore.finishing(noLeases, () => true));
   const compaction = new Compaction(mvcc, new StoredHashes(), COMPACTION_BATCH);
   for (const unfinished of restore.unfinished) {
     if (unfinished.revision > 0) compaction.resume(unfinished);

@@ -4,7 +4,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Account, SharedBudget } from "../../io/shared-budget.ts";
 import { JsonMessagePrinter, type JsonStyle, quoteJson, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
@@ -213,7 +213,7 @@ export class LargeMessage implements ResponseStream {
     }
   }
 
-  readonly #takeTurn = (): void => jobsOf(this.#responses.clock).clients.take(this.#print);
+  readonly #takeTurn = (): void => JobQueue.of(this.#responses.clock).clients.take(this.#print);
 
   /**
    * Aborts the response if the client stops reading, because it keeps a revision from compaction.

@@ -7,7 +7,7 @@
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import { Http1Exchange } from "./connection.ts";
@@ -78,7 +78,7 @@ export class WebRequests {
   #arm(): void {
     if (this.#isArmed || this.#waiting.size === 0) return;
     this.#isArmed = true;
-    jobsOf(this.#options.clock).clients.take((untilMs) =>
+    JobQueue.of(this.#options.clock).clients.take((untilMs) =>
       stallMeter.run(() => this.#serve(untilMs)),
     );
   }

@@ -2,7 +2,7 @@
 // mean is decided in receiver.ts.
 
 import type { Clock } from "../../io/io.ts";
-import { jobsOf, SLICE_MS } from "../../io/job-queue.ts";
+import { JobQueue, SLICE_MS } from "../../io/job-queue.ts";
 import type { Account } from "../../io/shared-budget.ts";
 import type { Origin } from "../../wire/rpc.ts";
 import { LINGER_MS } from "../limits.ts";
@@ -182,7 +182,7 @@ export class OpenStreams implements StreamOwner {
         if (!stream.isClosed) visit(stream);
         if (this.#clock.monotonicMs() >= untilMs) break;
       }
-      if (next < streams.length) jobsOf(this.#clock).clients.take(slice);
+      if (next < streams.length) JobQueue.of(this.#clock).clients.take(slice);
     };
     slice();
   }

@@ -10,7 +10,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Clock } from "../../io/io.ts";
-import { jobsOf, SLICE_MS } from "../../io/job-queue.ts";
+import { JobQueue, SLICE_MS } from "../../io/job-queue.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
 import {
@@ -678,7 +678,7 @@ class SendQueue {
       untilMs ||= clock.monotonicMs() + SLICE_MS;
       this.#sendSome(backlog.stream, backlog);
       if (clock.monotonicMs() >= untilMs) {
-        jobsOf(clock).clients.take(this.#goOn);
+        JobQueue.of(clock).clients.take(this.#goOn);
         return;
       }
     }
@@ -752,7 +752,7 @@ class SendQueue {
   /** The tasks take turns, because one frame of a client can drain thousands of streams. */
   #checkDrained(backlog: Backlog): void {
     if (!isDrained(backlog)) return;
-    jobsOf(this.#outbox.clock).clients.take(() => {
+    JobQueue.of(this.#outbox.clock).clients.take(() => {
       const task = backlog.drainedTask;
       if (!isDrained(backlog)) return;
       backlog.drainedTask = null;

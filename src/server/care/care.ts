@@ -6,10 +6,10 @@
 //                   figures for the forecast and for plots
 //   under pressure  (file above the first watermark, or NOSPACE) decide up to ten times a second
 
-import { jobForEach } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { COLUMNS, Column, PREFIX_NODES_MAX } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
@@ -229,11 +229,15 @@ export class Care {
     const survey = new KeySurvey(this.#parts.state.mvcc);
     const { clock } = this.#parts;
     const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
-    jobsOf(clock).own.run(job, { what: "survey of all keys", peer: null }, () => {
+    JobQueue.of(clock).own.run(job, { what: "survey of all keys", peer: null }, () => {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
-      const responses = jobForEach(this.#surveyed.splice(0), (task) => task(survey));
-      jobsOf(clock).own.run(responses, { what: "responses with a survey", peer: null }, () => {});
+      const responses = Job.of(this.#surveyed.splice(0).map((task) => () => void task(survey)));
+      JobQueue.of(clock).own.run(
+        responses,
+        { what: "responses with a survey", peer: null },
+        () => {},
+      );
     });
   }
 

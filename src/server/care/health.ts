@@ -7,11 +7,11 @@
 // A member that does not respond is shown as it was when it last did.
 
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
-import { jobForEach } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { MemberRecord } from "../../state/members.ts";
@@ -103,8 +103,12 @@ export class Health {
     this.#told.clear();
     agreement().askOthers(ASK_TIMEOUT_MS, () => {
       this.#askGoMembers(() => {
-        const job = jobForEach(this.#waiting.splice(0), (task) => task());
-        jobsOf(clock).own.run(job, { what: "responses with the status", peer: null }, () => {});
+        const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
+        JobQueue.of(clock).own.run(
+          job,
+          { what: "responses with the status", peer: null },
+          () => {},
+        );
       });
     });
   }

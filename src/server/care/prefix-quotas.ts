@@ -14,7 +14,7 @@ import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { SpaceAccount } from "../../state/accounting/space-account.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -211,7 +211,7 @@ export class Admission implements Waiter {
       for (const { room, key } of held.splice(-RELEASED_PER_STEP)) room.release(key, isApplied);
       return held.length === 0;
     };
-    jobsOf(this.#clock).own.run(
+    JobQueue.of(this.#clock).own.run(
       { step },
       { what: "quotas of a transaction", peer: null },
       () => {},
@@ -344,7 +344,7 @@ export class QuotaRoom {
     this.#isScanning = true;
     const scan = new PrefixScan(this.#mvcc, this.#prefix);
     const purpose = { what: "size of a prefix with a quota", peer: null };
-    jobsOf(this.#clock).own.run(scan, purpose, () => {
+    JobQueue.of(this.#clock).own.run(scan, purpose, () => {
       this.#isScanning = false;
       this.#sumBytes = scan.bytes;
     });

@@ -10,7 +10,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
@@ -611,7 +611,7 @@ export function hashKv(
     }
   };
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
-  jobsOf(clock).clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
+  JobQueue.of(clock).clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
     job.close();
     if (isCancelled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);

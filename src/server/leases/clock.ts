@@ -21,7 +21,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { SplitMap } from "../../base/split-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Who } from "../../state/auth/rights.ts";
 import type { Lease, LeaseListener, Leases } from "../../state/lease/leases.ts";
 import {
@@ -111,7 +111,7 @@ export class LeaseClock implements LeaseListener {
     const start = new TimerStart(this.#leases, this.#timers, firstMs, (timer) => this.#add(timer));
     this.#start = start;
     const job = { step: () => this.#start !== start || start.step() };
-    jobsOf(this.#clock).own.run(job, { what: "timers of leases", peer: null }, () => {
+    JobQueue.of(this.#clock).own.run(job, { what: "timers of leases", peer: null }, () => {
       if (this.#start !== start) return;
       this.#start = undefined;
       this.#arm();

@@ -3,7 +3,7 @@
 // through another member.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import { LeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { State } from "../../state/state.ts";
 import { decodeLeaseInternalRequest } from "../../wire/generated/messages/lease.ts";
@@ -99,7 +99,7 @@ function timeToLive(
     return;
   }
   const keys = new LeaseKeys(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
-  jobsOf(clock).clients.run(keys, { what: "keys of a lease for a member", peer: null }, () => {
+  JobQueue.of(clock).clients.run(keys, { what: "keys of a lease for a member", peer: null }, () => {
     respond(protobuf(internalResponse(head, keys.bytes)));
   });
 }

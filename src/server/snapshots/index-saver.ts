@@ -12,11 +12,10 @@
 // unless clients wait for the space.
 
 import { dirname } from "node:path/posix";
-import type { Steps } from "../../base/job.ts";
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { IndexSaving } from "../../state/mvcc/saved-index.ts";
 import type { Opening, State } from "../../state/state.ts";
@@ -95,7 +94,7 @@ export class IndexSaver {
     const { clock, state } = this.#parts;
     const { index } = state.mvcc;
     const step = (): boolean => index.hashMore();
-    jobsOf(clock).own.run({ step }, { what: "table of keys", peer: null }, () => {});
+    JobQueue.of(clock).own.run({ step }, { what: "table of keys", peer: null }, () => {});
   }
 
   #schedule(): void {
@@ -248,7 +247,7 @@ export function savedIndexPath({ snapDirectory }: DataDir, number: number): stri
 export function* savingPart(
   opening: Opening,
   parts: Pick<IndexSaverParts, "disk" | "random" | "log" | "backend" | "dataDir">,
-): Steps<void> {
+): Generator<undefined, void> {
   const { disk, random, log, backend, dataDir } = parts;
   const number = 1 + random.fork("part of an index").below(NUMBERS - 1);
   const path = savedIndexPath(dataDir, number);

@@ -20,7 +20,7 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done } from "../../io/io.ts";
-import { jobsOf } from "../../io/job-queue.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/restore.ts";
 import type { KeySpace, State } from "../../state/state.ts";
@@ -165,7 +165,7 @@ export class SnapshotInstall {
         return true;
       }
     };
-    jobsOf(clock).own.run({ step }, { what: "snapshot of the leader", peer: null }, () => {
+    JobQueue.of(clock).own.run({ step }, { what: "snapshot of the leader", peer: null }, () => {
       saved?.close();
       if (failure === undefined) {
         done({ store: store!, keys: keys!, isSaved: saved !== undefined });

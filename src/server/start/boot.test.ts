@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimWorld } from "../../../test/simulation/world.ts";
-import { runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
 import { defragmentAtStart } from "./boot.ts";
 
 const atOnce = (...args: Parameters<typeof defragmentAtStart>): void =>
-  runSteps(defragmentAtStart(...args));
+  Job.finish(defragmentAtStart(...args));
 
 const RECORDS = 2000;
 

@@ -13,7 +13,6 @@ import { crc32c } from "../../base/crc32c.ts";
 import { durationText } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
-import type { Steps } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
 import { drawHashKey } from "../../io/node-random.ts";
@@ -143,7 +142,7 @@ interface BootHooks {
 }
 
 /** @throws DamagedError, which says what to do about this member, or another Error */
-export function* boot(parts: BootParts): Steps<Booted> {
+export function* boot(parts: BootParts): Generator<undefined, Booted> {
   const { world, options } = parts;
   try {
     return yield* booting(parts);
@@ -156,7 +155,7 @@ export function* boot(parts: BootParts): Steps<Booted> {
   }
 }
 
-function* booting(parts: BootParts): Steps<Booted> {
+function* booting(parts: BootParts): Generator<undefined, Booted> {
   const { world, options, log } = parts;
   const hooks: BootHooks = {
     isAwaited: () => false,
@@ -228,7 +227,7 @@ interface Restoring extends Pick<BootParts, "world" | "log" | "memory"> {
 type StateRead = Pick<Booted, "state" | "readBytes">;
 
 /** Restores the state: with the saved index if there is one, otherwise from all records. */
-function* restore(parts: Restoring): Steps<StateRead> {
+function* restore(parts: Restoring): Generator<undefined, StateRead> {
   const { world, log, backend, dataDir } = parts;
   const saved = findSavedIndex(world.disk, dataDir, backend.savedIndex);
   if (saved !== undefined) {
@@ -244,7 +243,10 @@ function* restore(parts: Restoring): Steps<StateRead> {
   return yield* restoreWith(parts, undefined);
 }
 
-function* restoreWith(parts: Restoring, saved: SavedParts | undefined): Steps<StateRead> {
+function* restoreWith(
+  parts: Restoring,
+  saved: SavedParts | undefined,
+): Generator<undefined, StateRead> {
   const { world, log, backend, state, memory } = parts;
   const { clock, disk, random } = world;
   const opening = State.opening(state, saved);
@@ -307,7 +309,7 @@ function* canBeginAgain(
   backend: Backend,
   options: BootOptions,
   recorded: readonly WalSnapshot[],
-): Steps<boolean> {
+): Generator<undefined, boolean> {
   if (backend.appliedIndex > 0) return false;
   // The log may begin with a leader's snapshot, and then it cannot be read from the start.
   if ((recorded.at(-1)?.index ?? 0) > 0) return false;
@@ -365,7 +367,7 @@ function* restart(
   walOptions: WalOptions,
   { backend, state, dataDir }: Pick<Booted, "backend" | "state" | "dataDir">,
   recorded: readonly WalSnapshot[],
-): Steps<Agreement> {
+): Generator<undefined, Agreement> {
   const { log, world, options } = parts;
   const { appliedIndex } = backend;
   const snapshot = checkBeginning(recorded, appliedIndex, state, dataDir);
@@ -529,7 +531,7 @@ export function* defragmentAtStart(
   backend: Backend,
   options: Pick<MemberOptions, "bootstrapDefragThresholdBytes">,
   log: Logger,
-): Steps<void> {
+): Generator<undefined, void> {
   const thresholdBytes = options.bootstrapDefragThresholdBytes;
   if (thresholdBytes === 0) return;
   const { sizeBytes, sizeInUseBytes } = backend;

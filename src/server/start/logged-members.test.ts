@@ -7,7 +7,7 @@ import { unpackFolder } from "../../../test/old-data/packed-folder.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import { findRoot } from "../../../test/tidy/source-file.ts";
-import { runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { runEtcdutl } from "../../cmd/etcdutl/root.ts";
 import { NodeClock } from "../../io/node-clock.ts";
@@ -131,7 +131,7 @@ test("data of etcd 3.5.17 is corrected at the start, and doctor names the faults
     assert.match(text, /member dead is wrong here: according to the log it was removed/);
     assert.match(text, /member [0-9a-f]+ is wrong here: according to the log it is a voter/);
     const options = memberOptions({ dataDir });
-    const booted = runSteps(boot({ world, log: silentLogger, options, onFatal: assert.fail }));
+    const booted = Job.finish(boot({ world, log: silentLogger, options, onFatal: assert.fail }));
     const members = booted.state.members.all();
     assert.deepEqual(members.map(({ name }) => name).sort(), ["m1", "m2"]);
     assert.ok(members.every(({ isLearner }) => !isLearner));

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes } from "../../../test/model/applied-state.ts";
 import { WithAccounts } from "../../../test/model/with-accounts.ts";
-import { finish, type Job } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { AuthKey, Bucket } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -82,7 +82,7 @@ test("each change is logged with etcd's words, without passwords", () => {
   accounts.changePassword({ name: "root", password: "", hashedPassword: "AAAA" });
   accounts.disable();
   accounts.revokeRole("root", "root");
-  finish(accounts.deleteRole("r") as Job);
+  Job.finish(accounts.deleteRole("r") as Job);
   accounts.deleteUser("root");
   assert.deepEqual(lines, [
     'added a user {"user-name":"root"}',

@@ -9,7 +9,7 @@
 //
 // Bytes, order and errors are etcd's: members of both kinds write the same buckets.
 
-import { type Job, jobOf } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import { AuthKey, Bucket, readUint64, uint64Bytes } from "../../storage/schema.ts";
@@ -118,11 +118,7 @@ export class Accounts {
       if (revision !== undefined) this.revision = readUint64(revision);
       return true;
     };
-    return jobOf(
-      () => users.step(),
-      () => roles.step(),
-      rest,
-    );
+    return Job.of([() => users.step(), () => roles.step(), rest]);
   }
 
   restored(): void {
@@ -305,7 +301,7 @@ export class Accounts {
       this.#log.info("deleted a role", { "role-name": name });
       return true;
     };
-    return jobOf(removeFromUsers, remove);
+    return Job.of([removeFromUsers, remove]);
   }
 
   /** Grants a permission. If the role has one for the same range, the new type replaces it. */

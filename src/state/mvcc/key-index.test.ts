@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { finish } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { KeyIndex, KeySort, KeyTable } from "./key-index.ts";
 
@@ -150,7 +150,7 @@ function checkRestored(savesMemory: boolean): void {
     const record = { main: n + 2, sub: 0, tombstone: n % 3 === 0, created: n + 2, version: 1 };
     index.restore(bytes, 0, bytes.length, record);
   }
-  finish(index.finishRestore());
+  Job.finish(index.finishRestore());
   const slots = new Uint32Array(names.length + 1);
   assert.equal(index.collect("", undefined, slots, slots.length), names.length);
   const keys = Array.from(slots.subarray(0, names.length), (slot) => index.keyOf(slot));
@@ -250,7 +250,7 @@ test("keys that collided with the previous hash function under every seed are sp
 
 function sortKeys(keys: readonly string[]): Uint32Array {
   const job = new KeySort(keys);
-  finish(job);
+  Job.finish(job);
   return job.order;
 }
 

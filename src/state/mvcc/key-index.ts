@@ -9,7 +9,7 @@
 // Slots of compacted keys are reused.
 
 import { assert } from "../../base/assert.ts";
-import { type Job, jobOf } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyHistory } from "./key-history.ts";
@@ -243,13 +243,13 @@ export class KeyIndex {
    * the job is done.
    */
   finishRestore(): Job {
-    if (this.#isInOrder) return jobOf();
+    if (this.#isInOrder) return Job.of([]);
     // Not with `push`: an array of a million entries takes 65 ms to grow.
     const keys = new Array<string>(this.#slotCount);
     let collected = 0;
     let sort: KeySort | undefined;
     let appended = 0;
-    return jobOf(
+    return Job.of([
       () => {
         const end = Math.min(keys.length, collected + COLLECTED_SLOTS);
         for (; collected < end; collected++) keys[collected] = this.keyOf(collected);
@@ -266,7 +266,7 @@ export class KeyIndex {
         appended = end;
         return end === order.length;
       },
-    );
+    ]);
   }
 
   #addSlot(bytes: Uint8Array, start: number, end: number, hash: number): number {

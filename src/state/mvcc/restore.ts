@@ -6,7 +6,7 @@
 // records; the caller knows that from a mark in the database.
 
 import { InvariantError } from "../../base/assert.ts";
-import { type Job, jobOf, type Steps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { SplitMap } from "../../base/split-map.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
@@ -100,7 +100,7 @@ export class Restore {
    * Passes what was read so far to `write`, in the parts of a saved index, so that a start that is
    * killed again and again makes progress.
    */
-  *saving(write: (part: Uint8Array) => void): Steps<void> {
+  *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
     const [compactRevision] = this.#compactions;
@@ -134,7 +134,7 @@ export class Restore {
     const mvcc = this.#mvcc;
     const sort = mvcc.index.finishRestore();
     const slots = this.#leases.keys();
-    return jobOf(
+    return Job.of([
       () => sort.step(),
       () => {
         this.#setRevisions();
@@ -150,7 +150,7 @@ export class Restore {
         }
         return false;
       },
-    );
+    ]);
   }
 
   #load(loading: IndexLoading, part: Uint8Array | undefined): void {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
-import { finish } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import {
   checkSnapshots,
@@ -248,7 +248,7 @@ describe(".snap files", () => {
     const purge = purgeSnapshots(bench.disk, bench.log, "/s", 3);
     purge.step();
     assert.equal(bench.disk.list("/s").length, 7, "one step removes one file");
-    finish(purge);
+    Job.finish(purge);
     removeDatabasesBefore(bench.disk, bench.log, "/s", 4);
     assert.deepEqual(bench.disk.list("/s"), [
       "0000000000000002-0000000000000002.snap",

@@ -4,7 +4,7 @@
 // contain.
 
 import { crc32c } from "../../base/crc32c.ts";
-import { runSteps, type Steps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import type { Disk, File } from "../../io/io.ts";
 import type { ConfState, HardState } from "../../wire/generated/messages/raft.ts";
 import { decodeSnapshot } from "../../wire/generated/messages/record.ts";
@@ -92,7 +92,7 @@ export function readLog(
   from: WalSnapshot,
   wish: WalWish = EVERYTHING,
 ): ReadLog {
-  return runSteps(readingLog(disk, directory, from, wish));
+  return Job.finish(readingLog(disk, directory, from, wish));
 }
 
 interface ReadLog {
@@ -106,7 +106,7 @@ export function* readingLog(
   directory: string,
   from: WalSnapshot,
   wish: WalWish = EVERYTHING,
-): Steps<ReadLog> {
+): Generator<undefined, ReadLog> {
   const segments = selectSegments(disk, directory, from.index);
   const skipped = skippable(disk, directory, segments, wish);
   for (const count of skipped.count === 0 ? [0] : [skipped.count, 0]) {
@@ -158,11 +158,11 @@ function sizeOf(disk: Disk, path: string): number {
  * versions an older record may follow that of a leader's snapshot.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
-  return runSteps(findingSnapshots(disk, directory));
+  return Job.finish(findingSnapshots(disk, directory));
 }
 
 /** `validSnapshots` in steps. */
-function* findingSnapshots(disk: Disk, directory: string): Steps<WalSnapshot[]> {
+function* findingSnapshots(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
   return committed(yield* findingRecords(disk, directory));
 }
 
@@ -170,7 +170,7 @@ function* findingSnapshots(disk: Disk, directory: string): Steps<WalSnapshot[]> 
  * Returns the newest committed snapshots, oldest first: at least the last one, where a member
  * starts. Reads the files from the last one back, and only as many as that needs.
  */
-export function* findingNewest(disk: Disk, directory: string): Steps<WalSnapshot[]> {
+export function* findingNewest(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
   const segments = lastRun(listSegments(disk, directory));
   let found: RecordedSnapshots = { snapshots: [], commit: 0 };
   for (let at = segments.length - 1; at >= 0; at--) {
@@ -199,7 +199,10 @@ interface RecordedSnapshots {
 }
 
 /** Finds all snapshots, in the order of their records, and the last commit index. */
-export function findingRecords(disk: Disk, directory: string): Steps<RecordedSnapshots> {
+export function findingRecords(
+  disk: Disk,
+  directory: string,
+): Generator<undefined, RecordedSnapshots> {
   return recordsOf(disk, directory, lastRun(listSegments(disk, directory)), true);
 }
 
@@ -208,7 +211,7 @@ function* recordsOf(
   directory: string,
   segments: readonly SegmentName[],
   hasEnd: boolean,
-): Steps<RecordedSnapshots> {
+): Generator<undefined, RecordedSnapshots> {
   const snapshots: WalSnapshot[] = [];
   let commit = 0;
   const visit = (reader: SegmentReader): void => {
@@ -256,7 +259,7 @@ function* readSegments(
   verifyEntries: boolean,
   visit: (reader: SegmentReader) => void,
   hasEnd = true,
-): Steps<WalTail> {
+): Generator<undefined, WalTail> {
   let crc = 0;
   let tail: WalTail | undefined;
   for (const [at, segment] of segments.entries()) {

@@ -7,7 +7,7 @@ import { describe, it } from "node:test";
 import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { type SimMachine, SimWorld } from "../../../test/simulation/world.ts";
-import { runSteps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Done } from "../../io/io.ts";
 import {
@@ -55,7 +55,7 @@ const openProperly: Opener = (options) => {
   if (!hasWal(options.disk, options.directory)) {
     Wal.create(options, METADATA).close();
   }
-  const from = runSteps(findingNewest(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
+  const from = Job.finish(findingNewest(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
   const all = validSnapshots(options.disk, options.directory);
   assert.deepEqual(from, all.at(-1) ?? NO_SNAPSHOT, "the newest snapshot is found from the end");
   return { ...Wal.open(options, from), from };

@@ -13,7 +13,7 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
-import { runSteps, type Steps } from "../../base/job.ts";
+import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import type { Clock, Disk, Done, File } from "../../io/io.ts";
@@ -105,7 +105,7 @@ export class Wal {
     from: WalSnapshot,
     wish?: WalWish,
   ): { wal: Wal; contents: WalContents } {
-    return runSteps(Wal.opening(options, from, wish));
+    return Job.finish(Wal.opening(options, from, wish));
   }
 
   /** `open` in steps. */
@@ -113,7 +113,7 @@ export class Wal {
     options: WalOptions,
     from: WalSnapshot,
     wish?: WalWish,
-  ): Steps<ReturnType<typeof Wal.open>> {
+  ): Generator<undefined, ReturnType<typeof Wal.open>> {
     const { disk, directory, log } = options;
     const lock = disk.open(directory, { mode: "read" });
     try {

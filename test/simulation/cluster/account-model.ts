@@ -2,7 +2,7 @@
 // on records of its own. It never restarts and receives no snapshot, and the members must agree
 // with it. Their rules are tested elsewhere (`src/state/auth`, `test/compat`).
 
-import { finish } from "../../../src/base/job.ts";
+import { Job } from "../../../src/base/job.ts";
 import { SplitMap } from "../../../src/base/split-map.ts";
 import { Accounts } from "../../../src/state/auth/accounts.ts";
 import { Authoriser } from "../../../src/state/auth/authoriser.ts";
@@ -67,7 +67,7 @@ export class AccountModel {
   perform(field: number, request: Uint8Array, index: number): RpcError | null {
     const result = changes.get(field)?.(this.accounts, request, 0, request.length, index) ?? null;
     if (result === null || result instanceof RpcError) return result;
-    finish(result);
+    Job.finish(result);
     return null;
   }
 

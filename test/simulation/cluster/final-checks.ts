@@ -3,7 +3,7 @@
 // model's.
 
 import { deepStrictEqual } from "node:assert";
-import { runSteps } from "../../../src/base/job.ts";
+import { Job } from "../../../src/base/job.ts";
 import { findingRecords } from "../../../src/storage/wal/read-log.ts";
 import {
   encodePutRequest,
@@ -272,7 +272,7 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
 
 /** A member starts from the newest snapshot record, so no older one may follow it in the log. */
 function checkLog({ number, machine }: SimNode): void {
-  const { snapshots } = runSteps(findingRecords(machine.disk, "/data/member/wal"));
+  const { snapshots } = Job.finish(findingRecords(machine.disk, "/data/member/wal"));
   const indexes = snapshots.map(({ index }) => index);
   const isAscending = indexes.every((index, at) => at === 0 || indexes[at - 1]! <= index);
   require(isAscending, "snapshot records ascend", () => {
