@@ -55,7 +55,8 @@ class Bench {
         this.turns += ` ${this.#index}`;
         return true;
       },
-      afterPrefetch: (task: () => void) => task(),
+      isOverloaded: false,
+      whenReady: (task: () => void) => task(),
       applied: () => {
         this.turns += " |";
       },

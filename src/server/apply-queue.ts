@@ -7,7 +7,8 @@
 //           └─► waiting ─┐ more than a slice, or one half done
 //                        └─ slice ─ endOfTurn ─ slice … ──────► applied() after each, drained
 //
-// Entries are always applied in log order.
+// Entries are always applied in log order. They also wait while the backend is overloaded: the log
+// may be faster than the database, and the difference would fill the memory.
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
@@ -33,8 +34,13 @@ export interface ApplyHooks {
    * waiting reads.
    */
   applied(): void;
-  /** Calls `task` when the records that the last slice missed are in memory; at once if none. */
-  afterPrefetch(task: () => void): void;
+  /** True while the backend has too many changes that are not committed. */
+  readonly isOverloaded: boolean;
+  /**
+   * Calls `task` when the records that the last slice missed are in memory; at once if none. Between
+   * two entries it also waits until the backend is not overloaded.
+   */
+  whenReady(task: () => void): void;
   /** The monotonic clock as read after the last entry. */
   readonly nowMs: number;
 }
@@ -90,7 +96,7 @@ export class ApplyQueue {
       if (this.#clock.monotonicMs() >= this.#untilMs) break;
       this.#isHalfDone = !this.#hooks.applySlice();
     }
-    if (!this.#isHalfDone && this.#hooks.nowMs < this.#untilMs) return;
+    if (!this.#isHalfDone && this.#hooks.nowMs < this.#untilMs && !this.#hooks.isOverloaded) return;
     this.#isBehind = true;
     this.#continueLater();
   }
@@ -113,7 +119,7 @@ export class ApplyQueue {
   }
 
   #continueLater(): void {
-    this.#hooks.afterPrefetch(() => this.#clock.endOfTurn(this.#slice));
+    this.#hooks.whenReady(() => this.#clock.endOfTurn(this.#slice));
   }
 
   readonly #slice = (): void => {
@@ -124,7 +130,7 @@ export class ApplyQueue {
       if (this.#isHalfDone) {
         this.#isHalfDone = !this.#hooks.applySlice();
         if (--stepsLeft === 0) break;
-      } else if (this.#whenStopped === undefined) {
+      } else if (this.#whenStopped === undefined && !this.#hooks.isOverloaded) {
         this.#isHalfDone = !this.#hooks.apply(this.#takeNext());
       } else break;
       if (this.#clock.monotonicMs() >= untilMs) break;

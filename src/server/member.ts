@@ -666,8 +666,13 @@ class LoopCallbacks implements LoopHooks {
     return isDone;
   }
 
-  afterPrefetch(task: () => void): void {
-    this.#parts.backend.afterPrefetch(task, true);
+  get isOverloaded(): boolean {
+    return this.#parts.backend.isOverloaded;
+  }
+
+  whenReady(task: () => void): void {
+    const { backend } = this.#parts;
+    backend.afterPrefetch(() => backend.afterOverload(task), true);
   }
 
   applySlice(): boolean {

@@ -48,6 +48,8 @@ export class CommitQueue {
   /** Callbacks for when the batch in commit is durable, and for when the open one is. */
   #waitingInCommit: (() => void)[] = [];
   #waiting: (() => void)[] = [];
+  /** Called when the open batch is cut. */
+  #afterOverload: (() => void) | undefined;
   /** True when the open batch is to be committed as soon as that is possible. */
   #isCutWanted = false;
   #state: "open" | "closing" | "closed" | "failed" = "open";
@@ -133,6 +135,16 @@ export class CommitQueue {
 
   get isOverloaded(): boolean {
     return this.#open.isOverloaded(this.#options.batchLimit);
+  }
+
+  /** See `Backend.afterOverload`. */
+  afterOverload(task: () => void): void {
+    if (!this.isOverloaded || this.#isPartial) {
+      task();
+      return;
+    }
+    this.#afterOverload = task;
+    this.#cut();
   }
 
   /** Returns the open batch for a change, and schedules its commit. */
@@ -294,6 +306,9 @@ export class CommitQueue {
     };
     // A generator within another takes twice the time.
     new CommitJob(options, defragmentation.needsCommit ? fillAndMove : fill).start();
+    const task = this.#afterOverload;
+    this.#afterOverload = undefined;
+    task?.();
   }
 
   #onCommitted(batch: Batch, error: Error | null): void {

@@ -97,3 +97,25 @@ test("an alarm ends soon after there is room to win", () => {
   assert.ok(cluster.awaitResponses());
   assert.deepEqual(cluster.failures, []);
 });
+
+test("members whose database is slower than their log let writers wait, and hold no more changes", () => {
+  const limit = 10;
+  const cluster = SmallCluster.started(7, 3, { backendBatchLimit: limit });
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  // A commit syncs twice, and the log once.
+  for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [20, 21];
+  let mostChanges = 0;
+  for (let round = 0; round < 10; round++) {
+    cluster.putMany(cluster.leader!, 40 * limit);
+    for (let ms = 0; ms < 50; ms++) {
+      cluster.world.runFor(1);
+      for (const { backend } of cluster.running) {
+        mostChanges = Math.max(mostChanges, backend.appliedIndex - backend.durableAppliedIndex);
+      }
+    }
+  }
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+  // The open batch and the one in commit may each have ten times the limit, and one more entry.
+  assert.ok(mostChanges > 10 * limit && mostChanges <= 2 * (10 * limit + 1), `${mostChanges}`);
+});

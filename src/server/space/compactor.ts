@@ -146,7 +146,8 @@ export class Compactor {
       if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);
     };
     const { deletedBytes } = this.#state.compaction;
-    if (deletedBytes - this.#committedBytes < COMMIT_BYTES || this.#isAwaited()) {
+    const mayGoOn = deletedBytes - this.#committedBytes < COMMIT_BYTES || this.#isAwaited();
+    if (mayGoOn && !this.#backend.isOverloaded) {
       this.#backend.afterPrefetch(pause);
       return;
     }
