@@ -209,7 +209,7 @@ export class Member {
     this.health = newHealth(kit, this, program);
     const { auth, leaseClock, health } = this;
     this.duties = new ClusterDuties({ ...kit, auth, leaseClock, health });
-    const sender = new SnapshotSender(kit);
+    const sender = new SnapshotSender({ ...kit, indexSaver: this.#indexSaver });
     this.#peers = newPeers(kit, {
       sender,
       answer: (request, respond) => {

@@ -27,7 +27,7 @@ import { Rights } from "./auth/rights.ts";
 import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
-import { Compaction, type UnfinishedCompaction } from "./mvcc/compaction.ts";
+import { Compaction, type Counted } from "./mvcc/compaction.ts";
 import { hashError, type KeyValueHash, KeyValueHashJob, StoredHashes } from "./mvcc/hash.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
@@ -128,9 +128,8 @@ export class State {
 
   /** Begins to save the index. Returns undefined if this is no time for it. */
   savingIndex(): IndexSaving | undefined {
-    const { countedRevision } = this.compaction;
-    if (this.mvcc.isPaused || countedRevision === undefined) return undefined;
-    return new IndexSaving(this.mvcc, this.leases, countedRevision);
+    if (this.mvcc.isPaused || this.compaction.counted === undefined) return undefined;
+    return new IndexSaving(this.mvcc, this.leases, this.compaction);
   }
 
   /**
@@ -159,7 +158,7 @@ export class State {
   }
 
   /** Restores what is small, and continues unfinished compactions. */
-  restoreRest(unfinished: readonly UnfinishedCompaction[]): void {
+  restoreRest(unfinished: readonly Counted[]): void {
     for (const compaction of unfinished) {
       this.compaction.resume(compaction);
       const fields = { "scheduled-compact-revision": compaction.revision };
@@ -384,7 +383,7 @@ export class KeySpace {
     return this.#restore.readBytes;
   }
 
-  get unfinished(): readonly UnfinishedCompaction[] {
+  get unfinished(): readonly Counted[] {
     return this.#restore.unfinished;
   }
 

@@ -168,7 +168,7 @@ test("a member that was down for long gets the database, and its watchers miss n
   }
 });
 
-test("the leader's saved index comes with its database", () => {
+test("the leader saves its index again, and that comes with its database", () => {
   const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
   const member = cluster.running.find((one) => one !== cluster.leader)!;
   const at = cluster.numberOf(member);
@@ -177,12 +177,14 @@ test("the leader's saved index comes with its database", () => {
   assert.ok(cluster.awaitResponses());
   const { backend } = cluster.leader!;
   assert.ok(cluster.until(() => backend.savedIndex !== 0));
-  cluster.putMany(cluster.leader!, 20, "later");
+  cluster.putMany(cluster.leader!, 400);
   assert.ok(cluster.awaitResponses());
-  const { savedIndex } = backend;
+  const older = backend.savedIndex;
   cluster.world.network.heal();
   assert.ok(cluster.awaitEqual());
   assert.ok(cluster.snapshotsOf(member).length > 0);
+  const { savedIndex } = backend;
+  assert.notEqual(savedIndex, older);
   assert.equal(member.backend.savedIndex, savedIndex);
   assert.equal(cluster.read(member, "key399"), "value 399");
   cluster.putMany(member, 20, "even later");

@@ -34,7 +34,7 @@ interface PublisherParts {
   readonly onPublished: () => void;
 }
 
-/** Delay before retrying a failed proposal. */
+/** Delay before retrying a failed proposal. It grows by this much, up to an election timeout. */
 const RETRY_MS = 100;
 /** Delay before the first repetition, in election timeouts. It doubles with each further one. */
 const REPEAT_ELECTIONS = 1 / 2;
@@ -99,8 +99,9 @@ export class Publisher {
       if (this.#isStopped || this.#state === "published" || attempt !== this.#attempt) return;
       const fields = { ...this.#fields(), error: message };
       log.warn("failed to publish local member to cluster through raft", fields);
-      // Wait a little: a leader that is transferring its leadership refuses proposals at once.
-      this.#publishLater(RETRY_MS);
+      // Wait a little: a leader that is transferring its leadership refuses proposals at once, and
+      // so does this member for as long as it installs a snapshot.
+      this.#publishLater(Math.min(attempt * RETRY_MS, options.electionMs));
     };
     const waiter: Waiter = { settle: () => this.#published(), fail: failed };
     proposals.propose(RequestField.ClusterMemberAttrSet, body, 0, body.length, waiter);

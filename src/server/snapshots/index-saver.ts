@@ -1,6 +1,7 @@
 // Saves the key index beside the database (state/mvcc/saved-index.ts), so that the next start need
 // not read all records: when the member stops, and now and then while it runs, for the day when it
-// is killed.
+// is killed. A leader also saves it before it sends its database, so that the follower need not
+// read them.
 //
 //   parts ─► file, synced ─► its number in the next commit of the database ─► older file removed
 //
@@ -16,7 +17,7 @@ import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
-import type { CompactionJob } from "../../state/mvcc/compaction.ts";
+import { type CompactionJob, type Counted, hasCounted } from "../../state/mvcc/compaction.ts";
 import type { IndexSaving } from "../../state/mvcc/saved-index.ts";
 import type { Opening, State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -36,6 +37,8 @@ const PAUSE_FACTOR = 50;
 const COMPACTION_PAUSE_FACTOR = 4;
 /** An estimate for keys of usual length. */
 const KEY_BYTES = 150;
+/** A follower reads this much of the records in a fraction of the time that saving a key takes. */
+const READ_BYTES_PER_KEY = 16;
 
 interface IndexSaverParts {
   readonly clock: Clock;
@@ -60,20 +63,22 @@ export class IndexSaver {
   /** `backend.writtenBytes` when the saved index was begun. */
   #savedBytes: number;
   #isSaving = false;
-  /** The compaction that the saved index includes, and the last one that has waited for it. */
-  #savedRevision: number;
+  /** How much of a compaction the saved index includes. */
+  #counted: Counted;
+  /** The last compaction that has waited for the index. */
   #triedRevision = 0;
   /** The last compaction that has asked whether it may begin. */
   #begunRevision = 0;
   /** Set when the member stops: saving may then take all of the thread. */
   #isLast = false;
-  #done: () => void = () => {};
+  /** Called when the present saving has ended. */
+  readonly #waiting: (() => void)[] = [];
 
   constructor(parts: IndexSaverParts) {
     this.#parts = parts;
     this.#random = parts.random.fork("saved index");
     this.#savedBytes = parts.backend.writtenBytes - parts.readBytes;
-    this.#savedRevision = parts.state.compaction.countedRevision!;
+    this.#counted = parts.state.compaction.counted!;
   }
 
   start(): void {
@@ -85,7 +90,7 @@ export class IndexSaver {
   replaced(): void {
     const { backend, state } = this.#parts;
     this.#savedBytes = backend.writtenBytes;
-    this.#savedRevision = state.compaction.countedRevision!;
+    this.#counted = state.compaction.counted!;
     this.#completeTable();
   }
 
@@ -113,14 +118,14 @@ export class IndexSaver {
 
   /**
    * Reports whether a compaction may begin. If there is no saved index, it is saved first: that is
-   * not possible again for as long as the compaction looks at all keys and records.
+   * not possible again for as long as the compaction looks at all keys.
    */
   mayBegin({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { savedIndex, sizeInUseBytes } = this.#parts.backend;
     const isUseful = savedIndex === 0 && sizeInUseBytes >= this.#dueBytes && !isUrgent;
     if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();
     this.#begunRevision = revision;
-    return !isUseful || !this.#isSaving;
+    return isUrgent || !this.#isSaving;
   }
 
   /**
@@ -129,10 +134,13 @@ export class IndexSaver {
    */
   mayDelete({ revision, isCounted }: CompactionJob, isUrgent: boolean): boolean {
     const { backend } = this.#parts;
-    if (backend.savedIndex === 0 || this.#savedRevision >= revision) return true;
-    if (!isUrgent && (this.#isSaving || !isCounted)) return false;
+    const counted = this.#counted;
+    if (this.#isSaving && !isUrgent) return false;
+    if (backend.savedIndex === 0 || hasCounted(counted, revision)) return true;
+    if (!isUrgent && !isCounted) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#dueBytes;
-    const mayTry = this.#triedRevision !== revision && this.#isRested(COMPACTION_PAUSE_FACTOR);
+    const isRested = counted.revision === revision || this.#isRested(COMPACTION_PAUSE_FACTOR);
+    const mayTry = this.#triedRevision !== revision && isRested;
     if (isWorthwhile && mayTry && !isUrgent) {
       this.#triedRevision = revision;
       this.#save();
@@ -149,9 +157,18 @@ export class IndexSaver {
   /** Saves the index at the end, when nothing changes any more. `done` may close the files. */
   saveLast(done: () => void): void {
     this.#isLast = true;
-    this.#done = done;
-    if (this.#isSaving) return;
-    if (this.#missingBytes > this.#dueBytes / LAST_SHARE) this.#save();
+    this.#saveAbove(this.#dueBytes / LAST_SHARE, done);
+  }
+
+  /** Saves the index if that is quicker than what a follower would read. Then calls `done`. */
+  saveForFollower(done: () => void): void {
+    const { keyCount } = this.#parts.state.mvcc.index;
+    this.#saveAbove(this.#dueBytes / LAST_SHARE + READ_BYTES_PER_KEY * keyCount, done);
+  }
+
+  #saveAbove(missingBytes: number, done: () => void): void {
+    if (!this.#isSaving && this.#missingBytes > missingBytes) this.#save();
+    if (this.#isSaving) this.#waiting.push(done);
     else done();
   }
 
@@ -169,10 +186,7 @@ export class IndexSaver {
     const { clock, disk, state, dataDir, log } = this.#parts;
     const saving = state.savingIndex();
     const neededBytes = state.mvcc.index.keyCount * KEY_BYTES + 2 * KEPT_FOR_LOG_BYTES;
-    if (saving === undefined || disk.freeBytes(dataDir.snapDirectory) < neededBytes) {
-      this.#done();
-      return;
-    }
+    if (saving === undefined || disk.freeBytes(dataDir.snapDirectory) < neededBytes) return;
     this.#isSaving = true;
     const { writtenBytes } = this.#parts.backend;
     const beganMs = clock.monotonicMs();
@@ -182,9 +196,9 @@ export class IndexSaver {
       this.#endedMs = clock.monotonicMs();
       this.#tookMs = this.#endedMs - beganMs;
       if (error !== null) log.warn("failed to save the index", { error });
-      else if (saving.isValid) this.#use(number, writtenBytes, saving.compactRevision);
+      else if (saving.isValid) this.#use(number, writtenBytes, saving.counted);
       else removeQuietly(disk, savedIndexPath(dataDir, number));
-      this.#done();
+      for (const done of this.#waiting.splice(0)) done();
     };
     try {
       const writer = new PartsWriter(disk, savedIndexPath(dataDir, number));
@@ -224,12 +238,12 @@ export class IndexSaver {
     }
   }
 
-  #use(number: number, writtenBytes: number, compactRevision: number): void {
+  #use(number: number, writtenBytes: number, counted: Counted): void {
     const { backend, disk, dataDir } = this.#parts;
     const before = backend.savedIndex;
     backend.setSavedIndex(number);
     this.#savedBytes = writtenBytes;
-    this.#savedRevision = compactRevision;
+    this.#counted = counted;
     // Closing the database commits as well, and the next start removes the older file.
     if (this.#isLast || before === 0) return;
     backend.commit(() => removeQuietly(disk, savedIndexPath(dataDir, before)));

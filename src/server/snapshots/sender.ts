@@ -3,8 +3,8 @@
 // pinned for the duration of the transfer, with the index, term and configuration of exactly that
 // commit. Raft keeps the entries that the follower will need next (`Raft.neededAfter`).
 //
-//   MsgSnap (metadata) ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
-//                                                            snapshotSent ─► raft.reportSnapshot
+//   MsgSnap ─► index saved ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
+//                                                              snapshotSent ─► raft.reportSnapshot
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
@@ -18,6 +18,7 @@ import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { plainText } from "../cluster/ask-peer.ts";
 import { Offer, parseFetch } from "./fetched-pieces.ts";
+import type { IndexSaver } from "./index-saver.ts";
 
 /**
  * Maximum number of transfers at a time: each pins a state of the database and reads the disk
@@ -39,6 +40,7 @@ interface SnapshotSenderParts {
   readonly raft: Raft;
   readonly state: State;
   readonly backend: Backend;
+  readonly indexSaver: Pick<IndexSaver, "saveForFollower">;
   readonly memberId: bigint;
   /** Tells the loop that raft has work. */
   readonly wake: () => void;
@@ -67,7 +69,9 @@ export class SnapshotSender {
       return;
     }
     this.#inFlight++;
-    this.#pin(message, ATTEMPTS_MAX);
+    this.#parts.indexSaver.saveForFollower(() => {
+      if (!this.#isStopped) this.#pin(message, ATTEMPTS_MAX);
+    });
   }
 
   /** Called when the transport has finished a transfer. */

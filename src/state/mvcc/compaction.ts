@@ -33,10 +33,25 @@ const RECORD_STEP_MAX = 200;
 const DELETED_PER_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
-export interface UnfinishedCompaction {
+/**
+ * How far the compaction to `revision` has come in memory. The key index is compacted, and the
+ * account of space lacks the records to be deleted that are older than `main` and `sub`. A `main`
+ * of 0 means that neither has begun.
+ */
+export interface Counted {
   readonly revision: number;
-  /** See `CompactionJob`. */
-  readonly wasCounted: boolean;
+  readonly main: number;
+  readonly sub: number;
+}
+
+/** Returns the position of a compaction that has looked at all its records. */
+export function allCounted(revision: number): Counted {
+  return { revision, main: Math.max(1, revision + 1), sub: 0 };
+}
+
+/** Reports whether all that a compaction to `revision` deletes is counted. */
+export function hasCounted(counted: Counted, revision: number): boolean {
+  return counted.revision >= revision && counted.main > revision;
 }
 
 export class CompactionJob {
@@ -57,19 +72,17 @@ export class CompactionJob {
   readonly doomed: RevisionList = new RevisionList();
   /** False while a saved index needs the records. */
   mayDelete = true;
-  /** True if the account of space lacks the records already, because a saved one did. */
-  readonly wasCounted: boolean;
+  /** See `Counted`. Ahead of `scan` if a saved index has come from there. */
+  countedMain: number;
+  countedSub: number;
   readonly #waiting: (() => void)[] = [];
 
-  constructor(
-    revision: number,
-    previous: number,
-    { storesHash, wasCounted }: { storesHash: boolean; wasCounted: boolean },
-  ) {
+  constructor({ revision, main, sub }: Counted, previous: number, storesHash: boolean) {
     this.revision = revision;
     this.previous = previous;
     this.storesHash = storesHash;
-    this.wasCounted = wasCounted;
+    this.countedMain = main;
+    this.countedSub = sub;
   }
 
   /** Runs `task` when everything is deleted, or at once if it is already. */
@@ -136,28 +149,25 @@ export class Compaction {
     const isFirst = by === "client" && revision > asked;
     if (revision <= compactRevision && !isFirst) return Errors.Compacted;
     if (revision > compactRevision) {
-      const options = { storesHash: true, wasCounted: false };
-      this.#add(new CompactionJob(revision, compactRevision, options));
+      this.#add(new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, true));
     }
     this.#setAsked(isFirst ? revision : Math.max(0, asked));
     return null;
   }
 
   /** Continues an unfinished compaction after a restart; its hash is unknown. */
-  resume({ revision, wasCounted }: UnfinishedCompaction): void {
-    const options = { storesHash: false, wasCounted };
-    this.#add(new CompactionJob(revision, this.#mvcc.compactRevision, options));
+  resume(counted: Counted): void {
+    this.#add(new CompactionJob(counted, this.#mvcc.compactRevision, false));
   }
 
-  /**
-   * The revision to which the key index and the account of space are compacted; undefined in the
-   * middle of that.
-   */
-  get countedRevision(): number | undefined {
+  /** How far memory is compacted; undefined in the middle of the key index. */
+  get counted(): Counted | undefined {
     const job = this.#jobs[0];
-    if (job === undefined) return this.#mvcc.compactRevision;
-    if (job.isCounted || job.wasCounted) return job.revision;
-    return job.fromKey === "" ? job.previous : undefined;
+    if (job === undefined) return allCounted(this.#mvcc.compactRevision);
+    const { revision, countedMain: main, countedSub: sub } = job;
+    if (job.isCounted) return allCounted(revision);
+    if (main > 0) return { revision, main, sub };
+    return job.fromKey === "" ? allCounted(job.previous) : undefined;
   }
 
   /**
@@ -219,6 +229,7 @@ export class Compaction {
     job.fromKey = count < INDEX_STEP_KEYS ? undefined : `${index.keyOf(slotScratch[count - 1]!)}\0`;
     job.keptCount += index.compact(slotScratch, count, job.revision);
     if (job.fromKey !== undefined) return;
+    job.countedMain ||= 1;
     job.kept = new Kept(index, job.revision, true);
     job.hasher = new Hasher(job.previous, job.revision, job.keptCount === 0);
   }
@@ -239,7 +250,10 @@ export class Compaction {
       this.#visited++;
       if (isKept) return;
       job.doomed.push(main, sub, tombstone, end - start);
-      if (!job.wasCounted) this.#subtract(tombstone, bytes, start, end);
+      if (main < job.countedMain || (main === job.countedMain && sub < job.countedSub)) return;
+      job.countedMain = main;
+      job.countedSub = sub + 1;
+      this.#subtract(tombstone, bytes, start, end);
     };
     return job.scan.step(this.#mvcc.records, job.revision, this.#stepRecords, visit);
   }

@@ -23,7 +23,7 @@ import { newFoundRecord } from "../../storage/revision-search.ts";
 import { Bucket, type BucketName, MetaKey, readRevision } from "../../storage/schema.ts";
 import type { Store } from "../../storage/store.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import type { UnfinishedCompaction } from "./compaction.ts";
+import { allCounted, type Counted } from "./compaction.ts";
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
 import { type RecordStore, recordCost } from "./record-store.ts";
 import { type Attachments, IndexLoading, IndexSaving, SavedIndexError } from "./saved-index.ts";
@@ -51,7 +51,7 @@ export class Restore {
   /** The size of the records read so far. */
   readBytes = 0;
   /** Known when the restore is finished. */
-  readonly unfinished: UnfinishedCompaction[] = [];
+  readonly unfinished: Counted[] = [];
 
   constructor(mvcc: Mvcc, log: Logger, saved?: SavedParts) {
     this.#mvcc = mvcc;
@@ -103,12 +103,12 @@ export class Restore {
   *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
-    const [compactRevision] = this.#compactions;
+    const compaction = { counted: allCounted(this.#compactions[0]!), deletedTotal: 0 };
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
       const leases = attachmentsOf(this.#leases);
-      const saving = new IndexSaving(mvcc, leases, compactRevision!, { isComplete: false });
+      const saving = new IndexSaving(mvcc, leases, compaction, { isComplete: false });
       while (!saving.isDone) {
         for (const part of saving.step()) write(part);
         yield;
@@ -160,7 +160,7 @@ export class Restore {
     this.#fromMain = loading.revision + 1;
     const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactions;
-    if (loading.compactRevision < finished! || loading.compactRevision > scheduled!) {
+    if (loading.counted.revision < finished! || loading.counted.revision > scheduled!) {
       throw new SavedIndexError("it belongs to another compaction");
     }
     for (let n = 0; n < Math.min(SAMPLES, index.keyCount); n++) {
@@ -185,9 +185,10 @@ export class Restore {
     const [finished, scheduled] = this.#compactions as [number, number];
     mvcc.compactRevision = finished;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
-    const counted = this.#loading?.compactRevision ?? finished;
-    if (counted > finished) this.unfinished.push({ revision: counted, wasCounted: true });
-    if (scheduled > counted) this.unfinished.push({ revision: scheduled, wasCounted: false });
+    const counted = this.#loading?.counted ?? allCounted(finished);
+    if (counted.revision > finished) this.unfinished.push(counted);
+    if (scheduled > counted.revision)
+      this.unfinished.push({ revision: scheduled, main: 0, sub: 0 });
   }
 
   #add(

@@ -6,6 +6,7 @@ import { stateOptions } from "../../../test/model/pair.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { COLUMNS, ROOT } from "../accounting/prefix-tree.ts";
 import { State } from "../state.ts";
+import { type Counted, hasCounted } from "./compaction.ts";
 import { KeyValueHashJob } from "./hash.ts";
 import { type IndexSaving, SavedIndexError } from "./saved-index.ts";
 
@@ -93,16 +94,17 @@ function change(applied: AppliedState, random: SimRandom, keyCount: number): voi
 
 /** A store whose index is saved now and then, also for compactions, as the server does it. */
 class Life {
-  readonly applied = new AppliedState();
+  readonly applied: AppliedState;
   readonly #random: SimRandom;
   readonly #keyCount: number;
   #saving: IndexSaving | undefined;
   #parts: Uint8Array[] = [];
   /** What a start finds, and the compaction that it includes. */
-  saved: { readonly parts: readonly Uint8Array[]; readonly revision: number } | undefined;
+  saved: { readonly parts: readonly Uint8Array[]; readonly counted: Counted } | undefined;
 
   constructor(random: SimRandom) {
     this.#random = random;
+    this.applied = new AppliedState({ compactionBatchLimit: random.pick([3, 20, 1000]) });
     this.#keyCount = random.pick([3, 20, 100]);
   }
 
@@ -125,7 +127,7 @@ class Life {
     const job = compaction.current;
     if (job === undefined) return;
     if (this.#random.oneIn(100)) this.saved = undefined;
-    job.mayDelete = this.saved === undefined || this.saved.revision >= job.revision;
+    job.mayDelete = this.saved === undefined || hasCounted(this.saved.counted, job.revision);
     compaction.step();
   }
 
@@ -133,8 +135,8 @@ class Life {
     this.#saving ??= this.applied.state.savingIndex();
     if (this.#saving === undefined) return;
     this.#parts.push(...this.#saving.step());
-    const { isDone, isValid, compactRevision } = this.#saving;
-    if (isDone && isValid) this.saved = { parts: this.#parts, revision: compactRevision };
+    const { isDone, isValid, counted } = this.#saving;
+    if (isDone && isValid) this.saved = { parts: this.#parts, counted };
     if (!isDone && isValid) return;
     this.#saving = undefined;
     this.#parts = [];
@@ -144,7 +146,7 @@ class Life {
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? 150);
 
 test("a state with a saved index equals one that was built from all records", () => {
-  const counts = { deleting: 0, counted: 0, scheduled: 0, idle: 0, without: 0 };
+  const counts = { deleting: 0, counted: 0, counting: 0, scheduled: 0, idle: 0, without: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`saved index ${seed}`);
     const life = new Life(random);
@@ -156,8 +158,9 @@ test("a state with a saved index equals one that was built from all records", ()
     }
     const job = applied.state.compaction.current;
     if (job === undefined) counts.idle++;
-    else if (saved.revision < job.revision) counts[job.isCounted ? "counted" : "scheduled"]++;
-    else counts.deleting++;
+    else if (saved.counted.revision < job.revision)
+      counts[job.isCounted ? "counted" : "scheduled"]++;
+    else counts[hasCounted(saved.counted, job.revision) ? "deleting" : "counting"]++;
     const loaded = open(applied.store, saved.parts);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();

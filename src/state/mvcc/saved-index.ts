@@ -9,17 +9,19 @@
 //
 // A compaction deletes records that would be needed. So it first waits until the index is saved
 // again (`CompactionJob.mayDelete`), with keys and sums as they will be afterwards. Nothing can be
-// saved while a compaction works on the index itself.
+// saved while a compaction works on the index itself. It then reads the records, for minutes in a
+// large store; an index that is saved meanwhile notes how far that has come.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { PREFIX_NODES_MAX } from "../accounting/prefix-tree.ts";
+import { type Counted, hasCounted } from "./compaction.ts";
 import { KeyHistory } from "./key-history.ts";
 import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** Part of the format of a file: a reader ignores others. */
-const FORMAT = 4;
+const FORMAT = 5;
 /** As many as share an array of the index. */
 const PART_KEYS = 8192;
 /** Keys and nodes per step: half a millisecond when the keys lie all over the memory. */
@@ -40,10 +42,16 @@ interface Head {
   readonly keyCount: number;
   /** The keys include at least all records up to this one. */
   readonly revision: number;
-  /** Keys and sums lack what a compaction at this revision deletes. */
-  readonly compactRevision: number;
+  /** Keys and sums lack what a compaction has counted. */
+  readonly counted: Counted;
   /** False if it was saved while the records were still being read. */
   readonly isComplete: boolean;
+}
+
+interface CompactionSoFar {
+  /** Must be defined when the saving begins. */
+  readonly counted: Counted | undefined;
+  readonly deletedTotal: number;
 }
 
 export interface Attachments {
@@ -70,6 +78,8 @@ export class IndexSaving {
   readonly #totals: Float64Array;
   readonly #pruneCount: number;
   readonly #compactCount: number;
+  readonly #compaction: CompactionSoFar;
+  readonly #deletedTotal: number;
   readonly #slots: Uint32Array;
   /** The copies of this part, and of nodes that fill no part yet. */
   readonly #history = new KeyHistory();
@@ -90,11 +100,11 @@ export class IndexSaving {
   #parts: Uint8Array[] = [];
   isDone = false;
 
-  /** Begins between two transactions. `compactRevision` is `Compaction.countedRevision`. */
+  /** Begins between two transactions. */
   constructor(
     mvcc: Mvcc,
     leases: Attachments,
-    compactRevision: number,
+    compaction: CompactionSoFar,
     { stepKeys = STEP_KEYS, isComplete = true }: { stepKeys?: number; isComplete?: boolean } = {},
   ) {
     this.#slots = new Uint32Array(stepKeys);
@@ -104,20 +114,27 @@ export class IndexSaving {
     const { currentRevision: revision, index, space } = mvcc;
     this.#index = index;
     this.#compactCount = index.compactCount;
+    this.#compaction = compaction;
+    this.#deletedTotal = compaction.deletedTotal;
+    const counted = compaction.counted!;
     const { keyCount } = index;
-    this.#head = { format: FORMAT, keyCount, revision, compactRevision, isComplete };
+    this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
     this.#totals = space.recordTotals();
     this.#pruneCount = space.tree.pruneCount;
     this.#parts.push(jsonPart(Kind.Head, this.#head));
   }
 
-  get compactRevision(): number {
-    return this.#head.compactRevision;
+  get counted(): Counted {
+    return this.#head.counted;
   }
 
   /** False as soon as the index has changed in a way that makes the parts useless. */
   get isValid(): boolean {
     const { index, space } = this.#mvcc;
+    const { counted } = this.#head;
+    // A start would have to count the records that were deleted meanwhile.
+    const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
+    if (hasDeleted && !hasCounted(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
     return index === this.#index && isUncompacted && space.tree.pruneCount === this.#pruneCount;
   }
@@ -293,8 +310,8 @@ export class IndexLoading {
     return this.#head!.revision;
   }
 
-  get compactRevision(): number {
-    return this.#head!.compactRevision;
+  get counted(): Counted {
+    return this.#head!.counted;
   }
 
   /**
