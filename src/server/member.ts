@@ -50,12 +50,7 @@ import type { Mark } from "./integrity/marks.ts";
 import { LeaseClock } from "./leases/clock.ts";
 import { LeaseForwarding } from "./leases/forwarding.ts";
 import { Loop, type LoopHooks } from "./loop.ts";
-import {
-  DEFAULT_DUTIES,
-  GRPC_OVERHEAD_BYTES,
-  type MemberOptions,
-  requestTimeoutMs,
-} from "./options.ts";
+import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "./options.ts";
 import { Proposals, RequestIds, Timeouts } from "./requests/proposals.ts";
 import { AppliedWait, Reads, type ReadWaiter } from "./requests/reads.ts";
 import { ServerMetrics } from "./server-metrics.ts";
@@ -756,6 +751,9 @@ class LoopCallbacks implements LoopHooks {
 // Combines what a member does for its cluster besides consensus and storage: membership changes,
 // requests from peers, and corruption checks.
 
+/** Time between two comparisons of revisions and fingerprints by the leader. */
+const AGREEMENT_CHECK_MS = 10_000;
+
 interface ClusterDutiesParts {
   readonly clock: Clock;
   readonly log: Logger;
@@ -786,14 +784,13 @@ class ClusterDuties {
   readonly #requests: PeerRequests;
 
   constructor(given: ClusterDutiesParts) {
-    const { clock, raft, state } = given;
+    const { clock, raft, state, options } = given;
     const { members } = state;
-    const options = { ...DEFAULT_DUTIES, ...given.options };
     const check = options.strictReconfigCheck
       ? new ReconfigCheck({ ...given, members })
       : undefined;
     const timeoutReason = (sinceMs: number) => given.proposals.timeoutReason(sinceMs);
-    const parts = { ...given, members, check, options, timeoutReason };
+    const parts = { ...given, members, check, timeoutReason };
     this.membership = new Membership(parts);
     this.#applied = new AppliedWait(
       clock,
@@ -806,7 +803,7 @@ class ClusterDuties {
     const isLeader = (): boolean => raft.isLeader;
     this.corruption = new CorruptionCheck({ ...parts, isLeader });
     const { corruption } = this;
-    const everyMs = options.agreementCheckMs;
+    const everyMs = options.agreementCheckMs ?? AGREEMENT_CHECK_MS;
     const consensus = { lead: () => raft.lead, lastIndex: () => raft.lastIndex };
     const about = (): About => given.health.about();
     this.agreement = new Agreement({ ...parts, ...consensus, corruption, everyMs, about });

@@ -1,4 +1,5 @@
-// The options of a member: etcd's flags after parsing and validation.
+// The options of a member: etcd's flags after parsing and validation. Their defaults are in
+// cmd/etcd/config/flags.ts.
 
 import type { MemberRecord } from "../state/members.ts";
 import type { JwtOptions } from "./auth/jwt.ts";
@@ -40,32 +41,24 @@ export interface JoinedCluster {
   readonly members: readonly MemberRecord[];
 }
 
-/** Options for membership changes and consistency checks. `DEFAULT_DUTIES` has the defaults. */
-interface DutyOptions {
-  /** Refuse membership changes that would lose the quorum. */
-  readonly strictReconfigCheck: boolean;
-  /** Time between two comparisons of the members' data by the leader; 0 disables them. */
-  readonly corruptCheckMs: number;
-  /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */
-  readonly compactHashCheckMs: number;
-  /** Time between two comparisons of revisions and fingerprints by the leader; 0 disables them. */
-  readonly agreementCheckMs: number;
-  /** Time between two checks whether a downgrade is complete; 0 disables them. */
-  readonly downgradeCheckMs: number;
-}
-
-export const DEFAULT_DUTIES: DutyOptions = {
-  strictReconfigCheck: true,
-  corruptCheckMs: 0,
-  compactHashCheckMs: 0,
-  agreementCheckMs: 10_000,
-  downgradeCheckMs: 5000,
-};
-
 /** Takes a start a fraction of a second. */
 export const READ_AT_START_BYTES: number = 64 << 20;
 
-export interface MemberOptions extends Partial<DutyOptions> {
+/** Limits without a flag, which tests make smaller. */
+export interface TestOptions {
+  /** Saves a log snapshot after this much log, too. If left out: 256 MiB. */
+  readonly snapshotBytes?: number | undefined;
+  /** Limits the memory for entries that followers may need. If left out: 512 MiB, at a start 64. */
+  readonly catchupBytes?: number | undefined;
+  /** How much of the database a start may read. If left out: `READ_AT_START_BYTES`. */
+  readonly readAtStartBytes?: number | undefined;
+  /** Keys per slice of a large request. If left out: as many as fit into half a millisecond. */
+  readonly sliceKeys?: number | undefined;
+  /** Time between two comparisons of fingerprints; 0 disables them. If left out: 10 s. */
+  readonly agreementCheckMs?: number | undefined;
+}
+
+export interface MemberOptions extends TestOptions {
   readonly name: string;
   readonly dataDir: string;
   /** undefined: `<dataDir>/member/wal`. */
@@ -85,12 +78,6 @@ export interface MemberOptions extends Partial<DutyOptions> {
 
   readonly snapshotCount: number;
   readonly snapshotCatchupEntries: number;
-  /** Saves a log snapshot after this much log, too. If left out: 256 MiB. */
-  readonly snapshotBytes?: number | undefined;
-  /** Limits the memory for entries that followers may need. If left out: 512 MiB, at a start 64. */
-  readonly catchupBytes?: number | undefined;
-  /** How much of the database a start may read. If left out: `READ_AT_START_BYTES`. */
-  readonly readAtStartBytes?: number | undefined;
   readonly maxSnapshots: number;
   readonly maxWals: number;
 
@@ -118,14 +105,21 @@ export interface MemberOptions extends Partial<DutyOptions> {
   readonly maxTxnOps: number;
   readonly maxLearners: number;
   readonly warningApplyMs: number;
-  /** Keys per slice of a large request. If left out: as many as fit into half a millisecond. */
-  readonly sliceKeys?: number | undefined;
 
   /** Time between two progress notifications of an idle watcher. */
   readonly watchProgressNotifyMs: number;
   /** The feature gate LeaseCheckpoint. */
   readonly leaseCheckpoint: boolean;
   readonly warningUnaryRequestMs: number;
+
+  /** Refuse membership changes that would lose the quorum. */
+  readonly strictReconfigCheck: boolean;
+  /** Time between two comparisons of the members' data by the leader; 0 disables them. */
+  readonly corruptCheckMs: number;
+  /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */
+  readonly compactHashCheckMs: number;
+  /** Time between two checks whether a downgrade is complete; 0 disables them. */
+  readonly downgradeCheckMs: number;
 }
 
 /** How much larger a gRPC message may be than the request in it (etcd: grpcOverheadBytes). */

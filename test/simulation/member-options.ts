@@ -1,36 +1,27 @@
 // The options of members in the simulated world, unless a test wants others.
 
+import { buildConfig, FlagValues } from "../../src/cmd/etcd/config/flags.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
+
+const DEFAULTS = buildConfig(new FlagValues(), "flags");
 
 export function memberOptions(different: Partial<MemberOptions> = {}): MemberOptions {
   return {
+    ...DEFAULTS,
     name: "m1",
     dataDir: "/data",
     walDir: undefined,
     clientUrls: ["http://127.0.0.1:2379"],
     initialCluster: new Map([["m1", ["http://127.0.0.1:2380"]]]),
     initialClusterToken: "simulated",
-    tickMs: 100,
-    electionMs: 1000,
-    preVote: true,
-    snapshotCount: 10_000,
-    snapshotCatchupEntries: 5000,
     maxSnapshots: 2,
     maxWals: 2,
-    quotaBackendBytes: 0,
-    backendBatchIntervalMs: 100,
-    backendBatchLimit: 10_000,
-    bootstrapDefragThresholdBytes: 0,
-    compactionBatchLimit: 1000,
-    compactionSleepMs: 10,
-    unsafeNoFsync: false,
-    maxRequestBytes: 1_572_864,
-    maxTxnOps: 128,
-    maxLearners: 1,
+    backendCalmIntervalMs: undefined,
+    selfCare: "off",
     warningApplyMs: 1e9,
     warningUnaryRequestMs: 1e9,
-    watchProgressNotifyMs: 600_000,
     leaseCheckpoint: false,
+    compactHashCheckMs: 0,
     ...different,
   };
 }

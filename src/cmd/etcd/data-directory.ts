@@ -5,7 +5,7 @@ import { statSync } from "node:fs";
 import { join } from "node:path";
 import type { Disk } from "../../io/io.ts";
 import { quote } from "../flags/go-text.ts";
-import type { EtcdConfig } from "./config/config.ts";
+import type { EtcdConfig } from "./config/flags.ts";
 import type { ProcessLogger } from "./logging/logger.ts";
 
 /**

@@ -12,7 +12,7 @@ import { initialMembers } from "../../server/start/boot.ts";
 import { forceNewCluster } from "../../server/start/force-new-cluster.ts";
 import { joinCluster, refuseIfBootstrapped } from "../../server/start/join.ts";
 import { ParseError } from "../flags/go-text.ts";
-import type { EtcdConfig } from "./config/config.ts";
+import type { EtcdConfig } from "./config/flags.ts";
 import {
   type ClusterUrls,
   checkNewCluster,

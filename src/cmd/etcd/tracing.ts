@@ -65,7 +65,7 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller, Method, MethodTable, StreamCall } from "../../wire/rpc.ts";
 import { Code, type RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
-import type { TracingConfig } from "./config/config.ts";
+import type { TracingConfig } from "./config/flags.ts";
 
 const MILLION = 1e6;
 /** Limits how much of a key a span contains: a key may be as large as a request. */

@@ -18,7 +18,7 @@ import {
   encodeDowngradeInfoSetRequest,
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { DEFAULT_DUTIES, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
+import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 import type { Proposals, Waiter } from "../requests/proposals.ts";
 import { askAll, askPeer } from "./ask-peer.ts";
 
@@ -28,7 +28,7 @@ const INTERVAL_MS = 4000;
 interface VersionMonitorParts {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly options: { readonly electionMs: number; readonly downgradeCheckMs?: number };
+  readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
   readonly memberId: bigint;
   readonly state: State;
   readonly proposals: Pick<Proposals, "propose">;
@@ -47,7 +47,7 @@ export class VersionMonitor {
   constructor(parts: VersionMonitorParts) {
     this.#parts = parts;
     this.#repeat(0, INTERVAL_MS, () => this.check());
-    const { downgradeCheckMs = DEFAULT_DUTIES.downgradeCheckMs } = parts.options;
+    const { downgradeCheckMs } = parts.options;
     if (downgradeCheckMs > 0) this.#repeat(1, downgradeCheckMs, () => this.#checkDowngrade());
   }
 

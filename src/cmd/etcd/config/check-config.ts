@@ -8,9 +8,8 @@ import type { Logger } from "../../../base/log.ts";
 import type { EtcdUrl } from "../../../base/urls.ts";
 import { checkTlsFiles, openSslCiphers } from "../../../net/tls/context.ts";
 import { ParseError, quote } from "../../flags/go-text.ts";
-import type { EtcdConfig, TlsConfig } from "./config.ts";
 import { gateEnabled } from "./feature-gates.ts";
-import type { FlagValues } from "./flags.ts";
+import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
 import { hasSecureClientUrl } from "./port-tls.ts";
 import { isSecure, isSocketFile } from "./urls.ts";
 
@@ -86,8 +85,8 @@ function checkReachable(urls: readonly EtcdUrl[]): string | undefined {
 function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefined {
   const state = config.initialClusterState;
   if (state !== "new" && state !== "existing") return `unexpected clusterState ${quote(state)}`;
-  const endpoints = values.list("discovery-endpoints");
-  const ways = [config.initialCluster !== "", values.text("discovery-srv") !== ""];
+  const endpoints = config.discovery?.endpoints ?? [];
+  const ways = [config.initialCluster !== "", config.discoverySrv !== ""];
   ways.push(endpoints.length > 0);
   if (ways.filter((way) => way).length > 1) {
     return (
@@ -95,7 +94,7 @@ function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefi
       'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
     );
   }
-  if ((values.text("discovery-token") !== "") !== endpoints.length > 0) {
+  if ((values.given("discovery-token") !== "") !== endpoints.length > 0) {
     return "both --discovery-token and --discovery-endpoints must be set";
   }
   if (endpoints.some((endpoint) => endpoint.trim() === "")) {

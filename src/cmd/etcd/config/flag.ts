@@ -25,7 +25,7 @@ interface Kind<Value> {
   readonly show: (value: Value) => string;
 }
 
-export interface ServerFlag {
+export interface ServerFlag<Option = unknown> {
   readonly name: string;
   /**
    * Parses and prints the values of this flag. `unknown` is safe because it only ever sees those
@@ -34,15 +34,29 @@ export interface ServerFlag {
   readonly kind: Kind<unknown>;
   readonly initial: unknown;
   readonly help: string;
+  /** Turns a value into what the code uses. */
+  readonly use: (value: unknown) => Option;
+  readonly isOnlyInFiles: boolean;
 }
 
-export function flag<Value>(
+/** `use` gets durations in milliseconds. Without it, the option is the value. */
+export function flag<Value, Option = Value>(
   name: string,
   kind: Kind<Value>,
-  initial: Value,
+  initial: NoInfer<Value>,
   help: string,
-): ServerFlag {
-  return { name, kind: kind as Kind<unknown>, initial, help };
+  use?: (value: Value) => Option,
+): ServerFlag<Option> {
+  const convert = (given: unknown): Option => {
+    const value = kind.goType === duration.goType ? (given as number) / 1e6 : given;
+    return use === undefined ? (value as Option) : use(value as Value);
+  };
+  return { name, kind: kind as Kind<unknown>, initial, help, use: convert, isOnlyInFiles: false };
+}
+
+/** Marks a setting of configuration files that has no flag. */
+export function onlyInFiles<Option>(setting: ServerFlag<Option>): ServerFlag<Option> {
+  return { ...setting, isOnlyInFiles: true };
 }
 
 /** Returns the variable of a flag: ETCD_MAX_WALS for max-wals. */

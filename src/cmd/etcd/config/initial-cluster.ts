@@ -4,7 +4,7 @@
 import { isIP } from "node:net";
 import type { EtcdUrl } from "../../../base/urls.ts";
 import { quote } from "../../flags/go-text.ts";
-import type { EtcdConfig } from "./config.ts";
+import type { EtcdConfig } from "./flags.ts";
 import { isSocketFile, parseUrls, showClusterUrls } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;

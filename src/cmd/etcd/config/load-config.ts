@@ -22,11 +22,20 @@ import { versionText } from "../product-version.ts";
 import { parseAuthToken } from "./auth-token.ts";
 import { retentionNumber } from "./auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./check-config.ts";
-import { buildConfig, type ConfigSource, type EtcdConfig, RAFT_TIMEOUT_MIN_MS } from "./config.ts";
 import { applyConfigFile, FileUrlError } from "./config-file.ts";
 import { applyEnvironment, type Environment, FatalConflict } from "./environment.ts";
 import { environmentName, type ServerFlag } from "./flag.ts";
-import { FLAG_SECTIONS, FLAGS, FlagValues, findFlag, IGNORED_FLAGS } from "./flags.ts";
+import {
+  buildConfig,
+  type ConfigSource,
+  type EtcdConfig,
+  FLAG_SECTIONS,
+  FLAGS,
+  FlagValues,
+  findFlag,
+  IGNORED_FLAGS,
+  RAFT_TIMEOUT_MIN_MS,
+} from "./flags.ts";
 import {
   type ClusterUrls,
   checkExistingCluster,
@@ -131,7 +140,7 @@ function readCommandLine(surroundings: Surroundings, values: FlagValues): string
     surroundings.stderr(`${parsed.message}\n${USAGE}`);
     throw new StartRefused(2);
   }
-  if (parsed.rest.length === 0 && values.truth("version")) {
+  if (parsed.rest.length === 0 && values.given("version") === true) {
     surroundings.stdout(versionText());
     throw new StartRefused(0);
   }
@@ -145,11 +154,11 @@ async function readOptions(
   log: Logger,
 ): Promise<ConfigSource> {
   const { ETCD_CONFIG_FILE: variable = "" } = environment;
-  const path = values.text("config-file") || variable;
+  const path = String(values.given("config-file")) || variable;
   if (path === "") {
     applyEnvironment(environment, values, log);
     for (const side of ["read", "write"]) {
-      if (values.ms(`raft-${side}-timeout`) < RAFT_TIMEOUT_MIN_MS) {
+      if (Number(values.given(`raft-${side}-timeout`)) / 1e6 < RAFT_TIMEOUT_MIN_MS) {
         log.info(`raft-${side}-timeout increased to minimum value: 5s`);
       }
     }
@@ -181,7 +190,7 @@ function openLog(
   values: FlagValues,
   surroundings: Surroundings,
 ): ProcessLogger {
-  if (values.text("discovery-fallback") === "proxy") {
+  if (values.given("discovery-fallback") === "proxy") {
     throw new ParseError(
       `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
     );
@@ -202,7 +211,7 @@ function logSources(values: FlagValues, source: ConfigSource, log: Logger): void
     log.info(
       "loaded server configuration, other configuration command line flags and environment " +
         "variables will be ignored if provided",
-      { path: values.text("config-file") },
+      { path: values.given("config-file") },
     );
   }
   if (values.isSet("max-snapshots")) {

@@ -8,8 +8,8 @@ import type { Clock } from "../../../io/io.ts";
 import type { PeerTls, PeerTlsOptions, PeerTlsParts } from "../../../net/peer/peer-tls.ts";
 import type { PeerTransportOptions } from "../../../net/peer/transport.ts";
 import type { ExpiryWatch } from "../../../net/tls/expiry-watch.ts";
-import type { EtcdConfig, TlsConfig } from "./config.ts";
 import { gateEnabled } from "./feature-gates.ts";
+import type { EtcdConfig, TlsConfig } from "./flags.ts";
 import { isSecure } from "./urls.ts";
 
 interface PortTlsParts {

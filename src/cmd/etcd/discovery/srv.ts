@@ -7,7 +7,7 @@ import { pushAll } from "../../../base/lists.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { EtcdUrl } from "../../../base/urls.ts";
 import { quote } from "../../flags/go-text.ts";
-import type { EtcdConfig } from "../config/config.ts";
+import type { EtcdConfig } from "../config/flags.ts";
 
 interface SrvRecord {
   readonly name: string;

@@ -18,7 +18,7 @@ import type { Clock } from "../../../io/io.ts";
 import { idText } from "../../../state/members.ts";
 import { EventType, type KeyValue } from "../../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../../wire/generated/messages/rpc-kv.ts";
-import type { DiscoveryConfig } from "../config/config.ts";
+import type { DiscoveryConfig } from "../config/flags.ts";
 import { parseClusterUrls } from "../config/urls.ts";
 
 /** Limits the backoff between retries to 2^8 seconds. */
