@@ -137,7 +137,7 @@ interface LimitsParts {
 export class LimitedCallers {
   readonly refused: Counter = new Counter();
   restraints: readonly Restraint[] = [];
-  /** Closes the connections that match, and returns their number. Set by whoever has the ports. */
+  /** Closes the connections that match, and returns their number. The client ports set it. */
   disconnect: (isMeant: (origin: Origin) => boolean) => number = () => 0;
   readonly #parts: LimitsParts;
   readonly #hasFlags: boolean;

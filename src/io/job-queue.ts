@@ -72,7 +72,7 @@ export class JobQueue {
   /**
    * Makes slices short in this turn and in the next, because a connection was accepted. Node
    * accepts one per turn of the event loop. With four queues at work that is 60 per second, and
-   * whoever opens more of them would keep out all newcomers.
+   * a client that opens more of them would keep out all newcomers.
    */
   hurry(): void {
     this.#hurriedTurns = 2;

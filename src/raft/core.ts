@@ -1,12 +1,9 @@
 // The raft state of one member. The function modules of this folder share it:
 //
-//   raft.ts        what the server calls            hand-over.ts   Ready and advance
-//   step.ts        a message: terms, then the role  step.ts    campaigns, votes, ticks
-//   step.ts      answers of members, transfer     replication.ts what is sent to whom
-//   step.ts    the leader's messages            proposals.ts   new entries, their gates
-//   reads.ts       ReadIndex, heartbeats            replication.ts      the commit rule
-//   step.ts       changes of role                  membership.ts  changes of the configuration
-//   start.ts       from disk, or a new cluster      ready.ts      what metrics and the API show
+//   raft.ts         what the server calls; the start    hand-over.ts   Ready and advance
+//   step.ts         messages, votes, ticks, roles       proposals.ts   new entries, their gates
+//   replication.ts  what is sent, the commit rule       reads.ts       ReadIndex, heartbeats
+//   membership.ts   changes of the configuration        ready.ts       what the server gets
 //
 // No function here waits, reads a clock or does I/O. Effects (messages, entries to persist, entries
 // to apply) are collected in this state and leave with the next Ready.

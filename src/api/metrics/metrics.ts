@@ -426,7 +426,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 
 // Metrics of storage accounting and self-care, under our own name. The number of labels is limited:
 // the largest prefixes two levels deep and the busiest callers, and the sum of all others as
-// "(other)". Who may not ask quoratepb.Care for these names sees only the sums.
+// "(other)". A reader that may not ask quoratepb.Care for these names sees only the sums.
 
 /** Limits the series per metric: a dashboard can show no more, and a scrape stays small. */
 const PREFIXES_MAX = 20;

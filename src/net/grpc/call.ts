@@ -356,7 +356,7 @@ function prefixOf(sizeBytes: number): Uint8Array {
 //   | compressed? 1 | length 4 | message … | compressed? | length | …
 //
 // Whole messages inside a frame are passed on as views. A partial message gets a buffer that grows
-// with it: whoever announces 2 MB and sends one byte makes this server hold some bytes. A large one
+// with it: a client that announces 2 MB and sends one byte makes us hold some bytes. A large one
 // waits until the connection lets it in (request-memory.ts). Until then the window stays closed.
 
 interface MessageSink {

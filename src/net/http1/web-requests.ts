@@ -213,7 +213,7 @@ function mayAsk(cors: readonly string[], { headers, isSecure }: HttpExchange): b
   const { origin, host = "" } = headers;
   const site = headers["sec-fetch-site"];
   if (cors.includes("*")) return true;
-  // Who follows a link leaves the page, which cannot read the response.
+  // A user who follows a link leaves the page, which cannot read the response.
   if (origin === undefined)
     return site !== "cross-site" || headers["sec-fetch-mode"] === "navigate";
   const isOwn = site === "same-origin" || origin === `${isSecure ? "https" : "http"}://${host}`;

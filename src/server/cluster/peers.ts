@@ -175,7 +175,7 @@ export class Peers implements PeerHandlers {
       "removed-remote-peer-urls": urls,
     });
     if (id === this.memberId) this.#parts.onRemoved();
-    // It may have led, and nobody listens to it any more.
+    // It may have led, and the other members ignore it now.
     else this.#raft.reportGone(id);
   }
 

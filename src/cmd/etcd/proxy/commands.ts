@@ -51,7 +51,7 @@ const gatewayStart: Body<ProxyWorld> = {
       60 * SECOND_NS,
       "pause before a member is retried",
     );
-    // etcd needs it to check the members that DNS names; here nobody looks into the connections.
+    // etcd needs it to check the members that DNS names; this gateway only forwards bytes.
     flags.string("trusted-ca-file", "", "authorities of the members that DNS names");
     return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");

@@ -1,5 +1,5 @@
 // Answers linearizable reads of single keys without the members, with the protocol of the package
-// `leasing` of etcd's client. Who has the lease key of a key may keep its value:
+// `leasing` of etcd's client. The owner of a key's lease key may keep its value:
 //
 //   read   the lease key does not exist ─► create it, in the transaction that reads the key
 //   write  it exists, and is another proxy's ─► put "REVOKE" into it, wait until it is deleted
@@ -186,7 +186,7 @@ export class Leasing {
   }
 
   /**
-   * Reads the key, and creates its lease key unless somebody has it. `created` is the revision of
+   * Reads the key, and creates its lease key unless it exists. `created` is the revision of
    * ours, or 0.
    */
   async #acquire(
@@ -216,7 +216,7 @@ export class Leasing {
     return { created: isOurs ? owner.createRevision : 0, response };
   }
 
-  /** Makes the request when nobody else has a lease key of what it writes. */
+  /** Makes the request when no other proxy has a lease key of what it writes. */
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
     const written = writtenBy(request);
     this.#writes.add(written);

@@ -115,7 +115,7 @@ async function writeWhole(path: string, descriptor: number, bytes: Uint8Array): 
     at += await new Promise<number>((resolve, reject) => {
       write(descriptor, bytes, at, (error, count) => {
         if (error === null) resolve(count);
-        // The pipe is full, and whoever made it does not want to wait.
+        // The pipe is full, and its creator does not want to wait.
         else if (error.code === "EAGAIN") setTimeout(resolve, FULL_PIPE_MS, 0);
         else reject(new Error(fileErrorText("write", path, error)));
       });
