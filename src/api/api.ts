@@ -16,8 +16,7 @@ import { HealthChecks } from "./http/health-checks.ts";
 import { KvService } from "./kv/kv.ts";
 import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
-import { lockMethods } from "./locks/lock.ts";
-import { LockQueue } from "./locks/lock-queue.ts";
+import { LockQueue, lockMethods } from "./locks/lock-queue.ts";
 import { maintenanceMethods } from "./maintenance.ts";
 import { watchMethods } from "./watches/watch.ts";
 

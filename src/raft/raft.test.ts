@@ -10,9 +10,8 @@ import {
   MessageType,
   newMessage,
 } from "../wire/generated/messages/raft.ts";
-import { Raft } from "./raft.ts";
+import { Raft, type RaftOptions, type Restored } from "./raft.ts";
 import { type ConfState, type Entry, EntryType } from "./ready.ts";
-import type { RaftOptions, Restored } from "./start.ts";
 
 const noData = new Uint8Array(0);
 

@@ -6,7 +6,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { JournalSink } from "../../src/cmd/etcd/logging/journal-sink.ts";
+import { JournalSink } from "../../src/cmd/etcd/logging/logger.ts";
 import { watchdogMs } from "../../src/cmd/etcd/process.ts";
 import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
 import { freePort, freePorts } from "../ports.ts";

@@ -16,9 +16,8 @@
 //   restart 1 | random 1 ticks | status 1 | log 1 | state 1
 
 import type { Fields, Logger } from "../../src/base/log.ts";
-import { Raft } from "../../src/raft/raft.ts";
+import { Raft, type Restored } from "../../src/raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../src/raft/ready.ts";
-import type { Restored } from "../../src/raft/start.ts";
 import {
   type ConfChange,
   type ConfChangeV2,

@@ -4,7 +4,7 @@
 // state last. A commit index alone is written but not synced, so a crash may undo it. The state
 // machine is saved from time to time, and may then be ahead of the commit index in the WAL.
 
-import { Raft } from "../../src/raft/raft.ts";
+import { Raft, type RaftOptions } from "../../src/raft/raft.ts";
 import {
   type ConfState,
   type Entry,
@@ -12,7 +12,6 @@ import {
   type HardState,
   type Ready,
 } from "../../src/raft/ready.ts";
-import type { RaftOptions } from "../../src/raft/start.ts";
 import {
   type ConfChange,
   decodeConfChange,

@@ -21,6 +21,13 @@ import {
 } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest, type TxnRequestInit } from "../../wire/generated/messages/rpc-txn.ts";
+import {
+  decodeLockRequest,
+  decodeUnlockRequest,
+  encodeLockResponse,
+  encodeUnlockResponse,
+} from "../../wire/generated/messages/v3lock.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { RangeView, readRange } from "../../wire/kv-requests.ts";
@@ -31,12 +38,12 @@ import {
   SESSION_EXPIRED,
   searchOf,
 } from "../../wire/lock-queue.ts";
-import type { Caller, UnaryCall } from "../../wire/rpc.ts";
+import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { JudgedCall, JudgedCalls, JudgedRange } from "../auth/judged-calls.ts";
 import { proposeFor } from "../propose-for.ts";
 import { type Awaited, runForCall } from "../run-for-call.ts";
-import { plain } from "../send.ts";
+import { plain, sendBytes } from "../send.ts";
 
 /** TTL of a lease that is created for the caller. */
 const SESSION_TTL_SECONDS = 60;
@@ -434,4 +441,34 @@ function queueKey(kv: Uint8Array): QueueKey {
   viewKeyValue(kv, 0, kv.length, view);
   const { keyStart, keyEnd, createRevision } = view;
   return { key: latin1(kv, keyStart, keyEnd), createRevision, kv };
+}
+
+// v3lockpb.Lock: mutual exclusion for clients without a lock library. Lock answers once the caller
+// holds the lock, however long that takes. Deleting its key releases the lock, by Unlock or when
+// the lease expires.
+
+export function lockMethods(member: Member, queue: LockQueue): [string, Method][] {
+  return [
+    [
+      Paths.Lock.Lock,
+      unary((call, bytes, start, end) => {
+        const { name, lease } = decodeLockRequest(copyOf(bytes, start, end));
+        queue.enter(call, { name, lease }, ({ key, revision }) => {
+          const header = member.headerAt(revision);
+          sendBytes(call, encodeLockResponse({ header, key: latin1Bytes(key) }));
+        });
+      }),
+    ],
+    [
+      Paths.Lock.Unlock,
+      unary((call, bytes, start, end) => {
+        const { key } = decodeUnlockRequest(bytes, start, end);
+        if (key.length === 0) return call.fail(plain(Errors.EmptyKey));
+        const body = encodeDeleteRangeRequest({ key });
+        queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
+          sendBytes(call, encodeUnlockResponse({ header: member.headerAt(revision) }));
+        });
+      }),
+    ],
+  ];
 }

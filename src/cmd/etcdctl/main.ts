@@ -1,10 +1,16 @@
 // The program `etcdctl`, with all commands.
 
+import type { CallEngine } from "../../client/call-engine.ts";
+import type { ClientOptions } from "../../client/dial.ts";
+import { monotonicMs } from "../../io/system-clock.ts";
 import { restoreArguments } from "../flags/byte-text.ts";
 import { commandName } from "../flags/command.ts";
 import { hideSecrets } from "../flags/hide-secrets.ts";
-import { runInProcess } from "./process.ts";
-import { rootCommand } from "./root.ts";
+import { processConsole } from "./console.ts";
+import type { CtlWorld } from "./ctl-session.ts";
+import { Interrupts } from "./interrupts.ts";
+import { type CtlRoot, rootCommand } from "./root.ts";
+import { runEtcdctl } from "./run.ts";
 
 const tree = rootCommand();
 
@@ -17,3 +23,23 @@ export function main(): Promise<void> {
 }
 
 export { hideSecrets, restoreArguments };
+
+async function open(options: ClientOptions): Promise<CallEngine> {
+  const { dial } = await import("../../client/dial.ts");
+  return dial(options);
+}
+
+/** Runs the command line of this process and ends the process. */
+async function runInProcess(root: CtlRoot): Promise<void> {
+  const interrupts = new Interrupts();
+  const world: CtlWorld = {
+    console: processConsole(),
+    environment: process.env,
+    open,
+    sleep: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
+    interrupted: interrupts.wait,
+    begun: interrupts.begin,
+    nowMs: monotonicMs,
+  };
+  process.exit(await runEtcdctl(root, process.argv.slice(2), world));
+}

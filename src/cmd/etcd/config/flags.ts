@@ -41,7 +41,7 @@ import {
 } from "./flag.ts";
 import { parseUniqueUrls } from "./urls.ts";
 
-/** Options of a member that do not come from one flag alone; `member-options.ts` adds them. */
+/** Options of a member that do not come from one flag alone; `memberOptions` adds them. */
 type Composed =
   | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
   | ("leaseCheckpoint" | "walDir" | keyof TestOptions);

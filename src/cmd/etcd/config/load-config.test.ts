@@ -12,8 +12,13 @@ import { type LoggerOptions, type ProcessLogger, parseLevel } from "../logging/l
 import { logStart } from "../logging/start-log.ts";
 import { environmentName } from "./flag.ts";
 import { FLAGS, IGNORED_FLAGS } from "./flags.ts";
-import { defaultInterface, type Loaded, loadConfig, StartRefused } from "./load-config.ts";
-import { memberOptions } from "./member-options.ts";
+import {
+  defaultInterface,
+  type Loaded,
+  loadConfig,
+  memberOptions,
+  StartRefused,
+} from "./load-config.ts";
 
 interface Line {
   readonly level: Level;

@@ -9,21 +9,23 @@
 
 import { readFileSync } from "node:fs";
 import { networkInterfaces } from "node:os";
+import { FileError } from "../../../base/file-error.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { Disk } from "../../../io/io.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
-import type { AuthOptions } from "../../../server/options.ts";
-import { ParseError, quote } from "../../flags/go-text.ts";
+import { isJwtMethod, type JwtOptions, JwtTokens } from "../../../server/auth/jwt.ts";
+import type { AuthOptions, MemberOptions } from "../../../server/options.ts";
+import { ParseError, parseDuration, quote } from "../../flags/go-text.ts";
 import { hideSecrets } from "../../flags/hide-secrets.ts";
 import { identifyDirectory, isMemberInitialized } from "../data-directory.ts";
 import { createLogger, type LoggerOptions, type ProcessLogger } from "../logging/logger.ts";
 import { parseRotation } from "../logging/rotating-file.ts";
 import { versionText } from "../product-version.ts";
-import { parseAuthToken } from "./auth-token.ts";
-import { retentionNumber } from "./auto-compaction.ts";
+import { autoCompaction, retentionNumber } from "./auto-compaction.ts";
 import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./check-config.ts";
 import { applyConfigFile, FileUrlError } from "./config-file.ts";
 import { applyEnvironment, type Environment, FatalConflict } from "./environment.ts";
+import { gateEnabled } from "./feature-gates.ts";
 import { environmentName, type ServerFlag } from "./flag.ts";
 import {
   buildConfig,
@@ -450,4 +452,107 @@ export function defaultInterface(table: string): string | undefined {
     .slice(1)
     .map((line) => line.split("\t"));
   return rows.find((row) => row[1] === "00000000" && row[7] === "00000000")?.[0];
+}
+
+// Parses --auth-token: a kind and its options, as in "jwt,pub-key=k.pem,sign-method=RS256".
+
+const TTL = "5m";
+const NS_PER_MS = 1e6;
+const KNOWN = ["sign-method", "pub-key", "priv-key", "ttl"];
+
+const invalidOptions = "auth: invalid auth options";
+
+/**
+ * Parses the flag and reads the key files that its options name. @throws ParseError with etcd's
+ * text
+ */
+function parseAuthToken(text: string, log: Logger): AuthOptions["tokens"] {
+  const [kind, ...rest] = text.split(",");
+  const pairs = rest.map((option) => option.split("="));
+  const options = new Map(pairs.map(([name = "", value = ""]) => [name, value]));
+  if (pairs.some((pair) => pair.length !== 2) || options.size !== pairs.length) {
+    throw new ParseError(invalidOptions);
+  }
+  if (kind === "simple") return "simple";
+  if (kind === "") return "none";
+  if (kind !== "jwt") throw new ParseError(invalidOptions);
+  const unknown = [...options.keys()].filter((name) => !KNOWN.includes(name));
+  if (unknown.length > 0) log.warn("unknown JWT options", { keys: unknown });
+  const jwt = readJwtOptions(options, log);
+  try {
+    // Constructed only to validate the keys before the member starts.
+    new JwtTokens(jwt);
+  } catch (error) {
+    throw new ParseError((error as Error).message);
+  }
+  return jwt;
+}
+
+/** @throws ParseError */
+function readJwtOptions(options: ReadonlyMap<string, string>, log: Logger): JwtOptions {
+  try {
+    const method = options.get("sign-method") ?? "";
+    if (!isJwtMethod(method)) throw new ParseError("auth: invalid auth signature method");
+    return {
+      method,
+      publicKey: fileOf(options.get("pub-key")),
+      privateKey: fileOf(options.get("priv-key")),
+      ttlMs: parseDuration(options.get("ttl") || TTL) / NS_PER_MS,
+    };
+  } catch (error) {
+    log.error("problem loading JWT options", { error: (error as Error).message });
+    throw new ParseError(invalidOptions);
+  }
+}
+
+/** @throws FileError */
+function fileOf(path: string | undefined): Uint8Array | undefined {
+  if (path === undefined || path === "") return undefined;
+  try {
+    return readFileSync(path);
+  } catch (error) {
+    throw new FileError("open", path, error);
+  }
+}
+
+// Extracts the part of the configuration that the member itself needs.
+
+/** Lifetime of simple tokens if none is configured. */
+const DEFAULT_TTL_SECONDS = 300;
+
+const BCRYPT_COSTS = { min: 4, max: 31, usual: 10 };
+
+function bcryptCostOf(cost: number, log: Logger): number {
+  const { min, max, usual } = BCRYPT_COSTS;
+  if (cost >= min && cost <= max) return cost;
+  log.warn("use default bcrypt cost instead of the invalid given cost", {
+    ...{ "min-cost": min, "max-cost": max, "default-cost": usual, "given-cost": cost },
+  });
+  return usual;
+}
+
+export function memberOptions(
+  { config, tokens, log }: Loaded,
+  { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },
+): MemberOptions {
+  return {
+    ...config,
+    walDir: config.walDir === "" ? undefined : config.walDir,
+    clientUrls: config.advertiseClientUrls.map((url) => url.text),
+    initialCluster: new Map(
+      [...initialCluster].map(([name, urls]) => [name, urls.map((url) => url.text)]),
+    ),
+    joined,
+    autoCompaction: autoCompaction(config.autoCompactionMode, config.autoCompactionRetention),
+    auth: {
+      tokens,
+      simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TTL_SECONDS) * 1000,
+      clientCertAuth: config.tls.clientCertAuth,
+      bcryptCost: bcryptCostOf(config.bcryptCost, log),
+    },
+    leaseCheckpoint: gateEnabled(config.featureGates, "LeaseCheckpoint"),
+    compactHashCheckMs: gateEnabled(config.featureGates, "CompactHashCheck")
+      ? config.compactHashCheckMs
+      : 0,
+  };
 }

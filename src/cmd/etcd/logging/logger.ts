@@ -1,10 +1,10 @@
 // The log of a process: levels, logger names, and the source location of each line.
 
-import { closeSync, constants, fstatSync, openSync, writeSync } from "node:fs";
+import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
 import { fileErrorText } from "../../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../../base/log.ts";
+import { hasUnixDatagrams, sendUnixDatagram } from "../../../io/unix-datagram.ts";
 import { ParseError, quote } from "../../flags/go-text.ts";
-import { JOURNAL_SOCKET, JournalSink } from "./journal-sink.ts";
 import { RotatingFile, type RotationConfig } from "./rotating-file.ts";
 
 export interface LoggerOptions {
@@ -327,7 +327,7 @@ const TURN_CHARACTERS_MAX = 64 * 1024;
 /** How long an exiting process retries writing to a full pipe. */
 const EXIT_RETRY_MS = 100;
 
-export interface LogSink {
+interface LogSink {
   write(line: string): void;
   /** Writes all pending lines, as far as the operating system accepts them. */
   flush(): void;
@@ -464,4 +464,50 @@ function withoutBlocking(descriptor: number): number {
     // /proc is missing or access is denied. A full pipe then blocks, as it does in other programs.
   }
   return descriptor;
+}
+
+// Writes log lines to systemd's journal: `--log-outputs=systemd/journal`. Each line is a datagram
+// of fields, NAME=value; lines of JSON contain no newline.
+
+const JOURNAL_SOCKET = "/run/systemd/journal/socket";
+
+/** The journal's priorities are those of syslog. */
+const PRIORITIES: Readonly<Record<string, number>> = { debug: 7, info: 6, warn: 4, error: 3 };
+const CRITICAL = 2;
+
+export class JournalSink implements LogSink {
+  readonly #socket: string;
+  readonly #fallback: LogSink;
+
+  /** Lines that the journal does not take go to `fallback`. @throws Error without a journal */
+  constructor(socket: string, fallback: LogSink) {
+    const missing = existsSync(socket)
+      ? "the optional package koffi is missing"
+      : `dial unixgram ${socket}: connect: no such file or directory`;
+    if (!existsSync(socket) || !hasUnixDatagrams()) {
+      throw new Error(`can't find journal (${missing})`);
+    }
+    this.#socket = socket;
+    this.#fallback = fallback;
+  }
+
+  write(line: string): void {
+    try {
+      const { level, caller = "" } = JSON.parse(line) as { level: string; caller?: string };
+      const fields = [
+        `PRIORITY=${PRIORITIES[level] ?? CRITICAL}`,
+        `PACKAGE=${caller.split("/")[0]}`,
+        "SYSLOG_IDENTIFIER=etcd",
+        `MESSAGE=${line.trimEnd()}`,
+      ];
+      sendUnixDatagram(this.#socket, `${fields.join("\n")}\n`);
+    } catch {
+      // The format is "console", the line is too long for a datagram, or the journal restarts.
+      this.#fallback.write(line);
+    }
+  }
+
+  flush(): void {
+    this.#fallback.flush();
+  }
 }
