@@ -37,8 +37,8 @@ export interface ApplyHooks {
   /** True while the backend has too many changes that are not committed. */
   readonly isOverloaded: boolean;
   /**
-   * Calls `task` when the records that the last slice missed are in memory; at once if none. Between
-   * two entries it also waits until the backend is not overloaded.
+   * Calls `task` when the records that the last slice missed are in memory; at once if none.
+   * Between two entries it also waits until the backend is not overloaded.
    */
   whenReady(task: () => void): void;
   /** The monotonic clock as read after the last entry. */

@@ -215,8 +215,8 @@ export class Backend {
   }
 
   /**
-   * Calls `task` when the backend is not overloaded any more. It does so at once in the middle of an
-   * entry, because no commit can begin before its end. Only one task may wait at a time.
+   * Calls `task` when the backend is not overloaded any more. It does so at once in the middle of
+   * an entry, because no commit can begin before its end. Only one task may wait at a time.
    */
   afterOverload(task: () => void): void {
     this.#queue.afterOverload(task);
