@@ -166,7 +166,7 @@ export class Candidate {
   }
 
   #awaitTurn(createRevision: number, options: WaitOptions): Promise<void> {
-    const reader = new RemoteReader(this.#session, this.#prefix, options);
+    const reader = new RemoteReader(this.#session.caller, this.#prefix, options);
     const confirm = (then: (createRevision: number) => void): void =>
       reader.read({ key: this.key }, ({ header, kv }) => {
         this.#header = header;
@@ -219,19 +219,21 @@ export async function* observeElection(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): AsyncGenerator<First, void, undefined> {
-  const reader = new RemoteReader({ caller }, prefixOf(name), options);
+  const reader = new RemoteReader(caller, prefixOf(name), options);
   let last: First | undefined;
   try {
     for (;;) {
       const leader = (await reader.run<Seen>((then) => awaitLeader(reader, last, then))) as First;
       // After a compaction it may be the same as before.
-      if (last === undefined || !isSame(leader.kv, last.kv)) yield leader;
+      const { key, modRevision } = leader.kv;
+      if (modRevision !== last?.kv.modRevision || Buffer.compare(key, last.kv.key) !== 0)
+        yield leader;
       last = leader;
     }
   } catch (error) {
     if (options.signal?.aborted !== true && !caller.closed.aborted) throw error;
   } finally {
-    await reader.endWatch();
+    await reader.puts?.return(undefined);
   }
 }
 
@@ -242,13 +244,14 @@ interface Seen {
 
 /** Reads a queue with ranges and watches. */
 class RemoteReader implements QueueReader<Seen> {
-  fail: (error: unknown) => void = () => {};
+  fail!: (error: unknown) => void;
+  /** The watch of the key that was seen last, while it goes on. */
+  puts: AsyncGenerator<First, undefined> | undefined;
   readonly #caller: CallEngine;
   readonly #prefix: Uint8Array;
   readonly #options: WaitOptions;
-  #puts: AsyncGenerator<First, void, undefined> | undefined;
 
-  constructor({ caller }: HasCaller, prefix: Uint8Array, options: WaitOptions) {
+  constructor(caller: CallEngine, prefix: Uint8Array, options: WaitOptions) {
     this.#caller = caller;
     this.#prefix = prefix;
     this.#options = options;
@@ -268,40 +271,36 @@ class RemoteReader implements QueueReader<Seen> {
 
   search(before: number | undefined, then: (seen: Seen) => void): void {
     this.read(searchOf(this.#prefix, before), (seen) => {
-      if (seen.kv !== undefined && this.#options.refusesForeign === true) refuseForeign(seen.kv);
+      if (seen.kv && this.#options.refusesForeign) refuseForeign(seen.kv);
       then(seen);
     });
   }
 
-  awaitChange(seen: Seen, then: (seen: Seen) => void): void {
-    this.#nextPut(seen).then(then).catch(this.fail);
-  }
-
-  async endWatch(): Promise<void> {
-    await this.#puts?.return();
-    this.#puts = undefined;
-  }
-
-  async #nextPut({ header, kv }: Seen): Promise<Seen> {
+  awaitChange({ header, kv }: Seen, then: (seen: Seen) => void): void {
     const prefix = this.#prefix;
-    const keys = kv === undefined ? { key: prefix, rangeEnd: endOfQueue(prefix) } : { key: kv.key };
-    this.#puts ??= this.#watch({ ...keys, startRevision: header.revision + 1 });
-    const { done, value } = await this.#puts.next();
-    if (done !== true && kv !== undefined) return value;
-    await this.endWatch();
-    if (done === true) return { header, kv: undefined };
-    // One response may cover several revisions; the watch of the new key begins after its own.
-    return { header: { ...value.header, revision: value.kv.modRevision }, kv: value.kv };
+    const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: endOfQueue(prefix) };
+    const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
+    const next = async (): Promise<void> => {
+      const { value } = await puts.next();
+      this.puts = value && kv && puts;
+      if (value && !kv) {
+        await puts.return(undefined);
+        // One response may cover several revisions; the watch of the new key begins after its own.
+        value.header.revision = value.kv.modRevision;
+      }
+      then(value ?? { header, kv: undefined });
+    };
+    next().catch(this.fail);
   }
 
   /** Yields the puts until a key is deleted, or until a compaction ends the watch. */
-  async *#watch(create: WatchCreate): AsyncGenerator<First, void, undefined> {
+  async *#watch(create: WatchCreate): AsyncGenerator<First, undefined> {
     for await (const response of new Watcher(this.#caller, create, this.#options)) {
       const { header, events, canceled, compactRevision, cancelReason } = response;
-      if (this.#options.signal?.aborted === true) throw CONTEXT_CANCELED;
+      if (this.#options.signal?.aborted) throw CONTEXT_CANCELED;
       if (canceled && compactRevision === 0) throw new RpcError(Code.Unknown, cancelReason);
       for (const { type, kv } of events) {
-        if (type === EventType.DELETE || kv === undefined) return;
+        if (type === EventType.DELETE || !kv) return;
         yield { header: header!, kv };
       }
     }
@@ -311,10 +310,6 @@ class RemoteReader implements QueueReader<Seen> {
 async function firstOf(kv: Kv, range: RangeRequestInit, options: CallOptions): Promise<Seen> {
   const { header, kvs } = await kv.range(range, options);
   return { header: header ?? newResponseHeader(), kv: kvs[0] };
-}
-
-function isSame(a: KeyValue, b: KeyValue): boolean {
-  return a.modRevision === b.modRevision && Buffer.compare(a.key, b.key) === 0;
 }
 
 function prefixOf(name: string | Uint8Array): Uint8Array {

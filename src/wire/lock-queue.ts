@@ -111,12 +111,11 @@ export function awaitTurn<One extends Seen>(
 ): void {
   const look = (): void =>
     reader.search(place.createRevision, (before) => {
-      if (before.kv !== undefined) follow(before);
+      if (before.kv) follow(before);
       // The lease may have ended meanwhile, and a later session may hold the lock.
       else place.confirm((now) => (now === place.createRevision ? then() : expire()));
     });
-  const follow = (before: One): void =>
-    before.kv === undefined ? look() : reader.awaitChange(before, follow);
+  const follow = (before: One): void => (before.kv ? reader.awaitChange(before, follow) : look());
   const expire = (): void => reader.fail(SESSION_EXPIRED);
   look();
 }
@@ -129,9 +128,9 @@ export function awaitLeader<One extends Seen>(
 ): void {
   const look = (): void =>
     reader.search(undefined, (first) =>
-      first.kv === undefined ? reader.awaitChange(first, onChange) : then(first),
+      first.kv ? then(first) : reader.awaitChange(first, onChange),
     );
-  const onChange = (seen: One): void => (seen.kv === undefined ? look() : then(seen));
-  if (last === undefined) look();
-  else reader.awaitChange(last, onChange);
+  const onChange = (seen: One): void => (seen.kv ? then(seen) : look());
+  if (last) reader.awaitChange(last, onChange);
+  else look();
 }
