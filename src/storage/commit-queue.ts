@@ -134,7 +134,7 @@ export class CommitQueue {
   }
 
   get isOverloaded(): boolean {
-    return this.#open.isOverloaded(this.#options.batchLimit);
+    return this.#open.isOverloaded(this.#options.batchLimit, this.#options.memoryBytes);
   }
 
   /** See `Backend.afterOverload`. */

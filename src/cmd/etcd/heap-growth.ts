@@ -7,8 +7,12 @@
 // doubling it is next to nothing: it would collect a hundred times while it receives a database of
 // a gigabyte. So the heap may always grow by at least 64 MB, unless that is more than half of the
 // memory that is left.
+//
+// What the collector has freed goes back to the system when the member has little to do. A busy one
+// would soon need it again.
 
-import { setFlagsFromString } from "node:v8";
+import { getHeapStatistics, setFlagsFromString } from "node:v8";
+import { trimMemory } from "../../io/libc.ts";
 import { processMemory } from "./process-facts.ts";
 
 const GROWTH_BYTES_MIN = 64 * 1024 * 1024;
@@ -16,6 +20,10 @@ const GROWTH_BYTES_MIN = 64 * 1024 * 1024;
 const GROWTH_PERCENT_MIN = 20;
 /** How often to update the percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
+/** A member has little to do while it takes less than this share of a processor. */
+const CALM_CPU_SHARE = 0.2;
+/** Less freed memory is not worth giving back. */
+const FREED_BYTES_MIN = 16 * 1024 * 1024;
 
 /** Returns the allowed growth in percent of the heap in use; `leftBytes` of memory are free. */
 export function heapGrowthPercent(usedBytes: number, leftBytes: number): number {
@@ -26,8 +34,10 @@ export function heapGrowthPercent(usedBytes: number, leftBytes: number): number 
 /** Keeps V8's setting up to date until the process ends. */
 export function keepHeapGrowth(): void {
   let percent = 0;
+  const freed = new FreedMemory();
   const update = (): void => {
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
+    freed.check(usedBytes);
     const wanted = heapGrowthPercent(heapUsedBytes, limitBytes - usedBytes);
     if (wanted === percent) return;
     percent = wanted;
@@ -35,4 +45,25 @@ export function keepHeapGrowth(): void {
   };
   update();
   setInterval(update, PERIOD_MS).unref();
+}
+
+/** Estimates freed memory by the growth of what V8 does not account for. */
+class FreedMemory {
+  #cpuMs = 0;
+  /** The least that V8 has not accounted for since memory was last given back. */
+  #leastBytes = Number.POSITIVE_INFINITY;
+
+  /** Called in each period, with the memory that the process uses. */
+  check(usedBytes: number): void {
+    const { user, system } = process.cpuUsage();
+    const cpuMs = (user + system) / 1000;
+    const isCalm = cpuMs - this.#cpuMs < CALM_CPU_SHARE * PERIOD_MS;
+    this.#cpuMs = cpuMs;
+    const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
+    const otherBytes = usedBytes - heapBytes - bufferBytes;
+    this.#leastBytes = Math.min(this.#leastBytes, otherBytes);
+    if (!isCalm || otherBytes - this.#leastBytes < FREED_BYTES_MIN) return;
+    trimMemory();
+    this.#leastBytes = Number.POSITIVE_INFINITY;
+  }
 }

@@ -6,6 +6,7 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessFacts } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/metrics/exposition.ts";
+import { trimMemory } from "../../io/libc.ts";
 import { machineMemoryBytes } from "../../net/limits.ts";
 import type { ProgramFigures } from "../../server/care/limits.ts";
 import type { ProcessMemory } from "../../server/space/memory-room.ts";
@@ -41,13 +42,17 @@ export const processMemory: ProcessMemory = {
   collectGarbage: () => {
     if (collect === undefined) {
       setFlagsFromString("--expose-gc");
-      collect = runInNewContext("gc") as () => void;
+      collect = runInNewContext("gc") as Collect;
     }
     collect();
+    // Other threads free the buffers that a collection has found. The next one waits for them.
+    collect({ type: "minor" });
+    trimMemory();
   },
 };
 
-let collect: (() => void) | undefined;
+type Collect = (options?: { readonly type: "minor" }) => void;
+let collect: Collect | undefined;
 
 /**
  * Returns the resident pages of files that the system can take back: those of the program. With

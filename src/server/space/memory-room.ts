@@ -38,12 +38,13 @@ const RESERVED_BYTES: number = 64 << 20;
 const FILLED_BYTES_PER_MS = 20_000;
 const PERIOD_MS_MIN = 500;
 const PERIOD_MS_MAX = 10_000;
-/** V8 frees memory in the background after a collection. */
-const COLLECTION_MS = 200;
+/** How long it takes until what clients have lost is garbage. */
+const TAKE_BACK_MS = 200;
 
 /** Measures the process; implemented by the program. */
 export interface ProcessMemory {
   read(): MemoryUse;
+  /** Returns when the system has the memory back. */
   collectGarbage(): void;
   /**
    * Lets clients make the process hold `bytes` more than now, or less: requests that are half sent,
@@ -98,8 +99,6 @@ export class MemoryRoom {
   #isWarned = false;
   /** What was free at the last measurement. */
   #freeBytes = Number.POSITIVE_INFINITY;
-  /** True if garbage was collected just before the next measurement. */
-  #isCollected = false;
   /** True if clients have lost something just before. */
   #isTakenBack = false;
   #nextMs = Number.NEGATIVE_INFINITY;
@@ -133,32 +132,32 @@ export class MemoryRoom {
     const { clock, memory } = this.#parts;
     const nowMs = clock.monotonicMs();
     if (memory === undefined || nowMs < this.#nextMs) return;
-    const use = this.measure()!;
-    const { usedBytes, limitBytes, heapUsedBytes, heapLimitBytes } = use;
-    this.#freeBytes = limitBytes - usedBytes;
-    const usableBytes = usableOf(limitBytes);
-    const share = Math.max(usedBytes / usableBytes, heapUsedBytes / heapLimitBytes);
-    const mayChange = this.isShort || share >= (this.#isWarned ? REFUSED_SHARE : WARNED_SHARE);
+    let use = this.measure()!;
+    const usableBytes = usableOf(use.limitBytes);
     const isSmall = RESERVED_BYTES > CALM_SHARE * usableBytes;
-    if (mayChange && (isSmall || this.#isTakenBack) && !this.#isCollected) {
+    if (this.#mayChange(use) && (isSmall || this.#isTakenBack)) {
+      // Measure at once: in a tenth of a second, clients that write make as much garbage again.
       memory.collectGarbage();
-      this.#isCollected = true;
-      this.#nextMs = nowMs + COLLECTION_MS;
-      return;
+      use = this.measure()!;
     }
-    const roomBytes = WARNED_SHARE * usableBytes - usedBytes;
-    const leftToClients = mayChange ? roomBytes : Math.max(0, roomBytes);
+    this.#freeBytes = use.limitBytes - use.usedBytes;
+    const roomBytes = WARNED_SHARE * usableBytes - use.usedBytes;
+    const leftToClients = this.#mayChange(use) ? roomBytes : Math.max(0, roomBytes);
     if (!this.#isTakenBack && memory.leaveToClients?.(leftToClients)) {
       this.#isTakenBack = true;
-      this.#isCollected = false;
-      this.#nextMs = nowMs + COLLECTION_MS;
+      this.#nextMs = nowMs + TAKE_BACK_MS;
       return;
     }
-    this.#isCollected = this.#isTakenBack = false;
+    this.#isTakenBack = false;
+    const share = shareOf(use);
     this.#decide(share, use);
     const leftMs = ((REFUSED_SHARE - share) * usableBytes) / FILLED_BYTES_PER_MS;
     const periodMs = this.isShort ? PERIOD_MS_MAX : Math.max(PERIOD_MS_MIN, leftMs);
     this.#nextMs = nowMs + Math.min(PERIOD_MS_MAX, periodMs);
+  }
+
+  #mayChange(use: MemoryUse): boolean {
+    return this.isShort || shareOf(use) >= (this.#isWarned ? REFUSED_SHARE : WARNED_SHARE);
   }
 
   #decide(share: number, use: MemoryUse): void {
@@ -240,6 +239,11 @@ export class MemoryRoom {
     readPut(bytes, start, end, put);
     return this.#parts.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0;
   }
+}
+
+/** Returns how full the process or its heap is, whichever is fuller. */
+function shareOf({ usedBytes, limitBytes, heapUsedBytes, heapLimitBytes }: MemoryUse): number {
+  return Math.max(usedBytes / usableOf(limitBytes), heapUsedBytes / heapLimitBytes);
 }
 
 function usableOf(limitBytes: number): number {

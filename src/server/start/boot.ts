@@ -175,7 +175,8 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const recorded = hasWal ? yield* findingNewest(world.disk, walDirectory) : [];
   const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
   if (!hasTaken) checkHasDatabase(dataDir, recorded);
-  const backendParts = { ...world, log, options, path: dataDir.databasePath };
+  const memoryBytes = parts.memory?.read().limitBytes;
+  const backendParts = { ...world, log, options, memoryBytes, path: dataDir.databasePath };
   const backend = openBackend({ ...backendParts, onFatal: (error) => hooks.onFatal(error) });
   checkVersion(backend, dataDir.databasePath);
   yield* defragmentAtStart(backend, options, log);

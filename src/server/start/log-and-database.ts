@@ -163,11 +163,12 @@ export function openBackend(parts: {
   readonly log: Logger;
   readonly options: Pick<MemberOptions, BackendOptionName>;
   readonly path: string;
+  readonly memoryBytes?: number | undefined;
   readonly onFatal: (error: Error) => void;
 }): Backend {
-  const { clock, disk, log, options, path, onFatal } = parts;
+  const { clock, disk, log, options, path, memoryBytes, onFatal } = parts;
   return Backend.open({
-    ...{ clock, disk, path, onFatal },
+    ...{ clock, disk, path, memoryBytes, onFatal },
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
     calmIntervalMs: options.backendCalmIntervalMs,
