@@ -46,7 +46,16 @@ import { sendBytes, withoutFields } from "./send.ts";
 /** What this needs of a member. */
 type CareMember = Pick<
   Member,
-  "auth" | "backend" | "care" | "clock" | "headerAt" | "health" | "log" | "mvcc" | "state"
+  | "auth"
+  | "backend"
+  | "care"
+  | "clock"
+  | "headerAt"
+  | "health"
+  | "log"
+  | "mvcc"
+  | "options"
+  | "state"
 >;
 
 const WRITERS_DEFAULT = 20;

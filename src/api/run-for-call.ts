@@ -4,12 +4,13 @@
 import type { Job } from "../base/job.ts";
 import { JobQueue } from "../io/job-queue.ts";
 import type { Member } from "../server/member.ts";
+import { fitMemory } from "../server/options.ts";
 import type { Caller } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";
 import { failWith } from "./send.ts";
 
 /** What this needs of a member. */
-type RunForCallMember = Pick<Member, "clock" | "log" | "mvcc">;
+type RunForCallMember = Pick<Member, "clock" | "log" | "mvcc" | "options">;
 
 /** The call that waits for the result. `fail` ends it. */
 export interface Awaited extends Caller {
@@ -132,7 +133,7 @@ const memories = new WeakMap<RunForCallMember, HeldMemory>();
 function heldMemoryOf(member: RunForCallMember): HeldMemory {
   let memory = memories.get(member);
   if (memory === undefined) {
-    memory = new HeldMemory();
+    memory = new HeldMemory(fitMemory(member.options, HELD_BYTES_MAX));
     memories.set(member, memory);
   }
   return memory;

@@ -14,6 +14,7 @@ import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
 import { SLICE_MS, SLICE_STEPS } from "../io/job-queue.ts";
 import type { Entry } from "../raft/ready.ts";
+import { fitMemory, type MemberOptions } from "./options.ts";
 
 /**
  * Maximum number of queued entries. Beyond it the loop takes no more from raft, which slows the
@@ -50,6 +51,7 @@ export class ApplyQueue {
   readonly #hooks: ApplyHooks;
   /** Called when the queue has become empty. */
   readonly #onDrained: () => void;
+  readonly #waitingBytesMax: number;
   #waiting: Entry[] = [];
   #next = 0;
   #waitingBytes = 0;
@@ -61,7 +63,13 @@ export class ApplyQueue {
   #untilMs = 0;
   #whenStopped: (() => void) | undefined;
 
-  constructor(clock: Clock, hooks: ApplyHooks, onDrained: () => void) {
+  constructor(
+    clock: Clock,
+    hooks: ApplyHooks,
+    onDrained: () => void,
+    options: Pick<MemberOptions, "memoryBytes"> = {},
+  ) {
+    this.#waitingBytesMax = fitMemory(options, WAITING_BYTES_MAX);
     this.#clock = clock;
     this.#hooks = hooks;
     this.#onDrained = onDrained;
@@ -75,7 +83,7 @@ export class ApplyQueue {
   /** True when the queue has reached its limit; the caller should add no more entries. */
   get isFull(): boolean {
     const count = this.#waiting.length - this.#next;
-    return count >= WAITING_MAX || this.#waitingBytes >= WAITING_BYTES_MAX;
+    return count >= WAITING_MAX || this.#waitingBytes >= this.#waitingBytesMax;
   }
 
   /**

@@ -33,6 +33,7 @@ import { type Entry, EntryType, type HardState, type Ready } from "../raft/ready
 import type { Wal } from "../storage/wal/wal.ts";
 import type { Snapshot } from "../wire/generated/messages/raft.ts";
 import { type ApplyHooks, ApplyQueue } from "./apply-queue.ts";
+import { fitMemory, type MemberOptions } from "./options.ts";
 
 /** Callbacks of the loop; `LoopCallbacks` implements them. */
 export interface LoopHooks extends ApplyHooks {
@@ -71,6 +72,7 @@ export class Loop {
   readonly #wal: Wal;
   readonly #hooks: LoopHooks;
   readonly #electionMs: number;
+  readonly #keptBackBytesMax: number;
   readonly #hold: CommitHold;
   readonly #queue: ApplyQueue;
   #current: Ready | undefined;
@@ -99,7 +101,7 @@ export class Loop {
     raft: Raft;
     wal: Wal;
     hooks: LoopHooks;
-    options: { readonly electionMs: number };
+    options: Pick<MemberOptions, "electionMs" | "memoryBytes">;
     durableIndex: number;
   }) {
     this.#clock = parts.clock;
@@ -107,9 +109,10 @@ export class Loop {
     this.#wal = parts.wal;
     this.#hooks = parts.hooks;
     this.#electionMs = parts.options.electionMs;
+    this.#keptBackBytesMax = fitMemory(parts.options, KEPT_BACK_BYTES_MAX);
     this.#durableIndex = parts.durableIndex;
     this.#hold = new CommitHold({ ...parts, wake: this.wake });
-    this.#queue = new ApplyQueue(parts.clock, parts.hooks, this.#onDrained);
+    this.#queue = new ApplyQueue(parts.clock, parts.hooks, this.#onDrained, parts.options);
   }
 
   /** Schedules a turn: a tick, a message or a proposal may have given raft work. */
@@ -312,7 +315,7 @@ export class Loop {
     // A follower votes and counts by the configuration it has applied, so apply changes first.
     const hasConfChange = ready.committed.some(isConfChange);
     if (hasConfChange) this.#applyDurable(ready);
-    const isFull = this.#queue.isFull || this.#keptBackBytes > KEPT_BACK_BYTES_MAX;
+    const isFull = this.#queue.isFull || this.#keptBackBytes > this.#keptBackBytesMax;
     if ((hasConfChange || isFull) && this.#isBehind && !this.#stopped) {
       this.#whenDrained = () => {
         this.#conclude(ready);

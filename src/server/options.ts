@@ -101,6 +101,8 @@ export interface MemberOptions extends TestOptions {
   /** If left out: simple tokens that live for five minutes, and no users by certificate. */
   readonly auth?: AuthOptions | undefined;
 
+  /** The memory of the machine or container. If left out, it has no limit. See `fitMemory`. */
+  readonly memoryBytes?: number | undefined;
   readonly maxRequestBytes: number;
   readonly maxTxnOps: number;
   readonly maxLearners: number;
@@ -120,6 +122,17 @@ export interface MemberOptions extends TestOptions {
   readonly compactHashCheckMs: number;
   /** Time between two checks whether a downgrade is complete; 0 disables them. */
   readonly downgradeCheckMs: number;
+}
+
+/** The limits of a member's queues are made for this much memory, or more. */
+const AMPLE_MEMORY_BYTES = 4 * 1024 ** 3;
+
+/** Returns the limit of a queue, reduced in proportion if the member has little memory. */
+export function fitMemory(
+  { memoryBytes = AMPLE_MEMORY_BYTES }: Pick<MemberOptions, "memoryBytes">,
+  limitBytes: number,
+): number {
+  return limitBytes * Math.min(1, memoryBytes / AMPLE_MEMORY_BYTES);
 }
 
 /** How much larger a gRPC message may be than the request in it (etcd: grpcOverheadBytes). */

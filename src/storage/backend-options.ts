@@ -17,8 +17,8 @@ export interface BackendOptions {
   readonly calmIntervalMs?: number | undefined;
   /** … or when there are this many. */
   readonly batchLimit: number;
-  /** The memory that the process may use. If left out, it has no limit. */
-  readonly memoryBytes?: number | undefined;
+  /** How large the open batch may become during a commit. If left out: `OVERLOAD_BYTES`. */
+  readonly overloadBytes?: number | undefined;
   /** See `StoreOptions`. */
   readonly findsFreeBelowBytes?: number | undefined;
   /** Called after a failed write or sync: the disk's content is unknown, the process must end. */

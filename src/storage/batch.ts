@@ -17,12 +17,7 @@ import {
 /** A batch is cut at this size; its commit takes 10 ms of the thread, in steps. */
 const BATCH_BYTES_MAX = 8 << 20;
 /** The open batch may grow to this size while a commit hangs; then callers must wait. */
-const OVERLOAD_BYTES = 64 << 20;
-/**
- * Limits it to this share of the memory, too. The member holds as much again for the batch in
- * commit, for its pages, and as garbage of each.
- */
-const OVERLOAD_MEMORY_SHARE = 1 / 32;
+export const OVERLOAD_BYTES: number = 64 << 20;
 const OVERLOAD_BATCHES = 10;
 /** Below these limits a batch is small. */
 const SMALL_BYTES = 2 << 20;
@@ -77,10 +72,9 @@ export class Batch {
   }
 
   /** Reports whether callers must wait: a commit hangs and this batch has grown too much. */
-  isOverloaded(limit: number, memoryBytes: number = Number.POSITIVE_INFINITY): boolean {
+  isOverloaded(limit: number, bytesMax: number = OVERLOAD_BYTES): boolean {
     if (!this.isFull(limit)) return false;
     const count = this.records.count + this.changeCount;
-    const bytesMax = Math.min(OVERLOAD_BYTES, OVERLOAD_MEMORY_SHARE * memoryBytes);
     return count > OVERLOAD_BATCHES * limit || this.sizeBytes > bytesMax;
   }
 

@@ -134,7 +134,7 @@ export class CommitQueue {
   }
 
   get isOverloaded(): boolean {
-    return this.#open.isOverloaded(this.#options.batchLimit, this.#options.memoryBytes);
+    return this.#open.isOverloaded(this.#options.batchLimit, this.#options.overloadBytes);
   }
 
   /** See `Backend.afterOverload`. */

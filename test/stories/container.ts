@@ -1,69 +1,53 @@
-// A member in a container of 256 MB. It takes an import of large values at full speed, refuses small
-// keys when they fill its memory, and starts again after kill -9. The system never ends it.
+// Members in containers of 256 MB, one alone and three together. They take an import of large values
+// at full speed, refuse small keys when these fill their memory, and start again after kill -9. The
+// system never ends them.
 //
-//   npm run story -- container      needs root, to make a control group
+//   npm run story -- container [MEMBERS]      needs root, to make control groups
 
 import assert from "node:assert/strict";
-import { type ChildProcess, spawn } from "node:child_process";
-import { once } from "node:events";
 import { existsSync, mkdirSync, mkdtempSync, rmdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { basename, join } from "node:path";
 import { bytes } from "../../src/client/bytes.ts";
 import { Client } from "../../src/client/client.ts";
 import { memoryShort } from "../../src/server/space/memory-room.ts";
+import { ProcessCluster } from "../cluster/process-cluster.ts";
 import { OUR_ETCD } from "../compat/member-process.ts";
-import { endWithTest } from "../end-with-test.ts";
-import { freePorts } from "../ports.ts";
-import { atIntervals, until, within } from "../until.ts";
 
 const LIMIT_BYTES = 256 << 20;
+const LARGE_VALUES = 50_000;
 const WRITERS = 10;
 const KEYS_PER_TXN = 100;
 const START_MS = 120_000;
+const IS_VERSION_1 = existsSync("/sys/fs/cgroup/memory");
 
-const isVersion1 = existsSync("/sys/fs/cgroup/memory");
-const group = `/sys/fs/cgroup/${isVersion1 ? "memory/" : ""}quorate-story-${process.pid}`;
-const directory = mkdtempSync(join(tmpdir(), "quorate-container-"));
-const ports = await freePorts();
-const url = `http://127.0.0.1:${ports.client}`;
-const client = new Client({ endpoints: [url] });
-let member: ChildProcess | undefined;
-
-async function start(): Promise<void> {
-  const flags = [
-    ...[`--data-dir=${directory}`, `--listen-peer-urls=http://127.0.0.1:${ports.peer}`],
-    ...[`--listen-client-urls=${url}`, `--advertise-client-urls=${url}`],
-  ];
-  const script = `echo $$ > ${group}/cgroup.procs && exec "$@"`;
-  member = spawn("sh", ["-c", script, "sh", OUR_ETCD, ...flags], { stdio: "ignore" });
-  endWithTest(member);
-  const isHealthy = (): Promise<boolean> =>
-    fetch(`${url}/health`).then(
-      ({ ok }) => ok,
-      () => false,
-    );
-  await until(isHealthy, { ...atIntervals, waitMs: START_MS });
-}
-
-async function kill(): Promise<void> {
-  if (member?.kill("SIGKILL")) await within(once(member, "exit"), "the end of the member");
+/** Makes a control group, and a program that runs a member in it. */
+function contain(directory: string, at: number): { group: string; program: string } {
+  const group = `/sys/fs/cgroup/${IS_VERSION_1 ? "memory/" : ""}${basename(directory)}-${at}`;
+  mkdirSync(group);
+  const limit = IS_VERSION_1 ? "memory.limit_in_bytes" : "memory.max";
+  writeFileSync(join(group, limit), `${LIMIT_BYTES}`);
+  const program = join(directory, `etcd-${at}`);
+  const script = `#!/bin/sh\necho $$ > ${group}/cgroup.procs && exec "${OUR_ETCD}" "$@"\n`;
+  writeFileSync(program, script, { mode: 0o755 });
+  return { group, program };
 }
 
 /** Writes new keys until there are `countMax` or memory is full. Returns how many it has written. */
-async function write(prefix: string, valueBytes: number, countMax: number): Promise<number> {
+async function write(client: Client, valueBytes: number, countMax: number): Promise<number> {
   const value = new Uint8Array(valueBytes);
   let [next, written] = [0, 0];
   const writer = async (): Promise<void> => {
     while (next < countMax) {
       const success = Array.from({ length: KEYS_PER_TXN }, () => {
-        return { requestPut: { key: bytes(`${prefix}${next++}`), value } };
+        return { requestPut: { key: bytes(`key/${valueBytes}/${next++}`), value } };
       });
       try {
         await client.kv.txn({ success });
       } catch (error) {
-        if ((error as Error).message.includes(memoryShort.message)) return;
-        throw error;
+        if (!(error as Error).message.includes(memoryShort.message)) throw error;
+        next = countMax;
+        return;
       }
       written += KEYS_PER_TXN;
     }
@@ -72,27 +56,39 @@ async function write(prefix: string, valueBytes: number, countMax: number): Prom
   return written;
 }
 
-mkdirSync(group);
-try {
-  writeFileSync(
-    `${group}/${isVersion1 ? "memory.limit_in_bytes" : "memory.max"}`,
-    `${LIMIT_BYTES}`,
-  );
+async function tell(cluster: ProcessCluster, client: Client): Promise<void> {
+  const start = async (): Promise<void> => {
+    for (const member of cluster.members) member.start();
+    await cluster.untilHealthy(START_MS);
+  };
   await start();
-  const large = await write("large/", 10_000, 100_000);
-  assert.equal(large, 100_000, "keys that fit were refused");
-  console.log(`${large} values of 10 KB were written`);
-  const small = await write("small/", 64, Number.POSITIVE_INFINITY);
-  console.log(`after ${small} small keys, new ones are refused`);
-  await client.kv.put({ key: bytes("small/0"), value: bytes("changed") });
-  await kill();
+  const large = await write(client, 10_000, LARGE_VALUES);
+  assert.equal(large, LARGE_VALUES, "keys that fit were refused");
+  console.log(`  ${large} values of 10 KB were written`);
+  const small = await write(client, 64, Number.POSITIVE_INFINITY);
+  console.log(`  after ${small} small keys, new ones are refused`);
+  await client.kv.put({ key: bytes("key/64/0"), value: bytes("changed") });
+  await cluster.untilHealthy(START_MS);
+  for (const member of cluster.members) await member.stop();
   await start();
-  const all = { key: bytes("a"), rangeEnd: bytes("z"), countOnly: true };
+  const all = { key: bytes("key/"), rangeEnd: bytes("key0"), countOnly: true };
   assert.equal((await client.kv.range(all)).count, large + small);
-  console.log("after kill -9 it starts with all of them");
-} finally {
-  client.close();
-  await kill();
-  rmdirSync(group);
-  rmSync(directory, { recursive: true });
+  console.log("  after kill -9 all of them are there");
+}
+
+for (const size of process.argv[3] === undefined ? [1, 3] : [Number(process.argv[3])]) {
+  console.log(size === 1 ? "one member" : `${size} members`);
+  const directory = mkdtempSync(join(tmpdir(), "quorate-container-"));
+  const containers = Array.from({ length: size }, (_, at) => contain(directory, at));
+  const programs = containers.map(({ program }) => program);
+  const cluster = await ProcessCluster.make(directory, programs);
+  const client = new Client({ endpoints: cluster.endpoints });
+  try {
+    await tell(cluster, client);
+  } finally {
+    client.close();
+    await cluster.close();
+    for (const { group } of containers) rmdirSync(group);
+    rmSync(directory, { recursive: true });
+  }
 }

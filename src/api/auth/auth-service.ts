@@ -40,7 +40,7 @@ import { ProposalWaiter, sendBytes, sendPieces, withoutFields } from "../send.ts
 /** What this needs of a member. */
 type AuthServiceMember = Pick<
   Member,
-  "auth" | "clock" | "confirmRead" | "headerAt" | "log" | "mvcc" | "propose" | "state"
+  "auth" | "clock" | "confirmRead" | "headerAt" | "log" | "mvcc" | "options" | "propose" | "state"
 >;
 
 /** The permissions of the role root, whatever was granted to it. */

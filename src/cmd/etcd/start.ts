@@ -136,7 +136,7 @@ export class Running {
     this.#parts = {
       world: { clock, disk, random: new NodeRandom(), network },
       log,
-      options: memberOptions(loaded, prepared),
+      options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       tryRestore,
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: new BcryptHasher(),

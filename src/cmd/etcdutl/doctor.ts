@@ -48,6 +48,7 @@ const TRIAL_OPTIONS: Omit<BootOptions, "dataDir"> = {
   bootstrapDefragThresholdBytes: 0,
   compactionBatchLimit: 1000,
   unsafeNoFsync: true,
+  maxRequestBytes: 0,
   maxLearners: Number.POSITIVE_INFINITY,
 };
 

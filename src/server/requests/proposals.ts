@@ -19,7 +19,7 @@ import type { Outcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField, sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { requestTimeoutMs } from "../options.ts";
+import { fitMemory, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { DueResponses } from "./due-responses.ts";
 import { faultOf } from "./fault.ts";
@@ -54,6 +54,14 @@ const RELIEVING: ReadonlySet<number> = new Set([
  * there is no leader for some seconds, clients could otherwise fill the member's memory.
  */
 export const UNCOMMITTED_BYTES_MAX: number = 512 * 1024 * 1024;
+
+/** Returns that limit for the member's memory. Two requests of the largest size always fit. */
+export function uncommittedBytesMax(options: ProposalSizes): number {
+  return Math.max(fitMemory(options, UNCOMMITTED_BYTES_MAX), 2 * options.maxRequestBytes);
+}
+
+type ProposalSizes = Pick<MemberOptions, "memoryBytes" | "maxRequestBytes">;
+
 /**
  * Maximum number of requests held while there is no leader, and of those held while there is no
  * room; further ones are refused at once.
@@ -123,6 +131,7 @@ export class Proposals {
   readonly #appliedIndex: () => number;
   readonly #wake: () => void;
   readonly #maxRequestBytes: number;
+  readonly #uncommittedBytesMax: number;
   readonly #timeoutMs: number;
   readonly #electionMs: number;
   readonly #timeouts: Pick<Timeouts, "reason">;
@@ -153,7 +162,7 @@ export class Proposals {
     raft: Consensus;
     memberId: bigint;
     metrics: ServerMetrics;
-    options: { readonly maxRequestBytes: number; readonly electionMs: number };
+    options: ProposalSizes & { readonly electionMs: number };
     timeouts: Pick<Timeouts, "reason">;
     room: Room;
     appliedIndex: () => number;
@@ -166,6 +175,7 @@ export class Proposals {
     this.#appliedIndex = parts.appliedIndex;
     this.#wake = parts.wake;
     this.#maxRequestBytes = parts.options.maxRequestBytes;
+    this.#uncommittedBytesMax = uncommittedBytesMax(parts.options);
     this.#timeoutMs = requestTimeoutMs(parts.options);
     this.#electionMs = parts.options.electionMs;
     this.#timeouts = parts.timeouts;
@@ -279,7 +289,7 @@ export class Proposals {
       backlog > APPLY_BACKLOG_MAX && (!RELIEVING.has(field) || backlog > RELIEF_BACKLOG_MAX);
     const heldBytes = this.#raft.uncommittedBytes + this.#roomlessBytes + this.#leaderlessBytes;
     const isFull =
-      heldBytes + sizeBytes > UNCOMMITTED_BYTES_MAX ||
+      heldBytes + sizeBytes > this.#uncommittedBytesMax ||
       (mustWait && this.#roomless.length >= HELD_MAX);
     if (isBehind || isFull) {
       this.#metrics.proposalsFailed.add();

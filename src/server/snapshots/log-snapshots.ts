@@ -1,7 +1,7 @@
 // Trims the log. On disk: every `--snapshot-count` entries or 256 MiB the database is committed,
 // then a `.snap` file and a WAL record say that it contains the state up to that entry, and older
-// segments may be deleted. In memory: with each of these snapshots, and at least every 100 entries,
-// the log is cut down to the catch-up entries that a slow follower may still need.
+// segments may be deleted. In memory: with each of these snapshots, and at least every 100 entries
+// or 4 MiB, the log is cut down to the catch-up entries that a slow follower may still need.
 //
 //   database committed ─► .snap (etcd 3.6 starts from it) ─► WAL record ─► release ─► purge
 
@@ -15,10 +15,13 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import type { LogSnapshot } from "../../storage/snapshot/snapshots.ts";
 import type { DumpedMembership } from "../../storage/snapshot/v2-store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
+import { fitMemory } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 
 /** Maximum number of applied entries between two cuts in memory (etcd: memorySnapshotCount). */
 const MEMORY_SNAPSHOT_ENTRIES = 100;
+/** The same limit in bytes: a hundred large entries would fill a small container. */
+const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
 /**
  * Limits the memory for entries that followers may still need. By their number alone (5000) values
  * of 1.5 MB would take 7.5 GB on every member. A follower that misses more gets the database.
@@ -36,6 +39,7 @@ interface LogSnapshotOptions {
   readonly snapshotCatchupEntries: number;
   readonly snapshotBytes?: number | undefined;
   readonly catchupBytes?: number | undefined;
+  readonly memoryBytes?: number | undefined;
   readonly maxSnapshots: number;
   readonly maxWals: number;
 }
@@ -57,6 +61,8 @@ export interface LogSnapshotParts {
 export class LogSnapshots {
   readonly #parts: LogSnapshotParts;
   #lastInMemory: number;
+  /** The size of the log at the last cut in memory. */
+  #cutSizeBytes = 0;
   #lastOnDisk: number;
   /** The size of the log at the last snapshot. */
   #lastSizeBytes = 0;
@@ -95,11 +101,13 @@ export class LogSnapshots {
    * `index` are applied, and the log has their commit index.
    */
   recordIfDue(index: number): void {
-    const { raft } = this.#parts;
+    const { raft, wal } = this.#parts;
     if (this.#isReplacing) return;
     const isDue = !this.#isSaving && this.#isDue(index);
     if (isDue) this.saveNow(index, raft.termAt(index));
-    if (isDue || index - this.#lastInMemory > MEMORY_SNAPSHOT_ENTRIES) this.#cutMemory(index);
+    const count = index - this.#lastInMemory;
+    const isLarge = count > 0 && wal.sizeBytes - this.#cutSizeBytes > MEMORY_SNAPSHOT_BYTES;
+    if (isDue || isLarge || count > MEMORY_SNAPSHOT_ENTRIES) this.#cutMemory(index);
   }
 
   #isDue(index: number): boolean {
@@ -116,17 +124,17 @@ export class LogSnapshots {
   }
 
   #cutMemory(index: number): void {
-    const { raft, options } = this.#parts;
+    const { raft, wal, options } = this.#parts;
     this.#lastInMemory = index;
+    this.#cutSizeBytes = wal.sizeBytes;
     const { confState } = raft.status();
     raft.createSnapshot(index, confState);
     // A single member has no followers that must catch up; a member that joins later starts with a
     // snapshot.
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
     const catchupIndex = Math.min(index - options.snapshotCatchupEntries, raft.neededAfter);
-    const compactIndex = hasFollowers
-      ? raft.firstWithin(catchupIndex, index, options.catchupBytes ?? CATCHUP_BYTES_MAX)
-      : index;
+    const catchupBytes = options.catchupBytes ?? fitMemory(options, CATCHUP_BYTES_MAX);
+    const compactIndex = hasFollowers ? raft.firstWithin(catchupIndex, index, catchupBytes) : index;
     if (compactIndex > 1) raft.compact(compactIndex);
   }
 

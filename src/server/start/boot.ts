@@ -46,7 +46,7 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { QUOTA_KEYS } from "../care/quota-keys.ts";
 import { FORMAT, type Mark } from "../integrity/marks.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
-import { UNCOMMITTED_BYTES_MAX } from "../requests/proposals.ts";
+import { uncommittedBytesMax } from "../requests/proposals.ts";
 import { findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
 import { logMemory, MemoryForecast, type ProcessMemory } from "../space/memory-room.ts";
 import { advise } from "./advice.ts";
@@ -121,6 +121,7 @@ export type BootOptions = Pick<
   | "maxLearners"
   | "sliceKeys"
   | "catchupBytes"
+  | "maxRequestBytes"
 >;
 
 interface BootParts {
@@ -175,8 +176,7 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const recorded = hasWal ? yield* findingNewest(world.disk, walDirectory) : [];
   const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
   if (!hasTaken) checkHasDatabase(dataDir, recorded);
-  const memoryBytes = parts.memory?.read().limitBytes;
-  const backendParts = { ...world, log, options, memoryBytes, path: dataDir.databasePath };
+  const backendParts = { ...world, log, options, path: dataDir.databasePath };
   const backend = openBackend({ ...backendParts, onFatal: (error) => hooks.onFatal(error) });
   checkVersion(backend, dataDir.databasePath);
   yield* defragmentAtStart(backend, options, log);
@@ -450,7 +450,7 @@ function newRaft(
     maxSizePerMessageBytes: MESSAGE_BYTES_MAX,
     inflightCountMax: INFLIGHT_MESSAGES_MAX,
     inflightBytesMax: 0,
-    uncommittedBytesMax: UNCOMMITTED_BYTES_MAX,
+    uncommittedBytesMax: uncommittedBytesMax(options),
     randomBelow: (bound) => random.below(bound),
     log: log.named("raft"),
     restored: {

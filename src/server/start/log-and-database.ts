@@ -11,6 +11,7 @@ import type { Clock, Disk } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
+import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { appliedIndexOf } from "../../storage/store.ts";
@@ -18,7 +19,7 @@ import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
-import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
+import { fitMemory, type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 
 type Places = Pick<DataDir, "databasePath" | "walDirectory">;
 
@@ -154,6 +155,7 @@ export type BackendOptionName =
   | "backendBatchIntervalMs"
   | "backendCalmIntervalMs"
   | "backendBatchLimit"
+  | "memoryBytes"
   | "readAtStartBytes";
 
 /** @throws DatabaseLockedError, DatabaseDamagedError, or what the disk throws */
@@ -163,16 +165,16 @@ export function openBackend(parts: {
   readonly log: Logger;
   readonly options: Pick<MemberOptions, BackendOptionName>;
   readonly path: string;
-  readonly memoryBytes?: number | undefined;
   readonly onFatal: (error: Error) => void;
 }): Backend {
-  const { clock, disk, log, options, path, memoryBytes, onFatal } = parts;
+  const { clock, disk, log, options, path, onFatal } = parts;
   return Backend.open({
-    ...{ clock, disk, path, memoryBytes, onFatal },
+    ...{ clock, disk, path, onFatal },
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
     calmIntervalMs: options.backendCalmIntervalMs,
     batchLimit: options.backendBatchLimit,
+    overloadBytes: fitMemory(options, OVERLOAD_BYTES),
     findsFreeBelowBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
   });
 }

@@ -44,7 +44,7 @@ import { parseUniqueUrls } from "./urls.ts";
 /** Options of a member that do not come from one flag alone; `memberOptions` adds them. */
 type Composed =
   | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
-  | ("leaseCheckpoint" | "walDir" | keyof TestOptions);
+  | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
 
 export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
   /** "" means inside the data directory. */
