@@ -15,6 +15,7 @@ import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
+import { FIRST_WATERMARK } from "../care/policy.ts";
 import type { IndexSaver } from "../snapshots/index-saver.ts";
 
 /**
@@ -22,8 +23,13 @@ import type { IndexSaver } from "../snapshots/index-saver.ts";
  * of the thread, and its commits another ninth. A million revisions take half a minute.
  */
 const PAUSE_FACTOR = 8;
-/** A compaction takes half of the thread while puts, or the next compaction, wait for it. */
+/**
+ * A compaction takes half of the thread while puts, or the next compaction, wait for it, and when
+ * writers outrun it.
+ */
 const AWAITED_PAUSE_FACTOR = 1;
+/** Writers outrun a compaction if they add this share of the quota to a half full store meanwhile. */
+const OUTRUN_SHARE = 1 / 32;
 /**
  * Maximum pause after a slice: one that was slow because the machine is busy must not stall the
  * compaction.
@@ -57,6 +63,7 @@ export class Compactor {
   #job: CompactionJob | undefined;
   #beganMs = 0;
   #deletedBefore = 0;
+  #writtenBefore = 0;
   /** `Compaction.deletedBytes` at the last commit that this has asked for. */
   #committedBytes = 0;
 
@@ -158,13 +165,21 @@ export class Compactor {
   #pauseMs(tookMs: number, leastMs: number): number {
     if (this.#isAwaited()) return Math.min(tookMs * AWAITED_PAUSE_FACTOR, PAUSE_MS_MAX);
     const { current, last } = this.#state.compaction;
-    const factor = current === last ? PAUSE_FACTOR : AWAITED_PAUSE_FACTOR;
+    const factor = current === last && !this.#isOutrun ? PAUSE_FACTOR : AWAITED_PAUSE_FACTOR;
     return Math.max(leastMs, Math.min(tookMs * factor, PAUSE_MS_MAX));
+  }
+
+  get #isOutrun(): boolean {
+    const { quotaBytes } = this.#state.quota;
+    const { sizeInUseBytes, writtenBytes } = this.#backend;
+    const isHalfFull = sizeInUseBytes >= FIRST_WATERMARK * quotaBytes;
+    return isHalfFull && writtenBytes - this.#writtenBefore >= OUTRUN_SHARE * quotaBytes;
   }
 
   #begin(job: CompactionJob | undefined): void {
     this.#job = job;
     this.#beganMs = this.#clock.monotonicMs();
+    this.#writtenBefore = this.#backend.writtenBytes;
     this.#deletedBefore = this.#state.compaction.deletedTotal;
   }
 

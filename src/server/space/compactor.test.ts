@@ -1,0 +1,48 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AppliedState } from "../../../test/model/applied-state.ts";
+import { silentLogger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { IndexSaver } from "../snapshots/index-saver.ts";
+import { Compactor } from "./compactor.ts";
+
+/** Returns the longest pause of a compaction whose steps take a millisecond each. */
+function longestPauseMs(shares: { readonly used: number; readonly written: number }): number {
+  const applied = new AppliedState({ compactionBatchLimit: 10 });
+  for (let n = 0; n < 100; n++) applied.put("key", `${n}`);
+  const { state } = applied;
+  const { quotaBytes } = state.quota;
+  applied.compact(state.mvcc.currentRevision);
+  const tasks: (() => void)[] = [];
+  const pausesMs: number[] = [];
+  let nowMs = 0;
+  const clock: Clock = {
+    monotonicMs: () => nowMs++,
+    wallMs: () => 0,
+    endOfTurn: (task) => void tasks.push(task),
+    after: (delayMs, task) => {
+      pausesMs.push(delayMs);
+      tasks.push(task);
+      return { cancel() {} };
+    },
+  };
+  const now = (task?: () => void): void => task?.();
+  const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
+  const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
+  const indexSaver = { mayBegin: () => true, mayDelete: () => true } as unknown as IndexSaver;
+  const parts = { clock, state, backend, indexSaver, log: silentLogger };
+  new Compactor({ ...parts, sleepMs: 0, isAwaited: () => false }).wake();
+  tasks.shift()!();
+  backend.writtenBytes = shares.written * quotaBytes;
+  pausesMs.length = 0;
+  while (tasks.length > 0) tasks.shift()!();
+  assert.equal(state.compaction.current, undefined);
+  return Math.max(...pausesMs);
+}
+
+test("a compaction leaves most of the thread to requests, unless writers outrun it", () => {
+  assert.equal(longestPauseMs({ used: 0.6, written: 0.01 }), 8);
+  assert.equal(longestPauseMs({ used: 0.3, written: 0.1 }), 8);
+  assert.equal(longestPauseMs({ used: 0.6, written: 0.1 }), 1);
+});
