@@ -88,8 +88,8 @@ export function preferHugePages(bytes: Uint8Array): void {
 let trim: LibcFunction | null | undefined;
 
 /**
- * Gives memory back to the system that was freed but lies between parts in use. glibc keeps that for
- * ever, and the system counts it. It takes about a millisecond for ten megabytes.
+ * Gives memory back to the system that was freed but lies between parts in use. glibc keeps that
+ * for ever, and the system counts it. It takes about a millisecond for ten megabytes.
  */
 export function trimMemory(): void {
   if (trim === undefined) trim = libcFunction("int malloc_trim(size_t)") ?? null;

@@ -1,6 +1,6 @@
-// Members in containers of 256 MB, one alone and three together. They take an import of large values
-// at full speed, refuse small keys when these fill their memory, and start again after kill -9. The
-// system never ends them.
+// Members in containers of 256 MB, one alone and three together. They take an import of large
+// values at full speed, refuse small keys when these fill their memory, and start again after
+// kill -9. The system never ends them.
 //
 //   npm run story -- container [MEMBERS]      needs root, to make control groups
 
@@ -33,7 +33,7 @@ function contain(directory: string, at: number): { group: string; program: strin
   return { group, program };
 }
 
-/** Writes new keys until there are `countMax` or memory is full. Returns how many it has written. */
+/** Writes new keys until there are `countMax` or memory is full. Returns their number. */
 async function write(client: Client, valueBytes: number, countMax: number): Promise<number> {
   const value = new Uint8Array(valueBytes);
   let [next, written] = [0, 0];
