@@ -9,7 +9,7 @@ import { Compactor } from "./compactor.ts";
 
 /** Returns the longest pause of a compaction whose steps take a millisecond each. */
 function longestPauseMs(shares: { readonly used: number; readonly written: number }): number {
-  const applied = new AppliedState({ compactionBatchLimit: 10 });
+  const applied = new AppliedState({ compactionBatchLimit: 10, quotaBytes: 1 << 30 });
   for (let n = 0; n < 100; n++) applied.put("key", `${n}`);
   const { state } = applied;
   const { quotaBytes } = state.quota;
