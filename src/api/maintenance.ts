@@ -38,13 +38,38 @@ import { alarmName } from "./alarm-name.ts";
 import { runForCall } from "./run-for-call.ts";
 import { type Encoder, ProposalWaiter, sendBytes, sendOne, withoutFields } from "./send.ts";
 
+/** What this needs of a member. */
+type MaintenanceMember = Pick<
+  Member,
+  | "alarms"
+  | "appliedIndex"
+  | "auth"
+  | "backend"
+  | "clock"
+  | "confirmRead"
+  | "headerAt"
+  | "id"
+  | "isLearner"
+  | "log"
+  | "members"
+  | "metrics"
+  | "moveLeader"
+  | "mvcc"
+  | "options"
+  | "propose"
+  | "raftStatus"
+  | "snapshot"
+  | "state"
+  | "storageVersion"
+>;
+
 /**
  * Limits the alarms in the cluster, because clients may raise them for member ids that do not exist
  * and each status lists all of them. A cluster whose members all have problems has a few dozen.
  */
 const ALARMS_MAX = 1000;
 
-export function maintenanceMethods(member: Member): [string, Method][] {
+export function maintenanceMethods(member: MaintenanceMember): [string, Method][] {
   return [
     [Paths.Maintenance.Status, withoutFields((call) => sendStatus(member, call))],
     [Paths.Maintenance.Hash, withoutFields((call) => sendHash(member, call))],
@@ -84,7 +109,7 @@ export function maintenanceMethods(member: Member): [string, Method][] {
   ];
 }
 
-function sendStatus(member: Member, call: UnaryCall): void {
+function sendStatus(member: MaintenanceMember, call: UnaryCall): void {
   const raft = member.raftStatus();
   sendBytes(
     call,
@@ -107,7 +132,7 @@ function sendStatus(member: Member, call: UnaryCall): void {
 }
 
 /** Returns the errors that etcdctl shows in the column ERRORS. */
-function statusErrors(member: Member, leader: bigint): string[] {
+function statusErrors(member: MaintenanceMember, leader: bigint): string[] {
   const errors = leader === 0n ? [Errors.NoLeader.message] : [];
   for (const { memberID, alarm: type } of member.alarms) {
     errors.push(`memberID:${memberID}  alarm:${alarmName(type)}`);
@@ -115,7 +140,7 @@ function statusErrors(member: Member, leader: bigint): string[] {
   return errors;
 }
 
-function sendHash(member: Member, call: UnaryCall): void {
+function sendHash(member: MaintenanceMember, call: UnaryCall): void {
   member.backend.hashJob((job) => {
     runForCall(member, call, Paths.Maintenance.Hash, job, () => {
       sendBytes(call, encodeHashResponse({ header: member.headerAt(), hash: job.value }));
@@ -123,7 +148,7 @@ function sendHash(member: Member, call: UnaryCall): void {
   });
 }
 
-function sendHashKv(member: Member, call: UnaryCall, revision: number): void {
+function sendHashKv(member: MaintenanceMember, call: UnaryCall, revision: number): void {
   const answer = (result: KeyValueHash | RpcError): void => {
     if (result instanceof RpcError) call.fail(result);
     else {
@@ -141,7 +166,7 @@ function sendHashKv(member: Member, call: UnaryCall, revision: number): void {
   hashKvOf(member, revision, answer, () => call.isCancelled);
 }
 
-function moveLeader(member: Member, call: UnaryCall, to: bigint): void {
+function moveLeader(member: MaintenanceMember, call: UnaryCall, to: bigint): void {
   if (member.raftStatus().lead !== member.id) {
     call.fail(Errors.NotLeader);
     return;
@@ -153,7 +178,7 @@ function moveLeader(member: Member, call: UnaryCall, to: bigint): void {
   });
 }
 
-function runDefragment(member: Member, call: UnaryCall): void {
+function runDefragment(member: MaintenanceMember, call: UnaryCall): void {
   const { backend, log } = member;
   log.info("starting defragment");
   backend.defragment((error) => {
@@ -164,7 +189,7 @@ function runDefragment(member: Member, call: UnaryCall): void {
   });
 }
 
-function alarmResponse(member: Member, call: UnaryCall): ProposalWaiter {
+function alarmResponse(member: MaintenanceMember, call: UnaryCall): ProposalWaiter {
   return new ProposalWaiter(call, (outcome) => {
     sendBytes(call, encodeAlarmResponse({ header: member.headerAt(), alarms: outcome.alarms }));
   });
@@ -188,7 +213,7 @@ const encoder: Encoder<SnapshotResponseInit> = {
   write: writeSnapshotResponse,
 };
 
-function snapshotMethod(member: Member): Method {
+function snapshotMethod(member: MaintenanceMember): Method {
   return {
     kind: "server-stream",
     handle: (call) => {
@@ -200,7 +225,7 @@ function snapshotMethod(member: Member): Method {
 }
 
 class SnapshotStream {
-  readonly #member: Member;
+  readonly #member: MaintenanceMember;
   readonly #call: StreamCall;
   readonly #hash = createHash("sha256");
   /** Holds one blob at a time. New memory for each would make V8 collect garbage all the time. */
@@ -211,7 +236,7 @@ class SnapshotStream {
   #fetchedBytes = 0;
   #isCancelled = false;
 
-  constructor(member: Member, call: StreamCall) {
+  constructor(member: MaintenanceMember, call: StreamCall) {
     this.#member = member;
     this.#call = call;
     this.#startedAtMs = member.clock.monotonicMs();
@@ -301,7 +326,7 @@ class SnapshotStream {
 
 const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
 
-function downgradeMethod(member: Member): Method {
+function downgradeMethod(member: MaintenanceMember): Method {
   return unary((call, bytes, start, end) => {
     const { action, version } = decodeDowngradeRequest(bytes, start, end);
     const ready = (): void => run(member, call, action, version);
@@ -310,7 +335,7 @@ function downgradeMethod(member: Member): Method {
   });
 }
 
-function run(member: Member, call: UnaryCall, action: number, version: string): void {
+function run(member: MaintenanceMember, call: UnaryCall, action: number, version: string): void {
   const { clusterVersion, downgrade } = member.members;
   const answer = (): void =>
     sendBytes(
@@ -341,7 +366,7 @@ function run(member: Member, call: UnaryCall, action: number, version: string): 
   else setDowngrade(member, call, { enabled: true, ver: target }, answer);
 }
 
-function refuse(member: Member, call: UnaryCall, action: number, error: RpcError): void {
+function refuse(member: MaintenanceMember, call: UnaryCall, action: number, error: RpcError): void {
   if (action === DowngradeAction.ENABLE) {
     member.log.warn("reject downgrade request", { error: error.message });
   }
@@ -362,7 +387,7 @@ function checkedTarget(version: string, clusterVersion: string | undefined): str
 }
 
 function setDowngrade(
-  member: Member,
+  member: MaintenanceMember,
   call: UnaryCall,
   request: { readonly enabled: boolean; readonly ver: string },
   answer: () => void,

@@ -37,19 +37,45 @@ import { isSlow, warnSlow } from "./slow-requests.ts";
 import { handleTxn } from "./txn-method.ts";
 import { checkPut, checkRangeView } from "./validate.ts";
 
+/** What this needs of a member. */
+type KvMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "backend"
+  | "care"
+  | "clock"
+  | "confirmRead"
+  | "hasLeader"
+  | "header"
+  | "headerAt"
+  | "isLearner"
+  | "isReadReady"
+  | "log"
+  | "metrics"
+  | "mvcc"
+  | "nowMs"
+  | "options"
+  | "propose"
+  | "refuse"
+  | "refuseOverQuota"
+  | "state"
+  | "term"
+>;
+
 const compaction: Encoder<CompactionResponseInit> = {
   size: sizeCompactionResponse,
   write: writeCompactionResponse,
 };
 
 export class KvService {
-  readonly #member: Member;
+  readonly #member: KvMember;
   // Reused for every request, because handlers are synchronous.
   readonly #put = new PutView();
   readonly #range = new RangeView();
   readonly #result = new RangeResult();
 
-  constructor(member: Member) {
+  constructor(member: KvMember) {
     this.#member = member;
   }
 
@@ -190,11 +216,11 @@ export class KvService {
 class PutWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
-  readonly #member: Member;
+  readonly #member: KvMember;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;
 
-  constructor(member: Member, call: UnaryCall, requestBytes: number) {
+  constructor(member: KvMember, call: UnaryCall, requestBytes: number) {
     this.#member = member;
     this.#call = call;
     this.#requestBytes = requestBytes;
@@ -262,7 +288,7 @@ const encoder: Encoder<DeleteRangeResponseInit> = {
 };
 
 function sendDeleted(
-  member: Member,
+  member: KvMember,
   call: UnaryCall,
   { revision, deleted, previous }: Outcome,
 ): void {

@@ -35,10 +35,31 @@ import { fits, IN_PLACE_BYTES, sendPieces } from "../send.ts";
 import { isSlow, warnSlow } from "./slow-requests.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
 
+/** What this needs of a member. */
+type TxnMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "care"
+  | "clock"
+  | "hasLeader"
+  | "header"
+  | "isReadReady"
+  | "log"
+  | "mvcc"
+  | "nowMs"
+  | "options"
+  | "propose"
+  | "refuse"
+  | "refuseOverQuota"
+  | "state"
+  | "term"
+>;
+
 const METHOD = Paths.KV.Txn;
 
 export function handleTxn(
-  member: Member,
+  member: TxnMember,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -80,7 +101,7 @@ export function handleTxn(
 
 /** `costBytes`: how much the transaction may add to the database. */
 function propose(
-  member: Member,
+  member: TxnMember,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -102,11 +123,11 @@ function propose(
 class TxnWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
-  readonly #member: Member;
+  readonly #member: TxnMember;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;
 
-  constructor(member: Member, call: UnaryCall, requestBytes: number) {
+  constructor(member: TxnMember, call: UnaryCall, requestBytes: number) {
     this.#member = member;
     this.#call = call;
     this.#requestBytes = requestBytes;
@@ -358,7 +379,7 @@ function isUsualOp(r: Reader, branch: Branch): boolean {
 const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
-function readTxn(member: Member, call: UnaryCall, bytes: Uint8Array): void {
+function readTxn(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
   const { auth, state } = member;
   if (!auth.isEnabled) {
     read(member, call, bytes);
@@ -374,7 +395,7 @@ function readTxn(member: Member, call: UnaryCall, bytes: Uint8Array): void {
   else call.fail(refusal);
 }
 
-function read(member: Member, call: UnaryCall, bytes: Uint8Array): void {
+function read(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
   const { mvcc, state } = member;
   const job = new TxnJob(mvcc, state.leases.exists, bytes, 0, bytes.length, OPTIONS);
   const answer = (): void => {
@@ -411,7 +432,7 @@ const tooLarge = new RpcError(
 
 /** Sends the response, perhaps in a later turn; then calls `sent` with its size in bytes. */
 function sendTxn(
-  member: Member,
+  member: TxnMember,
   call: UnaryCall,
   result: TxnResult,
   sent: (sizeBytes: number) => void,

@@ -20,6 +20,26 @@ import type { RpcError } from "../../wire/status.ts";
 import { mayBeOutdated } from "../auth/admission.ts";
 import { runForCall } from "../run-for-call.ts";
 
+/** What this needs of a member. */
+type KeepAliveMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "clock"
+  | "confirmRead"
+  | "hasLeader"
+  | "header"
+  | "isLongAgo"
+  | "isReadReady"
+  | "leaseClock"
+  | "leaseForwarding"
+  | "log"
+  | "mvcc"
+  | "options"
+  | "revision"
+  | "term"
+>;
+
 const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
 
@@ -32,7 +52,7 @@ const QUEUED_BYTES_MAX = 64 * 1024;
 const WAITING_BYTES = 1024;
 
 export class KeepAliveCall implements StreamHandler, Renewal, RemoteRenewal, ReadWaiter {
-  readonly #member: Member;
+  readonly #member: KeepAliveMember;
   readonly #call: StreamCall;
   readonly #waiting = new Fifo<bigint>();
   #chargedCount = 0;
@@ -47,7 +67,7 @@ export class KeepAliveCall implements StreamHandler, Renewal, RemoteRenewal, Rea
   /** The header's revision: that of the store before the renewal. */
   #revision = 0;
 
-  constructor(member: Member, call: StreamCall) {
+  constructor(member: KeepAliveMember, call: StreamCall) {
     this.#member = member;
     this.#call = call;
   }

@@ -36,6 +36,34 @@ import { runForCall } from "../run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendTwo, withoutFields } from "../send.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 
+/** What this needs of a member. */
+type LeaseMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "care"
+  | "clock"
+  | "confirmRead"
+  | "hasLeader"
+  | "header"
+  | "headerAt"
+  | "isLongAgo"
+  | "isReadReady"
+  | "leaseClock"
+  | "leaseForwarding"
+  | "log"
+  | "mvcc"
+  | "nextLeaseId"
+  | "nowMs"
+  | "options"
+  | "propose"
+  | "refuse"
+  | "refuseOverQuota"
+  | "revision"
+  | "state"
+  | "term"
+>;
+
 const grantResponse: Encoder<LeaseGrantResponseInit> = {
   size: sizeLeaseGrantResponse,
   write: writeLeaseGrantResponse,
@@ -52,7 +80,7 @@ const timeToLiveResponse: Encoder<LeaseTimeToLiveResponseInit> = {
 /** The TTL reported for a lease that does not exist. */
 const NO_LEASE_TTL = -1;
 
-export function leaseMethods(member: Member): [string, Method][] {
+export function leaseMethods(member: LeaseMember): [string, Method][] {
   return [
     [
       Paths.Lease.LeaseGrant,
@@ -84,7 +112,7 @@ export function leaseMethods(member: Member): [string, Method][] {
 }
 
 function grant(
-  member: Member,
+  member: LeaseMember,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -113,7 +141,7 @@ function grant(
 /**
  * Answers with the remaining time. Only callers who may read all keys of the lease can list them.
  */
-function timeToLive(member: Member, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
+function timeToLive(member: LeaseMember, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!request.keys || !member.auth.isEnabled) {
     timeToLiveNow(member, call, request);
     return;
@@ -128,7 +156,11 @@ function timeToLive(member: Member, call: UnaryCall, request: LeaseTimeToLiveReq
   if (member.confirmRead({ ready, fail: call.fail.bind(call) })) ready();
 }
 
-function timeToLiveNow(member: Member, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
+function timeToLiveNow(
+  member: LeaseMember,
+  call: UnaryCall,
+  request: LeaseTimeToLiveRequest,
+): void {
   if (!member.leaseClock.isPrimary) {
     askForTimeToLive(member, call, request);
     return;
@@ -141,7 +173,7 @@ function timeToLiveNow(member: Member, call: UnaryCall, request: LeaseTimeToLive
 }
 
 function answerTimeToLive(
-  member: Member,
+  member: LeaseMember,
   call: UnaryCall,
   { id, keys: wantsKeys }: LeaseTimeToLiveRequest,
 ): void {
@@ -171,7 +203,7 @@ function answerTimeToLive(
 
 /** Asks the leader, the only member that knows the remaining time. */
 function askForTimeToLive(
-  member: Member,
+  member: LeaseMember,
   call: UnaryCall,
   { id, keys }: LeaseTimeToLiveRequest,
 ): void {
@@ -192,7 +224,7 @@ function askForTimeToLive(
 /** Keys and leases checked per step: takes half a millisecond. */
 const KEYS_PER_STEP = 2500;
 
-function listLeases(member: Member, call: UnaryCall): void {
+function listLeases(member: LeaseMember, call: UnaryCall): void {
   const { leaseClock, state } = member;
   const list = new LeaseList(state.leases, (lease) => leaseClock.expiryMs(lease));
   const method = Paths.Lease.LeaseLeases;
@@ -205,7 +237,7 @@ function listLeases(member: Member, call: UnaryCall): void {
 
 /** Calls `then` when the caller may read all keys of the leases, otherwise fails the call. */
 function checkReadable(
-  member: Member,
+  member: LeaseMember,
   call: UnaryCall,
   method: string,
   leases: Iterable<Lease>,

@@ -41,9 +41,33 @@ import {
   searchQueue,
 } from "./lock-queue.ts";
 
+/** What this needs of a member. */
+type ElectionMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "care"
+  | "clock"
+  | "confirmRead"
+  | "hasLeader"
+  | "headerAt"
+  | "isLongAgo"
+  | "isReadReady"
+  | "log"
+  | "mvcc"
+  | "nextLeaseId"
+  | "options"
+  | "propose"
+  | "refuse"
+  | "refuseOverQuota"
+  | "revision"
+  | "state"
+  | "watch"
+>;
+
 const missingLeader = new RpcError(Code.Unknown, '"leader" field must be provided');
 
-export function electionMethods(member: Member, queue: LockQueue): [string, Method][] {
+export function electionMethods(member: ElectionMember, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Election.Campaign,
@@ -90,7 +114,7 @@ export function electionMethods(member: Member, queue: LockQueue): [string, Meth
 }
 
 function proclaim(
-  member: Member,
+  member: ElectionMember,
   queue: LockQueue,
   call: UnaryCall,
   { leader, value }: ProclaimRequest,
@@ -112,13 +136,18 @@ function proclaim(
 }
 
 /** Gives up leadership. Succeeds without a change if the caller does not lead. */
-function resign(member: Member, queue: LockQueue, call: UnaryCall, { key, rev }: LeaderKey): void {
+function resign(
+  member: ElectionMember,
+  queue: LockQueue,
+  call: UnaryCall,
+  { key, rev }: LeaderKey,
+): void {
   queue.propose(leaveQueue(key, rev), call, ({ revision }) => {
     sendBytes(call, encodeResignResponse({ header: member.headerAt(revision) }));
   });
 }
 
-function sendLeader(member: Member, call: UnaryCall, prefix: string): void {
+function sendLeader(member: ElectionMember, call: UnaryCall, prefix: string): void {
   whenReadable(member, call, prefix, () => {
     const header = member.headerAt();
     searchQueue(member, call, { prefix }, (leader) => {
@@ -129,7 +158,12 @@ function sendLeader(member: Member, call: UnaryCall, prefix: string): void {
 }
 
 /** Calls `then` when a linearizable read of the queue may be served to this caller. */
-function whenReadable(member: Member, call: Awaited, prefix: string, then: () => void): void {
+function whenReadable(
+  member: ElectionMember,
+  call: Awaited,
+  prefix: string,
+  then: () => void,
+): void {
   const fail = (error: RpcError): void => call.fail(plain(error));
   const ready = (): void => {
     const refusal = refuseQueue(member, call, prefix);

@@ -45,6 +45,30 @@ import { proposeFor } from "../propose-for.ts";
 import { type Awaited, runForCall } from "../run-for-call.ts";
 import { plain, sendBytes } from "../send.ts";
 
+/** What this needs of a member. */
+type LockMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "care"
+  | "clock"
+  | "confirmRead"
+  | "hasLeader"
+  | "headerAt"
+  | "isLongAgo"
+  | "isReadReady"
+  | "log"
+  | "mvcc"
+  | "nextLeaseId"
+  | "options"
+  | "propose"
+  | "refuse"
+  | "refuseOverQuota"
+  | "revision"
+  | "state"
+  | "watch"
+>;
+
 /** TTL of a lease that is created for the caller. */
 const SESSION_TTL_SECONDS = 60;
 /** How often to check for clients that have disconnected, to remove them from the queue. */
@@ -66,12 +90,12 @@ interface EnterRequest {
 
 /** The calls of this member that wait in queues. */
 export class LockQueue {
-  readonly member: Member;
+  readonly member: LockMember;
   readonly judged: JudgedCalls;
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
-  constructor(member: Member, judged: JudgedCalls) {
+  constructor(member: LockMember, judged: JudgedCalls) {
     this.member = member;
     this.judged = judged;
   }
@@ -358,7 +382,7 @@ class Contender extends QueueCall {
 }
 
 /** Returns why the caller may not read the queue under `prefix`, or null. */
-export function refuseQueue({ auth }: Member, call: Caller, prefix: string): RpcError | null {
+export function refuseQueue({ auth }: LockMember, call: Caller, prefix: string): RpcError | null {
   const refusal = auth.refuseKeys(call, "read", prefix, endOfPrefix(prefix));
   return refusal === null ? null : plain(refusal);
 }
@@ -419,7 +443,7 @@ interface QueueKey {
  * the store may have changed since the search began. A client that disconnects ends the search.
  */
 export function searchQueue(
-  member: Member,
+  member: LockMember,
   call: Awaited,
   { prefix, before }: { readonly prefix: string; readonly before?: number | undefined },
   then: (found: QueueKey | undefined) => void,
@@ -447,7 +471,7 @@ function queueKey(kv: Uint8Array): QueueKey {
 // holds the lock, however long that takes. Deleting its key releases the lock, by Unlock or when
 // the lease expires.
 
-export function lockMethods(member: Member, queue: LockQueue): [string, Method][] {
+export function lockMethods(member: LockMember, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Lock.Lock,

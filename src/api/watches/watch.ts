@@ -29,6 +29,21 @@ import { mayBeOutdated } from "../auth/admission.ts";
 import type { JudgedCall, JudgedCalls } from "../auth/judged-calls.ts";
 import { type Encoder, sendOne } from "../send.ts";
 
+/** What this needs of a member. */
+type WatchMember = Pick<
+  Member,
+  | "auth"
+  | "awaitRead"
+  | "clock"
+  | "hasLeader"
+  | "headerAt"
+  | "isReadReady"
+  | "log"
+  | "state"
+  | "watch"
+  | "watchScheduler"
+>;
+
 /** The id in responses that concern no watcher, or all of them. */
 const NO_WATCHER = -1;
 
@@ -48,7 +63,7 @@ const FEW_WATCHERS = 100;
 /** Watchers that are notified of their progress in one turn. */
 const NOTIFIED_PER_TURN = 4000;
 
-export function watchMethods(member: Member, judged: JudgedCalls): [string, Method][] {
+export function watchMethods(member: WatchMember, judged: JudgedCalls): [string, Method][] {
   const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, judged);
   return [[Paths.Watch.Watch, { kind: "bidi-stream", open }]];
 }
@@ -61,7 +76,7 @@ interface HeldRequest {
 class WatchCall implements StreamHandler, JudgedCall {
   readonly stream: WatchStream;
   username = "";
-  readonly #member: Member;
+  readonly #member: WatchMember;
   readonly #call: StreamCall;
   readonly #judged: JudgedCalls;
   #timer: Timer | undefined;
@@ -72,7 +87,7 @@ class WatchCall implements StreamHandler, JudgedCall {
   #held: readonly HeldRequest[] | undefined;
   #heldBytes = 0;
 
-  constructor(member: Member, call: StreamCall, judged: JudgedCalls) {
+  constructor(member: WatchMember, call: StreamCall, judged: JudgedCalls) {
     this.#member = member;
     this.#call = call;
     this.#judged = judged;
