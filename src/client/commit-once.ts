@@ -1,9 +1,19 @@
 // Commits transactions. If the outcome is unknown, for instance because the leader has changed, it
 // sends the transaction again, provided that its own writes make its conditions false: whichever
 // copy arrives first is applied then, and no other.
+//
+// A server accepts 128 conditions or operations in one transaction, so a larger one is sent as
+// groups within a transaction. A group cannot see the result of another one. But a server evaluates
+// the conditions of all groups and validates the chosen operations before it writes anything. So a
+// group whose conditions are false chooses a read in the future, whose error refuses all groups:
+//
+//   txn ─┬─ if 64 conditions then 64 operations else read the future
+//        ├─ if 64 conditions then 64 operations else read the future
+//        └─ …
 
 import type { Clock, Timer } from "../io/io.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unreachable } from "../net/grpc/client-errors.ts";
+import { Errors } from "../wire/errors.ts";
 import {
   type CompareInit,
   CompareResult,
@@ -11,9 +21,9 @@ import {
   type RequestOpInit,
   type TxnResponse,
 } from "../wire/generated/messages/rpc-txn.ts";
-import { Code, RpcError } from "../wire/status.ts";
+import { Code, isError, RpcError } from "../wire/status.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
-import { Kv } from "./kv.ts";
+import { Kv, OPERATIONS_MAX } from "./kv.ts";
 
 /** A transaction whose parts are not encoded yet. */
 interface Commit {
@@ -27,21 +37,59 @@ const RETRY_MS = 100;
 
 /**
  * When to send a second copy although the first may still be answered: it may be lost with the
- * leader to which its member has passed it on. Later copies wait twice as long each.
+ * leader to which its member has passed it on. Most elections are over by then. Later copies wait
+ * twice as long each.
  */
-const COPY_MS = 2_000;
+const COPY_MS = 1_500;
+
+/** The groups and their contents share the limit, so 64 groups of 64 hold the most: 4,096. */
+const GROUP_SIZE = OPERATIONS_MAX / 2;
 
 /**
- * Commits a transaction. @throws RpcError when it failed, and also when its conditions are false
- * after an attempt without a response: it may have been that attempt that made them false
+ * Commits a transaction. If it needs groups, `failure` is a call of its own, so it may only read.
+ * @throws RpcError when it failed, and also when its conditions are false after an attempt without
+ * a response: it may have been that attempt that made them false
  */
 export async function commitOnce(
   caller: CallEngine,
   commit: Commit,
   options: CallOptions,
 ): Promise<TxnResponse> {
+  const isSafe = endsItself(commit);
+  const { compare, success, failure } = commit;
+  const send = (request: Commit): Promise<TxnResponse> =>
+    isSafe ? sendCopies(caller, request, options) : new Kv(caller).txn(request, options);
+  if (Math.max(compare.length, success.length) <= OPERATIONS_MAX) return send(commit);
+  try {
+    return await send(inGroups(commit));
+  } catch (error) {
+    if (!isError(error, Errors.FutureRev)) throw error;
+    return { ...(await new Kv(caller).txn({ success: failure }, options)), succeeded: false };
+  }
+}
+
+/** Returns a transaction that fails with `FutureRev` if a condition is false: see above. */
+function inGroups({ compare, success }: Commit): Commit {
+  const groups: RequestOpInit[] = [];
+  for (let from = 0; from < Math.max(compare.length, success.length); from += GROUP_SIZE) {
+    const conditions = compare.slice(from, from + GROUP_SIZE);
+    const operations = success.slice(from, from + GROUP_SIZE);
+    // A user who may compare a key may also read it.
+    const failure = conditions.slice(0, 1).map(({ key }) => ({
+      requestRange: { key, revision: Number.MAX_SAFE_INTEGER },
+    }));
+    groups.push({ requestTxn: { compare: conditions, success: operations, failure } });
+  }
+  return { compare: [], success: groups, failure: [] };
+}
+
+/** Sends copies of a transaction until its outcome is known, or cannot be known. */
+async function sendCopies(
+  caller: CallEngine,
+  commit: Commit,
+  options: CallOptions,
+): Promise<TxnResponse> {
   const kv = new Kv(caller);
-  if (!endsItself(commit)) return kv.txn(commit, options);
   const { clock, random } = caller;
   const endMs = clock.monotonicMs() + (options.timeoutMs ?? Number.POSITIVE_INFINITY);
   const copies = new Set<Promise<void>>();

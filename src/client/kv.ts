@@ -25,6 +25,9 @@ import { BasicKv } from "./basic-kv.ts";
 import type { CallOptions, Calls, StreamMethod, UnaryMethod } from "./call-engine.ts";
 import { serverStream, unaryMethod } from "./methods.ts";
 
+/** Servers accept this many conditions or operations in a transaction by default. */
+export const OPERATIONS_MAX = 128;
+
 const rangeStream: StreamMethod<RangeRequestInit, RangeStreamResponse> = {
   path: KVPaths.RangeStream,
   encode: encodeRangeRequest,

@@ -187,3 +187,26 @@ test("reads that a function begins at the same time see one revision", async () 
   );
   assert.equal(result[0], result[1]);
 });
+
+test("a large commit that was lost is sent again, too", async () => {
+  const cluster = new FakeCluster();
+  const keys = Array.from({ length: 300 }, (_, n) => `k${n}`);
+  await transact(cluster.client(), async (stm) => {
+    await stm.getMany(keys);
+    for (const key of keys) stm.put(key, "1");
+    cluster.fail("Txn", UNAVAILABLE, { isDone: false });
+  });
+  assert.equal(cluster.keys.size, keys.length);
+});
+
+test("a transaction whose read fails says that nothing was written", async () => {
+  const cluster = new FakeCluster();
+  cluster.fail("Txn", new RpcError(Code.Internal, "broken"), { isDone: false });
+  const expected = { name: "EtcdError", code: "Internal", mayHaveHappened: false };
+  const attempt = cluster.store().transaction(async (tx) => {
+    const value = tx.get("a");
+    await assert.rejects(value, expected);
+    return value;
+  });
+  await assert.rejects(attempt, expected);
+});

@@ -31,7 +31,7 @@ import { isError } from "../wire/status.ts";
 import { bytes } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { commitOnce } from "./commit-once.ts";
-import { Kv } from "./kv.ts";
+import { Kv, OPERATIONS_MAX } from "./kv.ts";
 import type { HasCaller } from "./session.ts";
 
 /** What a transaction notices of others, from everything to nothing. */
@@ -139,24 +139,6 @@ function nameOf(key: Uint8Array): string {
   return Buffer.from(key).toString("latin1");
 }
 
-/** Servers accept this many conditions and operations in a transaction by default. */
-const OPERATIONS_MAX = 128;
-
-/**
- * Returns the operations as one transaction accepts them: if there are too many, as transactions
- * within it. Each level uses up a part of the limit, so 64 groups of 64 are the most.
- */
-function inGroups(operations: readonly RequestOpInit[], conditions: number): RequestOpInit[] {
-  if (operations.length <= OPERATIONS_MAX) return [...operations];
-  const half = OPERATIONS_MAX / 2;
-  const size = conditions <= half ? half : Math.max(1, OPERATIONS_MAX - conditions);
-  const groups: RequestOpInit[] = [];
-  for (let from = 0; from < operations.length; from += size) {
-    groups.push({ requestTxn: { success: operations.slice(from, from + size) } });
-  }
-  return groups;
-}
-
 class Attempt implements Stm {
   readonly #caller: CallEngine;
   readonly #kv: Kv;
@@ -231,14 +213,11 @@ class Attempt implements Stm {
     const conflicts = this.#conflicts();
     // On a conflict, the transaction reads the keys again, which saves a call.
     const failure =
-      this.#isSerializable && conflicts.length > 0
+      this.#isSerializable && conflicts.length > 0 && this.#reads.size <= OPERATIONS_MAX
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
         : [];
     const compare = [...(this.#options.guards?.() ?? []), ...conflicts];
-    const success = inGroups(
-      [...this.#writes.values()].map(({ op }) => op),
-      compare.length,
-    );
+    const success = [...this.#writes.values()].map(({ op }) => op);
     return commitOnce(this.#caller, { compare, success, failure }, this.#options);
   }
 

@@ -3,6 +3,7 @@
 
 import { bytes, text } from "../../src/client/bytes.ts";
 import { Client } from "../../src/client/client.ts";
+import type { ClientOptions } from "../../src/client/dial.ts";
 import { utf8 } from "../../src/client/etcd/codec.ts";
 import { Scope } from "../../src/client/etcd/scope.ts";
 import { Store } from "../../src/client/etcd/store.ts";
@@ -83,8 +84,9 @@ export class FakeCluster {
     });
   }
 
-  client(): Client {
+  client(options: Partial<ClientOptions> = {}): Client {
     return new Client({
+      ...options,
       endpoints: ["a:1"],
       clock: this.clock,
       random: new NodeRandom(),
@@ -93,8 +95,8 @@ export class FakeCluster {
   }
 
   /** Returns the store of a new client. */
-  store(): Store {
-    const { caller } = this.client();
+  store(options: Partial<ClientOptions> = {}): Store {
+    const { caller } = this.client(options);
     return new Store(
       new Scope({ caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }),
     );

@@ -21,6 +21,7 @@ import { Kv } from "../../src/client/kv.ts";
 import { Lease } from "../../src/client/lease.ts";
 import { Maintenance } from "../../src/client/maintenance.ts";
 import { Watch } from "../../src/client/watch.ts";
+import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./one-member.ts";
 
 const member = useMember();
@@ -350,6 +351,10 @@ test("a transaction can read any number of keys, and write thousands", async () 
     for (const value of await tx.getMany(some)) tx.put(value!, "new");
   });
   assert.deepEqual(new Set(await app.getMany(some)), new Set(["new"]));
+});
+
+test("a transaction over thousands of keys notices each change of what it has read", async () => {
+  await checkLargeTransactions(space());
 });
 
 test("a function can ask for a store of strings, and gets every such store and its locks", async () => {

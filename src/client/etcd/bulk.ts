@@ -4,7 +4,7 @@
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";
-import { Kv } from "../kv.ts";
+import { Kv, OPERATIONS_MAX } from "../kv.ts";
 import { anySignal, type Key, type Scope, type WriteOptions } from "./scope.ts";
 import type { GetManyOptions } from "./store.ts";
 import { type Pairs, pairsOf, Writes } from "./writes.ts";
@@ -16,8 +16,7 @@ export interface BulkOptions extends WriteOptions {
   readonly onProgress?: ((written: number) => void) | undefined;
 }
 
-/** Servers accept 128 operations per transaction and 1.5 MiB per request by default. */
-const OPERATIONS_MAX = 128;
+/** Servers accept 1.5 MiB per request by default. */
 const REQUEST_BYTES_MAX = 1 << 20;
 const CONCURRENCY = 4;
 

@@ -1,10 +1,21 @@
 // Transactions written as functions, in the namespace and with the codec of their store: see
 // ../stm.ts.
 
+import { Errors } from "../../wire/errors.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
+import { isError } from "../../wire/status.ts";
 import { type Isolation, type Stm, transact } from "../stm.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { type Key, type LeaseId, leaseOf, type Scope, scopes, type WriteOptions } from "./scope.ts";
+import {
+  type Key,
+  type LeaseId,
+  leaseOf,
+  loadExplain,
+  type Scope,
+  scopes,
+  show,
+  type WriteOptions,
+} from "./scope.ts";
 import type { Store } from "./store.ts";
 import { takeTurn, Writes } from "./writes.ts";
 
@@ -107,7 +118,11 @@ export class Transaction<Value = string, Input = Value> {
   /** Returns any number of values, with as few requests as possible. @throws EtcdError */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
     const names = keys.map((key) => this.#scope.key(key));
-    const values = await this.#run.read(names);
+    const values = await this.#run.read(names).catch(async (error) => {
+      // After a compaction the transaction begins again.
+      if (isError(error, Errors.Compacted)) throw error;
+      throw (await loadExplain()).explain(error, `transaction: get ${show(keys[0]!)}`, "read");
+    });
     return values.map((value, at) =>
       value === undefined
         ? undefined

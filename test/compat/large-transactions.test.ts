@@ -1,0 +1,37 @@
+// A large transaction refuses itself with an error (src/client/commit-once.ts). Every member must
+// come to that result, also one that skips the reads of a transaction that it does not answer.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { connect } from "../../src/client/index.ts";
+import { checkLargeTransactions } from "../client/large-transactions.ts";
+import { ProcessCluster } from "../cluster/process-cluster.ts";
+import { OUR_ETCD } from "./member-process.ts";
+import { stockBinaries } from "./stock-binaries.ts";
+
+const START_MS = 120_000;
+
+test("large transactions work at each member of a mixed cluster, and all members agree", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-large-"));
+  const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
+  const cluster = await ProcessCluster.make(directory, programs);
+  t.after(async () => {
+    await cluster.close();
+    rmSync(directory, { recursive: true, force: true });
+  });
+  for (const member of cluster.members) member.start();
+  await cluster.untilHealthy(START_MS);
+  for (const [at, endpoint] of cluster.endpoints.entries()) {
+    await using etcd = await connect(endpoint);
+    await checkLargeTransactions(etcd.namespace(`${at}/`));
+  }
+  const contents = [];
+  for (const endpoint of cluster.endpoints) {
+    await using etcd = await connect(endpoint);
+    contents.push(await etcd.list().toArray());
+  }
+  for (const content of contents) assert.deepEqual(content, contents[0]);
+});
