@@ -27,9 +27,9 @@ const INTERNAL = [
   // The engine and the stores.
   `after askedMs authenticate below caller calls checks checksMembers clock closed codec
   connection connections defaults deleteRange dialTimeoutMs effect endOfTurn endpoints fault
-  faultMs finish isLast isReady isRepeatable isTokenError judgedMs leases monotonicMs
+  faultMs finish isLast isReady isRefusal isRepeatable isTokenError judgedMs leases monotonicMs
   nextRevision onFailure onLeaseLost onState options patienceMs pick range refuse release
-  renewedMs requestProgress requireLeader setEndpoints tolerate usefulMs wallMs`,
+  renewedMs requestProgress requireLeader setEndpoints tolerate usefulMs uselessMs wallMs`,
 ].flatMap((names) => names.split(/\s+/));
 
 export const INTERNAL_PROPERTIES = new RegExp(`^(?:${INTERNAL.join("|")})$`);

@@ -62,7 +62,7 @@ export class Balancer {
       const known = before.find((route) => route.connection === connection);
       this.#routes.push(known ?? new Route(connection));
       if (known !== undefined) continue;
-      connection.onChange(() => this.#changed(connection));
+      connection.onChange(() => this.#lookAgain());
       if (this.#opened) connection.connect();
     }
     for (const { connection } of before) {
@@ -78,6 +78,11 @@ export class Balancer {
   /** Returns the last connection error, for logs; "" if there is none. */
   get lastError(): string {
     return this.#routes.map(({ connection }) => connection.lastError).find(Boolean) ?? "";
+  }
+
+  /** See `CallEngine.uselessMs`. */
+  get uselessMs(): number {
+    return this.#checks?.uselessMs ?? 0;
   }
 
   /** Waits for a ready connection. @throws RpcError after `timeoutMs`, on abort, when closed */
@@ -146,9 +151,11 @@ export class Balancer {
   }
 
   async #checkMembers(): Promise<void> {
-    // Short programs end before they need this code.
-    const { MemberChecks } = await import("./member-checks.ts");
-    this.#checks ??= new MemberChecks(this.#routes, this.#clock);
+    if (this.#checks === undefined) {
+      // Short programs end before they need this code.
+      const { MemberChecks } = await import("./member-checks.ts");
+      this.#checks = new MemberChecks(this.#routes, this.#clock);
+    }
     this.#timer = undefined;
     const pauseMs = this.#isClosed ? undefined : this.#checks.run();
     if (pauseMs !== undefined) this.#checkLater(pauseMs);
@@ -159,12 +166,8 @@ export class Balancer {
     for (const { connection } of this.#routes) connection.hold?.(isWaiting);
   }
 
-  #changed(connection: Connection): void {
-    if (connection.state === "ready") this.#lookAgain();
-  }
-
   #lookAgain(): void {
-    for (const look of [...this.#waiting]) look();
+    for (const look of this.#waiting) look();
   }
 }
 

@@ -12,7 +12,7 @@
 // Reads may be retried as often as needed. A write is retried only if no server has processed the
 // first attempt. A write without a response may have been applied, so the application must decide.
 
-import type { Clock, Timer } from "../io/io.ts";
+import type { Clock } from "../io/io.ts";
 import type { Jitter } from "../io/jitter.ts";
 import type { Connection, Peer } from "../net/grpc/client.ts";
 import type {
@@ -37,6 +37,8 @@ export interface UnaryMethod<Request, Response> {
   readonly effect: "read" | "write";
   encode(request: Request): Uint8Array;
   decode(bytes: Uint8Array): Response;
+  /** Makes the attempt on a stream, if the server has the method only in this form. */
+  exchange?(stream: ClientStream, message: Uint8Array): Promise<Uint8Array>;
 }
 
 export interface StreamMethod<Request, Response> {
@@ -127,7 +129,7 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
 ];
 
 /** How long a write that may be repeated waits at first for its response, then twice as long. */
-const ATTEMPT_MS = 2_000;
+const ATTEMPT_MS = 1_500;
 
 /** Limits how long a client that closes waits for its last calls. */
 const CLOSE_MS = 2_000;
@@ -200,6 +202,11 @@ export class CallEngine {
     return this.#closing.signal;
   }
 
+  /** For how long no member that can be reached has been of use; 0 while one is. */
+  get uselessMs(): number {
+    return this.#balancer.uselessMs;
+  }
+
   /** Closes all connections; pending calls fail. */
   close(): void {
     this.#closing.abort();
@@ -215,12 +222,7 @@ export class CallEngine {
   async #finish(): Promise<void> {
     this.#closing.abort();
     this.#balancer.refuse();
-    let timer: Timer | undefined;
-    const late = new Promise<void>((resolve) => {
-      timer = this.clock.after(CLOSE_MS, resolve);
-    });
-    await Promise.race([this.#finishCalls(), late]);
-    timer?.cancel();
+    await within(this.clock, this.#finishCalls(), CLOSE_MS, undefined).catch(() => {});
     this.close();
   }
 
@@ -297,7 +299,11 @@ export class CallEngine {
         route = await this.#connected(endMs, options);
         const timeoutMs = Math.min(this.#leftMs(endMs), attemptMs);
         const attemptOptions = this.#attempt(options, route, timeoutMs, isRepeatable);
-        return method.decode(await route.connection.unary(method.path, message, attemptOptions));
+        const { connection } = route;
+        const response =
+          method.exchange?.(connection.stream(method.path, attemptOptions), message) ??
+          connection.unary(method.path, message, attemptOptions);
+        return method.decode(await response);
       } catch (thrown) {
         if (thrown instanceof Unreachable) throw thrown;
         const error = ownDeadline(errorOf(thrown), endMs);
@@ -311,7 +317,7 @@ export class CallEngine {
         if (attempt + 1 >= ATTEMPTS_MAX) throw error;
         // The server rejects a bad token before it processes the call: even a write is repeated.
         if (this.isTokenError(error, token) && renewals++ < RENEWALS_MAX) continue;
-        if (!(thrown instanceof Unprocessed || this.#isRefusal(error))) {
+        if (!(thrown instanceof Unprocessed || this.isRefusal(error))) {
           // Only an attempt with a limit of its own can be late before the call is.
           const isLate = error.code === Code.DeadlineExceeded && this.#leftMs(endMs) > 0;
           if (isLate && options.isRepeatable) attemptMs *= 2;
@@ -339,7 +345,7 @@ export class CallEngine {
    * next attempt: it is a learner, or users and roles have changed meanwhile. The latter concerns
    * clients whom their certificate names, and who have no token to renew.
    */
-  #isRefusal(error: RpcError): boolean {
+  isRefusal(error: unknown): boolean {
     if (isError(error, ActedErrors.NotSupportedForLearner)) return this.#balancer.size > 1;
     return this.#token === "" && isError(error, ActedErrors.AuthOldRevision);
   }

@@ -25,7 +25,8 @@ import {
   LeaseTimeToLiveResponse_DESCRIPTOR,
 } from "../wire/generated/descriptors/rpc-lease.ts";
 import { LeasePaths } from "../wire/generated/paths/lease.ts";
-import type { CallOptions, Calls, MessageStream } from "./call-engine.ts";
+import { Code, RpcError } from "../wire/status.ts";
+import type { CallOptions, Calls, MessageStream, UnaryMethod } from "./call-engine.ts";
 import { streamMethod, unaryMethod } from "./methods.ts";
 
 const leaseGrant = /* @__PURE__ */ unaryMethod(
@@ -60,6 +61,22 @@ const keepAlive = {
   ),
   isMovable: true,
 } as const;
+/** One renewal is retried like a read. */
+const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> = {
+  ...keepAlive,
+  effect: "read",
+  async exchange(stream, message) {
+    try {
+      // The stream stays open: etcd's proxy drops the response when the client ends its half.
+      stream.send(message);
+      const response = await stream.next();
+      if (response === undefined) throw new RpcError(Code.Unavailable, "EOF");
+      return response;
+    } finally {
+      stream.cancel();
+    }
+  },
+};
 
 /** The Lease service: see `Store.lease` for a lease that is renewed. */
 export class Lease {
@@ -107,14 +124,8 @@ export class Lease {
 
   /** Renews a lease once. @throws RpcError when it has expired */
   async leaseKeepAliveOnce(id: bigint, options?: CallOptions): Promise<LeaseKeepAliveResponse> {
-    const stream = await this.leaseKeepAlive(options);
-    try {
-      stream.send({ id });
-      const response = await stream.next();
-      if (response === undefined || response.ttl <= 0) throw Errors.LeaseNotFound;
-      return response;
-    } finally {
-      stream.cancel();
-    }
+    const response = await this.#caller.unary(keepAliveOnce, { id }, options);
+    if (response.ttl <= 0) throw Errors.LeaseNotFound;
+    return response;
   }
 }

@@ -112,3 +112,21 @@ test("members are only asked while calls are open", async () => {
   for (let turn = 0; turn < 20; turn++) await new Promise(setImmediate);
   assert.equal(only.calls.length, 1);
 });
+
+test("calls leave members that all fall silent at once within two election timeouts", async () => {
+  const clock = new SkippingClock();
+  const members = [0, 1, 2].map(() => {
+    let isForgotten = true;
+    const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
+    const one = member(answer(fine), answer(found));
+    one.renew = () => {
+      isForgotten = false;
+    };
+    return one;
+  });
+  const beganMs = clock.monotonicMs();
+  await connectAt(clock, ...members).range({ key });
+  // The clock is simulated.
+  const tookMs = clock.monotonicMs() - beganMs;
+  assert.ok(tookMs < 2000, `${tookMs} ms`);
+});

@@ -2,12 +2,16 @@
 //
 // A connection may work although the member behind it is of no use: it is cut off from its peers,
 // or the network has swallowed what it said. Calls would wait there for their deadlines, and
-// watches for ever. So twice a second the client asks the members that it uses whether they have a
+// watches for ever. So twice a second the client asks all members whether they have a
 // leader, and looks for a better one if not:
 //
 //   useful ── no leader, or no response within a second ──► useless: new calls avoid it, and once
 //     ▲                                                     │ another member has a leader, the
 //     └──────────────────── has a leader ◄──────────────────┘ open ones that may move go there
+//
+// The times add up to less than two election timeouts of one second. The next question comes within
+// 0.5 s. After 1 s the member is silent, or says that it hears no leader. Reads and watches move
+// then, and other writes fail 0.25 s later.
 
 import type { Clock } from "../io/io.ts";
 import type { OpenCall } from "../net/grpc/client-call.ts";
@@ -17,6 +21,8 @@ import { HealthPaths } from "../wire/generated/paths/health.ts";
 import { Code, isError, RpcError } from "../wire/status.ts";
 import type { Route } from "./balancer.ts";
 
+/** How often to look for questions that are due or overdue. */
+const LOOK_MS = 100;
 /** How often members are asked. A question costs a member some 20 µs. */
 const CHECK_MS = 500;
 /** How often members are asked while one of them is useless: another may soon have a leader. */
@@ -32,7 +38,7 @@ const ALONE_MAX_MS = 60_000;
 /** A member that is silent again after so short a time has too much to do for new connections. */
 const OVERLOAD_MS = 10_000;
 /** How long calls that cannot move may still wait for a useless member: it may only be busy. */
-const GRACE_MS = 500;
+const GRACE_MS = 250;
 /** How long calls that cannot move wait for the only member. It gives writes up after 7 s. */
 const GRACE_ALONE_MS = 5_000;
 
@@ -43,7 +49,7 @@ const LEADER_REQUIRED = { hasleader: "true" };
 class Health {
   /** The question that the member has not answered yet. */
   readonly checks: Set<OpenCall> = new Set();
-  askedMs = 0;
+  askedMs: number = Number.NEGATIVE_INFINITY;
   /** Since when the member is useless. */
   faultMs = 0;
   /** When the member last said that it has a leader. */
@@ -65,18 +71,28 @@ export class MemberChecks {
     this.#clock = clock;
   }
 
-  /** Asks the members that have calls. Returns when to do so again; undefined if there is none. */
+  /**
+   * Asks the members that are due, also those without calls: calls may have to move there. Returns
+   * when to do so again; undefined if no call is open.
+   */
   run(): number | undefined {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
     const hasFault = this.#routes.some(({ fault }) => fault !== undefined);
     for (const route of this.#routes) {
       // An open question would keep the process alive.
       if (isIdle) end(this.#healthOf(route).checks, CONTEXT_CANCELED);
-      else if (route.calls.size > 0 || hasFault) this.#check(route);
+      else this.#check(route, hasFault ? CHECK_AGAIN_MS : CHECK_MS);
       if (!isIdle && route.fault !== undefined) this.#leave(route, this.#clock.monotonicMs());
     }
-    if (isIdle) return undefined;
-    return hasFault ? CHECK_AGAIN_MS : CHECK_MS;
+    return isIdle ? undefined : LOOK_MS;
+  }
+
+  /** See `CallEngine.uselessMs`. */
+  get uselessMs(): number {
+    const known = this.#routes.filter(({ isReady, fault }) => isReady || fault);
+    if (known.length === 0 || known.some(({ fault }) => !fault)) return 0;
+    const faultsMs = known.map((route) => this.#healthOf(route).faultMs);
+    return this.#clock.monotonicMs() - Math.max(...faultsMs);
   }
 
   #healthOf(route: Route): Health {
@@ -85,12 +101,15 @@ export class MemberChecks {
     return health;
   }
 
-  /** Asks the member whether it has a leader, or looks how long it has not answered. */
-  #check(route: Route): void {
+  /** Asks the member if its last question is `pauseMs` old, or looks whether it is silent. */
+  #check(route: Route, pauseMs: number): void {
     if (!route.isReady) return;
     const { checks, askedMs } = this.#healthOf(route);
-    if (checks.size === 0) void this.#ask(route);
-    else if (this.#clock.monotonicMs() - askedMs >= SILENCE_MS) {
+    // Timers are not exact, and one millisecond too few must not cost another look.
+    const ageMs = this.#clock.monotonicMs() - askedMs + LOOK_MS / 2;
+    if (checks.size === 0) {
+      if (ageMs >= pauseMs) void this.#ask(route);
+    } else if (ageMs >= SILENCE_MS) {
       // After a long task of this thread, the response may be waiting in the socket.
       this.#clock.endOfTurn(() => end(checks, SILENT));
     }
@@ -119,14 +138,14 @@ export class MemberChecks {
       health.faultMs = nowMs;
       // The network may have forgotten the connection: then a new one helps at once.
       const isForgotten = fault === SILENT && nowMs - health.renewedMs > OVERLOAD_MS;
-      health.patienceMs = isForgotten ? CHECK_AGAIN_MS : ALONE_MS;
+      health.patienceMs = isForgotten ? LOOK_MS / 2 : ALONE_MS;
     }
     const isNew = route.fault !== fault;
     route.fault = fault;
     for (const other of this.#routes) {
       if (other.fault !== undefined) this.#leave(other, nowMs);
       // Nothing moves before another member is known to be better.
-      else if (fault !== undefined && isNew) this.#check(other);
+      else if (fault !== undefined && isNew) this.#check(other, 0);
     }
   }
 

@@ -14,7 +14,7 @@ import { Code, RpcError } from "../wire/status.ts";
 import { statusText } from "../wire/status-text.ts";
 import { bytes } from "./bytes.ts";
 import type { CallOptions } from "./call-engine.ts";
-import { dial } from "./dial.ts";
+import { type ClientOptions, dial } from "./dial.ts";
 import { Watcher } from "./watcher.ts";
 
 const LOST = new RpcError(Code.Unavailable, "error reading from server: EOF");
@@ -28,7 +28,7 @@ const created = (revision: number): WatchResponseInit => ({ created: true, heade
 /** A server that answers successive streams with the given responses. */
 function serve(
   streams: (WatchResponseInit | RpcError)[][],
-  identity: { readonly username?: string; readonly password?: string } = {},
+  given: Partial<ClientOptions> = {},
 ): {
   watcher: (startRevision?: number, options?: CallOptions) => Watcher;
   starts: number[];
@@ -53,7 +53,7 @@ function serve(
     clock: new SkippingClock(),
     random: new NodeRandom(),
     connect: () => connection,
-    ...identity,
+    ...given,
   });
   const watcher = (startRevision = 0, options?: CallOptions): Watcher =>
     new Watcher(caller, { key: bytes("k"), startRevision }, options);
@@ -190,4 +190,11 @@ test("a watcher that comes back too late has been lost since its last stream", a
   const one = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
   await one.next();
   assert.equal(one.lostMs, 200);
+});
+
+test("a watcher that a learner refuses goes to another member, if there is one", async () => {
+  const streams = [[Errors.NotSupportedForLearner], [created(4), event(5)]];
+  const amongOthers = serve(streams, { endpoints: ["a:1", "b:1"] }).watcher();
+  assert.equal((await amongOthers.next())?.events.length, 1);
+  assert.equal((await serve(streams).watcher().next())?.canceled, true);
 });

@@ -103,7 +103,7 @@ export class Watcher {
     this.#options = options;
     this.#nextRevision = create.startRevision ?? 0;
     this.#lostMs = caller.clock.monotonicMs();
-    onAbort(caller.closed, this.#end);
+    onAbort(caller.closed, this.close);
   }
 
   /** The revision after the last change that it has reported. */
@@ -113,7 +113,9 @@ export class Watcher {
 
   /** How long the watcher has had no stream on which changes could arrive; 0 while it has one. */
   get lostMs(): number {
-    return this.#isCreated ? 0 : this.#caller.clock.monotonicMs() - this.#lostMs;
+    const { clock, uselessMs } = this.#caller;
+    // A member without a leader accepts a watcher, but learns of no changes.
+    return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#lostMs);
   }
 
   /**
@@ -131,7 +133,8 @@ export class Watcher {
       } catch (error) {
         this.#lose();
         if (this.#ended || this.#caller.closed.aborted) break;
-        if (!isPassing(error, this.#options) && !this.#isRenewable(error)) return this.#fail(error);
+        const mayPass = isPassing(error, this.#options) || this.#isRenewable(error);
+        if (!mayPass && !this.#caller.isRefusal(error)) return this.#fail(error);
         await new Promise<void>((resolve) => void this.#caller.clock.after(REOPEN_MS, resolve));
       }
     }
@@ -157,14 +160,10 @@ export class Watcher {
   }
 
   /** Ends the watch. */
-  close(): void {
-    this.#end();
-  }
-
-  readonly #end = (): void => {
+  readonly close = (): void => {
     this.#ended = true;
     this.#stream?.cancel();
-    offAbort(this.#caller.closed, this.#end);
+    offAbort(this.#caller.closed, this.close);
   };
 
   #lose(): void {
@@ -237,7 +236,7 @@ export class Watcher {
   }
 
   async #fail(error: unknown): Promise<WatchResponse> {
-    this.#end();
+    this.close();
     const { errorText } = await loadErrorText();
     const response = newWatchResponse();
     response.canceled = true;

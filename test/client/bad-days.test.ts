@@ -142,3 +142,18 @@ test("a compaction ends only those watches that miss a change", async (t) => {
   await assert.rejects(put!.next(), { code: "Compacted" });
   await assert.rejects(deleted!.next(), { code: "Compacted" });
 });
+
+test("a mirror is stale for as long as its only member has no leader", async (t) => {
+  await using client = await connect(cluster.endpoints[0]!);
+  using mirror = await client.mirror("stale/");
+  const others = cluster.members.slice(1);
+  const start = () => Promise.all(others.splice(0).map((member) => member.start()));
+  t.after(start);
+  for (const member of others) await member.stop();
+  // The member accepts the watch again on a new connection, but cannot know of changes.
+  await client.once("connected");
+  await client.count("stale/", { serializable: true });
+  await until(() => mirror.staleMs > 4_000, atIntervals);
+  await start();
+  await until(() => mirror.staleMs === 0, atIntervals);
+});

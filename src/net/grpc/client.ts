@@ -72,10 +72,13 @@ const KEEPALIVE_TIME_MIN_MS = 10_000;
 /** Limits the time for a new connection, so that a silent host does not block for minutes. */
 const CONNECT_TIMEOUT_MS = 20_000;
 
-/** Pause between attempts: short at first, because members restart within seconds. */
+/**
+ * Pause between attempts: short at first, because members restart within seconds. The longest one
+ * limits how long a client stays away after an outage.
+ */
 const RECONNECT_FIRST_MS = 100;
 const RECONNECT_FACTOR = 1.6;
-const RECONNECT_MAX_MS = 3_000;
+const RECONNECT_MAX_MS = 1_000;
 
 export class Channel implements Connection {
   readonly #options: ChannelOptions;
