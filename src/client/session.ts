@@ -61,6 +61,7 @@ export class Session {
   readonly #ended = new AbortController();
   #wake: () => void = () => {};
   #endMs: number;
+  #closed: Promise<void> | undefined;
 
   private constructor(caller: CallEngine, lease: bigint, ttlSeconds: number, sinceMs: number) {
     this.lease = lease;
@@ -116,13 +117,21 @@ export class Session {
     this.#wake();
   }
 
-  /** Revokes the lease and deletes its keys. @throws RpcError */
-  async close(): Promise<void> {
+  /**
+   * Revokes the lease and deletes its keys, also through an outage. Later calls return the result
+   * of the first. @throws RpcError
+   */
+  close(): Promise<void> {
+    this.#closed ??= this.#revoke();
+    return this.#closed;
+  }
+
+  async #revoke(): Promise<void> {
     this.orphan();
     try {
       // After this timeout the lease has expired anyway.
       const timeoutMs = this.ttlSeconds * 1000;
-      const options = { timeoutMs, isLast: true, isRepeatable: true };
+      const options = { timeoutMs, connectTimeoutMs: timeoutMs, isLast: true, isRepeatable: true };
       await this.#service.leaseRevoke({ id: this.lease }, options);
     } catch (error) {
       if (!isError(error, Errors.LeaseNotFound)) throw error;

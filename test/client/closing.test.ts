@@ -141,3 +141,23 @@ test("loops over changes and leaders throw the reason of their signal", async ()
     }, reason);
   }
 });
+
+test("locks, registrations and leases are given back after the client's signal has aborted", async () => {
+  const stop = new AbortController();
+  await using etcd = await connect(cluster.endpoints, { signal: stop.signal });
+  const lock = await etcd.lock("stopped/lock");
+  const registration = await etcd.register("stopped/registered", "1");
+  const lease = await etcd.lease();
+  await etcd.put("stopped/leased", "1", { lease });
+  stop.abort();
+  await Promise.all([lock.release(), registration.close(), lease.close()]);
+  assert.equal(await observer.count("stopped/"), 0);
+});
+
+test("what the client has given back when it closed can still be disposed of", async () => {
+  const etcd = await connect(cluster.endpoints);
+  await using _lock = await etcd.lock("disposed/lock");
+  await using _registration = await etcd.register("disposed/registered", "1");
+  await using _lease = await etcd.lease();
+  await etcd.close();
+});

@@ -53,6 +53,20 @@ test("a closed client lets the process end, whatever the program still holds", (
   assert.equal(status, 0);
 });
 
+test("a program that has left its loop over the leaders ends", () => {
+  const { status, stdout, stderr } = run(`
+    const election = etcd.election("left");
+    await election.lead("first", async ({ proclaim }) => {
+      for await (const value of election.observe()) {
+        console.log(value);
+        if (value === "second") break;
+        await proclaim("second");
+      }
+    });`);
+  assert.equal(stdout, "first\nsecond\n", stderr);
+  assert.equal(status, 0);
+});
+
 test("an error in a listener is an uncaught exception, and the mirror continues", () => {
   const { stdout, stderr } = run(`
     process.on("uncaughtException", ({ message }) => console.log(message));

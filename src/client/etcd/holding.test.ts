@@ -49,3 +49,21 @@ test("an observer goes on after a login that took too long", async () => {
   cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isDone: false });
   assert.equal((await cluster.store().election("e").observe().next()).value, "1");
 });
+
+test("a lock that is released during an outage is free as soon as a member is back", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store({ connectTimeoutMs: 5_000 });
+  const lock = await store.lock("l", { ttlSeconds: 3600 });
+  cluster.connection.become("failed");
+  await assert.rejects(lock.release(), { mayHaveHappened: true });
+  cluster.connection.become("ready");
+  await cluster.until(() => cluster.keys.size === 0);
+});
+
+test("a key is touched although the first member fails", async () => {
+  const cluster = new FakeCluster();
+  cluster.leases.set(0x99n, 30);
+  cluster.put("a", "1", 0x99n);
+  cluster.fail("LeaseKeepAlive", Errors.NoLeader, { isDone: false });
+  assert.equal(await cluster.store().touch("a"), 30);
+});

@@ -19,7 +19,7 @@ import { Session } from "../session.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import { anySignal, type ManyOptions, type RequestOptions, Scope, show } from "./scope.ts";
 import type { Store } from "./store.ts";
-import { wholeSeconds } from "./ttl.ts";
+import { giveBack, wholeSeconds } from "./ttl.ts";
 
 /** Creates a store. Passed as a parameter, because importing the store here would be circular. */
 export type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
@@ -57,6 +57,7 @@ export class Held<Value = string, Input = Value> {
   /** @throws EtcdError `LockLost` when the lease has expired or may have expired */
   readonly throwIfLost: () => void;
   readonly #session: Session;
+  readonly #release: () => Promise<void>;
 
   constructor(
     scope: Scope<Value, Input>,
@@ -66,6 +67,7 @@ export class Held<Value = string, Input = Value> {
   ) {
     this.token = candidate.revision;
     this.#session = session;
+    this.#release = () => giveBack(scope, "release", name, session);
     const lostError = () => new EtcdError("LockLost", `${show(name)} is no longer held`);
     const lost = new AbortController();
     this.signal = lost.signal;
@@ -91,7 +93,7 @@ export class Held<Value = string, Input = Value> {
       throw isAbort ? this.signal.reason : error;
     } finally {
       // If the cluster cannot be reached, the lease expires by itself.
-      await this.#session.close().catch(() => {});
+      await this.#release().catch(() => {});
     }
   }
 }
@@ -108,8 +110,7 @@ export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
     name: string,
   ) {
     super(scope, makeStore, turn, name);
-    this.release = () =>
-      scope.call("release", name, "write", undefined, () => turn.session.close());
+    this.release = () => giveBack(scope, "release", name, turn.session);
   }
 
   /**
@@ -205,29 +206,34 @@ export async function* observe<Value>(
   const signal = anySignal(options?.signal, scope.options.defaults.signal);
   const begin = () => observeElection({ caller }, prefix + name, { ...PATIENT, signal });
   let leaders = begin();
-  for (;;) {
-    let next: IteratorResult<First, void>;
-    try {
-      next = await scope.call("observe", name, "read", options, () => leaders.next());
-    } catch (error) {
-      if (!isOutage(error)) throw error;
-      await scope.pause(RETRY_MS);
-      leaders = begin();
-      continue;
+  try {
+    for (;;) {
+      let next: IteratorResult<First, void>;
+      try {
+        next = await scope.call("observe", name, "read", options, () => leaders.next());
+      } catch (error) {
+        if (!isOutage(error)) throw error;
+        await scope.pause(RETRY_MS);
+        leaders = begin();
+        continue;
+      }
+      if (next.done === true) {
+        signal?.throwIfAborted();
+        return;
+      }
+      const { kv } = next.value;
+      let value: Value;
+      try {
+        value = scope.decode(kv.key, kv.value, kv.modRevision);
+      } catch (error) {
+        scope.tolerate(error, kv, options);
+        continue;
+      }
+      yield value;
     }
-    if (next.done === true) {
-      signal?.throwIfAborted();
-      return;
-    }
-    const { kv } = next.value;
-    let value: Value;
-    try {
-      value = scope.decode(kv.key, kv.value, kv.modRevision);
-    } catch (error) {
-      scope.tolerate(error, kv, options);
-      continue;
-    }
-    yield value;
+  } finally {
+    // Its watch would keep the process alive.
+    await leaders.return();
   }
 }
 

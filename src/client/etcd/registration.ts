@@ -9,7 +9,7 @@ import { Session } from "../session.ts";
 import { binary, nothing } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { type Key, leaseText, type RequestOptions, Scope, show, TIMEOUT_MS } from "./scope.ts";
-import { wholeSeconds } from "./ttl.ts";
+import { giveBack, wholeSeconds } from "./ttl.ts";
 import { Watching } from "./watching.ts";
 import { Writes } from "./writes.ts";
 
@@ -99,7 +99,7 @@ export class Registration<Input = string> {
     const session = this.#session;
     this.#session = undefined;
     if (session === undefined) return;
-    await this.#scope.call("unregister", this.#key, "write", undefined, () => session.close());
+    await giveBack(this.#scope, "unregister", this.#key, session);
   }
 
   [Symbol.asyncDispose](): Promise<void> {

@@ -4,10 +4,11 @@
 import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import { isError } from "../../wire/status.ts";
+import { within } from "../balancer.ts";
 import { Lease } from "../lease.ts";
 import { Session } from "../session.ts";
 import type { HoldOptions } from "./holding.ts";
-import { type Key, leaseText, type RequestOptions, type Scope } from "./scope.ts";
+import { type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
 
 /** Default time to live of a `SharedLease`. */
 const TTL_SECONDS = 15;
@@ -16,6 +17,22 @@ const TTL_SECONDS = 15;
 export function wholeSeconds(ttlSeconds: number): number {
   if (ttlSeconds > 0) return Math.ceil(ttlSeconds);
   throw new RangeError(`ttlSeconds must be greater than 0, not ${ttlSeconds}`);
+}
+
+/**
+ * Ends a session, and waits for that no longer than a call may take; the revocation then goes on.
+ * It ignores the store's signal, or a program that stops would keep its locks. @throws EtcdError
+ */
+export function giveBack(
+  { options }: Scope<unknown, never>,
+  verb: string,
+  name: Key,
+  session: Session,
+): Promise<void> {
+  const scope = new Scope({ ...options, defaults: { timeoutMs: options.defaults.timeoutMs } });
+  return scope.call(verb, name, "write", undefined, ({ timeoutMs = Number.POSITIVE_INFINITY }) =>
+    within(options.caller.clock, session.close(), timeoutMs, undefined),
+  );
 }
 
 /** See `Store.ttl` and `Store.touch`. */
@@ -60,7 +77,7 @@ export class SharedLease {
   private constructor(scope: Scope<unknown, never>, session: Session) {
     this.id = leaseText(session.lease);
     this.signal = session.signal;
-    this.close = () => scope.call("lease", this.id, "write", undefined, () => session.close());
+    this.close = () => giveBack(scope, "lease", this.id, session);
   }
 
   /** See `Store.lease`. */
