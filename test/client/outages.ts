@@ -16,18 +16,25 @@ import { freePort } from "../ports.ts";
 import { atIntervals, until } from "../until.ts";
 
 const MEMBERS = 3;
-const TICK_MS = 200;
-/** How long a lock or a leadership is held, and the pause between the calls of a loop. */
+/**
+ * How long a lock or a leadership is held, and the pause between the calls of a loop. It is part of
+ * each silence that is measured.
+ */
 const WORK_MS = 50;
 const START_MS = 60_000;
+/** The part that shows what the cluster can do, whatever the program's network does. */
+export const DIRECT_PUT = "direct put";
 
 interface Outage {
   readonly name: string;
+  /** True if not even a new connection reaches a member. */
+  readonly leavesNoMember?: boolean;
   readonly strike: (world: OutageWorld) => Promise<void> | void;
 }
 
 const linkTo = (name: string, fault: LinkFault, count: number): Outage => ({
   name: `${fault}: ${name}`,
+  leavesNoMember: count === MEMBERS && fault !== "half-open",
   strike: ({ links }) => {
     for (const link of links.slice(0, count)) link.fail(fault);
   },
@@ -201,7 +208,7 @@ export class OutageWorld {
     }
     this.#follow("observe", election.observe());
     await etcd.register("registered", "here", { ttlSeconds: 6 });
-    this.#repeat("registration", TICK_MS, async () => {
+    this.#repeat("registration", WORK_MS, async () => {
       const found = await this.#directly((one) => one.get("registered"));
       if (found !== "here") throw new Error("absent");
     });
@@ -216,13 +223,13 @@ export class OutageWorld {
 
   /** Writes something for the others to see, without waiting for writes that may be lost. */
   async #tick(): Promise<void> {
-    const part = this.#part("direct put");
+    const part = this.#part(DIRECT_PUT);
     for (let n = 0; !this.#isOver; n++) {
       void this.#directly((one) => one.put("ticks/t", `${n}`)).then(
         () => part.mark(),
         (error: AggregateError) => part.fail(error.errors[0]),
       );
-      await sleep(TICK_MS);
+      await sleep(WORK_MS);
     }
   }
 
