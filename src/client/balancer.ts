@@ -176,13 +176,13 @@ export async function within<Result>(
   clock: Clock,
   promise: Promise<Result>,
   timeoutMs: number,
-  signal: AbortSignal | undefined,
+  signal?: AbortSignal,
 ): Promise<Result> {
   let timer: Timer | undefined;
   let cancel = (): void => {};
   const stopped = new Promise<never>((_, reject) => {
     cancel = () => reject(CONTEXT_CANCELED);
-    if (signal?.aborted === true) cancel();
+    if (signal?.aborted) cancel();
     else if (signal !== undefined) onAbort(signal, cancel);
     if (timeoutMs < Number.POSITIVE_INFINITY) {
       timer = clock.after(timeoutMs, () => reject(CONTEXT_DEADLINE_EXCEEDED));

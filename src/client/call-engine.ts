@@ -222,7 +222,7 @@ export class CallEngine {
   async #finish(): Promise<void> {
     this.#closing.abort();
     this.#balancer.refuse();
-    await within(this.clock, this.#finishCalls(), CLOSE_MS, undefined).catch(() => {});
+    await within(this.clock, this.#finishCalls(), CLOSE_MS).catch(() => {});
     this.close();
   }
 
@@ -289,7 +289,7 @@ export class CallEngine {
     const endMs = this.#endMs(options);
     const isRepeatable = method.effect === "read" || options.isRepeatable === true;
     // A write may be lost with the leader to which its member has passed it on.
-    let attemptMs = options.isRepeatable === true ? ATTEMPT_MS : Number.POSITIVE_INFINITY;
+    let attemptMs = options.isRepeatable ? ATTEMPT_MS : Number.POSITIVE_INFINITY;
     let renewals = 0;
     for (let attempt = 0; ; attempt++) {
       let route: Route | undefined;

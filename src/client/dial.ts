@@ -93,7 +93,7 @@ export function dial(options: ClientOptions): CallEngine {
 /** Creates a caller that may lack TLS. @throws TypeError if an endpoint needs it then */
 export function dialWith(load: LoadTls | undefined, options: ClientOptions): CallEngine {
   // Like etcd's clients, ignore a name without a password and call without a user.
-  const hasUser = (options.username ?? "") !== "" && (options.password ?? "") !== "";
+  const hasUser = options.username && options.password;
   const connect = (text: string): Connection => {
     const endpoint = parseEndpoint(text);
     const connection = connectTo(endpoint, options, load);
@@ -145,7 +145,7 @@ function tcpAddress(authority: string): Address {
     return { kind: "bad", reason: `dial tcp: address ${match[3]}: invalid port` };
   }
   // An endpoint without a host means this machine, as in other clients.
-  return { kind: "tcp", host: host === "" ? "localhost" : host, port };
+  return { kind: "tcp", host: host || "localhost", port };
 }
 
 export function parseEndpoint(text: string): Endpoint {

@@ -81,7 +81,7 @@ function makeCaller(
   const { username, password, token, log } = options;
   const connectTimeoutMs = options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS;
   if (list.length === 0) throw new EtcdError("Unavailable", "connect needs an endpoint");
-  if ((username ?? "") !== "" && (password ?? "") === "") {
+  if (username && !password) {
     throw new EtcdError("InvalidArgument", "connect has a username, but no password");
   }
   return dialWith(loadTls, {

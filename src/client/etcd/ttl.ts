@@ -31,7 +31,7 @@ export function giveBack(
 ): Promise<void> {
   const scope = new Scope({ ...options, defaults: { timeoutMs: options.defaults.timeoutMs } });
   return scope.call(verb, name, "write", undefined, ({ timeoutMs = Number.POSITIVE_INFINITY }) =>
-    within(options.caller.clock, session.close(), timeoutMs, undefined),
+    within(options.caller.clock, session.close(), timeoutMs),
   );
 }
 
