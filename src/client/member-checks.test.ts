@@ -130,3 +130,13 @@ test("calls leave members that all fall silent at once within two election timeo
   const tookMs = clock.monotonicMs() - beganMs;
   assert.ok(tookMs < 2000, `${tookMs} ms`);
 });
+
+test("a call that can move does not stay on a connection that its member has retired", async () => {
+  const retiring = member(fine, () => never);
+  const read = connect(retiring, member(fine, found)).range({ key });
+  while (retiring.calls.length < 2) await new Promise(setImmediate);
+  // After GOAWAY the questions go over the next connection, perhaps to another member.
+  retiring.become("failed");
+  retiring.become("ready");
+  assert.equal((await read).count, 1);
+});

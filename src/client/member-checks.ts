@@ -43,6 +43,7 @@ const GRACE_MS = 250;
 const GRACE_ALONE_MS = 5_000;
 
 const SILENT = new RpcError(Code.Unavailable, "the member does not respond");
+const RETIRED = new RpcError(Code.Unavailable, "the server is going away");
 const LEADER_REQUIRED = { hasleader: "true" };
 
 /** What is known of the member behind a connection. */
@@ -96,9 +97,23 @@ export class MemberChecks {
   }
 
   #healthOf(route: Route): Health {
-    const health = this.#healths.get(route) ?? new Health();
-    this.#healths.set(route, health);
+    let health = this.#healths.get(route);
+    if (health === undefined) {
+      health = new Health();
+      this.#healths.set(route, health);
+      route.connection.onChange(() => this.#leaveRetired(route));
+    }
     return health;
+  }
+
+  /**
+   * Moves the calls of a connection that takes no new ones, as after GOAWAY. No question reaches
+   * their member any more, and a watch would make a member that stops wait for its end.
+   */
+  #leaveRetired({ connection, calls }: Route): void {
+    if (connection.state !== "failed" || calls.size === 0) return;
+    const movable = new Set([...calls].filter(({ isMovable }) => isMovable));
+    this.#clock.after(GRACE_MS, () => end(movable, RETIRED)).unref?.();
   }
 
   /** Asks the member if its last question is `pauseMs` old, or looks whether it is silent. */
