@@ -15,7 +15,9 @@ import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED } from "../../src/net/grpc/
 import { Errors } from "../../src/wire/errors.ts";
 import { EventType, type KeyValue, newKeyValue } from "../../src/wire/generated/messages/kv.ts";
 import {
+  decodePutRequest,
   decodeRangeRequest,
+  encodePutResponse,
   encodeRangeResponse,
   type RangeRequest,
   type RangeResponseInit,
@@ -181,6 +183,11 @@ export class FakeCluster {
   #act(name: string, message: Uint8Array): Uint8Array {
     if (name === "Range") return encodeRangeResponse(this.#range(decodeRangeRequest(message)));
     if (name === "Txn") return this.#txn(message);
+    if (name === "Put") {
+      const { key, value, lease } = decodePutRequest(message);
+      this.put(text(key), text(value), lease);
+      return encodePutResponse({ header: { revision: this.revision } });
+    }
     if (name === "LeaseGrant") {
       const { ttl } = decodeLeaseGrantRequest(message);
       this.leases.set(this.#nextLease, ttl);

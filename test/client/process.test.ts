@@ -67,6 +67,12 @@ test("a program that has left its loop over the leaders ends", () => {
   assert.equal(status, 0);
 });
 
+test("a client with a password waits for a member for as long as it is told to", async () => {
+  // This is longer than the timeout of a call, which would say DeadlineExceeded.
+  const options = { username: "a", password: "b", connectTimeoutMs: 10_100 };
+  await assert.rejects(connect(`127.0.0.1:${await freePort()}`, options), { code: "Unavailable" });
+});
+
 test("an error in a listener is an uncaught exception, and the mirror continues", () => {
   const { stdout, stderr } = run(`
     process.on("uncaughtException", ({ message }) => console.log(message));

@@ -87,8 +87,8 @@ function makeCaller(
   return dialWith(loadTls, {
     ...{ endpoints: list, tls: tlsOf(options), username, password, token, connectTimeoutMs },
     checksMembers: true,
-    // A login may have to wait for an election, like every other call.
-    dialTimeoutMs: TIMEOUT_MS,
+    // A login may have to wait for a member, and then for an election like every other call.
+    dialTimeoutMs: connectTimeoutMs + TIMEOUT_MS,
     onFailure: ({ method, attempt, error }) =>
       log?.warn("a request has failed", { method, attempt, error: error.message }),
     onState: ({ text }, state, reason) => {

@@ -67,3 +67,11 @@ test("a key is touched although the first member fails", async () => {
   cluster.fail("LeaseKeepAlive", Errors.NoLeader, { isDone: false });
   assert.equal(await cluster.store().touch("a"), 30);
 });
+
+test("a registered key comes back after a delete, although its watch has failed before", async () => {
+  const cluster = new FakeCluster();
+  cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
+  await using _registration = await cluster.store().register("r", "1");
+  cluster.delete("r");
+  await cluster.until(() => cluster.value("r") === "1");
+});

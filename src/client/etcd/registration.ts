@@ -22,6 +22,8 @@ const TTL_SECONDS = 15;
 
 /** Pause between attempts to register again. */
 const RETRY_MS = 1_000;
+/** Pause after a watch has failed. It is long, because a user may be allowed only to write. */
+const WATCH_AGAIN_MS = 5_000;
 /** How often an update looks whether the key is registered again. */
 const UPDATE_PAUSE_MS = 50;
 
@@ -111,7 +113,7 @@ export class Registration<Input = string> {
     let isKept = true;
     while (isKept && this.#session !== undefined) {
       const session = this.#session;
-      const isLost = await Promise.race([session.lost.then(() => true), this.#deleted()]);
+      const isLost = await Promise.race([session.lost.then(() => true), this.#deleted(session)]);
       this.#watching?.close();
       if (caller.closed.aborted || this.#closing.signal.aborted) return;
       if (!isLost && (await this.#restore(session))) continue;
@@ -122,19 +124,24 @@ export class Registration<Input = string> {
     }
   }
 
-  /** Resolves with false when the key has been deleted. */
-  async #deleted(): Promise<false> {
+  /** Resolves with false when the key has been deleted, or the session has ended. */
+  async #deleted(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
     const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
-    try {
-      this.#watching = new Watching(scope, range, show(this.#key), options);
-      for await (const { type } of this.#watching) if (type === "delete") return false;
-    } catch (error) {
-      if (isEtcdError(error, "Compacted")) return false;
+    while (!session.signal.aborted) {
+      try {
+        this.#watching = new Watching(scope, range, show(this.#key), options);
+        for await (const { type } of this.#watching) if (type === "delete") return false;
+      } catch (error) {
+        if (isEtcdError(error, "Compacted")) return false;
+      }
+      // The login or the permission to read may come back.
+      await new Promise<void>((resolve) => {
+        session.caller.clock.after(WATCH_AGAIN_MS, resolve).unref?.();
+      });
     }
-    // The watch was closed, or the user may not read the key.
-    return new Promise(() => {});
+    return false;
   }
 
   /** Writes the deleted key again; returns false if it was deleted because its lease has ended. */
