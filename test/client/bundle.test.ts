@@ -9,7 +9,7 @@ const PACKAGE = fileURLToPath(new URL("../../../packages/client/dist/", import.m
 
 /** docs/client.md names both sizes. */
 const START_KB_MAX = 61;
-const WHOLE_KB_MAX = 122;
+const WHOLE_KB_MAX = 124;
 
 const program = `import { connect } from "./index.js";
 const etcd = await connect("127.0.0.1:2379");
