@@ -33,6 +33,8 @@ export class Progress {
   recentActive = false;
   /** How many checks of the quorum in a row have found the member silent. */
   silentChecks = 0;
+  /** The leader's ticks since the member has answered last. */
+  silentTicks = 0;
   /** True from the start of a snapshot until the member has all entries behind it. */
   isRestoring = false;
   /** Probe: a message with entries is unanswered. Replicate: the window is full. */
@@ -56,6 +58,7 @@ export class Progress {
     this.next = next;
     this.recentActive = false;
     this.silentChecks = 0;
+    this.silentTicks = 0;
     this.isRestoring = false;
     this.sentCommit = 0;
     this.awaited = 0;
@@ -80,6 +83,12 @@ export class Progress {
     this.pendingSnapshot = index;
     this.next = index + 1;
     this.sentCommit = index;
+  }
+
+  /** Records that the member has answered. */
+  heard(): void {
+    this.recentActive = true;
+    this.silentTicks = 0;
   }
 
   /** Records at the end of an election timeout whether the member was heard in it. */

@@ -73,10 +73,8 @@ export function canPropose(core: Core): boolean {
  * until they give their leader up.
  */
 export function hearsLeader(core: Core): boolean {
-  const { role, electionElapsed, options, tracker } = core;
-  if (role !== "leader") return hasLeader(core);
-  // Since its last check, which forgets who has answered, a leader has sent several heartbeats.
-  return electionElapsed < options.electionTicks / 2 || tracker.isQuorumActive();
+  if (core.role !== "leader") return hasLeader(core);
+  return core.tracker.hearsQuorum(core.options.electionTicks);
 }
 
 /**

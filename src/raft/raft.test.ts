@@ -250,3 +250,15 @@ test("the log in memory is compacted only up to a snapshot of applied entries", 
   assert.deepEqual([raft.firstIndex, raft.lastIndex, raft.applied], [7, 10, 10]);
   assert.deepEqual([raft.termAt(5), raft.termAt(6), raft.termAt(11)], [-1, 1, -1]);
 });
+
+test("a leader hears its quorum for one election timeout after the last response", () => {
+  for (let lastTick = 0; lastTick < 10; lastTick++) {
+    const raft = leaderOf(1n, 2n, 3n);
+    for (let tick = 0; tick < lastTick; tick++) raft.tick();
+    const type = MessageType.MsgHeartbeatResp;
+    raft.step({ ...newMessage(), type, from: 2n, to: 1n, term: raft.term });
+    let ticks = 0;
+    for (; raft.hearsLeader; ticks++) raft.tick();
+    assert.equal(ticks, 10, `after a response at tick ${lastTick}`);
+  }
+});

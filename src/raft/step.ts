@@ -433,6 +433,7 @@ function reset(core: Core, term: number): void {
 export function tickLeader(core: Core): void {
   core.heartbeatElapsed++;
   core.electionElapsed++;
+  for (const member of core.tracker.members) if (member !== core.tracker.self) member.silentTicks++;
   if (core.electionElapsed >= core.options.electionTicks) {
     core.electionElapsed = 0;
     if (core.options.checkQuorum) checkQuorum(core);
@@ -460,7 +461,7 @@ function checkQuorum(core: Core): void {
 }
 
 function handleAppendResponse(core: Core, member: Progress, message: Message): void {
-  member.recentActive = true;
+  member.heard();
   if (message.reject) {
     handleRejection(core, member, message);
   } else if (message.index <= core.log.last) {
@@ -499,7 +500,7 @@ function handleAcknowledgement(core: Core, member: Progress, index: number): voi
 }
 
 function handleHeartbeatResponse(core: Core, member: Progress, message: Message): void {
-  member.recentActive = true;
+  member.heard();
   member.paused = false;
   // The member lacks entries, or a message was lost. An append, possibly an empty one, finds out.
   if (member.match < core.log.last || member.state === "probe") sendAppend(core, member, true);

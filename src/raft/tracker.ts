@@ -119,6 +119,11 @@ export class Tracker {
     return this.#ballot(({ recentActive }) => recentActive) === "won";
   }
 
+  /** Reports whether a quorum has answered within the last `ticks`. */
+  hearsQuorum(ticks: number): boolean {
+    return this.#ballot(({ silentTicks }) => silentTicks < ticks) === "won";
+  }
+
   /** Records a member's vote. Only its first response counts. */
   recordVote(id: bigint, granted: boolean): void {
     if (!this.#votes.has(id)) this.#votes.set(id, granted);
