@@ -15,7 +15,7 @@ import type { RpcError } from "../wire/status.ts";
 import type { MemberChecks } from "./member-checks.ts";
 
 /** Pause before members are asked for the first time. */
-const CHECK_MS = 500;
+const CHECK_MS = 300;
 
 /** Calls at a member that the client no longer uses have this long to end. */
 const LEAVE_MS = 10_000;

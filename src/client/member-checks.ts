@@ -2,7 +2,7 @@
 //
 // A connection may work although the member behind it is of no use: it is cut off from its peers,
 // or the network has swallowed what it said. Calls would wait there for their deadlines, and
-// watches for ever. So twice a second the client asks all members whether they have a
+// watches for ever. So three times a second the client asks all members whether they have a
 // leader, and looks for a better one if not:
 //
 //   useful ── no leader, or no response within a second ──► useless: new calls avoid it, and once
@@ -10,7 +10,7 @@
 //     └──────────────────── has a leader ◄──────────────────┘ open ones that may move go there
 //
 // The times add up to less than two election timeouts of one second. The next question comes within
-// 0.5 s. After 1 s the member is silent, or says that it hears no leader. Reads and watches move
+// 0.3 s. After 1 s the member is silent, or says that it hears no leader. Reads and watches move
 // then, and other writes fail 0.25 s later.
 
 import type { Clock } from "../io/io.ts";
@@ -24,7 +24,7 @@ import type { Route } from "./balancer.ts";
 /** How often to look for questions that are due or overdue. */
 const LOOK_MS = 100;
 /** How often members are asked. A question costs a member some 20 µs. */
-const CHECK_MS = 500;
+const CHECK_MS = 300;
 /** How often members are asked while one of them is useless: another may soon have a leader. */
 const CHECK_AGAIN_MS = 200;
 /** A member that does not answer for this long is useless. Pauses of a healthy one are shorter. */
