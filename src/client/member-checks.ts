@@ -92,8 +92,8 @@ export class MemberChecks {
   get uselessMs(): number {
     const known = this.#routes.filter(({ isReady, fault }) => isReady || fault);
     if (known.length === 0 || known.some(({ fault }) => !fault)) return 0;
-    const faultsMs = known.map((route) => this.#healthOf(route).faultMs);
-    return this.#clock.monotonicMs() - Math.max(...faultsMs);
+    const lastMs = known.reduce((ms, route) => Math.max(ms, this.#healthOf(route).faultMs), 0);
+    return this.#clock.monotonicMs() - lastMs;
   }
 
   #healthOf(route: Route): Health {

@@ -5,7 +5,7 @@
 //
 // The story fails if a part has ended or does not go on after the fault, or if a time is above two
 // election timeouts. While no member can be reached, that time is the one until the client reports
-// it. An election may itself take two timeouts, so a part may be silent for a little longer than the
+// it. An election may itself take two timeouts, so a part may be silent a little longer than the
 // cluster. "stall" is the longest pause of this process: it is large on a machine that is too busy.
 //
 //   npm run story -- outages [SECONDS] [NAME] [ETCD]
