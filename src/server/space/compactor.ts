@@ -28,7 +28,7 @@ const PAUSE_FACTOR = 8;
  * writers outrun it.
  */
 const AWAITED_PAUSE_FACTOR = 1;
-/** Writers outrun a compaction if they add this share of the quota to a half full store meanwhile. */
+/** Writers outrun a compaction if they add this share of the quota to a half full store. */
 const OUTRUN_SHARE = 1 / 32;
 /**
  * Maximum pause after a slice: one that was slow because the machine is busy must not stall the
