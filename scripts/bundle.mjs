@@ -184,6 +184,8 @@ export async function bundleStandalone(root, outdir) {
   const result = await build({
     ...COMMON_JS,
     outdir,
+    // Bun would replace `__filename` with the path on this machine.
+    banner: { js: COMMON_JS.banner.js.replace("__filename", "process.execPath") },
     entryPoints: [
       { in: join(dist, "src/cmd/standalone/etcd.js"), out: "etcd" },
       { in: join(dist, "src/cmd/standalone/etcdctl.js"), out: "etcdctl" },

@@ -8,9 +8,9 @@
 // The first two are there for arm64, too. `--programs DIRECTORY` only makes the three programs for
 // this machine.
 //
-// Each program is one file with its runtime. The server has Node, in which it is tested; etcdutl is
-// the same file. etcdctl has Bun, because it then starts in a tenth of Node's time, and scripts and
-// probes call it by the thousand. scripts/release/package-lock.json pins the runtimes, and npm
+// Each program is one file with its runtime. The server has Node, in which it is tested. etcdctl has
+// Bun, because it then starts in a tenth of Node's time, and scripts and probes call it by the
+// thousand; etcdutl is the same file. scripts/release/package-lock.json pins the runtimes, and npm
 // fetches them into a cache outside the checkout.
 import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
@@ -89,14 +89,28 @@ function makePrograms(processor, bundles, folder) {
   }
   mkdirSync(folder, { recursive: true });
   makeServer(processor, bundles, join(folder, "etcd"));
+  makeTools(processor, bundles, join(folder, "etcdctl"));
   rmSync(join(folder, "etcdutl"), { force: true });
-  linkSync(join(folder, "etcd"), join(folder, "etcdutl"));
+  linkSync(join(folder, "etcdctl"), join(folder, "etcdutl"));
+  for (const name of ["etcd", "etcdctl"]) {
+    // Such a program would look for packages there, in a folder that another user may own.
+    if (readFileSync(join(folder, name)).includes(bundles)) {
+      throw new Error(`${name} contains the path of this checkout`);
+    }
+  }
+}
+
+/** Puts the tools' bundle, and the addon with which they lock files, into a copy of Bun. */
+function makeTools(processor, bundles, target) {
   const options = ["--compile", "--minify", "--bytecode", "--format=cjs", "--external=koffi"];
+  copyFileSync(part(processor, "addon"), join(bundles, "koffi.node.bin"));
+  const files = ["--asset-naming=[name].[ext]", "./etcdctl.cjs", "./koffi.node.bin"];
   // Files in the working directory must not change what the program does.
   options.push("--no-compile-autoload-dotenv", "--no-compile-autoload-bunfig");
   options.push(`--compile-executable-path=${part(processor, "client")}`);
-  const output = `--outfile=${join(folder, "etcdctl")}`;
-  run(part(OWN, "client"), ["build", ...options, "./etcdctl.cjs", output], { cwd: bundles });
+  run(part(OWN, "client"), ["build", ...options, ...files, `--outfile=${target}`], {
+    cwd: bundles,
+  });
 }
 
 /** Puts the server's bundle and its other files into a copy of Node. */

@@ -1,18 +1,23 @@
-// Files inside the released server, which is one file with its runtime (scripts/release.mjs).
+// Files inside a released program, which is one file with its runtime (scripts/release.mjs).
 
-import { closeSync, openSync, unlinkSync, writeFileSync } from "node:fs";
+import { closeSync, openSync, readFileSync, unlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
 type Sea = typeof import("node:sea");
 
-/** Reports whether this program is one file with its runtime. Bun and Deno lack the module. */
+/** The folder in which a program that Bun has compiled finds its own files. */
+const BUN_FOLDER = "/$bunfs/root/";
+
+/** Reports whether this program is one file with Node. Bun and Deno lack the module. */
 export function isOneFile(): boolean {
   return (process.getBuiltinModule("node:sea") as Sea | undefined)?.isSea() === true;
 }
 
 /** Returns the content, or undefined when the program runs from its files. */
 export function embeddedFile(name: string): Uint8Array | undefined {
+  // Bun would take a file that ends with ".node" for a module.
+  if (process.argv[1]?.startsWith(BUN_FOLDER)) return readFileSync(`${BUN_FOLDER}${name}.bin`);
   if (!isOneFile()) return undefined;
   return new Uint8Array(process.getBuiltinModule("node:sea").getRawAsset(name) as ArrayBuffer);
 }

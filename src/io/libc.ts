@@ -3,7 +3,7 @@
 // not wait for the disk (node-disk.ts).
 //
 // The package is an optional dependency with prebuilt binaries. It is loaded at the first call,
-// which takes some milliseconds. Each caller must handle its absence. The released server contains
+// which takes some milliseconds. Each caller must handle its absence. The released programs contain
 // the package's native half, which is all that we use.
 
 import { createRequire } from "node:module";

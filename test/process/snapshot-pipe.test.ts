@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import {
   existsSync,
+  mkdirSync,
   mkdtempSync,
   readFileSync,
   rmSync,
@@ -17,7 +18,7 @@ import { after, before, test } from "node:test";
 import { bytes } from "../../src/client/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
 import { freePorts } from "../ports.ts";
-import { programPath } from "../programs.ts";
+import { programPath, programWords } from "../programs.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-pipe-"));
 let member: MemberProcess;
@@ -85,4 +86,17 @@ test("two saves to the same file at a time do not disturb each other", async () 
   const second = await shell("$save night.db && $utl snapshot status night.db");
   assert.match(second.out, /^[0-9a-f]+, 2, 1, /m, second.err);
   assert.equal(existsSync(part), false, "a save that was killed leaves its file only until then");
+});
+
+test("both tools restore without the program flock, and load no code from the working directory", async () => {
+  const planted = join(root, "node_modules", "koffi");
+  mkdirSync(planted, { recursive: true });
+  writeFileSync(join(planted, "index.js"), "process.exit(99);");
+  assert.equal((await shell("$save alone.db")).code, 0);
+  for (const name of ["etcdctl", "etcdutl"] as const) {
+    const tool = `PATH=/nowhere ${programWords(name).join(" ")}`;
+    const restore = `${tool} snapshot restore alone.db --data-dir ${name}.etcd`;
+    const { code, err } = await shell(`${restore} && ${tool} defrag --data-dir ${name}.etcd`);
+    assert.equal(code, 0, err);
+  }
 });

@@ -216,6 +216,13 @@ async function asContainer(): Promise<void> {
     inside("etcdctl", "endpoint", "health", "-w", "json").includes("true");
   await until(isHealthy, { ...atIntervals, what: "a healthy container" });
   assert.equal(inside("etcdctl", "put", "a", "1"), "OK\n");
+  // The image has no shell and no program flock, and the tools must lock files all the same.
+  inside("etcdctl", "snapshot", "save", "/var/lib/etcd/a.db");
+  for (const tool of ["etcdctl", "etcdutl"]) {
+    const folder = `--data-dir=/var/lib/etcd/${tool}`;
+    run("runc", "exec", name, tool, "snapshot", "restore", "/var/lib/etcd/a.db", folder);
+    run("runc", "exec", name, tool, "defrag", folder);
+  }
   run("runc", "kill", name, "TERM");
   assert.equal(await ended, 0);
   console.log("\nthe image runs with a read-only root, and stops when it is told to");

@@ -1,7 +1,7 @@
-// The entry of the released server. It is also etcdutl: by its name, or if that is its first word.
+// The entry of the released server. It is also etcdutl if that is its first word: the trial of a
+// backup must not depend on another file.
 
 import { readFileSync } from "node:fs";
-import { basename } from "node:path";
 import { isatty } from "node:tty";
 import { prepareRuntime, setTitle } from "./runtime.ts";
 
@@ -14,7 +14,7 @@ async function start(): Promise<void> {
   const isWord = process.argv[2] === ETCDUTL;
   if (isWord) process.argv.splice(2, 1);
   const words = process.argv.slice(2);
-  if (isWord || basename(process.argv0) === ETCDUTL) {
+  if (isWord) {
     const { hideSecrets, main } = await import("../etcdutl/main.ts");
     setTitle(ETCDUTL, hideSecrets(words));
     return main();

@@ -1,9 +1,18 @@
-// The entry of the released etcdctl.
+// The entry of the released etcdctl. Under the name etcdutl it is that program.
 
-import { hideSecrets, main, restoreArguments } from "../etcdctl/main.ts";
+import { basename } from "node:path";
+import { restoreArguments } from "../flags/byte-text.ts";
 import { prepareRuntime, setTitle } from "./runtime.ts";
 
-prepareRuntime();
-restoreArguments();
-setTitle("etcdctl", hideSecrets(process.argv.slice(2)));
-void main();
+async function start(): Promise<void> {
+  prepareRuntime();
+  // Names such as etcdutl-3.7 count, too.
+  const name = basename(process.argv0).includes("etcdutl") ? "etcdutl" : "etcdctl";
+  if (name === "etcdctl") restoreArguments();
+  const { hideSecrets, main } =
+    name === "etcdctl" ? await import("../etcdctl/main.ts") : await import("../etcdutl/main.ts");
+  setTitle(name, hideSecrets(process.argv.slice(2)));
+  return main();
+}
+
+void start();
