@@ -7,6 +7,8 @@ import {
   type Listing,
   listKeys,
   parentsOf,
+  searchKeys,
+  searchOf,
 } from "./key-tree.ts";
 
 /** Answers as a store with these keys would, and counts the reads. */
@@ -91,4 +93,27 @@ test("the name of a place in a queue ends with its lease", () => {
   assert.ok(!isPlaceInQueue("lock/1", "7587817042727751691"));
   assert.ok(isPlaceInQueue("lock/694d5765fc71500b"));
   assert.ok(!isPlaceInQueue("lock/1"));
+});
+
+test("a search finds each key with the text once, in parts of a limited size", async () => {
+  const names = range(12_000, (at) => `web/${at % 20 === 0 ? "Web" : "db"}-${at}`);
+  const store = storeOf([...names, "other/web"]);
+  const found: string[] = [];
+  let total = 0;
+  for (let from: string | undefined = "web/"; from !== undefined; ) {
+    const part = await searchKeys({ prefix: "web/", text: "wEb" }, from, store.read);
+    assert.ok(part.names.length <= LISTING_MAX && part.count <= 5000);
+    for (const name of part.names) found.push(name);
+    total += part.count;
+    from = part.next;
+  }
+  assert.deepEqual(found, names.filter((name) => name.includes("Web")).sort());
+  assert.equal(total, names.length);
+});
+
+test("a search stays in the deepest directory of the typed text that exists", async () => {
+  const { read } = storeOf(["/pods/shop/web-1"]);
+  assert.deepEqual(await searchOf("/pods/web", read), { prefix: "/pods/", text: "web" });
+  assert.deepEqual(await searchOf("/shop/web", read), { prefix: "/", text: "shop/web" });
+  assert.deepEqual(await searchOf("shop/", read), { prefix: "", text: "shop/" });
 });

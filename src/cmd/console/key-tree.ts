@@ -62,6 +62,55 @@ export async function listKeys<Found extends { readonly name: string }>(
   return { entries, next };
 }
 
+/** Keys per read of a search: the member needs a few milliseconds for them. */
+const SEARCH_KEYS = 5000;
+
+interface Searched {
+  readonly names: readonly string[];
+  /** How many keys were read. */
+  readonly count: number;
+  /** Where the search goes on; undefined at the end. */
+  readonly next: string | undefined;
+}
+
+/**
+ * Reads some keys below a prefix, and returns at most `LISTING_MAX` that contain a text behind the
+ * prefix, in upper or lower case. The store has no index for that, so a search reads all names.
+ */
+export async function searchKeys(
+  { prefix, text }: { readonly prefix: string; readonly text: string },
+  from: string,
+  read: ReadKeys<{ readonly name: string }>,
+): Promise<Searched> {
+  // Other bytes are parts of UTF-8, and have no case of their own.
+  const lower = (name: string): string => name.replace(/[A-Z]+/g, (run) => run.toLowerCase());
+  const wanted = lower(text);
+  const keys = await read(from, endOf(prefix), SEARCH_KEYS);
+  const names: string[] = [];
+  for (const [count, { name }] of keys.entries()) {
+    if (!lower(name).includes(wanted, prefix.length)) continue;
+    if (names.length === LISTING_MAX) return { names, count, next: name };
+    names.push(name);
+  }
+  const next = keys.length < SEARCH_KEYS ? undefined : `${keys.at(-1)!.name}\0`;
+  return { names, count: keys.length, next };
+}
+
+/**
+ * Returns where to search for what the user has typed, and for what: in the deepest directory of it
+ * that exists, for the rest.
+ */
+export async function searchOf(
+  typed: string,
+  read: ReadKeys<{ readonly name: string }>,
+): Promise<{ prefix: string; text: string }> {
+  for (const prefix of parentsOf(typed).reverse()) {
+    const keys = await read(prefix, endOf(prefix), 1);
+    if (keys.length > 0) return { prefix, text: typed.slice(prefix.length) };
+  }
+  return { prefix: "", text: typed };
+}
+
 /** Returns the first key behind all keys with a prefix. "\0" stands for the end of the store. */
 export function endOf(prefix: string): string {
   const own = prefix.replace(/\xff+$/, "");

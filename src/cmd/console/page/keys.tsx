@@ -9,6 +9,8 @@ import {
   type Listing,
   listKeys,
   parentsOf,
+  searchKeys,
+  searchOf,
 } from "../key-tree.ts";
 import { keyText, typedKey } from "../value-text.ts";
 import { KeyView } from "./key-view.tsx";
@@ -79,8 +81,8 @@ function Search({ name }: { readonly name: string }) {
       ref={input}
       class="search code"
       type="search"
-      placeholder="Beginning of a key"
-      aria-label="Show the keys that begin with"
+      placeholder="A key, or a part of its name"
+      aria-label="Search keys"
       title="Press / to search"
       spellcheck={false}
       autocomplete="off"
@@ -106,6 +108,7 @@ function Directory(props: { readonly prefix: string; readonly current: string | 
   const { prefix, current } = props;
   const [listed, setListed] = useState<Listed>();
   const [failure, setFailure] = useState<Failure>();
+  const [searched, setSearched] = useState<string>();
   const sizes = useSizes(prefix);
   const latest = useRef(prefix);
   latest.current = prefix;
@@ -141,8 +144,10 @@ function Directory(props: { readonly prefix: string; readonly current: string | 
   if (listed === undefined) return <Empty>Loading …</Empty>;
   const { entries, next } = listed;
   const shared = listed.prefix.lastIndexOf("/") + 1;
+  if (searched === listed.prefix) return <Matches key={searched} typed={searched} />;
   if (entries.length === 0) {
-    return <Empty>{prefix === "" ? "The store is empty." : "No key begins like this."}</Empty>;
+    if (listed.prefix === "") return <Empty>The store is empty.</Empty>;
+    return <Matches key={listed.prefix} typed={listed.prefix} />;
   }
   // Of many small directories the member only knows the sum.
   const hasSizes = entries.every(({ name, found }) => found !== undefined || sizes?.has(name));
@@ -166,6 +171,75 @@ function Directory(props: { readonly prefix: string; readonly current: string | 
       {next !== undefined && (
         <button type="button" class="quiet" onClick={() => load(next, entries)}>
           Show more
+        </button>
+      )}
+      {shared < listed.prefix.length && (
+        <button type="button" class="quiet" onClick={() => setSearched(listed.prefix)}>
+          Search inside names, too
+        </button>
+      )}
+    </div>
+  );
+}
+
+/** A search pauses after this many keys, so that a typing error does not read a huge store. */
+const SEARCHED_KEYS_MAX = 1_000_000;
+
+interface Matched {
+  readonly names: readonly string[];
+  readonly count: number;
+  readonly state: "running" | "paused" | "done";
+  readonly prefix?: string;
+  readonly next?: string | undefined;
+}
+
+/** Searches for a part of a name, as long as the user stays here. */
+function Matches({ typed }: { readonly typed: string }) {
+  const [matched, setMatched] = useState<Matched>({ names: [], count: 0, state: "running" });
+  const [failure, setFailure] = useState<Failure>();
+  const isShown = useRef(true);
+  const search = async (before: Matched): Promise<void> => {
+    const wanted = await searchOf(typed, readKeys);
+    let now: Matched = { next: wanted.prefix, ...before, state: "running" };
+    setMatched(now);
+    while (now.state === "running" && isShown.current) {
+      const { names, count, next } = await searchKeys(wanted, now.next!, readKeys);
+      const sums = { names: [...now.names, ...names], count: now.count + count };
+      const isEnough =
+        sums.names.length >= before.names.length + LISTING_MAX ||
+        sums.count > before.count + SEARCHED_KEYS_MAX;
+      const state = next === undefined ? "done" : isEnough ? "paused" : "running";
+      now = { ...sums, state, prefix: wanted.prefix, next };
+      setMatched(now);
+    }
+  };
+  useEffect(() => {
+    search(matched).catch(setFailure);
+    return () => {
+      isShown.current = false;
+    };
+  }, []);
+  if (failure !== undefined) return <Problem failure={failure} />;
+  const { names, count, state, prefix = "" } = matched;
+  return (
+    <div class="directory">
+      <p class="note" role="status">
+        {countText(names.length)} found in {state === "done" ? "all" : "the first"}{" "}
+        {countText(count)} names{prefix === "" ? "" : ` below ${keyText(prefix)}`}
+        {state === "running" ? " …" : "."}
+      </p>
+      <ul class="entries" onKeyDown={moveFocus}>
+        {names.map((name) => (
+          <li key={name}>
+            <a class="code" href={addressOf("keys/at", name)}>
+              {keyText(name.slice(prefix.length))}
+            </a>
+          </li>
+        ))}
+      </ul>
+      {state === "paused" && (
+        <button type="button" class="quiet" onClick={() => search(matched).catch(setFailure)}>
+          Search on
         </button>
       )}
     </div>
