@@ -51,7 +51,7 @@ export class Api {
       ...electionMethods(member, locks),
       ...maintenanceMethods(member),
       ...clusterMethods(member),
-      ...careMethods(member, this.limited),
+      ...careMethods(member, this.limited, this.guard),
       ...authMethods(member),
       ...healthMethods(member),
     ];

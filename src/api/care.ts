@@ -4,6 +4,7 @@
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
+import type { Reader } from "../server/care/health.ts";
 import { copyBytesOf } from "../server/care/policy.ts";
 import {
   findPatterns,
@@ -40,6 +41,7 @@ import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import { isClient, type LimitedCallers, type Restraint } from "./caller-limits.ts";
+import type { Guard } from "./guard.ts";
 import { runForCall } from "./run-for-call.ts";
 import { sendBytes, withoutFields } from "./send.ts";
 
@@ -62,7 +64,11 @@ const WRITERS_DEFAULT = 20;
 const LEASES_MAX = 20;
 const HOUR_MS = 3600_000;
 
-export function careMethods(member: CareMember, limited: LimitedCallers): [string, Method][] {
+export function careMethods(
+  member: CareMember,
+  limited: LimitedCallers,
+  guard: Guard,
+): [string, Method][] {
   return [
     [
       Paths.Care.Usage,
@@ -85,7 +91,7 @@ export function careMethods(member: CareMember, limited: LimitedCallers): [strin
     [Paths.Care.Forecast, withoutFields((call) => sendForecast(member, call))],
     [Paths.Care.Actions, withoutFields((call) => sendActions(member, call))],
     [Paths.Care.Quotas, withoutFields((call) => sendQuotas(member, call))],
-    [Paths.Care.Status, withoutFields((call) => sendStatus(member, call))],
+    [Paths.Care.Status, withoutFields((call) => sendStatus(member, call, guard.isJoining))],
     [
       Paths.Care.History,
       unary((call, bytes, start, end) => {
@@ -272,9 +278,13 @@ function sendQuotas(member: CareMember, call: UnaryCall): void {
   );
 }
 
-function sendStatus(member: CareMember, call: UnaryCall): void {
-  const isAdmin = member.auth.refuseNonAdminCall(call) === null;
-  member.health.look(isAdmin, (status) => {
+function readerOf({ auth }: CareMember, call: UnaryCall): Reader {
+  if (auth.refuseNonAdminCall(call) === null) return "admin";
+  return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "stranger";
+}
+
+function sendStatus(member: CareMember, call: UnaryCall, isJoining: boolean): void {
+  member.health.look(isJoining ? "stranger" : readerOf(member, call), (status) => {
     sendBytes(call, encodeCareStatusResponse({ header: member.headerAt(), ...status }));
   });
 }

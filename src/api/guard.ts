@@ -1,6 +1,6 @@
 // Checks that every call passes before its method runs: counts the client's API version, requires a
-// leader if the client asks for one, and rejects what a learner may not serve. Costs little for
-// calls without special metadata.
+// leader if the client asks for one, and rejects what a learner or a member that has not joined
+// yet may not serve. Costs little for calls without special metadata.
 
 import { Counter, Family } from "../base/metrics.ts";
 import type { Timer } from "../io/io.ts";
@@ -11,7 +11,7 @@ import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import type { Caller, Method, StreamCall, StreamHandler, UnaryCall } from "../wire/rpc.ts";
-import type { RpcError } from "../wire/status.ts";
+import { Code, RpcError } from "../wire/status.ts";
 import { failWith } from "./send.ts";
 
 /** What this needs of a member. */
@@ -43,7 +43,17 @@ const UNKNOWN_VERSION = "unknown";
  */
 const VERSIONS_MAX = 50;
 
+export const notJoined: RpcError = new RpcError(
+  Code.Unavailable,
+  "etcdserver: this member has not joined the others since its start, and tells only its status",
+);
+
 export class Guard {
+  /**
+   * True from the start of a member until it has joined its cluster. It may have been away for
+   * months, so its data, users and roles must not be used.
+   */
+  isJoining = false;
   readonly clientRequests: Family<Counter> = new Family(
     ["type", "client_api_version"],
     () => new Counter(),
@@ -70,7 +80,7 @@ export class Guard {
           kind: "unary",
           handle: (call, bytes, start, end) => {
             stallMeter.about(path, call.origin);
-            const refusal = this.#refuse(call, "unary", isForLearner);
+            const refusal = this.#refuse(path, call, "unary", isForLearner);
             if (refusal !== null) return void call.fail(refusal);
             try {
               method.handle(call, bytes, start, end);
@@ -84,7 +94,7 @@ export class Guard {
           kind: "server-stream",
           handle: (call, bytes, start, end) => {
             stallMeter.about(path, call.origin);
-            const refusal = this.#refuse(call, "stream", isForLearner);
+            const refusal = this.#refuse(path, call, "stream", isForLearner);
             try {
               if (refusal !== null) call.fail(refusal);
               else return this.#supervise(call, method.handle(call, bytes, start, end));
@@ -98,7 +108,7 @@ export class Guard {
         return {
           kind: "bidi-stream",
           open: (call) => {
-            const refusal = this.#refuse(call, "stream", isForLearner);
+            const refusal = this.#refuse(path, call, "stream", isForLearner);
             if (refusal === null) {
               return this.#contained(path, call, method.open(call));
             }
@@ -164,7 +174,12 @@ export class Guard {
     failWith(this.#member, path, call, error);
   }
 
-  #refuse(call: Caller, type: "unary" | "stream", isForLearner: boolean): RpcError | null {
+  #refuse(
+    path: string,
+    call: Caller,
+    type: "unary" | "stream",
+    isForLearner: boolean,
+  ): RpcError | null {
     const version = call.metadata("client-api-version");
     // Most calls have the same labels as the previous one, which saves the lookup.
     if (type !== this.#lastType || version !== this.#lastVersion) {
@@ -173,6 +188,7 @@ export class Guard {
       this.#lastCounter = this.clientRequests.with(type, version ?? UNKNOWN_VERSION);
     }
     this.#lastCounter.add();
+    if (this.isJoining && path !== Paths.Care.Status) return notJoined;
     if (!isForLearner && this.#member.isLearner) return Errors.NotSupportedForLearner;
     if (!this.#member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
     return null;

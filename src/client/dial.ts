@@ -36,6 +36,8 @@ export interface ClientOptions {
     | undefined;
   /** Receives connection events, one sentence each. */
   readonly trace?: ((event: string) => void) | undefined;
+  /** For `etcdctl status`: eight bytes by which a member that is still starting knows it. */
+  readonly greeting?: Uint8Array | undefined;
   /** For tests: a simulated clock, random source and connections. */
   readonly clock?: Clock | undefined;
   readonly random?: Jitter | undefined;

@@ -68,7 +68,7 @@ export interface ClientServerOptions {
   readonly onRefused?: ((refused: RefusedConnection) => void) | undefined;
   /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
-  /** Until `admitAll`, connections wait unless they begin with an HTTP/1.1 request like this. */
+  /** Until `admitAll`, connections wait unless their first bytes match this. */
   readonly admitsOnly?: RegExp | undefined;
 }
 
@@ -307,9 +307,7 @@ export class ClientServer {
     const traffic = this.#options.traffic ?? "grpc+http";
     if (this.#isClosing || socket.destroyed) {
       socket.destroy();
-    } else if (
-      this.#admitsOnly?.test(protocol === "http1" ? bytes.toString("latin1") : "") === false
-    ) {
+    } else if (this.#admitsOnly?.test(bytes.toString("latin1")) === false) {
       this.#keepWaiting(socket, () => this.#serve(socket.resume(), protocol, bytes));
     } else if (protocol === "http2") {
       const address = remoteAddressOf(socket);

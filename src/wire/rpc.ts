@@ -175,3 +175,9 @@ export interface HttpResponse {
 export type HttpHandler = (
   request: HttpRequest,
 ) => HttpResponse | Promise<HttpResponse> | undefined;
+
+/**
+ * The payload of a ping with which `etcdctl status` begins a connection. A member that waits for a
+ * majority serves such a connection, and lets other gRPC clients wait. Other servers just echo it.
+ */
+export const STATUS_GREETING = "q-status";

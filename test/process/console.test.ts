@@ -5,12 +5,9 @@ import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { Client } from "../../src/client/client.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
 import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
 import { freePorts } from "../ports.ts";
 import { findRoot } from "../tidy/source-file.ts";
-import { atIntervals, until } from "../until.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-console-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -41,31 +38,4 @@ test("a member whose package was removed still serves the console and takes pass
   await member.client.auth.userAdd({ name: "ann", password: "words" });
   await member.stop();
   assert.equal(status, 200);
-});
-
-test("a member that starts without a majority serves its console, and lets all others wait", async (t) => {
-  const cluster = await ProcessCluster.make(mkdtempSync(join(root, "two-")), [OUR_ETCD, OUR_ETCD]);
-  t.after(() => cluster.close());
-  for (const member of cluster.members) member.start();
-  await cluster.untilHealthy(60_000);
-  for (const member of cluster.members) await member.stop("SIGTERM");
-  cluster.members[0]!.start();
-  const url = `http://${cluster.endpoints[0]}`;
-  const headers = { connection: "close" };
-  const hasPage = () =>
-    fetch(`${url}/console`, { headers }).then(
-      ({ ok }) => ok,
-      () => false,
-    );
-  await until(hasPage, { ...atIntervals, waitMs: 60_000 });
-  const client = new Client({ endpoints: [cluster.endpoints[0]!] });
-  t.after(() => client.close());
-  const others = [fetch(`${url}/version`), client.maintenance.status({})];
-  const status = fetch(`${url}/v3/care/status`, {
-    ...{ method: "POST", body: "{}" },
-    headers: { "Quorate-Console": "1" },
-  }).then((response) => response.text());
-  assert.match(String(await Promise.race([status, ...others])), /"verdict":"trouble"/);
-  cluster.members[1]!.start();
-  await Promise.all(others);
 });

@@ -2,6 +2,7 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Member } from "../../server/member.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import type { Caller, Method, StreamCall, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { errorOf } from "../send.ts";
@@ -105,6 +106,7 @@ class Admission {
   refuse(call: Caller): RpcError | null {
     const { auth } = this.#member;
     if (!auth.isEnabled) return null;
+    if (this.#path === Paths.Care.Status && !this.#member.hasLeader) return null;
     const who = auth.identify(call);
     if (who instanceof RpcError) return who;
     return this.#right === "admin" ? auth.refuseNonAdmin(who) : auth.refuseAnonymous(who);

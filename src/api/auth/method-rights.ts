@@ -76,7 +76,8 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   [Paths.Care.Quotas, "admin"],
   [Paths.Care.Restrain, "admin"],
   [Paths.Care.Forecast, "user"],
-  // Only administrators see the names of prefixes in it.
+  // Only administrators see the names of prefixes in it. A login needs a leader, so a member
+  // without one tells anybody, and leaves out the addresses.
   [Paths.Care.Status, "user"],
   [Paths.Care.History, "user"],
 

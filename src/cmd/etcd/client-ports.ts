@@ -4,11 +4,12 @@
 //   new ClientPorts   the port of --listen-metrics-urls answers from now on, so that a kubelet sees
 //                     a living process whatever the other members do
 //   open(member)      the member takes part in raft: health and metrics come from it
-//                     if it finds no majority in some seconds, its console tells why
+//                     if it finds no majority in some seconds, its status tells why
 //   serve()           the member has joined the cluster: clients are served
 
 import { Api } from "../../api/api.ts";
 import { Audit, withAudit } from "../../api/audit.ts";
+import { type Guard, notJoined } from "../../api/guard.ts";
 import {
   clientHttpHandler,
   metricsHttpHandler,
@@ -33,7 +34,12 @@ import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import type { ProgramFigures } from "../../server/care/limits.ts";
 import type { Member } from "../../server/member.ts";
 import { GRPC_OVERHEAD_BYTES } from "../../server/options.ts";
-import type { HttpHandler, RefusedConnection } from "../../wire/rpc.ts";
+import {
+  type HttpHandler,
+  type HttpResponse,
+  type RefusedConnection,
+  STATUS_GREETING,
+} from "../../wire/rpc.ts";
 import type { AuditFile } from "./audit-file.ts";
 import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
 import type { EtcdConfig } from "./config/flags.ts";
@@ -62,9 +68,14 @@ const RESERVED_DESCRIPTORS = 150;
 const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
 
 /** A start in a cluster that has its majority takes less than this. */
-const CONSOLE_AFTER_MS = 3000;
-/** The request for the console's page, and those that the page makes. */
-const CONSOLE_REQUEST = /^GET \/console\b|\r\nquorate-console:/i;
+const STATUS_AFTER_MS = 3000;
+/**
+ * The first bytes from the console and from `etcdctl status`. Anybody can send them, so they grant
+ * nothing: they only keep other clients waiting, which then choose another member. The guard limits
+ * what an early connection gets.
+ */
+const ASKS_FOR_STATUS = RegExp(`^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`, "i");
+const NOT_JOINED: HttpResponse = { status: 503, headers: [], body: `${notJoined.message}\n` };
 
 /** TLS state shared by all ports of the member. */
 export interface Security {
@@ -99,7 +110,8 @@ export class ClientPorts {
   #probes: HttpHandler;
   /** Starts the client servers. Set from `open` until it is called. */
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
-  #consoleTimer: Timer | undefined;
+  #statusTimer: Timer | undefined;
+  #guard: Guard | undefined;
 
   constructor(parts: ClientPortsParts) {
     const { ports, security, auditFile, clock } = parts;
@@ -155,11 +167,13 @@ export class ClientPorts {
     // The console uses the gateway.
     const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
     const more: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
-    const http = clientHttpHandler({
+    const endpoints = clientHttpHandler({
       ...{ clock, member, health: api.health, metrics: this.#metrics, more },
       facts: processFacts(),
       hasGateway: config.enableGrpcGateway,
     });
+    const http: HttpHandler = (request) =>
+      api.guard.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
     const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
     const namesAreUsers = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
@@ -172,12 +186,16 @@ export class ClientPorts {
       this.#serve = undefined;
       this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
     };
-    // A member that has never served clients does not know yet whether they need a login.
-    if (page === undefined || member.members.find(member.id)?.clientUrls[0] === undefined) return;
-    this.#consoleTimer = clock.after(CONSOLE_AFTER_MS, () => this.#serve?.(CONSOLE_REQUEST));
+    this.#guard = api.guard;
+    api.guard.isJoining = true;
+    this.#statusTimer = clock.after(STATUS_AFTER_MS, () => {
+      // A new member of an existing cluster knows no members before the leader has told it.
+      if (member.members.find(member.id) !== undefined) this.#serve?.(ASKS_FOR_STATUS);
+    });
   }
 
   serve(): void {
+    this.#guard!.isJoining = false;
     this.#serve?.();
     for (const server of this.#servers) server.admitAll();
     this.#logTraffic();
@@ -205,7 +223,7 @@ export class ClientPorts {
 
   /** Closes the ports. Calls in progress get up to `graceMs` to finish. */
   async close(graceMs: number): Promise<void> {
-    this.#consoleTimer?.cancel();
+    this.#statusTimer?.cancel();
     this.#parts.security.expiry.close();
     await Promise.all(this.#servers.map((server) => server.close(graceMs)));
     this.#parts.auditFile?.close();

@@ -91,10 +91,10 @@ export class CtlSession {
     return this.openCaller(config, CLIENT_NAME);
   }
 
-  /** Returns a client for one endpoint. @throws Exit */
-  async callerOf(endpoint: string): Promise<CallEngine> {
+  /** Returns a client for one endpoint; `own` replaces options of the flags. @throws Exit */
+  async callerOf(endpoint: string, own: Partial<ClientOptions> = {}): Promise<CallEngine> {
     const config = await this.config();
-    return this.openCaller({ ...config, endpoints: [endpoint] }, CLIENT_NAME);
+    return this.openCaller({ ...config, ...own, endpoints: [endpoint] }, CLIENT_NAME);
   }
 
   /** Returns the client options from flags and environment. @throws Exit */

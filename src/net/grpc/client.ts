@@ -32,6 +32,8 @@ export interface ChannelOptions extends CallLimits {
   /** After how long without a ping a server with open calls gets one. 0: never. */
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
+  /** Eight bytes for a ping that leaves with the first bytes of each connection. */
+  readonly greeting?: Uint8Array | undefined;
   /** Receives one sentence for each event of the connection. */
   readonly trace?: ((event: string) => void) | undefined;
 }
@@ -213,7 +215,7 @@ export class Channel implements Connection {
       this.#failed(undefined, (error as Error).message);
       return;
     }
-    const { authority } = this.#options;
+    const { authority, greeting } = this.#options;
     const scheme = this.#dialer === undefined ? "http" : "https";
     const session = new ClientSession(
       socket,
@@ -229,6 +231,7 @@ export class Channel implements Connection {
           ),
       },
     );
+    if (greeting !== undefined) session.ping(() => {}, greeting);
     this.#session = session;
     this.#socket = socket;
     this.#deadline = setTimeout(() => {

@@ -171,12 +171,13 @@ export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 
 /**
  * The gateway does not pass on the name in the client's certificate, so a call would have no user.
- * Like etcd, it returns this error instead.
+ * Like etcd, it returns this error instead. The console knows that, and logs in with a password.
  */
 const NAME_IGNORED =
   "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-function isNamedAtGateway({ url, origin }: HttpExchange): boolean {
+function isNamedAtGateway({ url, origin, headers }: HttpExchange): boolean {
+  if (headers["quorate-console"] !== undefined) return false;
   return /^\/v3(beta)?\//.test(url) && origin.commonName !== "";
 }
 

@@ -25,7 +25,7 @@ function started(size: number, days = [23.5], figures: Partial<ProgramFigures> =
 
 function statusOf({ world }: SmallCluster, member: Member): Status {
   let status: Status | undefined;
-  member.health.look(true, (found) => {
+  member.health.look("admin", (found) => {
     status = found;
   });
   assert.ok(world.runUntil(() => status !== undefined, 5000));
@@ -128,7 +128,8 @@ test("many callers who wait for a lost member share one status", () => {
   cluster.world.runFor(5000);
   looked = 0;
   let told = 0;
-  for (let n = 0; n < 500; n++) cluster.member(1).health.look(n % 2 === 0, () => told++);
+  for (let n = 0; n < 500; n++)
+    cluster.member(1).health.look(n % 2 === 0 ? "admin" : "user", () => told++);
   let most = 0;
   let before = 0;
   const look = (): boolean => {

@@ -75,24 +75,32 @@ export interface Status extends Omit<Whole<CareStatusResponseInit>, "header"> {
   readonly troubles: readonly Trouble[];
 }
 
+/**
+ * Who gets a status. Only an administrator sees the names of prefixes. A stranger sees no addresses
+ * and no fingerprints either, which leaves figures like those of /metrics.
+ */
+export type Reader = "admin" | "user" | "stranger";
+
+const HIDDEN = { peerUrls: [], clientUrls: [], fingerprint: "" } as const;
+
 export class Health {
   readonly #parts: HealthParts;
   #waiting: (() => void)[] = [];
   readonly #goVersions = new Map<bigint, string>();
   /** When the members were asked last. */
   #askedMs = Number.NEGATIVE_INFINITY;
-  /** The last status with names of prefixes, and the one without. */
-  readonly #told = new Map<boolean, { readonly atMs: number; readonly status: Status }>();
+  /** The last status for each kind of reader. */
+  readonly #told = new Map<Reader, { readonly atMs: number; readonly status: Status }>();
 
   constructor(parts: HealthParts) {
     this.#parts = parts;
   }
 
-  /** Asks all members for their state. Without `readsNames` the status names no prefixes. */
-  look(readsNames: boolean, done: (status: Status) => void): void {
+  /** Asks all members for their state. */
+  look(reader: Reader, done: (status: Status) => void): void {
     const { clock, agreement } = this.#parts;
     const nowMs = clock.monotonicMs();
-    const tell = (): void => done(this.#shared(readsNames));
+    const tell = (): void => done(this.#shared(reader));
     if (this.#waiting.length === 0 && nowMs - this.#askedMs < FRESH_MS) {
       tell();
       return;
@@ -113,12 +121,12 @@ export class Health {
     });
   }
 
-  #shared(readsNames: boolean): Status {
+  #shared(reader: Reader): Status {
     const atMs = this.#parts.clock.monotonicMs();
-    let told = this.#told.get(readsNames);
+    let told = this.#told.get(reader);
     if (told === undefined || atMs - told.atMs >= SHARED_MS) {
-      told = { atMs, status: this.#status(readsNames) };
-      this.#told.set(readsNames, told);
+      told = { atMs, status: this.#status(reader) };
+      this.#told.set(reader, told);
     }
     return told.status;
   }
@@ -212,11 +220,13 @@ export class Health {
     };
   }
 
-  #status(readsNames: boolean): Status {
+  #status(reader: Reader): Status {
     const { state, care, clock, raft } = this.#parts;
     const own = this.about();
-    const members = this.#members(own);
-    const limits = [...own.limits, ...(readsNames ? this.#prefixLimits() : [])];
+    const members = this.#members(own).map((member) =>
+      reader === "stranger" ? { ...member, ...HIDDEN } : member,
+    );
+    const limits = [...own.limits, ...(reader === "admin" ? this.#prefixLimits() : [])];
     for (const { id } of members) {
       const response = this.#heardFrom(id)?.response;
       if (typeof response === "object") pushAll(limits, response.about?.limits ?? []);

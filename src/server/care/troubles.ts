@@ -117,7 +117,8 @@ function hostOf({ peerUrls }: MemberHealth): string {
 
 /** Returns how to start the service on the member's machine. */
 function startOf(member: MemberHealth): string {
-  return `systemctl start etcd  # on ${hostOf(member)}, member ${nameOf(member)}`;
+  const host = hostOf(member);
+  return `systemctl start etcd  # on ${host === "" ? "" : `${host}, `}member ${nameOf(member)}`;
 }
 
 /** Returns how to replace a member by an empty one. */
@@ -126,7 +127,7 @@ function replacementOf(member: MemberHealth): string[] {
   const learner = isLearner ? " --learner" : "";
   return [
     `etcdctl member remove ${idText(id)}`,
-    `etcdctl member add ${nameOf(member)} --peer-urls ${peerUrls.join(",")}${learner}`,
+    `etcdctl member add ${nameOf(member)} --peer-urls ${peerUrls.join(",") || "URL"}${learner}`,
   ];
 }
 

@@ -19,7 +19,8 @@ import {
   user,
   wantsLogin,
 } from "./member.ts";
-import { Overview, type Status } from "./overview.tsx";
+import { ClusterStatus, Overview, type Status } from "./overview.tsx";
+import { Empty } from "./parts.tsx";
 import { Space } from "./space.tsx";
 
 interface View {
@@ -49,6 +50,9 @@ function App() {
   useEffect(() => {
     document.title = `${view.name} – Quorate`;
   }, [view]);
+  // A login needs a leader.
+  const isLockedOut =
+    wantsLogin.value !== false && status.failure === undefined && status.data?.may_fail === -1;
   return (
     <>
       <header class="top">
@@ -65,8 +69,17 @@ function App() {
         </nav>
         <Connection status={status.data} />
       </header>
-      {wantsLogin.value !== false && <LoginForm />}
-      {wantsLogin.value !== "new" && <main key={logins.value}>{view.show(rest, status)}</main>}
+      {isLockedOut ? (
+        <main>
+          <ClusterStatus status={status.data!} />
+          <Empty>The rest needs a login, which is possible again when there is a leader.</Empty>
+        </main>
+      ) : (
+        <>
+          {wantsLogin.value !== false && <LoginForm />}
+          {wantsLogin.value !== "new" && <main key={logins.value}>{view.show(rest, status)}</main>}
+        </>
+      )}
     </>
   );
 }

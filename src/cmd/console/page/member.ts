@@ -125,7 +125,7 @@ function failureOf(text: string, token: string | undefined): Failure {
   }
   const { message = text.trim(), code = 2 } = failure;
   const isNameless = token === undefined && message.includes("user name is empty");
-  if (isNameless || (code === UNAUTHENTICATED && token === login.peek()?.token)) {
+  if ((isNameless || code === UNAUTHENTICATED) && token === login.peek()?.token) {
     wantsLogin.value ||= token === undefined ? "new" : "expired";
     login.value = undefined;
   }
@@ -164,7 +164,8 @@ export interface Live<T> {
 
 /**
  * Calls a method now and then again at an interval, as long as the page can be seen. Data stay when
- * a later call fails.
+ * a later call fails. While the member wants a login, only the status is asked for: a member
+ * without a leader tells it to anybody.
  */
 export function useLive<T>(method: string, body: object, everyMs: number): Live<T> {
   const [state, setState] = useState<Omit<Live<T>, "refresh">>({
@@ -176,7 +177,7 @@ export function useLive<T>(method: string, body: object, everyMs: number): Live<
   const lastBody = useRef(bodyText);
   const isRefused = wantsLogin.value !== false;
   useEffect(() => {
-    if (isRefused) return undefined;
+    if (isRefused && method !== "care/status") return undefined;
     const ended = new AbortController();
     let timer = 0;
     let waitMs = everyMs;

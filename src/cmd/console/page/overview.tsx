@@ -77,17 +77,25 @@ export function Overview({ status }: { readonly status: Live<Status> }) {
     <Loaded live={status}>
       {(data) => (
         <>
-          <Verdict status={data} />
-          {data.troubles?.map((trouble) => (
-            <TroubleCard key={trouble.text} trouble={trouble} status={data} />
-          ))}
-          <Members members={data.members ?? []} />
-          <Limits status={data} />
+          <ClusterStatus status={data} />
           <Activity />
           <SelfCare />
         </>
       )}
     </Loaded>
+  );
+}
+
+export function ClusterStatus({ status }: { readonly status: Status }) {
+  return (
+    <>
+      <Verdict status={status} />
+      {status.troubles?.map((trouble) => (
+        <TroubleCard key={trouble.text} trouble={trouble} status={status} />
+      ))}
+      <Members members={status.members ?? []} />
+      <Limits status={status} />
+    </>
   );
 }
 

@@ -174,10 +174,10 @@ export class ClientSession {
     if (!isPaused) this.#openWindow(stream);
   }
 
-  /** Sends a ping and calls back with its acknowledgement. */
-  ping(onPong: () => void): void {
+  /** Sends a ping with eight bytes, and calls back with its acknowledgement. */
+  ping(onPong: () => void, payload: Uint8Array = new Uint8Array(8)): void {
     this.#pongs.push(onPong);
-    this.#writeControl(FrameType.Ping, 0, 0, new Uint8Array(8));
+    this.#writeControl(FrameType.Ping, 0, 0, payload);
   }
 
   /** Closes the connection when its last stream has ended. */

@@ -14,6 +14,7 @@ import {
   type MemberHealth,
   type Trouble,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { STATUS_GREETING } from "../../../../wire/rpc.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
@@ -29,8 +30,8 @@ const WIDTH = 80;
 const PATIENCE_MS = 1500;
 
 const SILENCE =
-  "no endpoint responds. Start the members: one that has started responds when it has found most " +
-  "of the others; until then only its page /console does. See docs/operate/lost-majority.md";
+  "no endpoint responds. Start the members: each responds three seconds after it has read its " +
+  "data. See docs/operate/lost-majority.md";
 
 /** The member works, but does not tell this user. */
 const REFUSALS: readonly Code[] = [
@@ -156,19 +157,34 @@ interface Asked {
   readonly failure?: string;
   readonly isUnaware?: boolean;
   readonly isRefused?: boolean;
+  readonly isLoginFailure?: boolean;
 }
 
+/** A login needs a leader. A member that has none responds without a login. */
 async function ask(session: CtlSession, endpoint: string): Promise<Asked> {
+  const asked = await askOnce(session, endpoint, {});
+  if (asked.isRefused === true || asked.isLoginFailure !== true) return asked;
+  const again = await askOnce(session, endpoint, { username: "" });
+  return again.response === undefined ? asked : again;
+}
+
+async function askOnce(
+  session: CtlSession,
+  endpoint: string,
+  login: { readonly username?: string },
+): Promise<Asked> {
   try {
-    const care = new Care(await session.callerOf(endpoint));
+    const greeting = Buffer.from(STATUS_GREETING);
+    const care = new Care(await session.callerOf(endpoint, { ...login, greeting }));
     return { endpoint, response: await care.status(session.callOptions) };
   } catch (error) {
     const failure = error instanceof Exit ? (error.text ?? "") : errorText(error);
     // A log-in fails before the call.
-    const cause = error instanceof Exit ? error.cause : error;
+    const isLoginFailure = error instanceof Exit;
+    const cause = isLoginFailure ? error.cause : error;
     const code = cause instanceof RpcError ? cause.code : undefined;
     const isRefused = code !== undefined && REFUSALS.includes(code);
-    return { endpoint, failure, isUnaware: code === Code.Unimplemented, isRefused };
+    return { endpoint, failure, isUnaware: code === Code.Unimplemented, isRefused, isLoginFailure };
   }
 }
 
