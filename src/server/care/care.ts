@@ -247,6 +247,8 @@ export class Care {
     const { writtenBytes } = backend;
     this.#window.note({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
     this.#noteFigures();
+    for (const { quota, room } of this.quotas.states)
+      if (typeof quota !== "string") room.noteLevel();
     if (nowMs - this.#countedMs >= COUNT_INTERVAL_MS) {
       this.#countedMs = nowMs;
       this.#countIntervals();

@@ -117,6 +117,23 @@ test("limits of all members are listed, the first to be reached first", () => {
   ]);
 });
 
+test("the quota of a prefix that grows has a date", () => {
+  const cluster = started(1, []);
+  const member = cluster.member(1);
+  cluster.put(member, "quorate.io/quotas//jobs/", ":132");
+  cluster.put(member, "quorate.io/quotas//calm/", ":132");
+  for (let minute = 0; minute < 12; minute++) {
+    cluster.world.runFor(60_000);
+    cluster.put(member, `/jobs/${minute}`, "");
+  }
+  assert.ok(cluster.awaitResponses());
+  const { limits } = statusOf(cluster, member);
+  const of = (prefix: string) => limits.find(({ subject }) => subject === prefix)!;
+  assert.equal(Math.round(of("/jobs/").reachedInMs / 3600_000), 2);
+  assert.match(of("/jobs/").text, /of its quota; it is full in .* at this rate$/);
+  assert.equal(of("/calm/").reachedInMs, -1);
+});
+
 test("many callers who wait for a lost member share one status", () => {
   let looked = 0;
   const cluster = started(3, [], {

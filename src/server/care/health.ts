@@ -25,8 +25,8 @@ import { compareMarks, type Mark } from "../integrity/marks.ts";
 import type { MemberOptions } from "../options.ts";
 import type { MemoryRoom } from "../space/memory-room.ts";
 import type { Care } from "./care.ts";
-import { type Limit, limitsOf, type ProgramFigures, type Whole } from "./limits.ts";
-import { copyBytesOf, percent } from "./policy.ts";
+import { type Limit, limitsOf, type ProgramFigures, prefixLimit, type Whole } from "./limits.ts";
+import { copyBytesOf } from "./policy.ts";
 import {
   judge,
   LEADER_CHANGES_MINUTES,
@@ -311,17 +311,16 @@ export class Health {
   #prefixLimits(): Limit[] {
     return this.#parts.care.quotas.states.flatMap(({ prefix, quota, room }): Limit[] => {
       if (typeof quota === "string") return [];
-      const limits: Limit[] = [];
-      const add = (used: number, total: number, unit: "bytes" | "count"): void => {
-        if (!Number.isFinite(total)) return;
-        const subject = Buffer.from(prefix, "latin1").toString();
-        const text = `${JSON.stringify(subject)} has used ${percent(used / total)} of its quota`;
-        const reachedInMs = used >= total ? 0 : -1;
-        limits.push({ kind: "prefix-quota", subject, used, total, unit, reachedInMs, text });
-      };
-      add(room.bytes(), quota.bytesMax, "bytes");
-      add(room.keys(), quota.keysMax, "count");
-      return limits;
+      const subject = Buffer.from(prefix, "latin1").toString();
+      const now = { atMs: this.#parts.clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };
+      const earlier = room.earlier ?? now;
+      const windowMs = now.atMs - earlier.atMs;
+      const perMs = (name: "bytes" | "keys"): number =>
+        windowMs < FORECAST_WINDOW_MIN_MS ? 0 : (now[name] - earlier[name]) / windowMs;
+      return [
+        prefixLimit(subject, "bytes", now.bytes, quota.bytesMax, perMs("bytes")),
+        prefixLimit(subject, "count", now.keys, quota.keysMax, perMs("keys")),
+      ].filter(({ total }) => Number.isFinite(total));
     });
   }
 }

@@ -4,6 +4,7 @@
 import { spanText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { LimitInit } from "../../wire/generated/messages/quorate.ts";
+import { percent } from "./policy.ts";
 import { reachedInMs } from "./usage.ts";
 
 /** A message with all its fields. */
@@ -95,6 +96,18 @@ const SIGHT_MS: number = 365 * 24 * 3600_000;
 function timeLeft(used: number, perMs: number, total: number): number {
   const leftMs = reachedInMs(used, perMs, total);
   return leftMs > SIGHT_MS ? -1 : leftMs;
+}
+
+/** Returns the limit of a prefix's keys or bytes, which grow by `perMs`. */
+export function prefixLimit(
+  subject: string,
+  unit: "bytes" | "count",
+  used: number,
+  total: number,
+  perMs: number,
+): Limit {
+  const text = `${JSON.stringify(subject)} has used ${percent(used / total)} of its quota`;
+  return { ...levelLimit("prefix-quota", subject, used, total, text, perMs), unit };
 }
 
 function dateText(leftMs: number): string {

@@ -235,6 +235,15 @@ const SUM_MS_PER_KEY = 0.02;
 /** Bytes of a record besides its key and value: revision, tags, lengths. */
 const RECORD_BYTES = 40;
 
+/** Growth is measured from a level that is one to two of these periods old. */
+const GROWTH_PERIOD_MS: number = 30 * 60_000;
+
+interface Level {
+  readonly atMs: number;
+  readonly bytes: number;
+  readonly keys: number;
+}
+
 /** The puts of one key that are proposed and not applied yet. */
 interface PendingPut {
   count: number;
@@ -255,6 +264,7 @@ export class QuotaRoom {
   #sumBytes = 0;
   #sumUntilMs = Number.NEGATIVE_INFINITY;
   #isScanning = false;
+  #levels: Level[] = [];
 
   constructor(mvcc: Mvcc, prefix: string, clock: Clock) {
     this.#mvcc = mvcc;
@@ -278,6 +288,19 @@ export class QuotaRoom {
     if (known !== undefined) return known;
     if (!this.#isScanning) this.#scan();
     return this.#sumBytes;
+  }
+
+  /** The level to compare with for the growth; undefined in the first seconds. */
+  get earlier(): Level | undefined {
+    return this.#levels[0];
+  }
+
+  /** Keeps the present level if it is time for it. Call it regularly. */
+  noteLevel(): void {
+    const atMs = this.#clock.monotonicMs();
+    const last = this.#levels.at(-1);
+    if (this.#isScanning || (last !== undefined && atMs - last.atMs < GROWTH_PERIOD_MS)) return;
+    this.#levels = [...this.#levels.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
   }
 
   /** Counts a put until `release`. Returns the limit that it exceeds, or null. */

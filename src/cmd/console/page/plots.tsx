@@ -28,7 +28,7 @@ interface Plot {
 const same = (value: number): number => value;
 const rate = (count: number, stepMs: number): number => (count * 1000) / stepMs;
 const figure = (value: number): string =>
-  countText(value >= 10 ? Math.round(value) : Math.round(value * 10) / 10);
+  countText(value >= 10 ? Math.round(value) : Number(value.toPrecision(2)));
 
 const PLOTS: readonly Plot[] = [
   {

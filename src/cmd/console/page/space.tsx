@@ -198,7 +198,7 @@ function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptim
   }
   const sorted = below.toSorted((a, b) => sizeOf(b) - sizeOf(a));
   return (
-    <Section title="By prefix" note={`Writes of the last ${spanText(uptimeMs)}`}>
+    <Section title="By prefix" note={`Growth and writes of the last ${spanText(uptimeMs)}`}>
       <Path name={name} view="space" />
       <div class="wide">
         <table>
@@ -209,6 +209,7 @@ function Prefixes(props: { readonly rows: readonly PrefixUsage[]; readonly uptim
               <th class="number">Size</th>
               <th class="number">History</th>
               <th class="number">Keys</th>
+              <th class="number extra">Growth</th>
               <th class="number extra">Writes</th>
               <th class="number extra">Written</th>
             </tr>
@@ -253,6 +254,7 @@ function PrefixRow(props: {
 }
 
 function UsageCells({ row }: { readonly row: PrefixUsage }) {
+  const grown = int(row.creates) - int(row.deletes);
   return (
     <>
       <td class="number">
@@ -262,6 +264,9 @@ function UsageCells({ row }: { readonly row: PrefixUsage }) {
         {int(row.history_bytes) === 0 ? "–" : <Size bytes={int(row.history_bytes)} />}
       </td>
       <td class="number">{countText(int(row.keys))}</td>
+      <td class="number extra">
+        {grown === 0 ? "–" : `${grown > 0 ? "+" : ""}${countText(grown)}`}
+      </td>
       <td class="number extra">{writesOf(row) === 0 ? "–" : countText(writesOf(row))}</td>
       <td class="number extra">
         {int(row.written_bytes) === 0 ? "–" : <Size bytes={int(row.written_bytes)} />}
@@ -279,7 +284,9 @@ function DirectRow(props: { readonly top: PrefixUsage; readonly below: readonly 
     keys: rest((one) => int(one.keys)),
     live_bytes: rest((one) => int(one.live_bytes)),
     history_bytes: rest((one) => int(one.history_bytes)),
-    updates: rest(writesOf),
+    creates: rest((one) => int(one.creates)),
+    updates: rest((one) => int(one.updates)),
+    deletes: rest((one) => int(one.deletes)),
     written_bytes: rest((one) => int(one.written_bytes)),
   };
   if (sizeOf(row) === 0) return null;
