@@ -106,6 +106,10 @@ export class ClusterMember {
     return child !== undefined && child.exitCode === null && child.signalCode === null;
   }
 
+  get pid(): number {
+    return this.#child!.pid!;
+  }
+
   async openProxy(): Promise<void> {
     this.#proxy = await PeerProxy.listen(this.place.proxyPort, this.place.peerPort);
   }

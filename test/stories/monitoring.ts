@@ -1,6 +1,7 @@
 // Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
-// raises no alert, and each trouble that this makes raises its own. Prometheus must understand all
-// queries of deploy/dashboard.json. Needs prometheus and promtool in PATH; Debian has them.
+// raises no alert, and each rule fires for a trouble that this makes. Prometheus must understand all
+// queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its growth
+// for ten minutes before it names a date. Needs prometheus, promtool and strace; Debian has them.
 //
 //   npm run story -- monitoring
 
@@ -13,9 +14,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/bytes.ts";
 import { Client } from "../../src/client/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
+import { type ClusterMember, ProcessCluster } from "../cluster/process-cluster.ts";
 import { OUR_ETCD } from "../compat/member-process.ts";
 import { endWithTest } from "../end-with-test.ts";
+import { Authority } from "../net/authority.ts";
 import { freePort } from "../ports.ts";
 import { findRoot } from "../tidy/source-file.ts";
 import { atIntervals, until } from "../until.ts";
@@ -23,12 +25,16 @@ import { atIntervals, until } from "../until.ts";
 const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */
 const CALM_MS = 5000;
+const TROUBLE_MS = 20 * 60_000;
+const QUOTA = "--quota-backend-bytes=50000000";
 
 const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const port = await freePort();
 const cluster = await ProcessCluster.make(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
+const authority = new Authority(folder, "authority");
+const seen = new Set<string>();
 
 interface Sample {
   readonly metric: Readonly<Record<string, string>>;
@@ -50,9 +56,15 @@ async function firing(): Promise<string[]> {
   return [...new Set(alerts.map(({ metric }) => metric["alertname"]!))].sort();
 }
 
-async function untilFiring(alert: string, trouble: string): Promise<void> {
+/** `worsen` is called again and again until the alert fires. */
+async function untilFiring(
+  alert: string,
+  trouble: string,
+  worsen = () => sleep(200),
+): Promise<void> {
   const isFiring = async (): Promise<boolean> => (await firing()).includes(alert);
-  await until(isFiring, { ...atIntervals, what: `${alert} after ${trouble}` });
+  await until(isFiring, { next: worsen, waitMs: TROUBLE_MS, what: `${alert} after ${trouble}` });
+  seen.add(alert);
   console.log(`${trouble}: ${alert}`);
 }
 
@@ -61,7 +73,7 @@ function startPrometheus(): void {
   // Nobody wants to wait for minutes here; promtool tests the times.
   writeFileSync(join(folder, "alerts.yml"), rules.replace(/^ +for: .*\n/gm, ""));
   const config = {
-    global: { scrape_interval: "500ms", evaluation_interval: "500ms" },
+    global: { scrape_interval: "2s", evaluation_interval: "1s" },
     rule_files: ["alerts.yml"],
     scrape_configs: [{ job_name: "etcd", static_configs: [{ targets: cluster.endpoints }] }],
   };
@@ -92,28 +104,99 @@ async function fillStore(): Promise<void> {
   for (let n = 0; ; n++) await client.kv.put({ key: bytes(`/logs/${n}`), value });
 }
 
-try {
-  for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
-    execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
-  }
-  for (const member of cluster.members) member.start(["--quota-backend-bytes=20000000"]);
-  await cluster.untilHealthy(START_MS);
-  startPrometheus();
-  const isScraped = async (): Promise<boolean> => {
-    return (await ask("sum(up)").catch(() => []))[0]?.value[1] === "3";
-  };
-  await until(isScraped, { ...atIntervals, what: "Prometheus has scraped three members" });
-  await client.kv.put({ key: bytes("a"), value: bytes("1") });
-  await sleep(CALM_MS);
-  // A busy machine is slow.
-  const early = (await firing()).filter((name) => !name.endsWith("Slow"));
-  if (early.length > 0) throw new Error(`alerts of a healthy cluster: ${early.join(", ")}`);
-  console.log("a healthy cluster: no alert");
-  await checkDashboard();
+/** Returns the members with the leader first. */
+async function leaderFirst(): Promise<ClusterMember[]> {
+  const { leader } = await client.maintenance.status({});
+  const rank = ({ place }: ClusterMember): number => Number(place.id !== leader);
+  return [...cluster.members].sort((a, b) => rank(a) - rank(b));
+}
 
+/** Writes new keys at a steady rate, which would fill the quota in some hours, until `stop`. */
+async function grow(stop: AbortSignal): Promise<void> {
+  for (let n = 0; !stop.aborted; n++) {
+    const put = { key: bytes(`/events/${n}`), value: new Uint8Array(500) };
+    // The other troubles make some puts fail.
+    await client.kv.put(put, { timeoutMs: 5000 }).catch(() => {});
+    await sleep(200);
+  }
+}
+
+/** The first member's certificate, for a port that Prometheus does not use. */
+function issueCertificate(days: number): string[] {
+  const { certFile, keyFile } = authority.issue("m1", { days });
+  return [`--cert-file=${certFile}`, `--key-file=${keyFile}`];
+}
+
+async function slowDisk(member: ClusterMember): Promise<void> {
+  const calls = "fsync,fdatasync";
+  const words = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
+  const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
+  const tracer = spawn("strace", [...words, ...delay], { stdio: "inherit" });
+  await untilFiring("EtcdDiskSlow", "each sync of a member takes 0.3 s").finally(() =>
+    tracer.kill(),
+  );
+}
+
+/** No request is known that takes so long, so the member is halted in the middle of some. */
+async function slowRequests(member: ClusterMember): Promise<void> {
+  const own = new Client({ endpoints: [member.endpoint] });
+  const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
+  await untilFiring("EtcdRequestsSlow", "a member halts for 0.5 s in a request", async () => {
+    const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
+    await sleep(10 * Math.random());
+    member.signal("SIGSTOP");
+    await sleep(500);
+    member.signal("SIGCONT");
+    await reads;
+  });
+  own.close();
+}
+
+async function changeLeaders(): Promise<void> {
+  await untilFiring("EtcdLeaderChanges", "the leader changes again and again", async () => {
+    const [leader, next] = await leaderFirst();
+    const own = new Client({ endpoints: [leader!.endpoint] });
+    await own.maintenance.moveLeader({ targetID: next!.place.id }).finally(() => own.close());
+    await sleep(1000);
+  });
+}
+
+async function leaveBehind(): Promise<void> {
+  const [leader, follower] = await leaderFirst();
+  const own = new Client({ endpoints: [leader!.endpoint] });
+  cluster.cut(leader!, follower!);
+  await untilFiring("EtcdMemberBehind", "a member is cut off while clients write", async () => {
+    await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
+  });
+  own.close();
+  cluster.heal();
+  await cluster.untilHealthy(START_MS);
+}
+
+/** These troubles leave the cluster working. */
+async function mildTroubles(): Promise<void> {
+  const growth = new AbortController();
+  const grown = grow(growth.signal);
+  await slowDisk(cluster.members[2]!);
+  await slowRequests(cluster.members[2]!);
+  await changeLeaders();
+  await leaveBehind();
+  issueCertificate(10);
+  await untilFiring("EtcdCertificateEndsSoon", "a certificate ends in ten days");
+  issueCertificate(0.5);
+  await untilFiring("EtcdLimitWithinADay", "a certificate ends today");
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
   await untilFiring("EtcdLimitNear", "the quota of a prefix is full");
+  await cluster.members[1]!.stop("SIGTERM");
+  cluster.members[1]!.start([QUOTA, "--backup-dir=/proc", "--backup-interval=1s"]);
+  await untilFiring("EtcdBackupOld", "a member cannot write its backups");
+  await untilFiring("EtcdSpaceEndsSoon", "new keys come for ten minutes");
+  growth.abort();
+  await grown;
+}
+
+async function graveTroubles(): Promise<void> {
   // The store must really be full: a member that has room disarms the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
   await untilFiring("EtcdNoSpace", "the store is full");
@@ -124,6 +207,34 @@ try {
   await untilFiring("EtcdMembersDown", "a member is killed");
   await cluster.members[2]!.stop();
   await untilFiring("EtcdNoLeader", "another one is killed");
+}
+
+try {
+  for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
+    execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
+  }
+  const secure = `--listen-metrics-urls=https://127.0.0.1:${await freePort()}`;
+  cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
+  for (const member of cluster.members.slice(1)) member.start([QUOTA]);
+  await cluster.untilHealthy(START_MS);
+  startPrometheus();
+  const isScraped = async (): Promise<boolean> => {
+    return (await ask("sum(up)").catch(() => []))[0]?.value[1] === "3";
+  };
+  await until(isScraped, { ...atIntervals, what: "Prometheus has scraped three members" });
+  await client.kv.put({ key: bytes("a"), value: bytes("1") });
+  await sleep(CALM_MS);
+  // A busy machine is slow, and may miss a scrape.
+  const isCalm = async (): Promise<boolean> => (await firing()).every((name) => /Slow$/.test(name));
+  await until(isCalm, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
+  console.log("a healthy cluster: no alert");
+  await checkDashboard();
+
+  await mildTroubles();
+  await graveTroubles();
+  const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
+  assert.deepEqual([...seen].sort(), rules.sort(), "each rule needs a trouble in this story");
+  console.log(`all ${rules.length} rules have fired`);
 } finally {
   client.close();
   await cluster.close();
