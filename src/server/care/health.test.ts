@@ -4,6 +4,7 @@ import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
 import type { Member } from "../member.ts";
 import type { Status } from "./health.ts";
 import type { ProgramFigures } from "./limits.ts";
+import { judge } from "./troubles.ts";
 
 const DAY_MS = 24 * 3600_000;
 
@@ -69,6 +70,17 @@ test("a lost member is shown as it was, with the commands that replace it", () =
     status.summary,
     /^Watch\. m\d does not respond\. No more member may fail\. Next limit/,
   );
+});
+
+test("the name and URL of a member cannot add a command to those that an operator copies", () => {
+  const cluster = started(1);
+  const [own] = statusOf(cluster, cluster.member(1)).members;
+  const added = { name: "it's\nid", peerUrls: ["http://a;$(id):1"], reachable: false };
+  const members = [{ ...own!, ...added }];
+  const [trouble] = judge({ members, limits: [], alarms: [], mayFail: 0, leaderChanges: 0 });
+  const { commands } = trouble!;
+  assert.equal(commands.at(-1), "etcdctl member add 'it'\\''s?id' --peer-urls 'http://a;$(id):1'");
+  assert.doesNotMatch(commands.join(""), /\n/);
 });
 
 test("without a quorum the last member tells what it knows", () => {

@@ -280,7 +280,7 @@ export class Health {
       const about = isOwn ? own : typeof response === "object" ? response.about : undefined;
       const seenMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
       return {
-        ...{ id, name, isLearner, peerUrls, clientUrls, reachable },
+        ...{ id, name: name && nameOf(record), isLearner, peerUrls, clientUrls, reachable },
         role: reachable ? (about?.role ?? this.#roleOf(record)) : "",
         seenMsAgo: isOwn ? 0 : seenMs,
         version: about?.version ?? this.#goVersions.get(id) ?? "",

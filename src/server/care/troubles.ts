@@ -103,7 +103,17 @@ function page(name: string): string {
 }
 
 export function nameOf({ id, name }: { readonly id: bigint; readonly name: string }): string {
-  return name === "" ? idText(id) : name;
+  return name === "" ? idText(id) : printable(name);
+}
+
+/** Whoever adds a member chooses its name and URLs, and they end up in an operator's terminal. */
+function printable(text: string): string {
+  return text.replace(/\p{Cc}/gu, "?");
+}
+
+/** Returns one word for a shell, so that a copied command runs nothing else. */
+function shellWord(text: string): string {
+  return /^[\w.:/,@-]+$/.test(text) ? text : `'${printable(text).replaceAll("'", "'\\''")}'`;
 }
 
 function namesOf(members: readonly MemberHealth[]): string {
@@ -112,7 +122,7 @@ function namesOf(members: readonly MemberHealth[]): string {
 
 function hostOf({ peerUrls }: MemberHealth): string {
   const [url = ""] = peerUrls;
-  return URL.canParse(url) ? new URL(url).hostname : url;
+  return URL.canParse(url) ? new URL(url).hostname : printable(url);
 }
 
 /** Returns how to start the service on the member's machine. */
@@ -124,10 +134,11 @@ function startOf(member: MemberHealth): string {
 /** Returns how to replace a member by an empty one. */
 function replacementOf(member: MemberHealth): string[] {
   const { id, peerUrls, isLearner } = member;
+  const urls = shellWord(peerUrls.join(",") || "URL");
   const learner = isLearner ? " --learner" : "";
   return [
     `etcdctl member remove ${idText(id)}`,
-    `etcdctl member add ${nameOf(member)} --peer-urls ${peerUrls.join(",") || "URL"}${learner}`,
+    `etcdctl member add ${shellWord(nameOf(member))} --peer-urls ${urls}${learner}`,
   ];
 }
 
