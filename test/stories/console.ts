@@ -3,11 +3,13 @@
 // while the member is away. Needs `chromium` in PATH, npm and its registry.
 //
 //   npm run story -- console [FOLDER]      FOLDER: where to save pictures of all pages
+//   npm run story -- console --million     only the measurements, which need an idle machine
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { createRequire } from "node:module";
+import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -19,6 +21,7 @@ import { freePorts } from "../ports.ts";
 import { atIntervals, until } from "../until.ts";
 
 const PLAYWRIGHT = "playwright-core@1.66.1";
+const BUSY_MACHINE_MS = 300_000;
 const BROWSER_FLAGS = [
   ...["--no-sandbox", "--headless", "--disable-gpu", "--disable-quic", "--no-first-run"],
   ...["--disable-background-networking", "--disable-component-update", "--disable-sync"],
@@ -45,6 +48,8 @@ interface Locator {
 interface Page {
   goto(url: string): Promise<unknown>;
   reload(): Promise<unknown>;
+  waitForLoadState(state: string): Promise<void>;
+  setDefaultTimeout(ms: number): void;
   on(event: "console" | "pageerror" | "request", listener: (about: Said) => void): void;
   locator(selector: string, options?: object): Locator;
   getByText(text: string | RegExp, options?: object): Locator;
@@ -62,11 +67,13 @@ interface Said {
   type?(): string;
   text?(): string;
   url?(): string;
+  postData?(): string | null;
   readonly message?: string;
 }
 
 const folder = mkdtempSync(join(tmpdir(), "quorate-console-"));
-const pictures = process.argv[3];
+const isOnlyMillion = process.argv[3] === "--million";
+const pictures = isOnlyMillion ? undefined : process.argv[3];
 
 async function openBrowser(): Promise<Browser> {
   writeFileSync(join(folder, "package.json"), "{}");
@@ -145,6 +152,7 @@ const complaints: string[] = [];
 
 async function openPage(browser: Browser, endpoint: string, width = 1280): Promise<Page> {
   const page = await browser.newPage({ viewport: { width, height: 900 } });
+  page.setDefaultTimeout(BUSY_MACHINE_MS);
   page.on("pageerror", ({ message = "" }) => complaints.push(message));
   page.on("console", (said) => {
     if (said.type!() === "error") complaints.push(said.text!());
@@ -182,6 +190,7 @@ async function takePictures(browser: Browser, store: string, endpoint: string): 
 const at = (key: string): string => `keys/at/${encodeURIComponent(key)}`;
 const SHOWN_KEYS = [
   ["pods", `keys/${encodeURIComponent("/registry/pods/shop/")}`],
+  ["search", `keys/${encodeURIComponent("/registry/xxxx0")}`],
   ["pod", at("/registry/pods/shop/web-xxxx0")],
   ["object", at("/registry/example.com/backups/nightly")],
   ["large", at("/odd/large")],
@@ -206,7 +215,12 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByText("shop/").click();
   await page.getByText("web-xxxx0").click();
   await page.getByText(/kind: Pod\nmetadata:\n {2}name: web-xxxx0/).waitFor();
-  await page.getByLabel("Show the keys that begin with").fill("/odd/<");
+  await page.getByLabel("Search keys").fill("NIGHT");
+  await page.getByText("/registry/example.com/backups/nightly").waitFor();
+  await page.getByLabel("Search keys").fill("/registry/se");
+  await page.getByRole("button", { name: "Search inside names, too" }).click();
+  await page.getByText("configmaps/shop/settings").waitFor();
+  await page.getByLabel("Search keys").fill("/odd/<");
   await page.getByText("<img src=x onerror=alert(1)>").click();
   await page.getByText('<script>document.title="broken"</script>').waitFor();
   assert.equal(await page.evaluate("document.title"), "Keys – Quorate");
@@ -305,7 +319,29 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await alone.getByText("no quorum").waitFor();
   await takePicture(alone, "started-alone");
   await alone.close();
+  // The browser reports each refused request.
+  assert.ok(complaints.splice(0).every((text) => text.includes("status of 503")));
   await Promise.all([started, others[0]!.start()]);
+  await cluster.stop();
+}
+
+/** Nobody can log in without a quorum, so the page shows the status without a login. */
+async function lockedOut(browser: Browser): Promise<void> {
+  const cluster = await startEtcd({ members: 2, memory: true });
+  const [last, other] = cluster.members;
+  const client = new Client({ endpoints: [last!.endpoint] });
+  await client.auth.userAdd({ name: "root", password: "words" });
+  await client.auth.userGrantRole({ user: "root", role: "root" });
+  await client.auth.authEnable();
+  client.close();
+  await other!.stop();
+  const page = await openPage(browser, last!.endpoint.slice("http://".length));
+  await page.getByText("The rest needs a login").waitFor();
+  await takePicture(page, "locked-out");
+  await other!.start();
+  await page.getByLabel("Password").waitFor();
+  assert.ok(complaints.splice(0).every((text) => text.includes("status of 400")));
+  await page.close();
   await cluster.stop();
 }
 
@@ -356,15 +392,79 @@ async function outOfSpace(browser: Browser): Promise<void> {
   await member.stop();
 }
 
-/** Returns the 99th percentile of the puts that one client makes in ten seconds. */
-async function slowPutMs({ kv }: Client): Promise<string> {
-  const times: number[] = [];
-  for (const end = performance.now() + 10_000; performance.now() < end; ) {
+const ROUNDS = 15;
+const ROUND_MS = 5000;
+const PAGE_AFTER_MS = 250;
+const PUT_EVERY_MS = 5;
+
+/** Puts at a steady rate without waiting, so that a stall counts for each put that it delays. */
+async function timePuts({ kv }: Client, timesMs: number[]): Promise<void> {
+  const puts: Promise<unknown>[] = [];
+  for (const end = performance.now() + ROUND_MS; performance.now() < end; ) {
     const began = performance.now();
-    await kv.put({ key: Buffer.from("probe") });
-    times.push(performance.now() - began);
+    const put = kv.put({ key: Buffer.from("probe") });
+    puts.push(put.then(() => timesMs.push(performance.now() - began)));
+    await sleep(PUT_EVERY_MS);
   }
-  return times.sort((a, b) => a - b)[Math.floor(times.length * 0.99)]!.toFixed(1);
+  await Promise.all(puts);
+}
+
+/** Returns the requests that a page sends when it shows a view, as HTTP/1.1. */
+async function requestsOf(browser: Browser, endpoint: string, view: string): Promise<string[]> {
+  const page = await openPage(browser, endpoint);
+  await show(page, view);
+  const requests = new Set<string>();
+  page.on("request", (request) => {
+    const body = request.postData!();
+    if (body === null) return;
+    const head = `POST ${new URL(request.url!()).pathname} HTTP/1.1\r\nHost: ${endpoint}`;
+    requests.add(`${head}\r\nContent-Length: ${body.length}\r\n\r\n${body}`);
+  });
+  await page.reload();
+  await page.waitForLoadState("networkidle");
+  await page.close();
+  return [...requests];
+}
+
+/**
+ * Prints what twenty pages cost other clients. Rounds with and without them alternate. Browsers
+ * here would take the processors from the member, so plain sockets repeat their requests: all of
+ * them every five seconds, which is more than pages do.
+ */
+async function twentyPages(browser: Browser, member: MemberProcess): Promise<void> {
+  const views: string[][] = [];
+  for (const view of VIEWS) views.push(await requestsOf(browser, member.endpoint, view));
+  const { hostname, port } = new URL(`http://${member.endpoint}`);
+  let [sent, answered] = [0, 0];
+  const pages = Array.from({ length: 20 }, () =>
+    connect(Number(port), hostname).on("data", (bytes) => {
+      answered += bytes.toString("latin1").split("HTTP/1.1 200").length - 1;
+    }),
+  );
+  const [idleMs, openMs]: [number[], number[]] = [[], []];
+  for (let round = 0; round < ROUNDS; round++) {
+    await timePuts(member.client, idleMs);
+    const timed = timePuts(member.client, openMs);
+    for (let n = 0; n < ROUND_MS / PAGE_AFTER_MS; n++) {
+      const requests = views[n % views.length]!;
+      pages[n % pages.length]!.write(requests.join(""));
+      sent += requests.length;
+      await sleep(PAGE_AFTER_MS);
+    }
+    await timed;
+    await until(() => answered === sent, atIntervals);
+  }
+  for (const page of pages) page.destroy();
+  console.log(`  the pages have sent ${sent} requests`);
+  const of = (timesMs: number[], share: number): number =>
+    timesMs.sort((a, b) => a - b)[Math.floor(timesMs.length * share)]!;
+  for (const share of [0.5, 0.99]) {
+    const [idle, open] = [of(idleMs, share), of(openMs, share)];
+    const times = `${idle.toFixed(2)} ms idle, ${open.toFixed(2)} ms with 20 pages`;
+    console.log(
+      `  p${100 * share} of ${openMs.length} puts: ${times}, ${(open / idle).toFixed(2)}×`,
+    );
+  }
 }
 
 /** Prints how long the page takes on a million keys, and what twenty pages cost other clients. */
@@ -387,23 +487,19 @@ async function millionKeys(browser: Browser): Promise<void> {
   await show(page, `keys/${encodeURIComponent("/many/")}`);
   await page.getByText("key-0").waitFor();
   console.log(`  the first keys of a million after ${Math.round(performance.now() - began)} ms`);
-  await page.getByLabel("Show the keys that begin with").fill("/many/key-98765");
+  await page.getByLabel("Search keys").fill("/many/key-98765");
   await page.getByText("key-987654").waitFor();
+  const searchBegan = performance.now();
+  await page.getByLabel("Search keys").fill("-99999");
+  await page.getByText(/^11 found in all/).waitFor();
+  console.log(`  all names searched in ${Math.round(performance.now() - searchBegan)} ms`);
   await takePicture(page, "million");
   await page.close();
-  const idleMs = await slowPutMs(member.client);
-  const pages: Page[] = [];
-  for (let n = 0; n < 20; n++) {
-    pages.push(await openPage(browser, member.endpoint));
-    await show(pages[n]!, VIEWS[n % VIEWS.length]!);
-  }
-  console.log(`  put p99: ${idleMs} ms alone, ${await slowPutMs(member.client)} ms with 20 pages`);
-  for (const one of pages) await one.close();
+  await twentyPages(browser, member);
   await member.stop();
 }
 
-async function main(): Promise<void> {
-  const browser = await openBrowser();
+async function useEverything(browser: Browser): Promise<void> {
   const empty = await MemberProcess.start(OUR_ETCD, join(folder, "empty"), await freePorts());
   const flags = ["--console=write"];
   const full = await MemberProcess.start(OUR_ETCD, join(folder, "full"), await freePorts(), flags);
@@ -415,17 +511,23 @@ async function main(): Promise<void> {
     await step("keys and values of every kind are shown as text", () => readKeys(page));
     await step("old and deleted versions come back", () => restoreVersions(page, full.client));
     await step("a client is limited, and the limit ends", () => restrainClient(page));
+    await page.close();
     await step("a session that ends can be renewed", () => logInTwice(browser));
     await step("a member without a quorum shows what it knows", () => withoutQuorum(browser));
+    await step("without a quorum, the status needs no login", () => lockedOut(browser));
     await step("the page goes on when its member is back", () => memberAway(browser));
     await step("a member that is out of space says what to do", () => outOfSpace(browser));
-    await step("a key is found among a million", () => millionKeys(browser));
   } finally {
-    await browser.close();
     await empty.stop();
     await full.stop();
-    rmSync(folder, { recursive: true });
   }
 }
 
-await main();
+const browser = await openBrowser();
+try {
+  if (!isOnlyMillion) await useEverything(browser);
+  await step("a key is found among a million", () => millionKeys(browser));
+} finally {
+  await browser.close();
+  rmSync(folder, { recursive: true });
+}
