@@ -47,6 +47,12 @@ const CHECK_INTERVAL_MIN_MS = 100;
 const COUNT_INTERVAL_MS = 60_000;
 /** How long to reuse a key survey: `top` asks every second. */
 const SURVEY_MS = 5000;
+/**
+ * A large store reuses it for longer, a million keys for a minute: open consoles ask all the time,
+ * and must not keep the member busy. The sums of prefixes are always current.
+ */
+const SURVEY_MS_PER_KEY = 0.06;
+const SURVEY_MS_MAX = 300_000;
 /** Keys to survey per step: half a millisecond when their rows are not in the cache. */
 const SURVEY_STEP_KEYS = 5000;
 
@@ -217,10 +223,12 @@ export class Care {
   /** Returns for how many consecutive minutes keys were created directly in the directory. */
   readonly intervalsOf = (node: number): number => this.#intervals[node]!;
 
-  /** Calls `done` with a key survey that is at most a few seconds old. */
+  /** Calls `done` with a recent key survey. */
   survey(done: (survey: KeySurvey) => void): void {
     const known = this.#survey;
-    if (known !== undefined && this.#parts.clock.monotonicMs() - known.atMs < SURVEY_MS) {
+    const { liveCount } = this.#parts.state.mvcc.index;
+    const reuseMs = Math.min(SURVEY_MS_MAX, Math.max(SURVEY_MS, SURVEY_MS_PER_KEY * liveCount));
+    if (known !== undefined && this.#parts.clock.monotonicMs() - known.atMs < reuseMs) {
       done(known.result);
       return;
     }
