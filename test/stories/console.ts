@@ -392,9 +392,11 @@ async function outOfSpace(browser: Browser): Promise<void> {
   await member.stop();
 }
 
-const ROUNDS = 15;
+const ROUNDS = 18;
 const ROUND_MS = 5000;
-const PAGE_AFTER_MS = 250;
+/** All views have asked again after this time. */
+const CYCLE_MS = 30_000;
+const PAGE_AFTER_MS = 1450;
 const PUT_EVERY_MS = 5;
 
 /** Puts at a steady rate without waiting, so that a stall counts for each put that it delays. */
@@ -409,31 +411,36 @@ async function timePuts({ kv }: Client, timesMs: number[]): Promise<void> {
   await Promise.all(puts);
 }
 
-/** Returns the requests that a page sends when it shows a view, as HTTP/1.1. */
-async function requestsOf(browser: Browser, endpoint: string, view: string): Promise<string[]> {
+interface Recorded {
+  readonly atMs: number;
+  /** In HTTP/1.1. */
+  readonly request: string;
+}
+
+/** Returns the requests that an open page sends in one cycle. */
+async function record(browser: Browser, endpoint: string, view: string): Promise<Recorded[]> {
   const page = await openPage(browser, endpoint);
   await show(page, view);
-  const requests = new Set<string>();
-  page.on("request", (request) => {
-    const body = request.postData!();
-    if (body === null) return;
-    const head = `POST ${new URL(request.url!()).pathname} HTTP/1.1\r\nHost: ${endpoint}`;
-    requests.add(`${head}\r\nContent-Length: ${body.length}\r\n\r\n${body}`);
+  await sleep(ROUND_MS / 2);
+  const recorded: Recorded[] = [];
+  const began = performance.now();
+  page.on("request", (sent) => {
+    const body = sent.postData!() ?? "";
+    const head = `POST ${new URL(sent.url!()).pathname} HTTP/1.1\r\nHost: ${endpoint}`;
+    const request = `${head}\r\nContent-Length: ${body.length}\r\n\r\n${body}`;
+    recorded.push({ atMs: performance.now() - began, request });
   });
-  await page.reload();
-  await page.waitForLoadState("networkidle");
+  await sleep(CYCLE_MS);
   await page.close();
-  return [...requests];
+  return recorded;
 }
 
 /**
  * Prints what twenty pages cost other clients. Rounds with and without them alternate. Browsers
- * here would take the processors from the member, so plain sockets repeat their requests: all of
- * them every five seconds, which is more than pages do.
+ * here would take the processors from the member, so plain sockets repeat their requests.
  */
 async function twentyPages(browser: Browser, member: MemberProcess): Promise<void> {
-  const views: string[][] = [];
-  for (const view of VIEWS) views.push(await requestsOf(browser, member.endpoint, view));
+  const views = await Promise.all(VIEWS.map((view) => record(browser, member.endpoint, view)));
   const { hostname, port } = new URL(`http://${member.endpoint}`);
   let [sent, answered] = [0, 0];
   const pages = Array.from({ length: 20 }, () =>
@@ -444,14 +451,16 @@ async function twentyPages(browser: Browser, member: MemberProcess): Promise<voi
   const [idleMs, openMs]: [number[], number[]] = [[], []];
   for (let round = 0; round < ROUNDS; round++) {
     await timePuts(member.client, idleMs);
-    const timed = timePuts(member.client, openMs);
-    for (let n = 0; n < ROUND_MS / PAGE_AFTER_MS; n++) {
-      const requests = views[n % views.length]!;
-      pages[n % pages.length]!.write(requests.join(""));
-      sent += requests.length;
-      await sleep(PAGE_AFTER_MS);
+    for (const [n, page] of pages.entries()) {
+      for (const { atMs, request } of views[n % views.length]!) {
+        // Pages of different people ask at different moments.
+        const dueMs = (atMs + n * PAGE_AFTER_MS + round * ROUND_MS) % CYCLE_MS;
+        if (dueMs >= ROUND_MS) continue;
+        sent++;
+        setTimeout(() => page.write(request), dueMs);
+      }
     }
-    await timed;
+    await timePuts(member.client, openMs);
     await until(() => answered === sent, atIntervals);
   }
   for (const page of pages) page.destroy();

@@ -1,7 +1,7 @@
 // Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
-// raises no alert, and each rule fires for a trouble that this makes. Prometheus must understand all
-// queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its growth
-// for ten minutes before it names a date. Needs prometheus, promtool and strace; Debian has them.
+// raises no alert, and each rule fires for a trouble that this makes. Prometheus must understand
+// all queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its
+// growth for ten minutes before it names a date. Needs Debian's prometheus, promtool and strace.
 //
 //   npm run story -- monitoring
 
