@@ -2,7 +2,6 @@
 // the value of the first key is the proclamation.
 
 import { latin1Bytes } from "../../base/latin1.ts";
-import type { Member } from "../../server/member.ts";
 import {
   decodeCampaignRequest,
   decodeLeaderRequest,
@@ -33,6 +32,7 @@ import { type Encoder, plain, sendBytes, sendOne } from "../send.ts";
 import {
   copyOf,
   endOfPrefix,
+  type LockMember,
   type LockQueue,
   prefixOf,
   QueueCall,
@@ -41,33 +41,9 @@ import {
   searchQueue,
 } from "./lock-queue.ts";
 
-/** What this needs of a member. */
-type ElectionMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "care"
-  | "clock"
-  | "confirmRead"
-  | "hasLeader"
-  | "headerAt"
-  | "isLongAgo"
-  | "isReadReady"
-  | "log"
-  | "mvcc"
-  | "nextLeaseId"
-  | "options"
-  | "propose"
-  | "refuse"
-  | "refuseOverQuota"
-  | "revision"
-  | "state"
-  | "watch"
->;
-
 const missingLeader = new RpcError(Code.Unknown, '"leader" field must be provided');
 
-export function electionMethods(member: ElectionMember, queue: LockQueue): [string, Method][] {
+export function electionMethods(member: LockMember, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Election.Campaign,
@@ -114,7 +90,7 @@ export function electionMethods(member: ElectionMember, queue: LockQueue): [stri
 }
 
 function proclaim(
-  member: ElectionMember,
+  member: LockMember,
   queue: LockQueue,
   call: UnaryCall,
   { leader, value }: ProclaimRequest,
@@ -137,7 +113,7 @@ function proclaim(
 
 /** Gives up leadership. Succeeds without a change if the caller does not lead. */
 function resign(
-  member: ElectionMember,
+  member: LockMember,
   queue: LockQueue,
   call: UnaryCall,
   { key, rev }: LeaderKey,
@@ -147,7 +123,7 @@ function resign(
   });
 }
 
-function sendLeader(member: ElectionMember, call: UnaryCall, prefix: string): void {
+function sendLeader(member: LockMember, call: UnaryCall, prefix: string): void {
   whenReadable(member, call, prefix, () => {
     const header = member.headerAt();
     searchQueue(member, call, { prefix }, (leader) => {
@@ -158,12 +134,7 @@ function sendLeader(member: ElectionMember, call: UnaryCall, prefix: string): vo
 }
 
 /** Calls `then` when a linearizable read of the queue may be served to this caller. */
-function whenReadable(
-  member: ElectionMember,
-  call: Awaited,
-  prefix: string,
-  then: () => void,
-): void {
+function whenReadable(member: LockMember, call: Awaited, prefix: string, then: () => void): void {
   const fail = (error: RpcError): void => call.fail(plain(error));
   const ready = (): void => {
     const refusal = refuseQueue(member, call, prefix);

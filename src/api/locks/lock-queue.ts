@@ -45,8 +45,8 @@ import { proposeFor } from "../propose-for.ts";
 import { type Awaited, runForCall } from "../run-for-call.ts";
 import { plain, sendBytes } from "../send.ts";
 
-/** What this needs of a member. */
-type LockMember = Pick<
+/** What locks and elections need of a member. */
+export type LockMember = Pick<
   Member,
   | "auth"
   | "awaitRead"
