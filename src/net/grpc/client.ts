@@ -82,6 +82,9 @@ const RECONNECT_FIRST_MS = 100;
 const RECONNECT_FACTOR = 1.6;
 const RECONNECT_MAX_MS = 1_000;
 
+/** Go's words before an error between the handshake and the server's first frame. */
+const NO_PREFACE = "error reading server preface: ";
+
 export class Channel implements Connection {
   readonly #options: ChannelOptions;
   /** Loaded with the first connection: many clients use no TLS. */
@@ -216,7 +219,7 @@ export class Channel implements Connection {
       return;
     }
     const { authority, greeting } = this.#options;
-    const scheme = this.#dialer === undefined ? "http" : "https";
+    const scheme = this.#dialer ? "https" : "http";
     const session = new ClientSession(
       socket,
       { scheme, authority },
@@ -225,18 +228,13 @@ export class Channel implements Connection {
         // Calls that the server has accepted may finish; new ones use a new connection.
         onGoaway: () => this.#failed(session, "the server is going away", true),
         onBroken: (reason) =>
-          this.#failed(
-            session,
-            this.#state === "ready" ? reason : `error reading server preface: ${reason}`,
-          ),
+          this.#failed(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
       },
     );
-    if (greeting !== undefined) session.ping(() => {}, greeting);
+    if (greeting) session.ping(() => {}, greeting);
     this.#session = session;
     this.#socket = socket;
-    this.#deadline = setTimeout(() => {
-      this.#failed(session, "i/o timeout");
-    }, CONNECT_TIMEOUT_MS);
+    this.#deadline = setTimeout(() => this.#failed(session, "i/o timeout"), CONNECT_TIMEOUT_MS);
     this.#watchErrors(session, socket, address);
   }
 
@@ -252,8 +250,8 @@ export class Channel implements Connection {
     // Errors after the handshake get Go's texts, too: a TLS 1.3 server checks the client's
     // certificate only after the client has finished its handshake.
     let before = "";
-    socket.once(this.#dialer === undefined ? "connect" : "secureConnect", () => {
-      before = "error reading server preface: ";
+    socket.once(this.#dialer ? "secureConnect" : "connect", () => {
+      before = NO_PREFACE;
     });
     const fail = (text: string): void =>
       this.#failed(session, this.#state === "ready" ? text : before + text);
