@@ -73,6 +73,8 @@ export class Backups {
 
   constructor(parts: BackupParts) {
     this.#parts = parts;
+    // Prometheus sees the first failure as an increase only if it has seen the zero before.
+    for (const result of ["good", "failed"]) this.results.with(result);
     this.#prefix = `${parts.clusterId.toString(16)}-${parts.memberId.toString(16)}-`;
   }
 
