@@ -4,7 +4,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../src/server/member.ts";
+import type { Outcome } from "../../src/state/outcome.ts";
+import { Errors } from "../../src/wire/errors.ts";
+import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { selfCareOptions } from "./member-options.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
@@ -118,4 +122,17 @@ test("members whose database is slower than their log let writers wait, and hold
   assert.deepEqual(cluster.failures, []);
   // The open batch and the one in commit may each have ten times the limit, and one more entry.
   assert.ok(mostChanges > 10 * limit && mostChanges <= 2 * (10 * limit + 1), `${mostChanges}`);
+});
+
+test("a put that finds no space when it is applied fails only after the alarm is raised", () => {
+  const cluster = SmallCluster.started(8, 3, { quotaBackendBytes: 100_000 });
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  const follower = cluster.running.find((member) => member !== cluster.leader)!;
+  const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });
+  const seen: unknown[] = [];
+  const note = (error: unknown): void => void seen.push(error, follower.alarms.length > 0);
+  const waiter = { settle: ({ error }: Outcome) => note(error), fail: note };
+  follower.propose(RequestField.Put, request, 0, request.length, waiter);
+  assert.ok(cluster.until(() => seen.length > 0));
+  assert.deepEqual(seen, [Errors.NoSpace, true]);
 });

@@ -344,6 +344,11 @@ export class Proposals {
     if (waiter === undefined) return;
     const seconds = (nowMs - waiter.proposedAtMs!) / 1000;
     this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
+    if (outcome.shouldRaiseNoSpace) {
+      // As with etcd, a script that lists the alarms next must find it, on any member.
+      this.#room.refuse(() => waiter.fail(Errors.NoSpace));
+      return;
+    }
     try {
       waiter.settle(outcome);
     } catch (error) {
