@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { freePorts, type Ports } from "../../ports.ts";
+import { until } from "../../until.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { Lcg } from "../mixed-load.ts";
 import { stockBinaries } from "../stock-binaries.ts";
@@ -22,6 +23,7 @@ const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 20_000;
 const KEYS = 3000;
 const COMPACT_AT = 19_000;
+const FIRST_DELETED_BYTES = 1 << 20;
 /** Compacts at the pace of a busy server: the whole compaction takes some hundred milliseconds. */
 const FLAGS = [
   "--self-care=off",
@@ -39,6 +41,7 @@ const compacted = join(root, "compacted");
 const random = new Lcg(Date.now());
 let ports: Ports;
 let expectedHash = 0;
+let fullBytes = 0;
 let compactionMs = 0;
 let defragmentationMs = 0;
 
@@ -92,6 +95,7 @@ before(async () => {
   await member.stop();
   cpSync(full, compacted, { recursive: true });
   member = await start(compacted);
+  fullBytes = (await member.client.maintenance.status()).dbSizeInUse;
   let beganMs = performance.now();
   await member.client.kv.compact({ revision: COMPACT_AT, physical: true });
   compactionMs = performance.now() - beganMs;
@@ -115,14 +119,14 @@ before(async () => {
 async function killAndCheck(
   from: string,
   begin: (member: MemberProcess) => Promise<unknown>,
-  delayMs: number,
+  delay: (member: MemberProcess) => Promise<unknown>,
   finish: (member: MemberProcess, dataDir: string) => Promise<boolean>,
 ): Promise<boolean> {
   const dataDir = join(root, "killed");
   cpSync(from, dataDir, { recursive: true });
   let member = await start(dataDir);
   const begun = begin(member).catch(() => {});
-  await pause(delayMs);
+  await delay(member);
   await member.kill();
   await begun;
   const log = logOf(dataDir);
@@ -141,13 +145,20 @@ async function killAndCheck(
 const compact = ({ client }: MemberProcess): Promise<unknown> =>
   client.kv.compact({ revision: COMPACT_AT, physical: true });
 
+/** Resolves when the file has a compaction's first deletions: only then does a start resume it. */
+async function untilFirstDeletions({ client }: MemberProcess): Promise<void> {
+  const inUseBytes = async (): Promise<number> => (await client.maintenance.status()).dbSizeInUse;
+  await until(async () => (await inUseBytes()) < fullBytes - FIRST_DELETED_BYTES);
+}
+
 test(`${KILLS} kills during a compaction: the next start completes it`, {
   timeout: TIMEOUT_MS,
 }, async () => {
   let cutCount = 0;
   for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
     const delayMs = random.spread(kill, KILLS, compactionMs);
-    const wasCut = await killAndCheck(full, compact, delayMs, async (member, dataDir) => {
+    const delay = kill < KILLS ? () => pause(delayMs) : untilFirstDeletions;
+    const wasCut = await killAndCheck(full, compact, delay, async (member, dataDir) => {
       // The kill may have come before the compaction was in the log.
       await compact(member).catch((error: Error) => {
         assert.equal(error.message, "etcdserver: mvcc: required revision has been compacted");
@@ -167,7 +178,15 @@ test(`${KILLS} kills during a defragmentation lose no data`, { timeout: TIMEOUT_
   for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
     const delayMs = random.spread(kill, KILLS, defragmentationMs);
     const begin = ({ client }: MemberProcess): Promise<unknown> => client.maintenance.defragment();
-    if (await killAndCheck(compacted, begin, delayMs, async () => false)) cutCount++;
+    if (
+      await killAndCheck(
+        compacted,
+        begin,
+        () => pause(delayMs),
+        async () => false,
+      )
+    )
+      cutCount++;
   }
   console.log(`# ${KILLS} kills, ${cutCount} defragmentations were cut`);
   assert.ok(cutCount > 0, "none of them was cut");
