@@ -41,7 +41,12 @@ export async function measureKubernetes(bench: Bench, words: readonly string[]):
   const figures = {} as Record<Kind, Figures>;
   for (const kind of ["stock", "ours"] as const) {
     process.stderr.write(`a Kubernetes control plane, ${kind} …\n`);
-    figures[kind] = await measure(bench, kind, size, hasProxy);
+    figures[kind] = await measure(bench, kind, size, hasProxy).catch((error: Error) => {
+      // Behind stock's proxy, the API server's caches may never catch up.
+      if (kind === "ours" || !hasProxy) throw error;
+      process.stderr.write(`  ${error.message}\n`);
+      return { cpuSeconds: Number.NaN, megabytes: Number.NaN, proxySeconds: Number.NaN };
+    });
   }
   const through = hasProxy ? ", through the proxy" : "";
   const name = `Kubernetes, ${size.nodes} nodes and ${size.pods} pods come and go${through}: CPU`;
