@@ -89,7 +89,7 @@ let trim: LibcFunction | null | undefined;
 
 /**
  * Gives memory back to the system that was freed but lies between parts in use. glibc keeps that
- * for ever, and the system counts it. It takes about a millisecond for ten megabytes.
+ * for ever, and the system counts it. The thread waits meanwhile.
  */
 export function trimMemory(): void {
   if (trim === undefined) trim = libcFunction("int malloc_trim(size_t)") ?? null;
