@@ -126,9 +126,9 @@ export class State {
     return new Opening(options, new State(options), saved);
   }
 
-  /** Begins to save the index. Returns undefined if this is no time for it. */
+  /** Begins to save the index. Returns undefined while a transaction is half done. */
   savingIndex(): IndexSaving | undefined {
-    if (this.mvcc.isPaused || this.compaction.counted === undefined) return undefined;
+    if (this.mvcc.isPaused) return undefined;
     return new IndexSaving(this.mvcc, this.leases, this.compaction);
   }
 

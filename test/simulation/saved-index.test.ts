@@ -284,6 +284,35 @@ test("without a saved index, a compaction waits until there is one", () => {
   assert.equal(bench.content(), content);
 });
 
+test("a stop in a compaction's pass over the keys saves the index", () => {
+  const bench = new Bench();
+  const write = (from: number): void => {
+    const success = Array.from({ length: 100 }, (_, i) => {
+      return { requestPut: { key: Buffer.from(`${from + i}`) } };
+    });
+    bench.ask(RequestField.Txn, encodeTxnRequest({ success }));
+  };
+  for (let n = 0; n < 200; n++) write((100 * n) % 15_000);
+  bench.world.runFor(30_000);
+  for (let n = 0; n < 10; n++) write(100 * n);
+  const { compaction } = bench.member.state;
+  const { revision } = bench.member;
+  const body = encodeCompactionRequest({ revision });
+  bench.member.propose(RequestField.Compaction, body, 0, body.length, { settle() {}, fail() {} });
+  assert.ok(bench.world.runUntil(() => Boolean(compaction.current?.fromKey), LIMIT_MS));
+  const job = compaction.current!;
+  bench.stop();
+  assert.ok(job.fromKey, "the pass has not ended");
+  bench.start();
+  assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
+  assert.ok(bench.world.runUntil(() => !bench.member.state.compaction.current, LIMIT_MS));
+  const content = bench.content();
+  bench.stop();
+  for (const name of bench.savedFiles()) bench.machine.disk.remove(`${FOLDER}/${name}`);
+  bench.start();
+  assert.equal(bench.content(), content);
+});
+
 test("a compaction on a full disk does not wait for the saved index", () => {
   const bench = new Bench();
   const { disk } = bench.machine;

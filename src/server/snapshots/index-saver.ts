@@ -67,7 +67,7 @@ export class IndexSaver {
   #counted: Counted;
   /** The last compaction that has waited for the index. */
   #triedRevision = 0;
-  /** The last compaction that has asked whether it may begin. */
+  /** The last compaction that has asked whether it may change keys. */
   #begunRevision = 0;
   /** Set when the member stops: saving may then take all of the thread. */
   #isLast = false;
@@ -78,7 +78,7 @@ export class IndexSaver {
     this.#parts = parts;
     this.#random = parts.random.fork("saved index");
     this.#savedBytes = parts.backend.writtenBytes - parts.readBytes;
-    this.#counted = parts.state.compaction.counted!;
+    this.#counted = parts.state.compaction.counted;
   }
 
   start(): void {
@@ -90,7 +90,7 @@ export class IndexSaver {
   replaced(): void {
     const { backend, state } = this.#parts;
     this.#savedBytes = backend.writtenBytes;
-    this.#counted = state.compaction.counted!;
+    this.#counted = state.compaction.counted;
     this.#completeTable();
   }
 
@@ -117,10 +117,10 @@ export class IndexSaver {
   }
 
   /**
-   * Reports whether a compaction may begin. If there is no saved index, it is saved first: that is
-   * not possible again for as long as the compaction looks at all keys.
+   * Reports whether a compaction may go on with its pass over the keys, which would spoil a saving
+   * that is under way. If there is no saved index, it is saved first: a compaction may last long.
    */
-  mayBegin({ revision }: CompactionJob, isUrgent: boolean): boolean {
+  mayChangeKeys({ revision }: CompactionJob, isUrgent: boolean): boolean {
     const { savedIndex, sizeInUseBytes } = this.#parts.backend;
     const isUseful = savedIndex === 0 && sizeInUseBytes >= this.#dueBytes && !isUrgent;
     if (isUseful && !this.#isSaving && this.#begunRevision !== revision) this.#save();

@@ -30,7 +30,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const now = (task?: () => void): void => task?.();
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;
-  const indexSaver = { mayBegin: () => true, mayDelete: () => true } as unknown as IndexSaver;
+  const indexSaver = { mayChangeKeys: () => true, mayDelete: () => true } as unknown as IndexSaver;
   const parts = { clock, state, backend, indexSaver, log: silentLogger };
   new Compactor({ ...parts, sleepMs: 0, isAwaited: () => false }).wake();
   tasks.shift()!();

@@ -105,7 +105,7 @@ export class Compactor {
     if (job !== this.#job) this.#begin(job);
     if (job !== undefined) {
       const isUrgent = this.#isAwaited();
-      if (job.fromKey === "" && !this.#indexSaver.mayBegin(job, isUrgent)) {
+      if (job.fromKey !== undefined && !this.#indexSaver.mayChangeKeys(job, isUrgent)) {
         this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
         return;
       }

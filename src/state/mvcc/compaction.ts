@@ -160,14 +160,16 @@ export class Compaction {
     this.#add(new CompactionJob(counted, this.#mvcc.compactRevision, false));
   }
 
-  /** How far memory is compacted; undefined in the middle of the key index. */
-  get counted(): Counted | undefined {
+  /**
+   * How far memory is compacted. A pass over the key index that has not ended counts as not begun,
+   * because it does no harm to repeat it.
+   */
+  get counted(): Counted {
     const job = this.#jobs[0];
     if (job === undefined) return allCounted(this.#mvcc.compactRevision);
     const { revision, countedMain: main, countedSub: sub } = job;
     if (job.isCounted) return allCounted(revision);
-    if (main > 0) return { revision, main, sub };
-    return job.fromKey === "" ? allCounted(job.previous) : undefined;
+    return main > 0 ? { revision, main, sub } : allCounted(job.previous);
   }
 
   /**

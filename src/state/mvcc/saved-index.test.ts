@@ -216,3 +216,28 @@ test("an index of many parts is saved while clients write", () => {
     assert.throws(() => open(applied.store, incomplete), SavedIndexError, `without part ${at}`);
   }
 });
+
+test("an index can be saved in the middle of a compaction's pass over the keys", () => {
+  for (let steps = 1; steps <= 3; steps++) {
+    const random = new SimRandom(`in the pass ${steps}`);
+    const applied = new AppliedState();
+    for (let n = 0; n < 3000; n++) applied.put(`/b/${n}`, "first");
+    for (let n = 0; n < 2000; n++) change(applied, random, 3000);
+    const { compaction, mvcc } = applied.state;
+    applied.compact(mvcc.currentRevision - 500);
+    compaction.current!.mayDelete = false;
+    for (let n = 0; n < steps; n++) compaction.step();
+    assert.ok(compaction.current!.fromKey, "the pass has begun and not ended");
+    const saving = applied.state.savingIndex()!;
+    const parts: Uint8Array[] = [];
+    while (!saving.isDone) {
+      parts.push(...saving.step());
+      for (let n = 0; n < 20; n++) change(applied, random, 3000);
+    }
+    assert.ok(saving.isValid);
+    const loaded = open(applied.store, parts);
+    const rebuilt = applied.restarted();
+    for (const state of [loaded, rebuilt]) state.finishCompaction();
+    assertEqual(loaded, rebuilt, `after ${steps} steps`);
+  }
+});

@@ -8,9 +8,9 @@
 // later. So the reader visits all records behind r, and skips those that a key already has.
 //
 // A compaction deletes records that would be needed. So it first waits until the index is saved
-// again (`CompactionJob.mayDelete`), with keys and sums as they will be afterwards. Nothing can be
-// saved while a compaction works on the index itself. It then reads the records, for minutes in a
-// large store; an index that is saved meanwhile notes how far that has come.
+// again (`CompactionJob.mayDelete`), with keys and sums as they will be afterwards. Its pass over
+// the keys must stand still while they are saved. It then reads the records, for minutes in a large
+// store; an index that is saved meanwhile notes how far that has come.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -49,8 +49,7 @@ interface Head {
 }
 
 interface CompactionSoFar {
-  /** Must be defined when the saving begins. */
-  readonly counted: Counted | undefined;
+  readonly counted: Counted;
   readonly deletedTotal: number;
 }
 
@@ -116,7 +115,7 @@ export class IndexSaving {
     this.#compactCount = index.compactCount;
     this.#compaction = compaction;
     this.#deletedTotal = compaction.deletedTotal;
-    const counted = compaction.counted!;
+    const { counted } = compaction;
     const { keyCount } = index;
     this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
     this.#totals = space.recordTotals();
