@@ -7,7 +7,7 @@ import { type LogSnapshotParts, LogSnapshots } from "./log-snapshots.ts";
 
 const ENTRIES = 1000;
 
-function keptEntries(dataBytes: number): number {
+function keptEntries(dataBytes: number, neededAfter = Infinity, memoryBytes?: number): number {
   const confState = {
     ...{ voters: [1n, 2n, 3n], learners: [], votersOutgoing: [], learnersNext: [] },
     autoLeave: false,
@@ -20,7 +20,7 @@ function keptEntries(dataBytes: number): number {
   let compacted = 0;
   const raft = {
     status: () => ({ confState }),
-    neededAfter: Infinity,
+    neededAfter,
     createSnapshot() {},
     firstWithin: log.firstWithin.bind(log),
     compact: (index: number) => {
@@ -32,7 +32,7 @@ function keptEntries(dataBytes: number): number {
     clock: new ManualClock(),
     wal: { sizeBytes: 0, purge() {} },
     raft,
-    options,
+    options: { ...options, memoryBytes },
     snapshotIndex: 0,
   };
   new LogSnapshots(parts as unknown as LogSnapshotParts).recordIfDue(ENTRIES);
@@ -42,6 +42,14 @@ function keptEntries(dataBytes: number): number {
 test("the log in memory keeps entries for slow followers, but fewer if they are large", () => {
   assert.equal(keptEntries(1000), 500);
   assert.equal(keptEntries(1.5e6), Math.floor((512 * 1024 * 1024) / 1.5e6));
+});
+
+test("for a follower that gets the database, the log may take an eighth of the memory", () => {
+  const GIB = 1024 ** 3;
+  assert.equal(keptEntries(1.5e6, 100, 16 * GIB), ENTRIES - 100);
+  assert.equal(keptEntries(1.5e6, 100, 8 * GIB), Math.floor(GIB / 1.5e6));
+  assert.equal(keptEntries(1.5e6, 100, GIB), keptEntries(1.5e6, Infinity, GIB));
+  assert.equal(keptEntries(3e6, 100, 64 * GIB), Math.floor((2 * GIB) / 3e6));
 });
 
 test("a log snapshot is due after a number of entries, or of bytes", () => {

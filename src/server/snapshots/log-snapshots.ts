@@ -28,6 +28,13 @@ const MEMORY_SNAPSHOT_BYTES = 4 * 1024 * 1024;
  */
 const CATCHUP_BYTES_MAX = 512 * 1024 * 1024;
 /**
+ * A follower that is getting the database needs all that clients write until it has it, or else it
+ * gets the database again, and again. That takes minutes for a large one. So its entries may take
+ * this share of the memory, and 2 GiB at most, because V8's heap has a limit of its own.
+ */
+const RESTORING_SHARE = 1 / 8;
+const RESTORING_BYTES_MAX = 2 * 1024 ** 3;
+/**
  * By their number alone (10,000), entries of 1 MB would take 10 GB on the disk, and a start would
  * read them all.
  */
@@ -132,8 +139,12 @@ export class LogSnapshots {
     // A single member has no followers that must catch up; a member that joins later starts with a
     // snapshot.
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
-    const catchupIndex = Math.min(index - options.snapshotCatchupEntries, raft.neededAfter);
-    const catchupBytes = options.catchupBytes ?? fitMemory(options, CATCHUP_BYTES_MAX);
+    const { neededAfter } = raft;
+    const catchupIndex = Math.min(index - options.snapshotCatchupEntries, neededAfter);
+    const limitBytes = Number.isFinite(neededAfter)
+      ? Math.min(RESTORING_SHARE * (options.memoryBytes ?? Infinity), RESTORING_BYTES_MAX)
+      : fitMemory(options, CATCHUP_BYTES_MAX);
+    const catchupBytes = options.catchupBytes ?? limitBytes;
     const compactIndex = hasFollowers ? raft.firstWithin(catchupIndex, index, catchupBytes) : index;
     if (compactIndex > 1) raft.compact(compactIndex);
   }
