@@ -264,7 +264,10 @@ function* restoreWith(
     const leftMs = (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - first);
     if (nowMs - loggedMs >= PROGRESS_MS) {
       loggedMs = nowMs;
-      const left = { remaining: durationText(1000 * Math.ceil(leftMs / 1000)) };
+      // Revisions say too much after an import of large values, bytes after one of small ones.
+      const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, opening.readBytes) - 1);
+      const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
+      const left = { remaining: durationText(1000 * seconds) };
       const fields = { records: opening.recordCount, ...(revision > first ? left : {}) };
       log.info("restoring kvstore", fields);
       if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
