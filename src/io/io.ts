@@ -66,7 +66,10 @@ export interface Disk {
   /** Creates a directory and all missing parents, each with mode 0700. */
   makeDirectory(path: string): void;
   rename(from: string, to: string): void;
-  /** Removes a file, or a directory with its contents. Not an error if nothing is there. */
+  /**
+   * Removes a file, or a directory with its contents. Not an error if nothing is there. The space
+   * of a large file becomes free a little later, so that nobody has to wait for it.
+   */
   remove(path: string): void;
   /**
    * Makes creations, renames and removals in `directory` durable. Blocks until then, or with `done`
@@ -113,11 +116,6 @@ export interface File {
    * the file system for a second.
    */
   shorten(sizeBytes: number, done: Done): void;
-  /**
-   * Frees the space of a removed file like `shorten`. Does nothing if it has another name: somebody
-   * keeps it as a backup.
-   */
-  empty(done: Done): void;
   /**
    * Locks this open file with flock(2), exclusive or shared. Returns false when another process
    * holds a conflicting lock.

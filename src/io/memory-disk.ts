@@ -165,10 +165,6 @@ class MemoryFile implements File {
     setImmediate(done, null);
   }
 
-  empty(done: Done): void {
-    this.shorten(0, done);
-  }
-
   tryLock(kind: "exclusive" | "shared"): boolean {
     const { shared, exclusive } = this.#contents;
     if (exclusive !== undefined && exclusive !== this) return false;

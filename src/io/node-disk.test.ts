@@ -4,6 +4,7 @@ import { syncBuiltinESMExports } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
+import { until } from "../../test/until.ts";
 import { NodeDisk } from "./node-disk.ts";
 
 /** Returns how often the device was waited for while `run` used the disk in all ways. */
@@ -39,22 +40,46 @@ test("only temporary files are written without waiting for the device", async (t
   assert.equal(await waitsOf(t, new NodeDisk({ isTemporary: true })), 0);
 });
 
-test("a removed file keeps its content while it has another name", async (t) => {
+const LARGE = Buffer.alloc(10 << 20, "large");
+
+/** Returns the path of a large file, and the calls that free its space. */
+function largeFile(t: TestContext) {
   const folder = fs.mkdtempSync(join(tmpdir(), "quorate-disk-"));
-  t.after(() => fs.rmSync(folder, { recursive: true }));
-  const [path, backup] = [join(folder, "a"), join(folder, "backup")];
+  const path = join(folder, "a");
+  fs.writeFileSync(path, LARGE);
+  const calls = { pieces: t.mock.method(fs, "ftruncate"), closes: t.mock.method(fs, "close") };
+  syncBuiltinESMExports();
+  t.after(() => {
+    t.mock.restoreAll();
+    syncBuiltinESMExports();
+    fs.rmSync(folder, { recursive: true });
+  });
+  return { path, pieces: calls.pieces.mock, closes: calls.closes.mock };
+}
+
+test("the space of a large file is freed by other threads, in pieces", async (t) => {
+  const { path, pieces, closes } = largeFile(t);
+  new NodeDisk().remove(path);
+  assert.equal(fs.existsSync(path), false);
+  await until(() => closes.callCount() === 1);
+  const sizes = pieces.calls.map((call) => call.arguments[1]);
+  assert.deepEqual(sizes, process.platform === "linux" ? [6 << 20, 2 << 20, 0] : []);
+});
+
+test("a removed file keeps its content while it has another name, or a reader", async (t) => {
+  const { path, pieces, closes } = largeFile(t);
   const disk = new NodeDisk();
-  const file = disk.open(path, { mode: "create" });
-  file.writeNow(Buffer.from("text"), 0);
-  fs.linkSync(path, backup);
-  const empty = (): Promise<Error | null> => new Promise((resolve) => file.empty(resolve));
+  fs.linkSync(path, `${path}.backup`);
   disk.remove(path);
-  assert.equal(await empty(), null);
-  assert.equal(fs.readFileSync(backup, "latin1"), "text");
-  disk.remove(backup);
-  assert.equal(await empty(), null);
-  assert.equal(file.sizeBytes(), 0);
-  file.close();
+  const reader = disk.open(`${path}.backup`, { mode: "read" });
+  disk.remove(reader.path);
+  await until(() => closes.callCount() === 1);
+  assert.equal(pieces.callCount(), 0);
+  const content = Buffer.alloc(LARGE.length);
+  reader.read(content, 0);
+  assert.ok(content.equals(LARGE));
+  reader.close();
+  await until(() => closes.callCount() === 2);
 });
 
 test("with spare descriptors, files can be opened when connections have taken all others", (t) => {

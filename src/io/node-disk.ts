@@ -123,7 +123,13 @@ export class NodeDisk implements Disk {
   }
 
   remove(path: string): void {
-    attempt("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
+    // The space of a file that is open stays until `close`, which does not wait for the disk.
+    const descriptor = openIfLarge(path);
+    try {
+      attempt("remove", path, () => fs.rmSync(path, { recursive: true, force: true }));
+    } finally {
+      if (descriptor !== undefined) close(descriptor);
+    }
   }
 
   syncDirectory(directory: string, done?: Done): void {
@@ -159,6 +165,87 @@ function attempt<T>(operation: string, path: string, body: () => T): T {
 
 function named(operation: string, path: string, error: Error | null): Error | null {
   return error === null ? null : new FileError(operation, path, error);
+}
+
+// Freeing a gigabyte at once holds the thread for a second, and on a disk that is told of free
+// blocks all other writes, too. So large files that were removed are freed by other threads, one
+// after the other and piece by piece.
+
+/** Descriptors of the removed files; the first one is being freed. */
+const removed: number[] = [];
+/** Limits the descriptors that this holds. Further files are freed in one piece. */
+const REMOVED_MAX = 32;
+
+function isLarge(stats: fs.Stats): boolean {
+  return stats.isFile() && stats.blocks * 512 > SHORTEN_STEP_BYTES;
+}
+
+function openIfLarge(path: string): number | undefined {
+  try {
+    return isLarge(fs.lstatSync(path)) ? fs.openSync(path, O_RDWR) : undefined;
+  } catch {
+    return undefined;
+  }
+}
+
+function isLargeAndRemoved(descriptor: number): boolean {
+  try {
+    const stats = fs.fstatSync(descriptor);
+    // A file with another name is somebody's backup.
+    return stats.nlink === 0 && isLarge(stats);
+  } catch {
+    return false;
+  }
+}
+
+function close(descriptor: number): void {
+  if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
+  else if (removed.length === REMOVED_MAX || !isOnlyUser(descriptor))
+    fs.close(descriptor, () => {});
+  else if (removed.push(descriptor) === 1) freeFirst();
+}
+
+function freeFirst(): void {
+  const descriptor = removed[0]!;
+  // After an error, closing it frees the rest.
+  shorten(descriptor, 0, () => {
+    fs.close(descriptor, () => {
+      removed.shift();
+      if (removed.length > 0) freeFirst();
+    });
+  });
+}
+
+const F_SETLEASE = 1024;
+const F_WRLCK = 1;
+const F_UNLCK = 2;
+let fcntl: LibcFunction | null | undefined;
+
+/**
+ * Reports whether it is certain that the file is open nowhere else, as in a program that copies
+ * it. Linux grants a lease for writing only then.
+ */
+function isOnlyUser(descriptor: number): boolean {
+  if (process.platform !== "linux") return false;
+  if (fcntl === undefined) fcntl = libcFunction("int fcntl(int, int, int)") ?? null;
+  if (fcntl?.(descriptor, F_SETLEASE, F_WRLCK) !== 0) return false;
+  fcntl(descriptor, F_SETLEASE, F_UNLCK);
+  return true;
+}
+
+function shorten(descriptor: number, endBytes: number, done: Done): void {
+  fs.fstat(descriptor, (failure, stats) => {
+    if (failure !== null || stats.size <= endBytes) {
+      done(failure);
+      return;
+    }
+    const beganMs = performance.now();
+    fs.ftruncate(descriptor, Math.max(endBytes, stats.size - SHORTEN_STEP_BYTES), (error) => {
+      if (error !== null) done(error);
+      // Pause for as long as the step took, to leave half of the time to other writes.
+      else setTimeout(shorten, performance.now() - beganMs, descriptor, endBytes, done);
+    });
+  });
 }
 
 /** Receives what `prefetch` reads. It is never used. */
@@ -278,29 +365,12 @@ class NodeFile implements File {
     attempt("truncate", this.path, () => fs.ftruncateSync(this.#descriptor, sizeBytes));
   }
 
-  empty(done: Done): void {
-    const { nlink } = attempt("stat", this.path, () => fs.fstatSync(this.#descriptor));
-    this.shorten(nlink === 0 ? 0 : Infinity, done);
-  }
-
   shorten(sizeBytes: number, done: Done): void {
     this.#inFlight++;
-    let leftBytes = this.sizeBytes();
-    const endBytes = Math.min(sizeBytes, leftBytes);
-    const step = (): void => {
-      const beganMs = performance.now();
-      leftBytes = Math.max(endBytes, leftBytes - SHORTEN_STEP_BYTES);
-      fs.ftruncate(this.#descriptor, leftBytes, (error) => {
-        if (error === null && leftBytes > endBytes) {
-          // Pause for as long as the step took, to leave half of the time to other writes.
-          setTimeout(step, performance.now() - beganMs);
-          return;
-        }
-        this.#inFlight--;
-        stallMeter.run(done, named("truncate", this.path, error));
-      });
-    };
-    step();
+    shorten(this.#descriptor, sizeBytes, (error) => {
+      this.#inFlight--;
+      stallMeter.run(done, named("truncate", this.path, error));
+    });
   }
 
   tryLock(kind: LockKind): boolean {
@@ -312,7 +382,7 @@ class NodeFile implements File {
     assert(this.#inFlight === 0, "file closed while writes or syncs are under way", this.path);
     if (!this.#open) return;
     this.#open = false;
-    fs.closeSync(this.#descriptor);
+    close(this.#descriptor);
   }
 
   #writeFrom(bytes: Uint8Array, from: number, position: number, done: Done): void {

@@ -364,7 +364,7 @@ export class CommitQueue {
       this.#fail(error as Error);
       return;
     }
-    this.#store.retireRemoved();
+    this.#store.retire();
     this.#replacement = undefined;
     this.#restart(from, done);
   };

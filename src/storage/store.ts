@@ -52,7 +52,7 @@ export class Store {
   readonly db: Db;
   #fileSizeBytes: number;
   #pinCount = 0;
-  #retired: "no" | "closed" | "removed" = "no";
+  #isRetired = false;
 
   /** For `findsFree` see `Db`. @throws DatabaseDamagedError */
   constructor(file: File, findsFree = true) {
@@ -70,7 +70,7 @@ export class Store {
     const step = (): void => {
       let error: Error | null = null;
       try {
-        const next = this.#retired === "no" ? soundly(this.file, () => finding.next()) : undefined;
+        const next = this.#isRetired ? undefined : soundly(this.file, () => finding.next());
         if (next?.done === false) {
           const { start, count } = next.value;
           const later = (): void => clock.endOfTurn(step);
@@ -140,19 +140,12 @@ export class Store {
 
   /** Closes the file after the last reader has left. No write may be under way. */
   retire(): void {
-    this.#retired = "closed";
-    if (this.#pinCount === 0) this.#closeRetired();
-  }
-
-  /** Like `retire`, for a file that was removed: also frees its space, piece by piece. */
-  retireRemoved(): void {
-    this.#retired = "removed";
+    this.#isRetired = true;
     if (this.#pinCount === 0) this.#closeRetired();
   }
 
   #closeRetired(): void {
-    if (this.#retired === "closed") this.file.close();
-    if (this.#retired === "removed") this.file.empty(() => this.file.close());
+    if (this.#isRetired) this.file.close();
   }
 
   /** Returns what `bbolt check` would report for the last committed state, for tests and tools. */

@@ -154,7 +154,7 @@ function diskSuite(name: string, makeDisk: () => { disk: Disk; root: string; end
         disk.remove(`${root}/a`);
         assert.equal(await new Promise((resolve) => file.shorten(9 << 20, resolve)), null);
         assert.equal(file.sizeBytes(), 9 << 20);
-        const emptied = new Promise((resolve) => file.empty(resolve));
+        const emptied = new Promise((resolve) => file.shorten(0, resolve));
         assert.throws(() => file.close(), /under way/);
         assert.equal(await emptied, null);
         assert.equal(file.sizeBytes(), 0);

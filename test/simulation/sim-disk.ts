@@ -212,12 +212,6 @@ export class SimDisk implements Disk {
     parent.set(name, this.#fileNode(from, "link"));
   }
 
-  hasName(node: SimNode, directory: SimDirectoryNode = this.#root): boolean {
-    return [...directory.entries.values()].some(
-      (entry) => entry === node || (entry.kind === "directory" && this.hasName(node, entry)),
-    );
-  }
-
   remove(path: string): void {
     this.count("remove", path);
     const node = this.#find(path);
@@ -411,10 +405,6 @@ class SimFile implements File {
     const node = this.#writable();
     this.#disk.count("truncate", this.path);
     node.apply({ position: sizeBytes, bytes: undefined, synced: false, orphaned: false });
-  }
-
-  empty(done: Done): void {
-    this.shorten(this.#disk.hasName(this.#node) ? Infinity : 0, done);
   }
 
   shorten(sizeBytes: number, done: Done): void {

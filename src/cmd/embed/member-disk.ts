@@ -132,10 +132,6 @@ class MemberFile implements File {
     this.#begin(done, (end) => this.#file.shorten(sizeBytes, end));
   }
 
-  empty(done: Done): void {
-    this.#begin(done, (end) => this.#file.empty(end));
-  }
-
   tryLock(kind: LockKind): boolean {
     return this.#open.tryLock(kind);
   }

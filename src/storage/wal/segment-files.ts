@@ -14,6 +14,8 @@ import type { WalOptions } from "./wal.ts";
 
 /** The next segment is prepared when this fraction of the present one is used. */
 const PREPARE_AT = 1 / 4;
+/** It is to be filled this many times as fast as the rest of the present one. */
+const AHEAD_FACTOR = 1.5;
 /**
  * A write into a sparse segment forces a commit of the file system's journal, which also writes
  * pages of the database: twice the time and CPU. A member that has written this much will write
@@ -79,6 +81,10 @@ export class SegmentFiles {
         this.#next = this.#newSegment();
         this.#next.prepare();
       }
+    }
+    if (this.#next !== undefined) {
+      const share = (this.#offset - this.#prepareAt) / (this.#segmentBytes - this.#prepareAt);
+      this.#next.dueShare = AHEAD_FACTOR * share;
     }
     return false;
   }
@@ -164,18 +170,13 @@ export class SegmentFiles {
     const path = `${this.#directory}/${this.#segments.shift()!.name}`;
     this.#isPurging = true;
     try {
-      const file = this.#disk.open(path, { mode: "write" });
       this.#disk.remove(path);
-      // Remove one at a time: a crash must not leave a gap in the sequence, and freeing ten
-      // segments at once would delay writes of the log.
+      // Remove one at a time: a crash must not leave a gap in the sequence.
       this.#disk.syncDirectory(this.#directory, (error) => {
         if (error === null) this.#log.info("purged", { path });
         else this.#log.warn("failed to purge", { path, error });
-        file.empty(() => {
-          file.close();
-          this.#isPurging = false;
-          if (error === null) this.#purge();
-        });
+        this.#isPurging = false;
+        if (error === null) this.#purge();
       });
     } catch (error) {
       this.#isPurging = false;
@@ -245,21 +246,25 @@ export class SegmentFiles {
 
 // Prepares the next segment of the log while the present one is being written. It is filled with
 // zeros, which keeps later writes short, under a name that readers ignore. Small pieces with pauses
-// between them keep the log's own writes from queueing behind it.
+// between them keep the log's own writes from queueing behind it. If the log grows so fast that
+// this would take too long, the pieces are larger and there are no pauses.
 //
 // If the log needs the segment before it is filled, the rest stays sparse: 64 MB of zeros take a
 // second, and over half a minute on a busy disk, for which a leader's snapshot would have to wait.
 
 const PIECE_BYTES = 256 * 1024;
+const LATE_PIECE_BYTES = 1024 * 1024;
 /** Pause between pieces: 64 MB then take about a second, less than the rest of a segment lasts. */
 const PAUSE_MS = 4;
 
-const zeros = new Uint8Array(PIECE_BYTES);
+const zeros = new Uint8Array(LATE_PIECE_BYTES);
 
 type Taker = (error: Error | null, file: File | undefined, isFilled: boolean) => void;
 
 class NextSegment {
   readonly path: string;
+  /** How much of it should be filled by now. */
+  dueShare = 0;
   readonly #disk: Disk;
   readonly #clock: Clock;
   readonly #log: Logger;
@@ -268,7 +273,8 @@ class NextSegment {
   #file: File | undefined;
   #isReused = false;
   #filledBytes = 0;
-  #isWriting = false;
+  /** The size of the write that is under way; 0 if there is none. */
+  #writingBytes = 0;
   #isClosed = false;
   #pause: Timer | undefined;
   #taker: Taker | undefined;
@@ -318,14 +324,14 @@ class NextSegment {
       this.#fail(error as Error);
       return;
     }
-    if (!this.#isWriting) this.#handOver();
+    if (this.#writingBytes === 0) this.#handOver();
   }
 
   close(): void {
     if (this.#isClosed) return;
     this.#isClosed = true;
     this.#pause?.cancel();
-    if (!this.#isWriting) this.#discard();
+    if (this.#writingBytes === 0) this.#discard();
   }
 
   #create(): File {
@@ -345,10 +351,13 @@ class NextSegment {
   readonly #step = (): void => {
     const rest = this.#sizeBytes - this.#filledBytes;
     if (rest === 0) return;
-    this.#isWriting = true;
-    const piece = zeros.subarray(0, Math.min(rest, PIECE_BYTES));
-    this.#file!.write(piece, this.#filledBytes, this.#onWritten);
+    this.#writingBytes = Math.min(rest, this.#isLate ? LATE_PIECE_BYTES : PIECE_BYTES);
+    this.#file!.write(zeros.subarray(0, this.#writingBytes), this.#filledBytes, this.#onWritten);
   };
+
+  get #isLate(): boolean {
+    return this.#filledBytes < this.dueShare * this.#sizeBytes;
+  }
 
   #handOver(): void {
     const { isFilled } = this;
@@ -372,7 +381,8 @@ class NextSegment {
   }
 
   readonly #onWritten = (error: Error | null): void => {
-    this.#isWriting = false;
+    const writtenBytes = this.#writingBytes;
+    this.#writingBytes = 0;
     if (this.#isClosed) {
       this.#discard();
       return;
@@ -381,8 +391,9 @@ class NextSegment {
       this.#fail(error);
       return;
     }
-    this.#filledBytes = Math.min(this.#sizeBytes, this.#filledBytes + PIECE_BYTES);
+    this.#filledBytes += writtenBytes;
     if (this.#taker !== undefined) this.#handOver();
+    else if (this.#isLate) this.#step();
     else this.#pause = this.#clock.after(PAUSE_MS, this.#step);
   };
 

@@ -156,7 +156,8 @@ class Run {
     const last = this.#steps.at(-1)!;
     if (random.oneIn(6) && this.#mistakes.open === undefined) this.#snapshot(wal, last);
     if (random.oneIn(10)) {
-      wal.release(last.snapshots.at(-1)?.index ?? 0);
+      // As a member does: only what a durable snapshot record covers.
+      wal.release(this.#steps[this.#acknowledged]!.snapshots.at(-1)?.index ?? 0);
       wal.purge(1 + random.below(3));
     }
     const kept = Math.max(last.state.commit, last.snapshots.at(-1)?.index ?? 0);

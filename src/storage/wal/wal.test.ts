@@ -477,6 +477,27 @@ describe("Wal", () => {
     assert.equal(wal.lastIndex, count);
   });
 
+  it("fills the next segment in time, however fast the log grows", () => {
+    const bench = new Bench(16 << 20);
+    const wal = bench.create();
+    wal.purge(2);
+    let made = 0;
+    const { open } = bench.disk;
+    bench.disk.open = (path, options) => {
+      if (options.mode === "create") made++;
+      return open.call(bench.disk, path, options);
+    };
+    for (let index = 1; index <= 1200; index++) {
+      if (index === 600) made = 0;
+      bench.append(wal, [entry(index, 1, 100_000)]);
+      bench.world.runFor(1);
+      wal.release(index);
+    }
+    // A segment that is not ready is replaced by a new one, and its blocks have to be freed.
+    assert.equal(made, 0);
+    wal.close();
+  });
+
   it("leaves no old records where etcd would write over them", () => {
     const bench = new Bench(2_000_000);
     const wal = bench.create();
