@@ -264,7 +264,8 @@ export class CatchUp implements Gate {
       if (last >= from) fanOut.forget(last--);
     }
     const through = isPartial ? last : currentRevision;
-    before?.passedThrough(through);
+    if (isPartial) before?.passedThrough(through);
+    else this.#previous.clear();
     return through;
   }
 

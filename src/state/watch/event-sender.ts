@@ -257,7 +257,7 @@ const ARENA_BYTES = 64 * 1024;
  * with its previous values: new memory for it would take longer than all else.
  */
 const KEPT_ARENA_BYTES = 4 * 1024 * 1024;
-/** Up to this many references to records may stay until the next batch overwrites them. */
+/** Up to this many references to small records may stay until the next batch overwrites them. */
 const KEPT_MAX = 64;
 
 /** Positions of the encoded events in the arena; -1 means not encoded yet. */
@@ -317,7 +317,7 @@ export class EventBatch {
   }
 
   clear(): void {
-    if (this.count > KEPT_MAX) {
+    if (this.count > KEPT_MAX || this.sizeBytes > ARENA_BYTES) {
       this.#keys.length = 0;
       this.#buffers.length = 0;
       this.#previous.length = 0;
@@ -430,14 +430,25 @@ interface Passed {
 
 /** Limits the remembered keys; above it all are dropped and looked up again. */
 const KEYS_MAX = 4096;
+/** The same for the memory that their records lie in, which stays as long as one is remembered. */
+const PASSED_BYTES_MAX = 16 * 1024 * 1024;
 
 export class PreviousRecords {
   readonly #passed = new Map<string, Passed>();
   #throughRevision = 0;
+  /** The size of all arrays that records have come from, and the last of them. */
+  #passedBytes = 0;
+  #lastBytes: Uint8Array | undefined;
+
+  clear(): void {
+    this.#passed.clear();
+    this.#passedBytes = 0;
+    this.#lastBytes = undefined;
+  }
 
   /** Keeps what is remembered only if reading continues where it ended. */
   continueAt(fromRevision: number): void {
-    if (fromRevision !== this.#throughRevision + 1) this.#passed.clear();
+    if (fromRevision !== this.#throughRevision + 1) this.clear();
   }
 
   /** Records that everything up to this revision was read. */
@@ -454,9 +465,14 @@ export class PreviousRecords {
 
   /** Remembers a record that was read; call it after `find` for its event. */
   note(key: string, revision: number, record: RecordView | null): void {
+    if (record !== null && record.bytes !== this.#lastBytes) {
+      if (this.#passedBytes > PASSED_BYTES_MAX) this.clear();
+      this.#passedBytes += record.bytes.length;
+      this.#lastBytes = record.bytes;
+    }
     const passed = this.#passed.get(key);
     if (passed === undefined) {
-      if (this.#passed.size >= KEYS_MAX) this.#passed.clear();
+      if (this.#passed.size >= KEYS_MAX) this.clear();
       this.#passed.set(key, { revision, record, before: undefined });
       return;
     }

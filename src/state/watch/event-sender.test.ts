@@ -1,0 +1,21 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { PreviousRecords } from "./event-sender.ts";
+
+/** Returns how many of 1,000 records are remembered when `perArray` share a megabyte. */
+function remembered(perArray: number): number {
+  const previous = new PreviousRecords();
+  const memory = new ArrayBuffer(1 << 20);
+  let bytes = new Uint8Array(memory);
+  const keys = Array.from({ length: 1000 }, (_, at) => `key ${at}`);
+  for (const [at, key] of keys.entries()) {
+    if (at % perArray === 0) bytes = new Uint8Array(memory);
+    previous.note(key, 1 + at, { bytes, start: 0, end: bytes.length / perArray });
+  }
+  return keys.filter((key) => previous.find(key, 2000) !== undefined).length;
+}
+
+test("the records that a lagging watcher has passed take a few megabytes at most", () => {
+  assert.equal(remembered(500), 1000);
+  assert.ok(remembered(1) <= 17, `${remembered(1)} records of a megabyte`);
+});
