@@ -56,11 +56,14 @@ test("reading stops at the end of the file", () => {
   assert.equal(ahead.read(400, page), false);
 });
 
-test("a leaf of several pages is cached when it is read a second time", () => {
-  const [size, valueSize] = [4096, 9000];
-  const file = new Uint8Array(20 * size);
-  // Two leaves with one record each, at pages 3 and 10: header, element, key and value.
-  for (const id of [3, 10]) {
+const valueSize = 9000;
+
+/** Returns a cache of a file with leaves of three pages and one record each. */
+function withLongLeaves(ids: readonly number[]): PageCache {
+  const size = 4096;
+  const file = new Uint8Array((ids.at(-1)! + 10) * size);
+  // Header, element, key and value.
+  for (const id of ids) {
     const view = new DataView(file.buffer, id * size);
     for (const [at, word] of [id, 0, PageFlag.leaf | (1 << 16), 2].entries()) {
       view.setUint32(4 * at, word, true);
@@ -70,7 +73,7 @@ test("a leaf of several pages is cached when it is read a second time", () => {
     }
     file.fill(id, id * size + 32, id * size + 33 + valueSize);
   }
-  const cache = new PageCache(
+  return new PageCache(
     {
       sizeBytes: () => file.length,
       read(target, position) {
@@ -80,6 +83,20 @@ test("a leaf of several pages is cached when it is read a second time", () => {
     },
     size,
   );
+}
+
+test("long leaves take little of the cache, and only when they are read again soon", () => {
+  const ids = Array.from({ length: 1000 }, (_, at) => 10 + 10 * at);
+  const cache = withLongLeaves(ids);
+  const cachedCount = (): number => ids.filter((id) => cache.cached(id) !== undefined).length;
+  for (const id of [...ids, ...ids]) cache.passingPage(id);
+  assert.equal(cachedCount(), 0);
+  for (const id of ids) cache.page(id);
+  assert.ok(cachedCount() > 0 && cachedCount() * valueSize < 4 << 20, `${cachedCount()} leaves`);
+});
+
+test("a leaf of several pages is cached when it is read a second time", () => {
+  const cache = withLongLeaves([3, 10]);
   for (const isPassing of [true, false]) {
     for (const id of [3, 10]) {
       const page = cache.passingPage(id);

@@ -24,6 +24,11 @@ import {
 
 /** Limits the cached leaf pages. A miss costs only 0.5 µs more, from the system's cache. */
 const LEAF_CACHE_BYTES = 24 << 20;
+/**
+ * Limits the cached leaves of several pages. Copying one of their records costs nearly as much as
+ * reading it, so only those that are read all the time are worth the memory.
+ */
+const LONG_CACHE_BYTES = 4 << 20;
 /** Limits the cached branch pages: enough for all of a 2 GiB file. */
 const BRANCH_CACHE_BYTES = 8 << 20;
 const SLAB_BYTES = 64 << 10;
@@ -31,6 +36,8 @@ const SLAB_BYTES = 64 << 10;
 const PASSING_BYTES = 64 << 10;
 /** How many leaves that passed through are remembered: about as many as are cached. */
 const SEEN_COUNT = 8192;
+/** The same for long leaves. It is a prime, because they often lie at equal distances. */
+const SEEN_LONG_COUNT = 127;
 
 interface Slab {
   readonly bytes: Uint8Array;
@@ -44,6 +51,7 @@ export class PageCache {
   readonly pageSize: number;
   readonly #pages = new Map<number, Page | undefined>();
   readonly #leaves: SlabQueue;
+  readonly #longLeaves: SlabQueue;
   readonly #branches: SlabQueue;
   readonly #ahead: ReadAhead;
   readonly #scratch: Uint8Array;
@@ -51,13 +59,14 @@ export class PageCache {
   readonly #firstPage: Uint8Array;
   /** The leaf in the scratch page: the next record is usually on it, too. */
   #passing: Page | undefined;
-  /** Page ids, at a place given by their low bits. */
-  readonly #seen = new Float64Array(SEEN_COUNT);
+  /** Page ids, at a place given by their remainder. */
+  readonly #seen = new Float64Array(SEEN_COUNT + SEEN_LONG_COUNT);
 
   constructor(source: PageSource, pageSize: number) {
     this.source = source;
     this.pageSize = pageSize;
     this.#leaves = new SlabQueue(LEAF_CACHE_BYTES, pageSize);
+    this.#longLeaves = new SlabQueue(LONG_CACHE_BYTES, pageSize);
     this.#branches = new SlabQueue(BRANCH_CACHE_BYTES, pageSize);
     this.#ahead = new ReadAhead(source, pageSize);
     this.#scratch = rawMemory(Math.max(PASSING_BYTES, pageSize));
@@ -114,7 +123,7 @@ export class PageCache {
     const isBranch = header.flags === PageFlag.branch;
     const length = (1 + header.overflow) * pageSize;
     const fits = !isBranch && length <= this.#scratch.length;
-    if (mayPass && fits && (this.#ahead.isInSequence || !this.#isSeen(id))) {
+    if (mayPass && fits && (this.#ahead.isInSequence || !this.#isSeen(header))) {
       if (length > pageSize) this.#read(this.#scratch.subarray(pageSize, length), id + 1, id);
       this.#passing = this.#newPage(this.#scratch, this.#scratchView, 0, header);
       return this.#passing;
@@ -122,7 +131,8 @@ export class PageCache {
     if (length > pageSize && id * pageSize + length > this.source.sizeBytes()) {
       throw pageError(id, pageSize, `${header.overflow} overflow pages reach beyond the file`);
     }
-    const slab = (isBranch ? this.#branches : this.#leaves).slabFor(length, this.#pages);
+    const leaves = length > pageSize ? this.#longLeaves : this.#leaves;
+    const slab = (isBranch ? this.#branches : leaves).slabFor(length, this.#pages);
     const at = slab.usedBytes;
     slab.bytes.set(this.#firstPage, at);
     if (length > pageSize) {
@@ -143,8 +153,8 @@ export class PageCache {
   }
 
   /** Reports whether the leaf passed through recently, and remembers it. */
-  #isSeen(id: number): boolean {
-    const at = id % SEEN_COUNT;
+  #isSeen({ id, overflow }: PageHeader): boolean {
+    const at = overflow === 0 ? id % SEEN_COUNT : SEEN_COUNT + (id % SEEN_LONG_COUNT);
     if (this.#seen[at] === id) return true;
     this.#seen[at] = id;
     return false;
