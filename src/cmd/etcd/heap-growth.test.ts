@@ -1,18 +1,31 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { heapGrowthPercent } from "./heap-growth.ts";
+import { HeapGrowth } from "./heap-growth.ts";
 
-test("the heap may double, and may always grow by 64 MB", () => {
-  const mebibyte = 1024 * 1024;
-  assert.equal(heapGrowthPercent(1000 * mebibyte, Infinity), 100);
-  assert.equal(heapGrowthPercent(64 * mebibyte, Infinity), 100);
-  assert.equal(heapGrowthPercent(32 * mebibyte, Infinity), 200);
-  assert.equal(heapGrowthPercent(8 * mebibyte, Infinity), 800);
+const mebibyte = 1024 * 1024;
+
+test("the heap may double, and at first grow by 64 MB", () => {
+  assert.equal(new HeapGrowth().percent(1000 * mebibyte, Infinity), 100);
+  assert.equal(new HeapGrowth().percent(64 * mebibyte, Infinity), 100);
+  assert.equal(new HeapGrowth().percent(32 * mebibyte, Infinity), 200);
+  assert.equal(new HeapGrowth().percent(8 * mebibyte, Infinity), 800);
 });
 
 test("the heap may take half of the memory that is left", () => {
-  const mebibyte = 1024 * 1024;
-  assert.equal(heapGrowthPercent(100 * mebibyte, 100 * mebibyte), 50);
-  assert.equal(heapGrowthPercent(32 * mebibyte, 64 * mebibyte), 100);
-  assert.equal(heapGrowthPercent(100 * mebibyte, 0), 20);
+  assert.equal(new HeapGrowth().percent(100 * mebibyte, 100 * mebibyte), 50);
+  assert.equal(new HeapGrowth().percent(32 * mebibyte, 64 * mebibyte), 100);
+  assert.equal(new HeapGrowth().percent(100 * mebibyte, 0), 20);
+});
+
+test("the heap may grow less while collections are rare, and more when they are frequent", () => {
+  const growth = new HeapGrowth();
+  const after = (periods: number, collectsEvery: number): number => {
+    for (let n = 1; n <= periods; n++) growth.note(n % collectsEvery === 0);
+    return growth.percent(16 * mebibyte, Infinity);
+  };
+  assert.equal(after(60, 20), 100);
+  assert.equal(after(60, 4), 100);
+  assert.equal(after(2, 1), 400);
+  assert.equal(after(60, 4), 400);
+  assert.equal(after(7, 7), 200);
 });

@@ -5,60 +5,111 @@
 //
 // V8 also counts socket and file buffers as garbage. A small member has such a small heap that
 // doubling it is next to nothing: it would collect a hundred times while it receives a database of
-// a gigabyte. So the heap may always grow by at least 64 MB, unless that is more than half of the
-// memory that is left.
+// a gigabyte. So the heap may always grow by some megabytes, unless that is more than half of the
+// memory that is left: by 64 while collections follow each other quickly, by 16 when they are rare.
+//
+// V8's space for young objects grows to 32 MB and more, and the buffers that die with them stay
+// until it is full. That saves time only for a busy member, so for others it does not grow.
 //
 // What the collector has freed goes back to the system when the member has little to do. A busy one
 // would soon need it again.
 
+import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { trimMemory } from "../../io/libc.ts";
 import { processMemory } from "./process-facts.ts";
 
-const GROWTH_BYTES_MIN = 64 * 1024 * 1024;
+const BUSY_GROWTH_BYTES = 64 * 1024 * 1024;
+const CALM_GROWTH_BYTES = 16 * 1024 * 1024;
+/** Collections within this many periods follow each other quickly. */
+const QUICK_PERIODS = 2;
+/** After this many periods without a collection, the heap may grow half as much. */
+const RARE_PERIODS = 6;
 /** With less, V8 would do little else than collect. */
 const GROWTH_PERCENT_MIN = 20;
 /** How often to update the percentage. V8 reads it at the end of each collection. */
 const PERIOD_MS = 1000;
 /** A member has little to do while it takes less than this share of a processor. */
 const CALM_CPU_SHARE = 0.2;
+/** A member is busy while it takes more than this share. */
+const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory is not worth giving back. */
 const FREED_BYTES_MIN = 16 * 1024 * 1024;
 
-/** Returns the allowed growth in percent of the heap in use; `leftBytes` of memory are free. */
-export function heapGrowthPercent(usedBytes: number, leftBytes: number): number {
-  const growthBytes = Math.min(Math.max(usedBytes, GROWTH_BYTES_MIN), leftBytes / 2);
-  return Math.max(GROWTH_PERCENT_MIN, Math.ceil((100 * growthBytes) / usedBytes));
+/** Decides how much the heap may grow. */
+export class HeapGrowth {
+  #leastBytes = BUSY_GROWTH_BYTES;
+  /** Periods since the last full collection. */
+  #periods = 0;
+
+  /** Called in each period, with whether it had a full collection. */
+  note(hasCollected: boolean): void {
+    this.#periods++;
+    if (hasCollected && this.#periods <= QUICK_PERIODS) {
+      this.#leastBytes = Math.min(BUSY_GROWTH_BYTES, 2 * this.#leastBytes);
+    } else if (this.#periods % RARE_PERIODS === 0) {
+      this.#leastBytes = Math.max(CALM_GROWTH_BYTES, this.#leastBytes / 2);
+    }
+    if (hasCollected) this.#periods = 0;
+  }
+
+  /** Returns the allowed growth in percent of the heap in use; `leftBytes` of memory are free. */
+  percent(usedBytes: number, leftBytes: number): number {
+    const growthBytes = Math.min(Math.max(usedBytes, this.#leastBytes), leftBytes / 2);
+    return Math.max(GROWTH_PERCENT_MIN, Math.ceil((100 * growthBytes) / usedBytes));
+  }
 }
 
-/** Keeps V8's setting up to date until the process ends. */
+/** Keeps V8's settings up to date until the process ends. */
 export function keepHeapGrowth(): void {
-  let percent = 0;
   const freed = new FreedMemory();
+  const growth = new HeapGrowth();
+  const setPercent = flagSetter("heap-growing-percent");
+  const setYoungFactor = flagSetter("semi-space-growth-factor");
+  let hasCollected = false;
+  onFullCollection(() => {
+    hasCollected = true;
+  });
+  let cpuMs = 0;
   const update = (): void => {
+    const { user, system } = process.cpuUsage();
+    const cpuShare = ((user + system) / 1000 - cpuMs) / PERIOD_MS;
+    cpuMs = (user + system) / 1000;
+    growth.note(hasCollected);
+    hasCollected = false;
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
-    freed.check(usedBytes);
-    const wanted = heapGrowthPercent(heapUsedBytes, limitBytes - usedBytes);
-    if (wanted === percent) return;
-    percent = wanted;
-    setFlagsFromString(`--heap-growing-percent=${percent}`);
+    freed.check(usedBytes, cpuShare < CALM_CPU_SHARE);
+    setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
+    setYoungFactor(cpuShare > BUSY_CPU_SHARE ? 2 : 1);
   };
   update();
   setInterval(update, PERIOD_MS).unref();
 }
 
+function onFullCollection(task: () => void): void {
+  const isFull = (entry: object): boolean =>
+    (entry as { detail: { kind: number } }).detail.kind === constants.NODE_PERFORMANCE_GC_MAJOR;
+  const observer = new PerformanceObserver((list) => {
+    if (list.getEntries().some(isFull)) task();
+  });
+  observer.observe({ type: "gc" });
+}
+
+function flagSetter(name: string): (value: number) => void {
+  let last: number | undefined;
+  return (value) => {
+    if (value !== last) setFlagsFromString(`--${name}=${value}`);
+    last = value;
+  };
+}
+
 /** Estimates freed memory by the growth of what V8 does not account for. */
 class FreedMemory {
-  #cpuMs = 0;
   /** The least that V8 has not accounted for since memory was last given back. */
   #leastBytes = Number.POSITIVE_INFINITY;
 
   /** Called in each period, with the memory that the process uses. */
-  check(usedBytes: number): void {
-    const { user, system } = process.cpuUsage();
-    const cpuMs = (user + system) / 1000;
-    const isCalm = cpuMs - this.#cpuMs < CALM_CPU_SHARE * PERIOD_MS;
-    this.#cpuMs = cpuMs;
+  check(usedBytes: number, isCalm: boolean): void {
     const { total_physical_size: heapBytes, external_memory: bufferBytes } = getHeapStatistics();
     const otherBytes = usedBytes - heapBytes - bufferBytes;
     this.#leastBytes = Math.min(this.#leastBytes, otherBytes);
