@@ -32,6 +32,8 @@ const SMALL: Size = { nodes: 50, pods: 200, seconds: 40 };
 interface Figures {
   readonly cpuSeconds: number;
   readonly megabytes: number;
+  readonly residentMegabytes: number;
+  readonly peakMegabytes: number;
   readonly proxySeconds: number;
 }
 
@@ -45,14 +47,17 @@ export async function measureKubernetes(bench: Bench, words: readonly string[]):
       // Behind stock's proxy, the API server's caches may never catch up.
       if (kind === "ours" || !hasProxy) throw error;
       process.stderr.write(`  ${error.message}\n`);
-      return { cpuSeconds: Number.NaN, megabytes: Number.NaN, proxySeconds: Number.NaN };
+      const memory = { megabytes: NaN, residentMegabytes: NaN, peakMegabytes: NaN };
+      return { cpuSeconds: NaN, ...memory, proxySeconds: NaN };
     });
   }
   const through = hasProxy ? ", through the proxy" : "";
   const name = `Kubernetes, ${size.nodes} nodes and ${size.pods} pods come and go${through}: CPU`;
   const rows = [
     ratioRow(name, " s", (kind) => figures[kind].cpuSeconds, {}),
-    ratioRow("… resident memory", " MB", (kind) => figures[kind].megabytes, {}),
+    ratioRow("… memory without file pages", " MB", (kind) => figures[kind].megabytes, {}),
+    ratioRow("… resident memory", " MB", (kind) => figures[kind].residentMegabytes, {}),
+    ratioRow("… its peak", " MB", (kind) => figures[kind].peakMegabytes, {}),
   ];
   if (!hasProxy) return rows;
   return [...rows, ratioRow("… CPU of the proxy", " s", (kind) => figures[kind].proxySeconds, {})];
@@ -82,7 +87,9 @@ async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean):
     await pause(Math.max(0, endMs - performance.now()));
     return {
       cpuSeconds: server.cpuSeconds() - before,
-      megabytes: server.memoryBytes().resident / 1e6,
+      megabytes: server.memoryBytes().anonymous / 1e6,
+      residentMegabytes: server.memoryBytes().resident / 1e6,
+      peakMegabytes: server.peakBytes() / 1e6,
       proxySeconds: proxy === undefined ? 0 : cpuSeconds(proxy.pid!),
     };
   } finally {

@@ -1,10 +1,13 @@
 // Large stores: how long a start takes and how much memory it needs, for millions of small keys and
 // for Kubernetes' objects, up to 30 GB where the disk has room. With the objects also the latency
-// of changes beside that with a small store, and how fast a new member gets them.
+// of changes beside that with a small store, and how fast a new member gets them. In between,
+// the defragmentation of a file that is half free.
 //
 // Both servers use the same directory, one after the other, because a copy would need another
-// 30 GB. `--keys` and `--objects` select a half. With `--small` all of it takes five minutes.
+// 30 GB. `--keys`, `--shrink` and `--objects` select parts. With `--small` all of it takes five
+// minutes.
 
+import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdtempSync, readdirSync, rmSync, statfsSync, statSync } from "node:fs";
@@ -16,10 +19,13 @@ import { capture } from "./loads.ts";
 import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
 import { type Kind, type Server, serverArguments, startServer } from "./servers.ts";
 
+const PARTS = ["--keys", "--shrink", "--objects"];
 const PORT = 26590;
 const FLAGS = ["--quota-backend-bytes=100000000000"];
 /** What an object and its share of a lease take in the database. */
 const OBJECT_BYTES = 13_000;
+/** What a value of 10 KB takes there. */
+const SHRUNK_RECORD_BYTES = 10_300;
 const FULL_BYTES = 30e9;
 /** The directory, that of the new member, and their logs. */
 const ROOM_FACTOR = 2.3;
@@ -40,11 +46,14 @@ type Both<Figures> = Record<Kind, Figures>;
 export async function measureScale(bench: Bench, words: readonly string[]): Promise<Row[]> {
   const isSmall = words.includes("--small");
   const rows: Row[] = [];
-  if (!words.includes("--objects")) {
+  const named = PARTS.filter((part) => words.includes(part));
+  const parts = named.length > 0 ? named : PARTS;
+  if (parts.includes("--keys")) {
     rows.push(...(await keyRows(bench, 100_000, 10_000)), ...(await keyRows(bench, 2e6, 64)));
     if (!isSmall) rows.push(...(await keyRows(bench, 25e6, 64)));
   }
-  if (words.includes("--keys")) return rows;
+  if (parts.includes("--shrink")) rows.push(...(await shrinkRows(bench, isSmall ? 0.35 : 3.5)));
+  if (!parts.includes("--objects")) return rows;
   const { bavail, bsize } = statfsSync(tmpdir());
   const objects = Math.floor(Math.min(FULL_BYTES, (bavail * bsize) / ROOM_FACTOR) / OBJECT_BYTES);
   const size = isSmall ? { objects: 55_000, seconds: 20 } : { objects, seconds: 300 };
@@ -56,6 +65,66 @@ async function keyRows(bench: Bench, keys: number, valueBytes: number): Promise<
   const starts = await onBoth(bench, fill, (kind, dataDir) => measureStart(bench, kind, dataDir));
   const name = `${keys.toLocaleString("en")} keys of ${valueBytes.toLocaleString("en")} B`;
   return startRows(name, starts);
+}
+
+async function shrinkRows(bench: Bench, gigabytes: number): Promise<Row[]> {
+  const keys = Math.round((gigabytes * 1e9) / (2 * SHRUNK_RECORD_BYTES));
+  const fill = ["fill", `--keys=${keys}`, "--rounds=2", "--val-size=10000", "--clients=10"];
+  const figures = {} as Both<Shrinking>;
+  for (const kind of ["ours", "stock"] as const) {
+    figures[kind] = await onFilled(bench, fill, (dataDir) => measureShrink(bench, kind, dataDir));
+  }
+  const row = rowOf(figures);
+  return [
+    row(`defragmentation of ${gigabytes} GB, half of it free`, " ms", "tookMs"),
+    row("… longest of the changes meanwhile", " ms", "maxMs"),
+    row("… more disk that it takes", " MB", "moreMegabytes"),
+    row("… the file afterwards", " MB", "megabytes"),
+  ];
+}
+
+type Shrinking = Record<"tookMs" | "maxMs" | "moreMegabytes" | "megabytes", number>;
+
+async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise<Shrinking> {
+  // Ours would begin by itself.
+  const server = await start(bench, kind, dataDir, kind === "ours" ? ["--self-care=off"] : []);
+  const client = new Client({ endpoints: [server.endpoint] });
+  const directory = join(dataDir, "data/member/snap");
+  const sizeBytes = (): number =>
+    readdirSync(directory).reduce((sum, name) => sum + fileBytes(join(directory, name)), 0);
+  try {
+    const key = Buffer.from("meanwhile");
+    const patient = { timeoutMs: LOAD_TIMEOUT_MS };
+    const { header } = await client.kv.put({ key });
+    await client.kv.compact({ revision: header!.revision, physical: true }, patient);
+    const before = sizeBytes();
+    const beganMs = performance.now();
+    let [peakBytes, maxMs, tookMs] = [before, 0, 0];
+    const ended = client.maintenance.defragment(patient).finally(() => {
+      tookMs = performance.now() - beganMs;
+    });
+    const write = async (): Promise<void> => {
+      for (; tookMs === 0; await sleep(10)) {
+        const sentMs = performance.now();
+        // Stock's time out while it copies.
+        await client.kv.put({ key }, patient).catch((error) => assert.equal(kind, "stock", error));
+        maxMs = Math.max(maxMs, performance.now() - sentMs);
+      }
+    };
+    const look = async (): Promise<void> => {
+      for (; tookMs === 0; await sleep(50)) peakBytes = Math.max(peakBytes, sizeBytes());
+    };
+    await Promise.all([ended, write(), look()]);
+    const moreMegabytes = (peakBytes - before) / 1e6;
+    return { tookMs, maxMs, moreMegabytes, megabytes: fileBytes(join(directory, "db")) / 1e6 };
+  } finally {
+    client.close();
+    await server.stop();
+  }
+}
+
+function fileBytes(path: string): number {
+  return statSync(path, { throwIfNoEntry: false })?.size ?? 0;
 }
 
 async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
@@ -103,25 +172,36 @@ function rowOf<Name extends string>(both: Both<Record<Name, number>>) {
 }
 
 /** Fills a directory with the load, and measures ours on it, then stock. */
-async function onBoth<Figures>(
+function onBoth<Figures>(
   bench: Bench,
   fill: readonly string[],
   measure: (kind: Kind, dataDir: string) => Promise<Figures>,
 ): Promise<Both<Figures>> {
-  const figures = {} as Both<Figures>;
-  const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-"));
-  try {
-    process.stderr.write(`${fill.join(" ")} …\n`);
-    const server = await start(bench, "ours", dataDir);
-    await load(bench, server, fill).finally(server.stop);
+  return onFilled(bench, fill, async (dataDir) => {
+    const figures = {} as Both<Figures>;
     for (const kind of ["ours", "stock"] as const) {
       figures[kind] = await measure(kind, dataDir);
       process.stderr.write(`  ${kind}: ${JSON.stringify(figures[kind])}\n`);
     }
+    return figures;
+  });
+}
+
+async function onFilled<Result>(
+  bench: Bench,
+  fill: readonly string[],
+  use: (dataDir: string) => Promise<Result>,
+): Promise<Result> {
+  const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-"));
+  try {
+    process.stderr.write(`${fill.join(" ")} …\n`);
+    const server = await start(bench, "ours", dataDir, ["--unsafe-no-fsync"]);
+    await load(bench, server, fill).finally(server.stop);
+    execFileSync("sync");
+    return await use(dataDir);
   } finally {
     rmSync(dataDir, { recursive: true, force: true });
   }
-  return figures;
 }
 
 type Start = Record<"coldMs" | "warmMs" | "megabytes", number>;
@@ -220,7 +300,7 @@ function copySpeed(file: string, directory: string): number {
 /** Returns the size of the database that a member is receiving into this directory. */
 function arrivingBytes(directory: string): number {
   const name = existsSync(directory) && readdirSync(directory).find((one) => one.startsWith("tmp"));
-  return (name && statSync(join(directory, name), { throwIfNoEntry: false })?.size) || 0;
+  return name ? fileBytes(join(directory, name)) : 0;
 }
 
 async function hasObjects(port: number): Promise<boolean> {
@@ -232,8 +312,9 @@ async function hasObjects(port: number): Promise<boolean> {
     .catch(() => false);
 }
 
-function start(bench: Bench, kind: Kind, dataDir: string): Promise<Server> {
-  return startServer({ kind, programs: bench.programs, port: PORT, dataDir, flags: FLAGS });
+function start(bench: Bench, kind: Kind, dataDir: string, more: string[] = []): Promise<Server> {
+  const flags = [...FLAGS, ...more];
+  return startServer({ kind, programs: bench.programs, port: PORT, dataDir, flags });
 }
 
 function load(bench: Bench, server: Server, words: readonly string[]): Promise<string> {

@@ -8,7 +8,7 @@
 // million revisions defragmentation freelist compaction.
 //
 // Only when named: kubernetes [--small] [--proxy], which needs micromamba or $KUBERNETES_BIN, and
-// scale [--small] [--keys | --objects], which takes an hour and up to 70 GB of disk.
+// scale [--small] [--keys] [--shrink] [--objects], which takes an hour and up to 70 GB of disk.
 
 import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
