@@ -5,10 +5,12 @@
 //   npm run story -- flood [NAME …]    one, small, many, tight, three, large, steady; default: all
 //
 // `steady` is five minutes of 20 MB/s on a machine that is not busy: its longest put counts.
-// `hour` is the same for an hour, and runs only when it is named.
+// `hour` is the same for an hour, and runs only when it is named. No put is faster than the disk,
+// so each minute also has the longest write of 4 KB to a file beside the member's.
 
 import { type ChildProcess, spawn } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
+import { constants, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
+import { open } from "node:fs/promises";
 import { availableParallelism, tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -94,18 +96,36 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
   return errors;
 }
 
-/** Prints the largest file and the longest put of each minute. */
-function reportMinutes(cluster: ProcessCluster, tookMs: readonly number[]): NodeJS.Timeout {
+/** Appends the times of small durable writes to `tookMs`, until the signal. */
+async function probeDisk(directory: string, tookMs: number[], signal: AbortSignal): Promise<void> {
+  const { O_CREAT, O_DSYNC, O_WRONLY } = constants;
+  const file = await open(join(directory, "probe"), O_CREAT | O_DSYNC | O_WRONLY);
+  const page = new Uint8Array(4096);
+  for (; !signal.aborted; await sleep(20)) {
+    const beganMs = performance.now();
+    await file.write(page, 0, page.length, 0);
+    tookMs.push(performance.now() - beganMs);
+  }
+  await file.close();
+}
+
+const longestText = (tookMs: readonly number[]): string =>
+  `${tookMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
+
+/** Prints the largest file, and the longest put and write to the disk of each minute. */
+function reportMinutes(
+  cluster: ProcessCluster,
+  tookMs: readonly number[],
+  diskMs: number[],
+): NodeJS.Timeout {
   let [seconds, fileBytes, reported] = [0, 0, 0];
   return setInterval(() => {
     for (const { place } of cluster.members) {
       fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
     }
     if (++seconds % 60 !== 0) return;
-    const longestMs = tookMs.slice(reported).reduce((a, b) => Math.max(a, b), 0);
-    console.log(
-      `  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${longestMs.toFixed()} ms`,
-    );
+    const [put, disk] = [tookMs.slice(reported), diskMs.splice(0)].map(longestText);
+    console.log(`  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${put}, disk ${disk}`);
     [fileBytes, reported] = [0, tookMs.length];
   }, 1000);
 }
@@ -121,8 +141,13 @@ async function flood(name: string, load: Flood): Promise<boolean> {
     await cluster.untilHealthy(START_MS);
     const beganMs = performance.now();
     const tookMs: number[] = [];
-    const reports = reportMinutes(cluster, tookMs);
-    const errors = await write(load, cluster.endpoints, tookMs);
+    const diskMs: number[] = [];
+    const end = new AbortController();
+    const reports = reportMinutes(cluster, tookMs, diskMs);
+    const [errors] = await Promise.all([
+      write(load, cluster.endpoints, tookMs).finally(() => end.abort()),
+      probeDisk(directory, diskMs, end.signal),
+    ]);
     clearInterval(reports);
     tookMs.sort((a, b) => a - b);
     const seconds = (performance.now() - beganMs) / 1000;
