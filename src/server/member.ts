@@ -206,7 +206,7 @@ export class Member {
     this.duties = new ClusterDuties({ ...kit, auth, leaseClock, health });
     const sender = new SnapshotSender({ ...kit, indexSaver: this.#indexSaver });
     this.#peers = newPeers(kit, {
-      sender,
+      ...{ sender, install: () => this.callbacks.install },
       answer: (request, respond) => {
         if (!this.care.answer(request, respond)) this.duties.answer(request, respond);
       },
@@ -536,7 +536,12 @@ function newAutoCompactor(kit: Kit): AutoCompactor {
   return new AutoCompactor({ ...kit, setting, revision: () => state.mvcc.currentRevision });
 }
 
-function newPeers(kit: Kit, parts: Pick<PeersParts, "sender" | "answer" | "onRemoved">): Peers {
+function newPeers(
+  kit: Kit,
+  parts: Pick<PeersParts, "sender" | "answer" | "onRemoved"> & {
+    readonly install: () => SnapshotInstall;
+  },
+): Peers {
   const { state, options, raft, wake } = kit;
   const step = (message: Message): void => {
     raft.step(message);
@@ -544,7 +549,7 @@ function newPeers(kit: Kit, parts: Pick<PeersParts, "sender" | "answer" | "onRem
   };
   return new Peers({
     ...{ ...kit, ...parts, members: state.members },
-    receiver: new SnapshotReceiver({ ...kit, step }),
+    receiver: new SnapshotReceiver({ ...kit, step, install: parts.install }),
     ...{ tickMs: options.tickMs, electionMs: options.electionMs },
     ownUrls: options.initialCluster.get(options.name) ?? [],
   });
@@ -615,7 +620,7 @@ interface LoopCallbacksParts extends Kit {
 class LoopCallbacks implements LoopHooks {
   readonly #parts: LoopCallbacksParts;
   readonly #applier: Applier;
-  readonly #install: SnapshotInstall;
+  readonly install: SnapshotInstall;
   #lastLead = 0n;
 
   constructor(parts: LoopCallbacksParts) {
@@ -631,7 +636,7 @@ class LoopCallbacks implements LoopHooks {
       },
     });
     const replaced = (index: number): void => this.#replaced(index);
-    this.#install = new SnapshotInstall({ ...parts, replaced });
+    this.install = new SnapshotInstall({ ...parts, replaced });
   }
 
   begin(): void {
@@ -710,15 +715,15 @@ class LoopCallbacks implements LoopHooks {
   }
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
-    this.#install.record(snapshot, hardState, done);
+    this.install.record(snapshot, hardState, done);
   }
 
   replaceState(index: number, done: Done): void {
-    this.#install.replace(index, done);
+    this.install.replace(index, done);
   }
 
   stopReplacing(): void {
-    this.#install.stop();
+    this.install.stop();
   }
 
   fatal(error: Error): void {

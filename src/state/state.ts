@@ -359,7 +359,7 @@ export class KeySpace {
   readonly leases: Leases;
   readonly accounts: Accounts;
   readonly #restore: Restore;
-  readonly #first: Job;
+  #first: Job | undefined;
   #phase: "first" | "records" | "rest" = "first";
   #rest: Job | undefined;
 
@@ -369,9 +369,11 @@ export class KeySpace {
     this.leases = leases;
     this.accounts = accounts;
     this.#restore = new Restore(mvcc, log, saved);
-    const leasesRead = leases.restoring(mvcc.records);
-    const accountsRead = accounts.restoring(mvcc.records);
-    this.#first = Job.of([() => leasesRead.step(), () => accountsRead.step()]);
+  }
+
+  /** Does a step of what needs only the saved index, not the records. Returns true at the end. */
+  loadAhead(): boolean {
+    return this.#restore.load() && this.mvcc.index.hashMore();
   }
 
   /** The number of records read so far. */
@@ -400,6 +402,7 @@ export class KeySpace {
   step(budget: number): boolean {
     switch (this.#phase) {
       case "first":
+        this.#first ??= this.#beforeRecords();
         if (this.#first.step()) this.#phase = "records";
         return false;
       case "records":
@@ -410,5 +413,16 @@ export class KeySpace {
       case "rest":
         return this.#rest!.step();
     }
+  }
+
+  #beforeRecords(): Job {
+    const leases = this.leases.restoring(this.mvcc.records);
+    const accounts = this.accounts.restoring(this.mvcc.records);
+    return Job.of([
+      () => leases.step(),
+      () => accounts.step(),
+      () => this.#restore.load(),
+      () => void this.#restore.checkLoaded(),
+    ]);
   }
 }

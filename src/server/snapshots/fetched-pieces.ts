@@ -274,13 +274,17 @@ class Fetch {
 export class IndexFetch {
   readonly #parts: FetchParts;
   readonly #fetch: Fetch;
+  readonly #arrived: (savedIndex: number) => void;
   #file: File | undefined;
+  #number = 0;
   #path = "";
   #isOver = false;
   #done: () => void = () => {};
 
-  constructor(parts: FetchParts, urls: readonly string[]) {
+  /** `arrived` is called when the file is complete and has its name. */
+  constructor(parts: FetchParts, urls: readonly string[], arrived: (savedIndex: number) => void) {
     this.#parts = parts;
+    this.#arrived = arrived;
     const from = { urls, name: INDEX_PATH, at: 0 };
     const take = (piece: Piece, done: Done): void => this.#take(piece, done);
     this.#fetch = new Fetch(parts, from, take, (isComplete) => this.#end(isComplete));
@@ -309,6 +313,7 @@ export class IndexFetch {
     try {
       if (disk.freeBytes(dataDir.snapDirectory) < ROOM_BYTES_MIN) throw new Error("no room");
       if (this.#file === undefined) {
+        this.#number = number;
         this.#path = savedIndexPath(dataDir, number);
         if (disk.exists(this.#path)) throw new Error("it is here from an earlier transfer");
         disk.remove(`${this.#path}${PART}`);
@@ -331,6 +336,7 @@ export class IndexFetch {
       if (isComplete) {
         disk.rename(`${this.#path}${PART}`, this.#path);
         disk.syncDirectory(dirname(this.#path), over);
+        this.#arrived(this.#number);
         return;
       }
     } catch {

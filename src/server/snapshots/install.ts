@@ -11,7 +11,7 @@
 //
 // Before the database is renamed, its keys are indexed in slices. Clients read the old state until
 // then, and no step takes longer for a million keys than for one. Both indexes are in memory for
-// that time.
+// that time. The leader's saved index arrives long before a large database, and is loaded at once.
 //
 // Reads that take several turns are finished first; synced watchers continue from history.
 // `Backend`, `State` and their parts remain the same objects. So code that keeps data from them
@@ -19,7 +19,7 @@
 // memory needs a `forget` method, which `State.replace` calls before it restores the part.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Done } from "../../io/io.ts";
+import type { Clock, Disk, Done, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/restore.ts";
@@ -27,7 +27,7 @@ import type { KeySpace, State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import type { PartsReader } from "../../storage/parts-file.ts";
+import { PartsReader } from "../../storage/parts-file.ts";
 import { isOurs } from "../../storage/schema.ts";
 import { contentsOf, openingStore, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
@@ -35,11 +35,14 @@ import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { correctMembers } from "../start/logged-members.ts";
-import { findSavedIndex } from "./index-saver.ts";
+import { findSavedIndex, savedIndexPath } from "./index-saver.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
 
 /** Records read per step: about half a millisecond. */
 const STEP_RECORDS = 250;
+/** How long loaded keys wait for their database to be installed, after its transfer has ended. */
+const KEPT_MS = 60_000;
+const PURPOSE = { what: "snapshot of the leader", peer: null };
 
 interface SnapshotInstallParts {
   readonly clock: Clock;
@@ -66,12 +69,72 @@ interface Prepared {
   readonly isSaved: boolean;
 }
 
+/** The keys of a database from the leader, which need not be there until `keys.step` is called. */
+class LeaderKeys {
+  readonly keys: KeySpace;
+  readonly savedIndex: number;
+  /** The database, as soon as it is there. */
+  store: Store | undefined;
+  readonly #saved: PartsReader | undefined;
+
+  constructor(state: State, savedIndex: number, saved: PartsReader | undefined) {
+    this.savedIndex = saved === undefined ? 0 : savedIndex;
+    this.#saved = saved;
+    this.keys = state.preparing(new FileRecords(this), saved && (() => saved.next()));
+  }
+
+  get db(): Store["db"] {
+    return this.store!.db;
+  }
+
+  close(): void {
+    this.#saved?.close();
+  }
+}
+
 export class SnapshotInstall {
   readonly #parts: SnapshotInstallParts;
+  /** The keys of the database that is on its way, and the end of their time. */
+  #ahead: LeaderKeys | undefined;
+  #aheadTimer: Timer | undefined;
   #isStopped = false;
 
   constructor(parts: SnapshotInstallParts) {
     this.#parts = parts;
+  }
+
+  /** Begins to load the saved index of a database that is still on its way. */
+  indexArrived(savedIndex: number): void {
+    const { state, disk, dataDir, clock } = this.#parts;
+    this.#takeAhead()?.close();
+    let ahead: LeaderKeys | undefined;
+    const step = (): boolean => {
+      if (this.#isStopped || this.#ahead !== ahead) return true;
+      try {
+        if (ahead !== undefined) return ahead.keys.loadAhead();
+        const saved = new PartsReader(disk, savedIndexPath(dataDir, savedIndex));
+        this.#ahead = ahead = new LeaderKeys(state, savedIndex, saved);
+        return false;
+      } catch {
+        // The installation tries again, and tells what is wrong.
+        this.#takeAhead()?.close();
+        return true;
+      }
+    };
+    JobQueue.of(clock).own.run({ step }, PURPOSE, () => {}, true);
+  }
+
+  /** Called when a database has arrived or never will. Raft may have no use for it. */
+  transferEnded(): void {
+    if (this.#ahead === undefined) return;
+    this.#aheadTimer ??= this.#parts.clock.after(KEPT_MS, () => this.#takeAhead()?.close());
+  }
+
+  #takeAhead(): LeaderKeys | undefined {
+    const ahead = this.#ahead;
+    this.#aheadTimer?.cancel();
+    this.#ahead = this.#aheadTimer = undefined;
+    return ahead;
   }
 
   /** Calls `done` when the log continues behind the snapshot. An error is fatal. */
@@ -131,49 +194,55 @@ export class SnapshotInstall {
   /** Gives up while the keys are indexed: the next start installs the database. */
   stop(): void {
     this.#isStopped = true;
+    this.#takeAhead()?.close();
   }
 
   /** Opens the received database and reads its keys, leases and accounts, in slices. */
   #prepare(path: string, done: (prepared: Prepared | Error) => void): void {
-    const { state, disk, dataDir, clock, options, log } = this.#parts;
+    const { state, disk, clock, options, log } = this.#parts;
     const findsFreeBelowBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;
     const opening = openingStore({ disk, path, findsFreeBelowBytes });
     let store: Store | undefined;
-    let keys: KeySpace | undefined;
-    let saved: PartsReader | undefined;
+    let reading: LeaderKeys | undefined;
     let failure: Error | undefined;
     const step = (): boolean => {
       try {
         if (this.#isStopped) throw new Error("the member is stopping");
-        if (store === undefined) {
-          store = opening.next().value;
-          if (store !== undefined) {
-            saved = findSavedIndex(disk, dataDir, contentsOf(store).savedIndex);
-          }
-          return false;
-        }
-        keys ??= state.preparing(new FileRecords(store), saved && (() => saved!.next()));
-        return keys.step(options.sliceKeys ?? STEP_RECORDS);
+        store ??= opening.next().value;
+        if (store === undefined) return false;
+        reading ??= this.#keysOf(store);
+        reading.store = store;
+        return reading.keys.step(options.sliceKeys ?? STEP_RECORDS);
       } catch (error) {
-        if (saved !== undefined && !this.#isStopped) {
+        if (reading !== undefined && reading.savedIndex !== 0 && !this.#isStopped) {
           log.warn("the leader's saved index is of no use", { error });
-          saved.close();
-          saved = keys = undefined;
+          reading.close();
+          reading = new LeaderKeys(state, 0, undefined);
           return false;
         }
         failure = error as Error;
         return true;
       }
     };
-    JobQueue.of(clock).own.run({ step }, { what: "snapshot of the leader", peer: null }, () => {
-      saved?.close();
+    JobQueue.of(clock).own.run({ step }, PURPOSE, () => {
+      reading?.close();
       if (failure === undefined) {
-        done({ store: store!, keys: keys!, isSaved: saved !== undefined });
+        done({ store: store!, keys: reading!.keys, isSaved: reading!.savedIndex !== 0 });
         return;
       }
       store?.retire();
       done(failure);
     });
+  }
+
+  #keysOf(store: Store): LeaderKeys {
+    const { state, disk, dataDir } = this.#parts;
+    const { savedIndex } = contentsOf(store);
+    const saved = findSavedIndex(disk, dataDir, savedIndex);
+    const isLoaded = saved !== undefined && this.#ahead?.savedIndex === savedIndex;
+    if (!isLoaded) return new LeaderKeys(state, savedIndex, saved);
+    saved.close();
+    return this.#takeAhead()!;
   }
 
   #reopen(index: number, { keys, isSaved }: Prepared): void {

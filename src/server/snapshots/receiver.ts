@@ -17,6 +17,7 @@ import { appliedIndexOf } from "../../storage/store.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { type FetchParts, fetchRest, IndexFetch } from "./fetched-pieces.ts";
+import type { SnapshotInstall } from "./install.ts";
 
 /**
  * Sync after this many bytes, which takes the disk tens of milliseconds. The next piece is
@@ -28,6 +29,7 @@ interface SnapshotReceiverParts extends FetchParts {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
+  readonly install: () => Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
   /** Passes the message to raft. */
   readonly step: (message: Message) => void;
 }
@@ -117,7 +119,9 @@ class FileSink implements SnapshotSink {
     this.#path = `${dataDir.snapDirectory}/tmp-${index}-${number}.snap.db`;
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
-    this.#indexFetch = new IndexFetch(parts, urls);
+    this.#indexFetch = new IndexFetch(parts, urls, (number) =>
+      parts.install().indexArrived(number),
+    );
   }
 
   /** Ends what this member fetches by itself. */
@@ -223,6 +227,7 @@ class FileSink implements SnapshotSink {
   #putInPlace(done: Done, refuse: (error: Error) => void): void {
     const { disk, dataDir, log, raft, step } = this.#parts;
     const path = dataDir.receivedDatabasePath(this.#index);
+    this.#parts.install().transferEnded();
     if (this.#index <= raft.commit) {
       // The leader does not know that an earlier transfer has arrived. Its database may be in use
       // under that path, and what is written to it would be lost with its name.
@@ -255,6 +260,7 @@ class FileSink implements SnapshotSink {
 
   #discard(): void {
     this.#indexFetch.stop();
+    this.#parts.install().transferEnded();
     try {
       this.#file.close();
     } catch {

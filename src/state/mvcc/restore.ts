@@ -61,14 +61,20 @@ export class Restore {
   }
 
   /**
-   * Reads about `budget` records. Returns true when there are no more. @throws SavedIndexError if
-   * the saved index is of no use
+   * Loads a part of the saved index, without a look at the records. Returns true when there is
+   * nothing more to load. @throws SavedIndexError
    */
+  load(): boolean {
+    const loading = this.#loading;
+    if (loading === undefined || loading.isDone) return true;
+    const part = this.#saved!();
+    if (part === undefined) throw new SavedIndexError("it has no end");
+    loading.add(part, (slot, lease) => this.#leases.set(slot, lease));
+    return false;
+  }
+
+  /** Reads about `budget` records, after `checkLoaded`. Returns true when there are no more. */
   step(budget: number): boolean {
-    if (this.#loading?.isDone === false) {
-      this.#load(this.#loading, this.#saved!());
-      return false;
-    }
     let left = budget;
     let isDone = true;
     this.#mvcc.records.scanRecords(
@@ -153,10 +159,10 @@ export class Restore {
     ]);
   }
 
-  #load(loading: IndexLoading, part: Uint8Array | undefined): void {
-    if (part === undefined) throw new SavedIndexError("it has no end");
-    loading.add(part, (slot, lease) => this.#leases.set(slot, lease));
-    if (!loading.isDone) return;
+  /** Checks that what `load` has loaded belongs to the records. @throws SavedIndexError */
+  checkLoaded(): void {
+    const loading = this.#loading;
+    if (loading === undefined) return;
     this.#fromMain = loading.revision + 1;
     const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactions;
@@ -245,10 +251,10 @@ const NOTHING = new Uint8Array(0);
 export class FileRecords implements RecordStore {
   readonly recordBuffer: Uint8Array = NOTHING;
   readonly appliedIndex = 0;
-  readonly #store: Store;
+  readonly #store: Pick<Store, "db">;
   readonly #found = newFoundRecord();
 
-  constructor(store: Store) {
+  constructor(store: Pick<Store, "db">) {
     this.#store = store;
   }
 
