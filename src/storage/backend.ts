@@ -10,7 +10,8 @@
 
 import { assert } from "../base/assert.ts";
 import { crc32c } from "../base/crc32c.ts";
-import type { Job } from "../base/job.ts";
+import { durationText } from "../base/duration-text.ts";
+import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
@@ -29,7 +30,21 @@ import {
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord } from "./revision-search.ts";
 import { Bucket, MetaKey } from "./schema.ts";
-import { openStore, removeUnfinishedCopies, type Store } from "./store.ts";
+import { openingStore, removeUnfinishedCopies, type Store } from "./store.ts";
+
+const PROGRESS_MS = 1000;
+
+function progressLogger({ clock, log }: BackendOptions): (share: number) => void {
+  const beganMs = clock.monotonicMs();
+  let loggedMs = beganMs;
+  return (share) => {
+    const nowMs = clock.monotonicMs();
+    if (nowMs - loggedMs < PROGRESS_MS || share === 0) return;
+    loggedMs = nowMs;
+    const leftSeconds = Math.ceil(((nowMs - beganMs) * (1 / share - 1)) / 1000);
+    log.info("looking for free pages", { remaining: durationText(1000 * leftSeconds) });
+  };
+}
 
 export class Backend {
   readonly #options: BackendOptions;
@@ -43,7 +58,12 @@ export class Backend {
    * or what the disk throws
    */
   static open(options: BackendOptions): Backend {
-    const store = openStore(options);
+    return Job.finish(Backend.opening(options));
+  }
+
+  /** `open` in steps. All of a file that another program has written last is read. */
+  static *opening(options: BackendOptions): Generator<undefined, Backend> {
+    const store = yield* openingStore({ ...options, onProgress: progressLogger(options) });
     try {
       for (const name of removeUnfinishedCopies(options.disk, options.path)) {
         options.log.warn("removed an unfinished copy of the database", { name });

@@ -44,6 +44,8 @@ interface StoreOptions {
    * With large values it reads the whole file.
    */
   readonly findsFreeBelowBytes?: number | undefined;
+  /** Called while the free pages are searched, with the share of the file that was read. */
+  readonly onProgress?: (share: number) => void;
 }
 
 export class Store {
@@ -195,8 +197,12 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
   if (mayFindFreeLater(store, options)) return store;
   try {
     const finding = store.db.findingFree();
-    while (soundly(store.file, () => finding.next()).done !== true) yield;
-    return store;
+    for (let readCount = 0; ; yield) {
+      const { done, value } = soundly(store.file, () => finding.next());
+      if (done === true) return store;
+      readCount += value.count;
+      options.onProgress?.(Math.min(1, readCount / store.db.view.meta.pageCount));
+    }
   } catch (error) {
     store.file.close();
     throw error;

@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { type Fields, silentLogger } from "../../src/base/log.ts";
 import type { MemberParts } from "../../src/server/member.ts";
 import { Member } from "../../src/server/member.ts";
 import { boot } from "../../src/server/start/boot.ts";
@@ -45,4 +46,30 @@ test("a member pauses for other work while it reads a large log and database", (
   assert.equal(member.revision, revision);
   member.start();
   assert.ok(world.runUntil(() => member.isReadReady, LIMIT_MS));
+});
+test("a member pauses and tells the time left while it looks for free pages", () => {
+  const cluster = SmallCluster.started(1, 1);
+  const { options } = cluster.leader!;
+  const log = silentLogger;
+  cluster.putMany(cluster.leader!, 400);
+  assert.ok(cluster.awaitResponses());
+  cluster.world.runFor(10_000);
+  cluster.crash(1);
+  const world = cluster.world.machine(1n).start();
+  let pauses = 0;
+  // Each step takes a second.
+  const clock = Object.create(world.clock, {
+    monotonicMs: { value: () => 1000 * pauses },
+    after: { value: world.clock.after.bind(world.clock) },
+    endOfTurn: { value: world.clock.endOfTurn.bind(world.clock) },
+  }) as typeof world.clock;
+  const told: unknown[] = [];
+  const info = (message: string, fields: Fields = {}): void => {
+    if (message === "looking for free pages") told.push(fields["remaining"]);
+  };
+  const named = () => ({ ...log, info });
+  const parts = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
+  for (const _ of boot(parts)) pauses++;
+  assert.ok(told.length >= 2, `${told.length} lines`);
+  for (const text of told) assert.match(String(text), /^(\d+m)?\d+s$/);
 });

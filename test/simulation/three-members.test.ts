@@ -133,6 +133,28 @@ test("followers learn of a commit at once, and under load a few milliseconds lat
   }
 });
 
+test("a follower that is far behind gets a few megabytes at a time", () => {
+  const cluster = SmallCluster.started(1, 3);
+  const leader = cluster.leader!;
+  const member = cluster.running.find((one) => one !== leader)!;
+  const { network } = cluster.world;
+  network.isolate(BigInt(cluster.numberOf(member)));
+  for (let n = 0; n < 40; n++) {
+    cluster.put(leader, "k", "v".repeat(1e6));
+    assert.ok(cluster.awaitResponses());
+  }
+  const port = network.port(BigInt(cluster.numberOf(leader)))!;
+  const send = port.send.bind(port);
+  let most = 0;
+  port.send = (messages) => {
+    most = Math.max(most, messages.flatMap(({ entries }) => entries).length);
+    send(messages);
+  };
+  network.heal();
+  assert.ok(cluster.awaitEqual());
+  assert.ok(most > 1 && most < 20, `${most} MB in one step`);
+});
+
 /** Small limits, so that a follower needs the whole database after an absence. */
 const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchIntervalMs: 20 };
 
@@ -193,6 +215,46 @@ test("the leader saves its index again, and that comes with its database", () =>
   assert.equal(cluster.start(at).backend.savedIndex, savedIndex);
   assert.ok(cluster.awaitEqual());
   assert.deepEqual(cluster.failures, []);
+});
+
+test("the leader's index is loaded while its database arrives", () => {
+  const cluster = SmallCluster.started(3, 3, { ...SHORT_LOG, readAtStartBytes: 1 });
+  const member = cluster.running.find((one) => one !== cluster.leader)!;
+  const machine = BigInt(cluster.numberOf(member));
+  const { network } = cluster.world;
+  network.isolate(machine);
+  cluster.putMany(cluster.leader!, 400);
+  assert.ok(cluster.awaitResponses());
+  let hasArrived = false;
+  const reads = { before: 0, after: 0 };
+  const { disk } = cluster.world.machine(machine);
+  const { open } = disk;
+  disk.open = (path, options) => {
+    const file = open.call(disk, path, options);
+    const read = file.read.bind(file);
+    file.read = (target, position) => {
+      if (path.includes("quorate-index-")) reads[hasArrived ? "after" : "before"]++;
+      return read(target, position);
+    };
+    return file;
+  };
+  const handlers = network.port(machine)!.handlers!;
+  const take = handlers.snapshot.bind(handlers);
+  handlers.snapshot = (message) => {
+    const sink = take(message);
+    const end = (done: Done): void => {
+      member.clock.after(500, () => {
+        hasArrived = true;
+        sink.end(done);
+      });
+    };
+    return { write: sink.write.bind(sink), end, abort: sink.abort.bind(sink) };
+  };
+  network.heal();
+  assert.ok(cluster.awaitEqual());
+  assert.ok(reads.before > 0 && reads.after === 0, JSON.stringify(reads));
+  assert.equal(member.backend.savedIndex, cluster.leader!.backend.savedIndex);
+  assert.equal(cluster.read(member, "key399"), "value 399");
 });
 
 test("a database whose transfer breaks is not sent again from the beginning", () => {

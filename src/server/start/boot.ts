@@ -58,7 +58,7 @@ import {
   checkHasDatabase,
   checkIsNew,
   checkRest,
-  openBackend,
+  openingBackend,
   takeReceivedDatabase,
 } from "./log-and-database.ts";
 import { correctMembers } from "./logged-members.ts";
@@ -66,6 +66,11 @@ import { correctMembers } from "./logged-members.ts";
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
 const MESSAGE_BYTES_MAX = 1024 * 1024;
 const INFLIGHT_MESSAGES_MAX = 512;
+/**
+ * etcd has no such limit. A follower that is far behind would be sent half a gigabyte in one step,
+ * most of which the link drops.
+ */
+const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
 /** Pages of the database have no checksums, so a changed byte can appear as any of these. */
 const SIGNS_OF_DAMAGE = [BoltError, InvariantError, ProtoError, SyntaxError, RangeError, TypeError];
 /** Log records to read before other work may run: a few milliseconds. */
@@ -177,7 +182,10 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
   if (!hasTaken) checkHasDatabase(dataDir, recorded);
   const backendParts = { ...world, log, options, path: dataDir.databasePath };
-  const backend = openBackend({ ...backendParts, onFatal: (error) => hooks.onFatal(error) });
+  const backend = yield* openingBackend({
+    ...backendParts,
+    onFatal: (error) => hooks.onFatal(error),
+  });
   checkVersion(backend, dataDir.databasePath);
   yield* defragmentAtStart(backend, options, log);
   const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
@@ -452,7 +460,7 @@ function newRaft(
     checkQuorum: true,
     maxSizePerMessageBytes: MESSAGE_BYTES_MAX,
     inflightCountMax: INFLIGHT_MESSAGES_MAX,
-    inflightBytesMax: 0,
+    inflightBytesMax: INFLIGHT_BYTES_MAX,
     uncommittedBytesMax: uncommittedBytesMax(options),
     randomBelow: (bound) => random.below(bound),
     log: log.named("raft"),

@@ -13,6 +13,7 @@
 // ids.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { encodeMember, encodePromotion, idText, Members } from "../../state/members.ts";
@@ -33,7 +34,7 @@ import type { MemberOptions } from "../options.ts";
 import {
   type BackendOptionName,
   checkEnd,
-  openBackend,
+  openingBackend,
   takeReceivedDatabase,
 } from "./log-and-database.ts";
 
@@ -62,7 +63,7 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
   const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
   // Without it the members would be those of an older database, or none.
   takeReceivedDatabase(walOptions, dataDir, recorded);
-  const backend = openBackend({ ...parts, path: dataDir.databasePath, onFatal });
+  const backend = Job.finish(openingBackend({ ...parts, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = recorded.at(-1);
     if (snapshot === undefined) return;

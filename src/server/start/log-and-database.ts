@@ -159,16 +159,16 @@ export type BackendOptionName =
   | "readAtStartBytes";
 
 /** @throws DatabaseLockedError, DatabaseDamagedError, or what the disk throws */
-export function openBackend(parts: {
+export function openingBackend(parts: {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
   readonly options: Pick<MemberOptions, BackendOptionName>;
   readonly path: string;
   readonly onFatal: (error: Error) => void;
-}): Backend {
+}): Generator<undefined, Backend> {
   const { clock, disk, log, options, path, onFatal } = parts;
-  return Backend.open({
+  return Backend.opening({
     ...{ clock, disk, path, onFatal },
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
