@@ -266,7 +266,8 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
     let [receivedBytes, lastByteMs] = [0, beganMs];
     let hasFailed = false;
     while (!(await hasObjects(port))) {
-      hasFailed = learner.exitCode !== null || performance.now() - beganMs > JOINING_TIMEOUT_MS;
+      const hasEnded = learner.exitCode !== null || learner.signalCode !== null;
+      hasFailed = hasEnded || performance.now() - beganMs > JOINING_TIMEOUT_MS;
       if (hasFailed && leader.kind === "ours") throw new Error("the new member does not serve");
       if (hasFailed) break;
       const sizeBytes = arrivingBytes(join(dataDir, "data/member/snap"));
