@@ -106,7 +106,7 @@ async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise
     const write = async (): Promise<void> => {
       for (; tookMs === 0; await sleep(10)) {
         const sentMs = performance.now();
-        // Stock's time out while it copies.
+        // Puts to stock time out while it copies the file.
         await client.kv.put({ key }, patient).catch((error) => assert.equal(kind, "stock", error));
         maxMs = Math.max(maxMs, performance.now() - sentMs);
       }

@@ -68,7 +68,7 @@ export interface Disk {
   rename(from: string, to: string): void;
   /**
    * Removes a file, or a directory with its contents. Not an error if nothing is there. The space
-   * of a large file becomes free a little later, so that nobody has to wait for it.
+   * of a large file becomes free a little later, so that the caller does not wait for the disk.
    */
   remove(path: string): void;
   /**

@@ -167,13 +167,13 @@ function named(operation: string, path: string, error: Error | null): Error | nu
   return error === null ? null : new FileError(operation, path, error);
 }
 
-// Freeing a gigabyte at once holds the thread for a second, and on a disk that is told of free
-// blocks all other writes, too. So large files that were removed are freed by other threads, one
+// Freeing a gigabyte at once blocks the thread for a second. On a file system mounted with
+// `discard` it blocks all other writes, too. So the thread pool frees large removed files, one
 // after the other and piece by piece.
 
 /** Descriptors of the removed files; the first one is being freed. */
 const removed: number[] = [];
-/** Limits the descriptors that this holds. Further files are freed in one piece. */
+/** Limits the descriptors in `removed`. Further files are freed in one piece. */
 const REMOVED_MAX = 32;
 
 function isLarge(stats: fs.Stats): boolean {
@@ -191,7 +191,7 @@ function openIfLarge(path: string): number | undefined {
 function isLargeAndRemoved(descriptor: number): boolean {
   try {
     const stats = fs.fstatSync(descriptor);
-    // A file with another name is somebody's backup.
+    // An operator may keep a hard link to the file as a backup.
     return stats.nlink === 0 && isLarge(stats);
   } catch {
     return false;

@@ -48,7 +48,7 @@ export const READ_AT_START_BYTES: number = 64 << 20;
 export interface TestOptions {
   /** Saves a log snapshot after this much log, too. If left out: 256 MiB. */
   readonly snapshotBytes?: number | undefined;
-  /** Limits the memory for entries that followers may need. If left out: by the memory. */
+  /** Limits the entries that followers may need. If left out, it follows from `memoryBytes`. */
   readonly catchupBytes?: number | undefined;
   /** How much of the database a start may read. If left out: `READ_AT_START_BYTES`. */
   readonly readAtStartBytes?: number | undefined;

@@ -197,11 +197,13 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
   if (mayFindFreeLater(store, options)) return store;
   try {
     const finding = store.db.findingFree();
-    for (let readCount = 0; ; yield) {
+    let readCount = 0;
+    for (;;) {
       const { done, value } = soundly(store.file, () => finding.next());
       if (done === true) return store;
       readCount += value.count;
       options.onProgress?.(Math.min(1, readCount / store.db.view.meta.pageCount));
+      yield;
     }
   } catch (error) {
     store.file.close();
