@@ -44,8 +44,6 @@ export interface LoopHooks extends ApplyHooks {
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void;
   /** Replaces the state by that of the recorded snapshot. */
   replaceState(index: number, done: Done): void;
-  /** Gives up `replaceState` at the next opportunity, and then calls its `done`. */
-  stopReplacing(): void;
   /** Called when the leader has changed or reads were confirmed. */
   news(ready: Pick<Ready, "softState" | "readStates">): void;
   /** False while log and database must be written in strict order, as during a downgrade. */
@@ -136,7 +134,6 @@ export class Loop {
   /** Starts no further turn. Calls `done` when the current one has ended. */
   stop(done: () => void): void {
     this.#stopped = true;
-    if (this.#isReplacing) this.#hooks.stopReplacing();
     this.#queue.stop(() => {
       this.#whenIdle = done;
       this.#checkIdle();

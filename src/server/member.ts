@@ -434,6 +434,7 @@ export class Member {
     this.#autoCompactor.stop();
     this.care.stop();
     this.#snapshots.stop();
+    this.callbacks.install.stop();
     this.#indexSaver.stop();
     this.#publisher.stop();
     this.watchScheduler.stop();
@@ -720,10 +721,6 @@ class LoopCallbacks implements LoopHooks {
 
   replaceState(index: number, done: Done): void {
     this.install.replace(index, done);
-  }
-
-  stopReplacing(): void {
-    this.install.stop();
   }
 
   fatal(error: Error): void {

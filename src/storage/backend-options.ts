@@ -21,6 +21,11 @@ export interface BackendOptions {
   readonly overloadBytes?: number | undefined;
   /** See `StoreOptions`. */
   readonly findsFreeBelowBytes?: number | undefined;
+  /**
+   * How long the opening waits for the free pages of a file that does not tell their number. Then
+   * the search goes on while the file is in use. If left out, it waits to the end.
+   */
+  readonly waitsForFreeMs?: number | undefined;
   /** Called after a failed write or sync: the disk's content is unknown, the process must end. */
   readonly onFatal: (error: Error) => void;
 }

@@ -862,6 +862,25 @@ test("a killed database is in use while its free pages are found", () => {
   assert.equal(harness.records().length, 102);
 });
 
+test("the opening of another program's database need not wait for its free pages", () => {
+  const harness = new Harness(1, { waitsForFreeMs: 0 });
+  for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
+  harness.commit();
+  for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, false);
+  harness.commit();
+  const { sizeBytes } = harness.backend;
+  // The harness looks for a mark only in large files, so this one counts as another program's.
+  harness.kill();
+  assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
+  harness.putRecord(4000, 0, "w");
+  harness.commit();
+  harness.world.runFor(1000);
+  assert.ok(harness.backend.sizeInUseBytes < sizeBytes / 10);
+  harness.putRecord(4001, 0, "w");
+  harness.commit();
+  assert.equal(harness.records().length, 102);
+});
+
 test("a database that is closed before its free pages are found has no list of them", () => {
   const harness = new Harness(1, { findsFreeBelowBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));

@@ -34,15 +34,22 @@ import { openingStore, removeUnfinishedCopies, type Store } from "./store.ts";
 
 const PROGRESS_MS = 1000;
 
-function progressLogger({ clock, log }: BackendOptions): (share: number) => void {
+/** Returns `StoreOptions.keepsWaiting`, which also logs the time left. */
+function patienceOf(options: BackendOptions): (share: number) => boolean {
+  const { clock, log, waitsForFreeMs = Infinity } = options;
   const beganMs = clock.monotonicMs();
-  let loggedMs = beganMs;
+  let loggedMs = 0;
   return (share) => {
-    const nowMs = clock.monotonicMs();
-    if (nowMs - loggedMs < PROGRESS_MS || share === 0) return;
-    loggedMs = nowMs;
-    const leftSeconds = Math.ceil(((nowMs - beganMs) * (1 / share - 1)) / 1000);
+    const tookMs = clock.monotonicMs() - beganMs;
+    if (tookMs >= waitsForFreeMs) {
+      log.info("the search for free pages goes on in the background");
+      return false;
+    }
+    if (tookMs - loggedMs < PROGRESS_MS || share === 0) return true;
+    loggedMs = tookMs;
+    const leftSeconds = Math.ceil((tookMs * (1 / share - 1)) / 1000);
     log.info("looking for free pages", { remaining: durationText(1000 * leftSeconds) });
+    return true;
   };
 }
 
@@ -61,9 +68,9 @@ export class Backend {
     return Job.finish(Backend.opening(options));
   }
 
-  /** `open` in steps. All of a file that another program has written last is read. */
+  /** `open` in steps. It may read all of a file that another program has written last. */
   static *opening(options: BackendOptions): Generator<undefined, Backend> {
-    const store = yield* openingStore({ ...options, onProgress: progressLogger(options) });
+    const store = yield* openingStore({ ...options, keepsWaiting: patienceOf(options) });
     try {
       for (const name of removeUnfinishedCopies(options.disk, options.path)) {
         options.log.warn("removed an unfinished copy of the database", { name });

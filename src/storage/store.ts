@@ -44,14 +44,19 @@ interface StoreOptions {
    * With large values it reads the whole file.
    */
   readonly findsFreeBelowBytes?: number | undefined;
-  /** Called while the free pages are searched, with the share of the file that was read. */
-  readonly onProgress?: (share: number) => void;
+  /**
+   * Called while the free pages are searched, with the share of the file that was read.
+   * After false, `Store.findFree` must do the rest, and until then all pages count as used.
+   */
+  readonly keepsWaiting?: (share: number) => boolean;
 }
 
 export class Store {
   readonly file: File;
   readonly prefetcher: Prefetcher;
   readonly db: Db;
+  /** The search for free pages, which `openingStore` may begin and `findFree` end. */
+  readonly finding: Generator<Span, void>;
   #fileSizeBytes: number;
   #pinCount = 0;
   #isRetired = false;
@@ -61,6 +66,7 @@ export class Store {
     this.file = file;
     this.prefetcher = new Prefetcher(file, this.prefetch);
     this.db = soundly(file, () => new Db(this.prefetcher, findsFree));
+    this.finding = this.db.findingFree();
     this.#fileSizeBytes = file.sizeBytes();
   }
 
@@ -68,7 +74,7 @@ export class Store {
   findFree(clock: Clock, done: (error: Error | null) => void): void {
     const { pageSize } = this.db;
     const view = this.pin();
-    const finding = this.db.findingFree();
+    const { finding } = this;
     const step = (): void => {
       let error: Error | null = null;
       try {
@@ -196,13 +202,13 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
   const store = openWithoutFree(options);
   if (mayFindFreeLater(store, options)) return store;
   try {
-    const finding = store.db.findingFree();
     let readCount = 0;
     for (;;) {
-      const { done, value } = soundly(store.file, () => finding.next());
+      const { done, value } = soundly(store.file, () => store.finding.next());
       if (done === true) return store;
       readCount += value.count;
-      options.onProgress?.(Math.min(1, readCount / store.db.view.meta.pageCount));
+      const share = Math.min(1, readCount / store.db.view.meta.pageCount);
+      if (options.keepsWaiting?.(share) === false) return store;
       yield;
     }
   } catch (error) {

@@ -47,29 +47,33 @@ test("a member pauses for other work while it reads a large log and database", (
   member.start();
   assert.ok(world.runUntil(() => member.isReadReady, LIMIT_MS));
 });
-test("a member pauses and tells the time left while it looks for free pages", () => {
+
+test("a start tells the time left while it looks for free pages, and waits five seconds at most", () => {
   const cluster = SmallCluster.started(1, 1);
   const { options } = cluster.leader!;
   const log = silentLogger;
-  cluster.putMany(cluster.leader!, 400);
+  cluster.putMany(cluster.leader!, 4000);
   assert.ok(cluster.awaitResponses());
   cluster.world.runFor(10_000);
   cluster.crash(1);
   const world = cluster.world.machine(1n).start();
   let pauses = 0;
-  // Each step takes a second.
+  // Each step takes two seconds.
   const clock = Object.create(world.clock, {
-    monotonicMs: { value: () => 1000 * pauses },
+    monotonicMs: { value: () => 2000 * pauses },
     after: { value: world.clock.after.bind(world.clock) },
     endOfTurn: { value: world.clock.endOfTurn.bind(world.clock) },
   }) as typeof world.clock;
   const told: unknown[] = [];
+  let leftAtMs = 0;
   const info = (message: string, fields: Fields = {}): void => {
+    if (message.endsWith("goes on in the background")) leftAtMs = clock.monotonicMs();
     if (message === "looking for free pages") told.push(fields["remaining"]);
   };
   const named = () => ({ ...log, info });
   const parts = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
   for (const _ of boot(parts)) pauses++;
   assert.ok(told.length >= 2, `${told.length} lines`);
+  assert.equal(leftAtMs, 6000);
   for (const text of told) assert.match(String(text), /^(\d+m)?\d+s$/);
 });

@@ -16,7 +16,7 @@ async function force(cluster: SmallCluster, at: number): Promise<void> {
   let isDone = false;
   const options = {
     ...{ dataDir: "/data", walDir: undefined, maxSnapshots: 5, maxWals: 5, maxLearners: 1 },
-    ...{ backendBatchIntervalMs: 100, backendBatchLimit: 10_000 },
+    ...{ backendBatchIntervalMs: 100, bootstrapDefragThresholdBytes: 0, backendBatchLimit: 10_000 },
   };
   const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
     isDone = true;

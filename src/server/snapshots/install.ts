@@ -191,7 +191,7 @@ export class SnapshotInstall {
     });
   }
 
-  /** Gives up while the keys are indexed: the next start installs the database. */
+  /** Drops the loaded keys. A `replace` gives up, and the next start installs the database. */
   stop(): void {
     this.#isStopped = true;
     this.#takeAhead()?.close();

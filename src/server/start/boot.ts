@@ -120,7 +120,6 @@ export type BootOptions = Pick<
   | "preVote"
   | "quotaBackendBytes"
   | BackendOptionName
-  | "bootstrapDefragThresholdBytes"
   | "compactionBatchLimit"
   | "unsafeNoFsync"
   | "maxLearners"

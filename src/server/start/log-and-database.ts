@@ -151,7 +151,14 @@ function isForeign({ members }: State, id: bigint): boolean {
   return !isKnown && members.all().length > 0;
 }
 
+/**
+ * A start that is killed loses its search for free pages, so it must not depend on a long one. The
+ * search reads only pages in use: a file that is mostly free is known as such in this time.
+ */
+const WAITS_FOR_FREE_MS = 5000;
+
 export type BackendOptionName =
+  | "bootstrapDefragThresholdBytes"
   | "backendBatchIntervalMs"
   | "backendCalmIntervalMs"
   | "backendBatchLimit"
@@ -176,5 +183,7 @@ export function openingBackend(parts: {
     batchLimit: options.backendBatchLimit,
     overloadBytes: fitMemory(options, OVERLOAD_BYTES),
     findsFreeBelowBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
+    // With a threshold, the number of free pages decides whether the start defragments.
+    waitsForFreeMs: options.bootstrapDefragThresholdBytes > 0 ? Infinity : WAITS_FOR_FREE_MS,
   });
 }
