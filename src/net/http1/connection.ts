@@ -82,6 +82,8 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   /** Set when no further request is read. */
   #isLast = false;
   #isOver = false;
+  /** Set when the socket belongs to another protocol. */
+  #isTaken = false;
   #droppedBytes = 0;
   /** Bytes written that the kernel has taken, and since when the number is unchanged. */
   #writtenBytes = 0;
@@ -128,15 +130,24 @@ export class Http1Connection implements HttpReaderHooks, Holder {
       else this.#guard(() => this.#reader.receive(part));
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
     if (this.#unread.length > 0) this.#postpone();
-    else if (this.#reader.unreadBytes > PIPELINED_BYTES_MAX) this.socket.pause();
+    else this.#flow();
   }
 
   #postpone(): void {
-    this.socket.pause();
-    this.#owner.input.take((untilMs) => {
-      this.socket.resume();
-      this.#read(untilMs);
-    });
+    this.#flow();
+    this.#owner.input.take((untilMs) => this.#read(untilMs));
+  }
+
+  /**
+   * Pauses the socket while any input waits, and resumes it otherwise. One place decides, because
+   * the end of one reason must not resume it: `#unread` would grow without a limit.
+   */
+  #flow(): void {
+    if (this.#isTaken) return;
+    const { isPaused, unreadBytes } = this.#reader;
+    const isFull = !this.#isOver && (isPaused || unreadBytes > PIPELINED_BYTES_MAX);
+    if (isFull || this.#unread.length > 0) this.socket.pause();
+    else this.socket.resume();
   }
 
   /** Closes the connection after the present request, or now if there is none. */
@@ -247,12 +258,12 @@ export class Http1Connection implements HttpReaderHooks, Holder {
 
   pauseBody(): void {
     this.#reader.pause();
-    this.socket.pause();
+    this.#flow();
   }
 
   resumeBody(): void {
     this.#guard(() => this.#reader.resume());
-    this.socket.resume();
+    this.#flow();
   }
 
   /** Charges what the client has not read, and requests that wait. */
@@ -268,7 +279,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     socket.off("data", this.#onData);
     socket.off("close", this.#onClose);
     socket.off("end", this.#onClose);
-    this.#isOver = true;
+    this.#isOver = this.#isTaken = true;
     this.#exchange = null;
     this.#account.close();
     this.#owner.onClosed(this);
@@ -281,7 +292,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   readonly #next = (): void => {
     if (this.#isOver) return;
     this.#guard(() => this.#reader.next());
-    if (this.#reader.unreadBytes <= PIPELINED_BYTES_MAX) this.socket.resume();
+    this.#flow();
   };
 
   readonly #onData = (bytes: Buffer): void => stallMeter.run(() => this.receive(bytes));
@@ -315,7 +326,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#endMs = this.#owner.clock.monotonicMs() + LINGER_MS;
     this.#closeExchange();
     this.socket.end();
-    this.socket.resume();
+    this.#flow();
   }
 
   /** Drops what nobody wants. Too much of it ends the connection at once. */

@@ -77,6 +77,10 @@ export class HttpReader {
     return this.#input.available;
   }
 
+  get isPaused(): boolean {
+    return this.#isPaused;
+  }
+
   /** Reports whether a head has begun to arrive. */
   get isInHead(): boolean {
     return this.#part === "head" && this.#headBytes + this.#input.available > 0;

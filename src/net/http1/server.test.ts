@@ -430,3 +430,35 @@ test("a paused body may be resumed after its client has gone", async () => {
   stranger.destroy();
   await once(stranger, "close");
 });
+
+test("a body that is resumed, or a next request, lets nothing in while input waits", async () => {
+  const post = "POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000000\r\n\r\n";
+  const get = `GET / HTTP/1.1\r\nHost: x\r\nFiller: ${"x".repeat(4000)}\r\n\r\n`;
+  for (const [first, repeated] of [
+    [post, "x".repeat(4000)],
+    [get, get],
+  ] as const) {
+    const stranger = new Stranger();
+    let readBytes = 0;
+    let aheadBytes = 0;
+    const read = (bytes: number): void => {
+      readBytes += bytes;
+      aheadBytes = Math.max(aheadBytes, stranger.takenBytes - readBytes);
+      clock.pass(SLICE_MS);
+    };
+    const server = new Http1Server(clock, held, (exchange) => {
+      const onData = ({ length }: Uint8Array): void => {
+        read(length);
+        exchange.pause();
+        setImmediate(() => exchange.resume());
+      };
+      exchange.body = { onData, onEnd: () => exchange.end(), onClosed() {} };
+      read(first.length);
+    });
+    server.accept(stranger as unknown as Socket);
+    await stranger.send([Buffer.from(first), ...Array(100).fill(Buffer.from(repeated.repeat(8)))]);
+    stranger.destroy();
+    assert.ok(aheadBytes < 300_000, `${aheadBytes} bytes have waited`);
+    assert.ok(readBytes > 2_000_000, `${readBytes} bytes were read`);
+  }
+});

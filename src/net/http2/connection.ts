@@ -154,8 +154,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
       this.#unread = null;
       if (this.#isOver()) return;
       this.#handle(unread, this.#context.clock.monotonicMs(), untilMs);
-      if (this.#unread === null && !this.#output.isBacklogged) this.#socket.resume();
+      this.#resume();
     });
+  }
+
+  /** Resumes the socket unless input or output still waits. */
+  #resume(): void {
+    if (this.#unread === null && !this.#output.isBacklogged) this.#socket.resume();
   }
 
   /**
@@ -327,7 +332,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#output.onDrain();
     this.#sender.pump();
     this.#sender.flush();
-    if (!this.#output.isBacklogged) this.#socket.resume();
+    this.#resume();
   }
 }
 
