@@ -20,8 +20,8 @@ import { type FetchParts, fetchRest, IndexFetch } from "./fetched-pieces.ts";
 import type { SnapshotInstall } from "./install.ts";
 
 /**
- * Sync after this many bytes, which takes the disk tens of milliseconds. The next piece is
- * requested after that.
+ * Sync after this many bytes, which takes the disk tens of milliseconds. Meanwhile as many may
+ * arrive again, so that the disk does not wait for the network.
  */
 const SYNC_EVERY_BYTES = 4 * 1024 * 1024;
 
@@ -98,6 +98,10 @@ class FileSink implements SnapshotSink {
   #sizeBytes = 0;
   #syncedBytes = 0;
   #isWriting = false;
+  #isSyncing = false;
+  /** A later sync would not report it again. */
+  #syncError: Error | null = null;
+  #afterSync: (() => void) | undefined;
   #isOver = false;
   /** Fetches the rest after the connection broke. */
   #rest: { stop(): void } | undefined;
@@ -157,9 +161,29 @@ class FileSink implements SnapshotSink {
       if (error === null) this.#sizeBytes += bytes.length;
       if (error === null && this.#sizeBytes - this.#syncedBytes >= SYNC_EVERY_BYTES) {
         this.#syncedBytes = this.#sizeBytes;
-        this.#file.sync(written);
+        this.#whenSynced(() => {
+          if (this.#syncError === null) this.#beginSync();
+          written(this.#syncError);
+        });
       } else written(error);
     });
+  }
+
+  #beginSync(): void {
+    this.#isSyncing = true;
+    this.#file.sync((error) => {
+      const task = this.#afterSync;
+      this.#isSyncing = false;
+      this.#syncError = error;
+      this.#afterSync = undefined;
+      task?.();
+    });
+  }
+
+  /** Calls `task` when no sync is under way. Only one task may wait. */
+  #whenSynced(task: () => void): void {
+    if (this.#isSyncing) this.#afterSync = task;
+    else task();
   }
 
   #roomError(): Error | null {
@@ -190,12 +214,16 @@ class FileSink implements SnapshotSink {
     };
     const { clock, metrics } = this.#parts;
     const syncBeganMs = clock.monotonicMs();
-    this.#file.sync((error) => {
+    const synced = (error: Error | null): void => {
       const nowMs = clock.monotonicMs();
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
       if (error !== null) refuse(error);
       else this.#indexFetch.finish(() => this.#putInPlace(done, refuse));
+    };
+    this.#whenSynced(() => {
+      if (this.#syncError === null) this.#file.sync(synced);
+      else synced(this.#syncError);
     });
   }
 
@@ -261,11 +289,13 @@ class FileSink implements SnapshotSink {
   #discard(): void {
     this.#indexFetch.stop();
     this.#parts.install().transferEnded();
-    try {
-      this.#file.close();
-    } catch {
-      // The file was already closed.
-    }
-    removeQuietly(this.#parts.disk, this.#path);
+    this.#whenSynced(() => {
+      try {
+        this.#file.close();
+      } catch {
+        // The file was already closed.
+      }
+      removeQuietly(this.#parts.disk, this.#path);
+    });
   }
 }

@@ -1,0 +1,71 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { SimWorld } from "../../../test/simulation/world.ts";
+import { silentLogger } from "../../base/log.ts";
+import type { Done } from "../../io/io.ts";
+import { DataDir } from "../../storage/data-dir.ts";
+import type { Message } from "../../wire/generated/messages/raft.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { SnapshotReceiver } from "./receiver.ts";
+
+/** The receiver syncs after each piece of this size. */
+const PIECE = new Uint8Array(4 << 20);
+
+/** Begins a transfer whose syncs end only when the test calls an element of `syncs`. */
+function transfer() {
+  const world = new SimWorld(1);
+  const { clock, disk, network } = world.machine(1n).start();
+  const log = silentLogger;
+  const dataDir = DataDir.open(disk, log, { dataDir: "/data", walDir: undefined });
+  const syncs: Done[] = [];
+  const open = disk.open.bind(disk);
+  disk.open = (path, options) =>
+    Object.assign(open(path, options), { sync: syncs.push.bind(syncs) });
+  const receiver = new SnapshotReceiver({
+    ...{ clock, disk, network, dataDir, log, memberId: 1n, raft: { commit: 0 } },
+    metrics: new ServerMetrics(),
+    install: () => ({ indexArrived: () => {}, transferEnded: () => {} }),
+    step: () => assert.fail("raft got the snapshot"),
+  });
+  const message = { snapshot: { metadata: { index: 9 } } } as Message;
+  const sink = receiver.receive(message, ["http://m2:2380"]);
+  const results: (Error | null)[] = [];
+  const done: Done = (error) => results.push(error);
+  const write = (): void => {
+    sink.write(PIECE, done);
+    world.runFor(1000);
+  };
+  const files = (): string[] => disk.list(dataDir.snapDirectory);
+  return { receiver, sink, syncs, results, done, write, files };
+}
+
+test("a database arrives during a sync, but not further than to the next one", () => {
+  const { syncs, results, write } = transfer();
+  write();
+  write();
+  assert.deepEqual([results, syncs.length], [[null], 1]);
+  syncs[0]!(null);
+  assert.deepEqual([results, syncs.length], [[null, null], 2]);
+});
+
+test("a failed sync refuses the database, at the next piece or at the end", () => {
+  for (const isEnd of [false, true]) {
+    const { sink, syncs, results, done, write, files } = transfer();
+    const error = new Error("input/output error");
+    write();
+    syncs[0]!(error);
+    if (isEnd) sink.end(done);
+    else write();
+    assert.deepEqual([results, syncs.length, files()], [[null, error], 1, []]);
+  }
+});
+
+test("the file of a broken transfer is removed when its sync has ended", () => {
+  const { receiver, sink, syncs, write, files } = transfer();
+  write();
+  receiver.stop();
+  sink.abort(new Error("unexpected EOF"));
+  assert.equal(files().length, 1);
+  syncs[0]!(null);
+  assert.deepEqual(files(), []);
+});
