@@ -183,7 +183,8 @@ export interface PeerHandlers {
    * returned sink.
    */
   snapshot(message: Message): SnapshotSink;
-  snapshotSent(to: bigint, isOk: boolean): void;
+  /** `database` tells which transfer has ended: two to the same member may overlap. */
+  snapshotSent(to: bigint, isOk: boolean, database?: SnapshotSource): void;
   /** Called when a message to this peer was dropped or its connection broke. */
   unreachable(id: bigint): void;
   /**

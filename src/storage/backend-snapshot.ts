@@ -2,6 +2,7 @@
 // pages name the same state, the second with the previous txid, as etcd sends them. A reader that
 // finds one of them damaged can still use the other.
 
+import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
 import type { BackendMetrics } from "./backend-options.ts";
 import type { View } from "./bolt/db.ts";
@@ -40,6 +41,7 @@ export class BackendSnapshot {
 
   /** Fills `target` from `position` on and returns the number of bytes read. */
   read(position: number, target: Uint8Array): number {
+    assert(this.#isOpen, "read from a closed snapshot, whose pages may have been reused");
     const length = Math.min(target.length, this.sizeBytes - position);
     const metaLength = Math.min(length, Math.max(0, this.#metaPages.length - position));
     target.set(this.#metaPages.subarray(position, position + metaLength));

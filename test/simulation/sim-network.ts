@@ -227,7 +227,7 @@ export class SimNetwork implements Network {
     const link = this.#links.get(message.to);
     if (link === undefined) {
       database.close();
-      this.later(() => this.handlers?.snapshotSent(message.to, false));
+      this.later(() => this.handlers?.snapshotSent(message.to, false, database));
       return;
     }
     if (this.clock.isAlive) this.fabric.onSent?.(message);

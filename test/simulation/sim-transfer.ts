@@ -65,7 +65,7 @@ export class SnapshotTransfer {
     const { port, memberId } = this.#link;
     port.later(() => {
       port.handlers?.unreachable(memberId);
-      port.handlers?.snapshotSent(memberId, false);
+      port.handlers?.snapshotSent(memberId, false, this.#database);
     });
   }
 
@@ -158,7 +158,9 @@ export class SnapshotTransfer {
     const { target, memberId } = this.#link;
     fabric.schedule.after(fabric.delayMs(target!, machine), () => {
       const isHeard = fabric.passes(target!, machine);
-      this.#sender.clock.whenAwake(() => this.#sender.handlers?.snapshotSent(memberId, isHeard));
+      this.#sender.clock.whenAwake(() =>
+        this.#sender.handlers?.snapshotSent(memberId, isHeard, this.#database),
+      );
     });
   }
 

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, SnapshotSink } from "../../src/io/io.ts";
+import type { Member } from "../../src/server/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
   type LeaseTimeToLiveResponse,
@@ -276,6 +277,39 @@ test("a database whose transfer breaks is not sent again from the beginning", ()
   cluster.world.network.heal();
   assert.ok(cluster.awaitEqual());
   assert.equal(sentCount, 1, "the follower has fetched the rest");
+  assert.equal(cluster.read(member, "key599"), "value 599");
+  assert.deepEqual(cluster.failures, []);
+});
+
+test("the end of a transfer from an earlier term does not end the present one", () => {
+  const cluster = SmallCluster.started(4, 3, SHORT_LOG);
+  const leader = cluster.leader!;
+  const [member, other] = cluster.running.filter((one) => one !== leader) as [Member, Member];
+  const machine = BigInt(cluster.numberOf(member));
+  const { network } = cluster.world;
+  network.isolate(machine);
+  cluster.putMany(leader, 600);
+  assert.ok(cluster.awaitResponses());
+  network.faults.snapshotPieceBytes = 1000;
+  const handlers = network.port(machine)!.handlers!;
+  const take = handlers.snapshot.bind(handlers);
+  let sentCount = 0;
+  handlers.snapshot = (message) => {
+    if (message.from === leader.id) sentCount++;
+    const sink = take(message);
+    const { clock } = network.port(machine)!;
+    const write = (bytes: Uint8Array, done: Done): void =>
+      sink.write(bytes, (error) => void clock.after(100, () => done(error)));
+    return { write, end: sink.end.bind(sink), abort: sink.abort.bind(sink) };
+  };
+  network.heal();
+  assert.ok(cluster.until(() => sentCount === 1));
+  for (const next of [other, leader]) {
+    cluster.leader!.moveLeader(next.id, () => {});
+    assert.ok(cluster.until(() => cluster.leader === next));
+  }
+  assert.ok(cluster.awaitEqual());
+  assert.equal(sentCount, 2);
   assert.equal(cluster.read(member, "key599"), "value 599");
   assert.deepEqual(cluster.failures, []);
 });

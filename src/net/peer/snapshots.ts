@@ -192,7 +192,7 @@ export class SnapshotUpload {
       metrics.snapshotSendFailures.with(this.#id).add();
       self.unreachable(peerId);
     }
-    self.snapshotSent(peerId, error === null);
+    self.snapshotSent(peerId, error === null, this.#database);
     onOver(this);
   }
 }

@@ -197,7 +197,7 @@ export class PeerTransport implements Network, PeerDirectory {
     const peer = this.#peers.get(message.to);
     if (peer === undefined) {
       database.close();
-      this.#context?.self.snapshotSent(message.to, false);
+      this.#context?.self.snapshotSent(message.to, false, database);
     } else {
       peer.sendSnapshot(message, database);
     }

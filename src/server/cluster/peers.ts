@@ -14,6 +14,7 @@ import type {
   PeerRequest,
   PeerResponse,
   SnapshotSink,
+  SnapshotSource,
 } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { decodeMember, idText, type MemberRecord, type Members } from "../../state/members.ts";
@@ -289,8 +290,8 @@ export class Peers implements PeerHandlers {
     return this.#parts.receiver.receive(message, this.#known.get(message.from) ?? []);
   }
 
-  snapshotSent(to: bigint, isOk: boolean): void {
-    this.#parts.sender.sent(to, isOk);
+  snapshotSent(to: bigint, isOk: boolean, database?: SnapshotSource): void {
+    this.#parts.sender.sent(to, isOk, database);
   }
 
   unreachable(id: bigint): void {

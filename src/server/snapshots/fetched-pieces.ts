@@ -58,6 +58,8 @@ interface Readable extends Pick<SnapshotSource, "sizeBytes" | "read" | "prefetch
 
 /** A database on its way to a follower, with its saved index. */
 export class Offer {
+  /** What the transport sends. The database stays open while the follower fetches the rest. */
+  readonly source: SnapshotSource;
   readonly #clock: Clock;
   readonly #database: BackendSnapshot;
   readonly #readable: Map<string, Readable>;
@@ -84,6 +86,14 @@ export class Offer {
     const read = database.read.bind(database);
     const { txid, sizeBytes, savedIndex } = database;
     this.#readable = new Map([[DATABASE_PATH, { number: txid, sizeBytes, read, prefetch }]]);
+    this.source = {
+      ...{ sizeBytes, prefetch },
+      read: (position, target) => (this.#isStopped ? 0 : read(position, target)),
+      close: () => {
+        this.#isClosed = true;
+        if (this.#isStopped) this.#end(false);
+      },
+    };
     try {
       const file = disk.open(savedIndexPath(dataDir, savedIndex), { mode: "read" });
       this.#index = file;
@@ -96,22 +106,13 @@ export class Offer {
     }
   }
 
-  /** What the transport sends. The database stays open while the follower fetches the rest. */
-  get source(): SnapshotSource {
-    const close = (): void => {
-      this.#isClosed = true;
-      if (this.#isStopped) this.#end(false);
-    };
-    return { ...this.#readable.get(DATABASE_PATH)!, close };
-  }
-
   /** Called when the transport has closed the source and knows the result. */
   sent(isOk: boolean): void {
     if (isOk || !this.#isAsked) this.#end(isOk);
     else this.#keep(AWAITED_MS);
   }
 
-  /** Ends it as soon as the transport has closed the source. */
+  /** Lets the source end early. The offer ends when the transport has closed it. */
   stop(): void {
     this.#isStopped = true;
     if (this.#isClosed) this.#end(false);

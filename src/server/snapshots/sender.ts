@@ -7,7 +7,14 @@
 //                                                              snapshotSent ─► raft.reportSnapshot
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type {
+  Clock,
+  Disk,
+  Network,
+  PeerRequest,
+  PeerResponse,
+  SnapshotSource,
+} from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -74,9 +81,13 @@ export class SnapshotSender {
     });
   }
 
-  /** Called when the transport has finished a transfer. */
-  sent(to: bigint, isOk: boolean): void {
-    this.#offers.get(idText(to))?.sent(isOk);
+  /**
+   * Called when the transport has finished a transfer. The result of one from an earlier term must
+   * not end the present one, whose pages would be reused while they are sent.
+   */
+  sent(to: bigint, isOk: boolean, database: SnapshotSource | undefined): void {
+    const offer = this.#offers.get(idText(to));
+    if (offer?.source === database) offer?.sent(isOk);
   }
 
   /** Answers what followers fetch by themselves. Returns false for other requests. */
