@@ -21,6 +21,7 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposals } from "../requests/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { MemoryRoom } from "../space/memory-room.ts";
 import type { StoreRoom } from "../space/store-room.ts";
 import { Backups, type TryRestore, type WhenReachable } from "./backups.ts";
 import { History, type Note } from "./history.ts";
@@ -62,6 +63,7 @@ interface CareParts {
   readonly state: State;
   readonly backend: Backend;
   readonly room: Pick<StoreRoom, "usedBytes">;
+  readonly memoryRoom: Pick<MemoryRoom, "historyRecordsMax">;
   readonly raft: Raft;
   readonly watch: WatchableStore;
   readonly network: Pick<Network, "ask">;
@@ -205,6 +207,8 @@ export class Care {
       minuteBytes: this.#writtenLately.writtenBytes,
       quotaBytes: state.quota.quotaBytes,
       recordCount: mvcc.space.total(Column.Keys) + mvcc.space.total(Column.HistoryRecords),
+      historyRecords: mvcc.space.total(Column.HistoryRecords),
+      historyRecordsMax: this.#parts.memoryRoom.historyRecordsMax,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,
       windowRevision: this.#window.revision(now.atMs) ?? 0,

@@ -13,6 +13,8 @@ const quiet: Figures = {
   liveBytes: 5 * MB,
   historyBytes: 5 * MB,
   recordCount: 10_000,
+  historyRecords: 8_000,
+  historyRecordsMax: Number.POSITIVE_INFINITY,
   compactionMs: 0,
   currentRevision: 10_000,
   compactRevision: -1,
@@ -35,11 +37,21 @@ const at80: Partial<Figures> = { fileBytes: 81 * MB, inUseBytes: 80 * MB, histor
 const at96: Partial<Figures> = { fileBytes: 97 * MB, inUseBytes: 96 * MB, historyBytes: 84 * MB };
 const bloated: Partial<Figures> = { fileBytes: 40 * MB, inUseBytes: 11 * MB };
 const full = { isNoSpace: true, isNoSpaceMine: true };
+const tight = { historyRecordsMax: 4_000 };
 const waits = { watchedRevision: 300 };
 
 const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] = [
   ["in ordinary life", {}, { action: "none" }],
   ["history below the watermark is kept", { historyBytes: 4 * MB }, { action: "none" }],
+  ["memory is nearly full: half of what fits stays", tight, { revision: 7_500, isUrgent: true }],
+  [
+    "… a watcher is spared if that wins enough",
+    { ...tight, watchedRevision: 5_000 },
+    { revision: 5_000 },
+  ],
+  ["… and otherwise not", { ...tight, ...waits }, { revision: 7_500 }],
+  ["… not against a retention flag", { ...tight, hasRetention: true }, { action: "none" }],
+  ["… not while it fits", { historyRecordsMax: 8_000 }, { action: "none" }],
   ["first watermark: up to the window", at55, { action: "compact", revision: 9_000 }],
   ["… not on followers", { ...at55, isLeader: false }, { action: "none" }],
   ["… not against a retention flag", { ...at55, hasRetention: true }, { action: "none" }],
@@ -199,6 +211,8 @@ const figures: fc.Arbitrary<Figures> = fc.record({
   liveBytes: size,
   historyBytes: size,
   recordCount: fc.integer({ min: 0, max: 100_000 }),
+  historyRecords: fc.integer({ min: 0, max: 100_000 }),
+  historyRecordsMax: fc.constantFrom(Number.POSITIVE_INFINITY, 80_000),
   compactionMs: fc.constantFrom(0, 100, 5000),
   currentRevision: fc.constant(10_000),
   compactRevision: fc.oneof(fc.constant(-1), revision),
@@ -228,12 +242,13 @@ test("for any figures: protected history is kept, and every action has a gain", 
         const isWatcherSpared = decision.revision <= given.watchedRevision;
         assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < leastRevision));
         const latest = given.writtenBytesPerMs === 0 ? LAST_WATERMARK : 0.5;
-        const isNearlyFull = given.inUseBytes >= latest * quota || given.isNoSpace;
+        const isShort = given.isNoSpace || given.historyRecords > given.historyRecordsMax;
+        const isNearlyFull = given.inUseBytes >= latest * quota || isShort;
         const kept = Math.min(given.windowRevision, given.readRevision);
         assert.ok(decision.revision <= kept || (isUrgent && isNearlyFull));
         assert.ok(decision.revision > given.compactRevision);
         assert.ok(decision.revision <= given.currentRevision);
-        assert.ok(given.isNoSpace || given.inUseBytes >= quota / 2);
+        assert.ok(isShort || given.inUseBytes >= quota / 2);
       }
       if (decision.action === "defragment") {
         assert.ok(given.inUseBytes < given.fileBytes);

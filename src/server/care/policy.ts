@@ -17,7 +17,7 @@
 // client can fetch the next page of a list, watch from where the list ended, or reconnect. History
 // that a watcher has not received yet is compacted only if nothing else makes room for writes, and
 // no history is when a retention flag is set. During a flood, five minutes would not fit into the
-// quota, and the window is shorter (`HistoryWindow`).
+// quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
 
 /** Share of the quota in use from which old history is compacted. */
 export const FIRST_WATERMARK = 0.5;
@@ -89,6 +89,9 @@ export interface Figures {
   readonly liveBytes: number;
   readonly historyBytes: number;
   readonly recordCount: number;
+  /** The number of older revisions of keys, and how many the memory can hold. */
+  readonly historyRecords: number;
+  readonly historyRecordsMax: number;
   readonly currentRevision: number;
   readonly compactRevision: number;
   /** The revision that was current one history window ago. */
@@ -165,6 +168,26 @@ function decideDisarm(figures: Figures): Decision {
 }
 
 function decideCompaction(figures: Figures): Decision {
+  const forQuota = decideForQuota(figures);
+  return forQuota.action === "compact" ? forQuota : (decideForMemory(figures) ?? forQuota);
+}
+
+/** Leaves half of the older revisions that the memory can hold. */
+function decideForMemory(figures: Figures): Decision | undefined {
+  const { historyRecords, historyRecordsMax, historyBytes, isLeader, hasRetention } = figures;
+  const mayCompact = isLeader && !hasRetention && !figures.isUrgentCompactionBlocked;
+  if (!mayCompact || historyRecords <= historyRecordsMax) return undefined;
+  const winBytes = historyBytes * (1 - historyRecordsMax / 2 / historyRecords);
+  const wanted = revisionToWin(figures, winBytes);
+  const leastRevision = revisionToWin(figures, winBytes / 2);
+  const { watchedRevision, compactRevision } = figures;
+  const revision = watchedRevision >= leastRevision ? Math.min(wanted, watchedRevision) : wanted;
+  if (revision <= compactRevision) return undefined;
+  const reason = "memory is nearly full: also recent history is compacted";
+  return { action: "compact", reason, revision, leastRevision, isUrgent: true };
+}
+
+function decideForQuota(figures: Figures): Decision {
   const { inUseBytes, historyBytes, watchedRevision, isNoSpace } = figures;
   const quota = quotaOf(figures);
   const usage = inUseBytes / quota;

@@ -23,6 +23,7 @@ const full: Omit<Figures, keyof OwnFigures> = {
   ...{ fileBytes: 81 * MB, inUseBytes: 80 * MB, quotaBytes: 100 * MB },
   ...{ liveBytes: 7 * MB, historyBytes: 73 * MB, recordCount: 100 },
   ...{ currentRevision: 100, compactRevision: -1, windowRevision: 100 },
+  ...{ historyRecords: 90, historyRecordsMax: Number.POSITIVE_INFINITY },
   writtenBytesPerMs: 0,
   minuteBytes: 0,
   ...{ watchedRevision: Number.POSITIVE_INFINITY, readRevision: Number.POSITIVE_INFINITY },

@@ -9,7 +9,13 @@ import {
 } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { deletionTooLarge, MemoryForecast, MemoryRoom, memoryShort } from "./memory-room.ts";
+import {
+  deletionTooLarge,
+  historyTooLong,
+  MemoryForecast,
+  MemoryRoom,
+  memoryShort,
+} from "./memory-room.ts";
 
 const GIB = 2 ** 30;
 
@@ -64,6 +70,20 @@ test("short of memory: new keys and leases are refused, everything else goes on"
   assert.ok(bench.refuses(RequestField.Txn, create));
   bench.measure({ usedBytes: 0.5 * GIB });
   assert.ok(!bench.refusesPut("new"));
+});
+
+test("short of memory: changes are refused when their revisions are not compacted", () => {
+  const bench = new Bench();
+  // This much memory has room for 100 older revisions.
+  bench.measure({ usedBytes: 1000, limitBytes: 80_000 });
+  assert.equal(bench.room.historyRecordsMax, Number.POSITIVE_INFINITY);
+  bench.measure({ usedBytes: 59_000 });
+  assert.equal(bench.room.historyRecordsMax, 100);
+  for (let n = 0; n < 200; n++) bench.applied.put("old", "1");
+  assert.ok(!bench.refusesPut("old"));
+  bench.applied.put("old", "1");
+  const body = encodePutRequest({ key: bytes("old") });
+  assert.equal(bench.room.refuse(RequestField.Put, body, 0, body.length), historyTooLong);
 });
 
 test("a deletion of more keys than memory allows is refused", () => {

@@ -5,6 +5,9 @@
 //   0 ──────────── used ──────── 80 % ──────── 90 % ──── limit
 //                                warning       new keys are refused
 //
+// Older revisions take memory, too. From the warning on, self-care keeps them few. If they grow all
+// the same while new keys are refused, so are changes of existing keys.
+//
 // V8's heap has a limit of its own, and counts in the same way. Garbage can be half of what a small
 // member uses, so it is collected before something changes. That takes some 30 ms. With more than a
 // gigabyte garbage makes no difference, and a collection would take longer.
@@ -19,6 +22,7 @@ import { humanSize } from "../../base/human-size.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
 import { type Mvcc, rangeEndText } from "../../state/mvcc/mvcc.ts";
 import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -34,6 +38,9 @@ const CALM_SHARE = 0.05;
  * small container they get a quarter of the memory.
  */
 const RESERVED_BYTES: number = 64 << 20;
+/** The share of the memory for older revisions when it is nearly full, and what one takes. */
+const HISTORY_SHARE = 0.025;
+const HISTORY_RECORD_BYTES = 20;
 /** How fast clients that write new keys at full speed fill the memory. */
 const FILLED_BYTES_PER_MS = 20_000;
 const PERIOD_MS_MIN = 500;
@@ -67,6 +74,11 @@ export const memoryShort: RpcError = new RpcError(
   "etcdserver: too little memory for new keys and leases: delete and compact some, or give the member more memory",
 );
 
+export const historyTooLong: RpcError = new RpcError(
+  Code.ResourceExhausted,
+  "etcdserver: too little memory for more revisions: compact, or give the member more memory",
+);
+
 export const deletionTooLarge: RpcError = new RpcError(
   Code.ResourceExhausted,
   "etcdserver: too little memory to delete so many keys at once: delete them in smaller parts",
@@ -85,7 +97,7 @@ const sampled = new Uint32Array(SAMPLE_KEYS);
 interface MemoryRoomParts {
   readonly clock: Pick<Clock, "monotonicMs">;
   readonly log: Logger;
-  readonly mvcc: Pick<Mvcc, "index" | "memoryBytes">;
+  readonly mvcc: Pick<Mvcc, "index" | "memoryBytes" | "space">;
   /** If left out, memory has no limit. */
   readonly memory: ProcessMemory | undefined;
 }
@@ -93,6 +105,10 @@ interface MemoryRoomParts {
 export class MemoryRoom {
   /** True while new keys and leases are refused. */
   isShort = false;
+  /** How many older revisions of keys self-care should keep. */
+  historyRecordsMax: number = Number.POSITIVE_INFINITY;
+  /** From this many on, all puts are refused while memory is short. */
+  #refusedRecords = 0;
   readonly #parts: MemoryRoomParts;
   readonly #put = new PutView();
   readonly #deletion = new DeleteView();
@@ -173,13 +189,20 @@ export class MemoryRoom {
     const wasWarned = this.#isWarned;
     this.#isWarned = isAbove(WARNED_SHARE, wasWarned);
     if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
+    const allowed = Math.floor((HISTORY_SHARE * use.limitBytes) / HISTORY_RECORD_BYTES);
+    this.historyRecordsMax = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
     const wasShort = this.isShort;
     this.isShort = isAbove(REFUSED_SHARE, wasShort);
     if (this.isShort && !wasShort) {
+      this.#refusedRecords = Math.max(this.#historyRecords, allowed) + allowed;
       log.warn("memory is full: new keys and leases are refused", fields);
     } else if (wasShort && !this.isShort) {
       log.info("there is memory for new keys and leases again", fields);
     }
+  }
+
+  get #historyRecords(): number {
+    return this.#parts.mvcc.space.total(Column.HistoryRecords);
   }
 
   /** Returns why a request cannot be proposed, or null. */
@@ -191,17 +214,18 @@ export class MemoryRoom {
       if (this.#deletesTooMuch(isDeletion, bytes, start, end)) return deletionTooLarge;
     }
     if (!this.isShort) return null;
-    return this.#adds(field, bytes, start, end) ? memoryShort : null;
-  }
-
-  #adds(field: number, bytes: Uint8Array, start: number, end: number): boolean {
-    if (field === RequestField.LeaseGrant) return true;
-    if (field === RequestField.Put) return this.#isNew(bytes, start, end);
-    if (field !== RequestField.Txn) return false;
-    return !new TxnParts(bytes, start, end).visit({
+    if (field === RequestField.LeaseGrant) return memoryShort;
+    if (field === RequestField.Put) return this.#refusePut(bytes, start, end);
+    if (field !== RequestField.Txn) return null;
+    let error: RpcError | null = null;
+    new TxnParts(bytes, start, end).visit({
       compare: () => true,
-      op: (op, ...part) => op !== OpField.Put || !this.#isNew(...part),
+      op: (op, ...part) => {
+        if (op === OpField.Put) error = this.#refusePut(...part);
+        return error === null;
+      },
     });
+    return error;
   }
 
   #deletesTooMuch(isDeletion: boolean, bytes: Uint8Array, start: number, end: number): boolean {
@@ -234,10 +258,11 @@ export class MemoryRoom {
     return TOMBSTONE_COPIES * count * perKey;
   }
 
-  #isNew(bytes: Uint8Array, start: number, end: number): boolean {
+  #refusePut(bytes: Uint8Array, start: number, end: number): RpcError | null {
     const put = this.#put;
     readPut(bytes, start, end, put);
-    return this.#parts.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0;
+    if (this.#parts.mvcc.index.find(bytes, put.keyStart, put.keyEnd) < 0) return memoryShort;
+    return this.#historyRecords >= this.#refusedRecords ? historyTooLong : null;
   }
 }
 
