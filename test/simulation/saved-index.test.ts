@@ -352,7 +352,8 @@ test("a defragmentation of a stopped member's database does no harm", () => {
 
 test("a start that is killed again and again makes progress", () => {
   const bench = new Bench();
-  const KEYS = 300;
+  // No step of 5,000 records ends with a transaction by itself.
+  const KEYS = 299;
   const TXNS = 200;
   for (let n = 0; n < TXNS; n++) {
     const success = Array.from({ length: KEYS }, (_, i) => {

@@ -185,8 +185,7 @@ export class IndexSaver {
   #save(): void {
     const { clock, disk, state, dataDir, log } = this.#parts;
     const saving = state.savingIndex();
-    const neededBytes = state.mvcc.index.keyCount * KEY_BYTES + 2 * KEPT_FOR_LOG_BYTES;
-    if (saving === undefined || disk.freeBytes(dataDir.snapDirectory) < neededBytes) return;
+    if (saving === undefined || !hasRoom(disk, dataDir, state)) return;
     this.#isSaving = true;
     const { writtenBytes } = this.#parts.backend;
     const beganMs = clock.monotonicMs();
@@ -250,6 +249,10 @@ export class IndexSaver {
   }
 }
 
+function hasRoom(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
+  return disk.freeBytes(snapDirectory) >= mvcc.index.keyCount * KEY_BYTES + 2 * KEPT_FOR_LOG_BYTES;
+}
+
 export function savedIndexPath({ snapDirectory }: DataDir, number: number): string {
   return `${dirname(snapDirectory)}/${PREFIX}${number.toString(16).padStart(12, "0")}`;
 }
@@ -267,7 +270,7 @@ export function* savingPart(
   const path = savedIndexPath(dataDir, number);
   let writer: PartsWriter | undefined;
   try {
-    if (disk.freeBytes(dataDir.snapDirectory) < 2 * backend.sizeInUseBytes) return;
+    if (!hasRoom(disk, dataDir, opening.state)) throw new Error("the disk has too little room");
     writer = new PartsWriter(disk, path);
     const { writeNow } = writer;
     yield* opening.saving(writeNow.bind(writer));

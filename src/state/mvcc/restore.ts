@@ -8,7 +8,6 @@
 import { InvariantError } from "../../base/assert.ts";
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
-import { SplitMap } from "../../base/split-map.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import {
   type EntryVisitor,
@@ -44,7 +43,7 @@ export class Restore {
   readonly #memory = new ReusedMemory();
   readonly #record = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
   /** Slot → lease, according to the newest record of each key. */
-  readonly #leases = new SplitMap<number, bigint>();
+  readonly #leases = new LeaseIds();
   #fromMain = 1;
   #fromSub = 0;
   recordCount = 0;
@@ -81,7 +80,8 @@ export class Restore {
       this.#fromMain,
       this.#fromSub,
       (main, sub, tombstone, bytes, start, end) => {
-        if (left <= 0) {
+        // A step ends with a revision if it can, because only there the index can be saved.
+        if (left <= (sub === 0 ? 0 : -budget)) {
           isDone = false;
           this.#fromMain = main;
           this.#fromSub = sub;
@@ -113,8 +113,7 @@ export class Restore {
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
-      const leases = attachmentsOf(this.#leases);
-      const saving = new IndexSaving(mvcc, leases, compaction, { isComplete: false });
+      const saving = new IndexSaving(mvcc, this.#leases, compaction, { isComplete: false });
       while (!saving.isDone) {
         for (const part of saving.step()) write(part);
         yield;
@@ -139,7 +138,7 @@ export class Restore {
   finishing(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
     const mvcc = this.#mvcc;
     const sort = mvcc.index.finishRestore();
-    const slots = this.#leases.keys();
+    const slots = this.#leases.slots();
     return Job.of([
       () => sort.step(),
       () => {
@@ -150,7 +149,8 @@ export class Restore {
         for (let left = ATTACHED_PER_STEP; left > 0; left--) {
           const { value: slot, done } = slots.next();
           if (done === true) return true;
-          const lease = this.#leases.get(slot)!;
+          const lease = this.#leases.leaseOf(slot)?.id;
+          if (lease === undefined) continue;
           if (leaseExists(lease)) leases.attach(slot, lease, 0);
           else this.#log.warn("a key refers to a lease that does not exist", { lease });
         }
@@ -229,19 +229,44 @@ export class Restore {
     space.restored(slot, tombstone, end - start);
     if (tombstone) fingerprint.deleted(slot);
     else fingerprint.put(slot, sub, bytes, start, end);
-    if (view.lease !== 0n) this.#leases.set(slot, view.lease);
-    else if (this.#leases.size > 0) this.#leases.delete(slot);
+    this.#leases.set(slot, view.lease);
   }
 }
 
-function attachmentsOf(leases: SplitMap<number, bigint>): Attachments {
-  return {
-    isAnyAttached: leases.size > 0,
-    leaseOf: (slot) => {
-      const id = leases.get(slot);
-      return id === undefined ? undefined : { id };
-    },
-  };
+const BLOCK_BITS = 12;
+const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
+
+/**
+ * The id of a lease for each slot, in 8 bytes. A map would take as much as the attachments that are
+ * made from it, and a start must not need more memory than the member did.
+ */
+class LeaseIds implements Attachments {
+  /** Only blocks in which a key has had a lease exist. */
+  readonly #blocks: (BigInt64Array | undefined)[] = [];
+
+  get isAnyAttached(): boolean {
+    return this.#blocks.length > 0;
+  }
+
+  /** 0 stands for no lease. */
+  set(slot: number, id: bigint): void {
+    const at = slot >>> BLOCK_BITS;
+    if (id !== 0n) this.#blocks[at] ??= new BigInt64Array(BLOCK_MASK + 1);
+    const block = this.#blocks[at];
+    if (block !== undefined) block[slot & BLOCK_MASK] = id;
+  }
+
+  leaseOf(slot: number): { readonly id: bigint } | undefined {
+    const id = this.#blocks[slot >>> BLOCK_BITS]?.[slot & BLOCK_MASK] ?? 0n;
+    return id === 0n ? undefined : { id };
+  }
+
+  /** Yields all slots that may have a lease. */
+  *slots(): Generator<number, void> {
+    for (const [at, block] of this.#blocks.entries()) {
+      for (let n = 0; n < (block?.length ?? 0); n++) yield (at << BLOCK_BITS) + n;
+    }
+  }
 }
 
 // Read-only access to the records of a database file. Changes are refused or ignored.
