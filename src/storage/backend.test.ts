@@ -872,6 +872,8 @@ test("the opening of another program's database need not wait for its free pages
   // The harness looks for a mark only in large files, so this one counts as another program's.
   harness.kill();
   assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
+  harness.backend.expectInUse(sizeBytes / 4);
+  assert.ok(Math.abs(harness.backend.sizeInUseBytes - sizeBytes / 4) < 4096);
   harness.putRecord(4000, 0, "w");
   harness.commit();
   harness.world.runFor(1000);

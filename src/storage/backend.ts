@@ -257,6 +257,13 @@ export class Backend {
     return this.#queue.store.db.sizeBytes - this.#queue.store.db.freeBytes;
   }
 
+  /** Tells what `sizeInUseBytes` is until the free pages are found, unless the file has told it. */
+  expectInUse(bytes: number): void {
+    const { freelist, pageSize } = this.#queue.store.db;
+    if (freelist.isCounted) return;
+    freelist.expect(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
+  }
+
   /**
    * The size of pages that only readers of old states need, such as a snapshot that is being sent:
    * they are not in use and cannot be reused yet.

@@ -286,7 +286,7 @@ export class CommitQueue {
     const mark = encodeMark({
       savedIndex: this.savedIndex,
       txid: db.view.meta.txid + 1,
-      freePageCount: db.freelist.unusedPageCount,
+      freePageCount: db.freelist.isCounted ? db.freelist.unusedPageCount : 0,
     });
     batch.change(Bucket.meta, MetaKey.savedIndex, mark);
     batch.seal();
@@ -378,6 +378,8 @@ export class CommitQueue {
     const waiting = this.#waiting;
     this.#waiting = [];
     release(waiting);
+    // A defragmentation may have waited for the free pages of the old file.
+    this.defragmentation.foundFree();
     if (this.defragmentation.needsCommit) this.commit();
   }
 

@@ -46,7 +46,7 @@ interface StoreOptions {
   readonly findsFreeBelowBytes?: number | undefined;
   /**
    * Called while the free pages are searched, with the share of the file that was read.
-   * After false, `Store.findFree` must do the rest, and until then all pages count as used.
+   * After false, `Store.findFree` must do the rest, and `Backend.expectInUse` should follow.
    */
   readonly keepsWaiting?: (share: number) => boolean;
 }
@@ -371,7 +371,7 @@ function lastMainOf(store: Store): number {
 interface Mark {
   readonly savedIndex: number;
   readonly txid: number;
-  /** As of the commit before. */
+  /** As of the commit before; 0 if it was not known. */
   readonly freePageCount: number;
 }
 

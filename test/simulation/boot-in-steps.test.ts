@@ -72,7 +72,11 @@ test("a start tells the time left while it looks for free pages, and waits five 
   };
   const named = () => ({ ...log, info });
   const parts = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };
-  for (const _ of boot(parts)) pauses++;
+  const steps = boot(parts);
+  let step = steps.next();
+  for (; step.done !== true; step = steps.next()) pauses++;
+  const { sizeBytes, sizeInUseBytes } = step.value.backend;
+  assert.ok(sizeInUseBytes < 0.9 * sizeBytes, "not all pages count as used meanwhile");
   assert.ok(told.length >= 2, `${told.length} lines`);
   assert.equal(leftAtMs, 6000);
   for (const text of told) assert.match(String(text), /^(\d+m)?\d+s$/);

@@ -152,8 +152,8 @@ function isForeign({ members }: State, id: bigint): boolean {
 }
 
 /**
- * A start that is killed loses its search for free pages, so it must not depend on a long one. The
- * search reads only pages in use: a file that is mostly free is known as such in this time.
+ * A start that is killed loses its search for free pages, so it must not depend on a long one.
+ * Until its end, the size of the records stands for that of the pages in use.
  */
 const WAITS_FOR_FREE_MS = 5000;
 

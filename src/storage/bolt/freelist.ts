@@ -58,10 +58,17 @@ export class Freelist {
   isComplete = false;
   /** Roughly how many `found` has not received yet. */
   #missingPages = 0;
+  #isExpected = false;
 
-  /** Tells how many pages will be found, if that takes a while. */
+  /** Tells how many pages will be found, if that takes a while; 0 if that is not known. */
   expect(pageCount: number): void {
     this.#missingPages = pageCount;
+    this.#isExpected = pageCount > 0;
+  }
+
+  /** False while `unusedPageCount` lacks an unknown number of pages. */
+  get isCounted(): boolean {
+    return this.isComplete || this.#isExpected;
   }
 
   /** Adds pages that were free at the beginning. */
