@@ -304,6 +304,7 @@ test("the end of a transfer from an earlier term does not end the present one", 
   };
   network.heal();
   assert.ok(cluster.until(() => sentCount === 1));
+  cluster.world.runFor(2000);
   for (const next of [other, leader]) {
     cluster.leader!.moveLeader(next.id, () => {});
     assert.ok(cluster.until(() => cluster.leader === next));
