@@ -185,7 +185,7 @@ export class Member {
     this.#indexSaver = new IndexSaver(kit);
     this.compactor = new Compactor({
       ...{ ...kit, sleepMs: options.compactionSleepMs, indexSaver: this.#indexSaver },
-      isAwaited: () => this.#proposals.areWaitingForRoom,
+      isAwaited: () => this.#proposals.areWaitingForRoom || this.memory.awaitsCompaction,
     });
     this.#snapshots = new LogSnapshots(kit);
     this.#publisher = newPublisher(kit, parts.onReady);

@@ -79,7 +79,9 @@ test("short of memory: changes are refused when their revisions are not compacte
   assert.equal(bench.room.historyRecordsMax, Number.POSITIVE_INFINITY);
   bench.measure({ usedBytes: 59_000 });
   assert.equal(bench.room.historyRecordsMax, 100);
+  assert.ok(!bench.room.awaitsCompaction);
   for (let n = 0; n < 200; n++) bench.applied.put("old", "1");
+  assert.ok(bench.room.awaitsCompaction);
   assert.ok(!bench.refusesPut("old"));
   bench.applied.put("old", "1");
   const body = encodePutRequest({ key: bytes("old") });

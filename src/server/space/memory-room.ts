@@ -201,6 +201,11 @@ export class MemoryRoom {
     }
   }
 
+  /** True if puts will soon be refused unless a compaction hurries. */
+  get awaitsCompaction(): boolean {
+    return this.isShort && this.#historyRecords > this.historyRecordsMax;
+  }
+
   get #historyRecords(): number {
     return this.#parts.mvcc.space.total(Column.HistoryRecords);
   }
