@@ -75,7 +75,8 @@ export class SimNetworkFabric {
   constructor(schedule: Schedule, random: SimRandom, faults: NetworkFaults = CALM) {
     this.schedule = schedule;
     this.random = random;
-    this.faults = faults;
+    // A copy, because tests change it.
+    this.faults = { ...faults };
   }
 
   /** Connects a new process on this machine, in place of the previous one. */
