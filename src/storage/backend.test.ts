@@ -836,12 +836,17 @@ test("a database on a full disk is closed without a list of its free pages", () 
   assert.deepEqual(harness.records(), ["2.0=a"]);
 });
 
-test("a killed database is in use while its free pages are found", () => {
-  const harness = new Harness(1, { findsFreeBelowBytes: 0 });
+/** Writes 4 MB of records, and deletes all but the last hundred. */
+function makeMostlyFree(harness: Harness): void {
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
   for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, false);
   harness.commit();
+}
+
+test("a killed database is in use while its free pages are found", () => {
+  const harness = new Harness(1, { findsFreeBelowBytes: 0 });
+  makeMostlyFree(harness);
   harness.putRecord(3999, 1, "w");
   harness.commit();
   const { sizeBytes, sizeInUseBytes } = harness.backend;
@@ -864,10 +869,7 @@ test("a killed database is in use while its free pages are found", () => {
 
 test("the opening of another program's database need not wait for its free pages", () => {
   const harness = new Harness(1, { waitsForFreeMs: 0 });
-  for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
-  harness.commit();
-  for (let main = 2; main < 3900; main++) harness.backend.deleteRecord(main, 0, false);
-  harness.commit();
+  makeMostlyFree(harness);
   const { sizeBytes } = harness.backend;
   // The harness looks for a mark only in large files, so this one counts as another program's.
   harness.kill();

@@ -199,6 +199,7 @@ export class Care {
     const now = this.now();
     this.#writtenLately.note(backend.writtenBytes, now.atMs);
     const noSpace = alarms.list(AlarmType.NOSPACE);
+    const historyRecords = mvcc.space.total(Column.HistoryRecords);
     return {
       ...now,
       ...own,
@@ -206,8 +207,8 @@ export class Care {
       writtenBytesPerMs: this.#writeRate.note(backend.writtenBytes, now.atMs),
       minuteBytes: this.#writtenLately.writtenBytes,
       quotaBytes: state.quota.quotaBytes,
-      recordCount: mvcc.space.total(Column.Keys) + mvcc.space.total(Column.HistoryRecords),
-      historyRecords: mvcc.space.total(Column.HistoryRecords),
+      recordCount: mvcc.space.total(Column.Keys) + historyRecords,
+      historyRecords,
       historyRecordsMax: this.#parts.memoryRoom.historyRecordsMax,
       currentRevision: mvcc.currentRevision,
       compactRevision: mvcc.compactRevision,

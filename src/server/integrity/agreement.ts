@@ -16,7 +16,6 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import { quorumOf } from "../../raft/quorum.ts";
-import { Column } from "../../state/accounting/prefix-tree.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
@@ -261,7 +260,7 @@ export class Agreement {
       return;
     }
     const { space } = state.mvcc;
-    const sizeBytes = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
+    const sizeBytes = space.recordBytes;
     this.#hashesDueMs = nowMs + HASH_PAUSE_MS + sizeBytes * HASH_PAUSE_PER_BYTE_MS;
     corruption.checkSettled(members, done);
   }

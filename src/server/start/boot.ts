@@ -18,7 +18,6 @@ import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
 import { drawHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
-import { Column } from "../../state/accounting/prefix-tree.ts";
 import { encodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import type { ChangesHook } from "../../state/mvcc/changes.ts";
 import type { SavedParts } from "../../state/mvcc/restore.ts";
@@ -191,9 +190,7 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
   const { state, readBytes } = yield* restore(restoring);
   // With too much, self-care would compact recent history, and puts would be refused.
-  backend.expectInUse(
-    state.mvcc.space.total(Column.LiveBytes) + state.mvcc.space.total(Column.HistoryBytes),
-  );
+  backend.expectInUse(state.mvcc.space.recordBytes);
   log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
   if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
   const booted =

@@ -215,6 +215,11 @@ export class SpaceAccount {
     return sum;
   }
 
+  /** The size of all records, live ones and history. */
+  get recordBytes(): number {
+    return this.total(Column.LiveBytes) + this.total(Column.HistoryBytes);
+  }
+
   #bury(slot: number, row: number, valueBytes: number): void {
     const { sizes } = this.#pieces[slot >>> PIECE_BITS]!;
     const at = slot & PIECE_MASK;
