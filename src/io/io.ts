@@ -145,13 +145,11 @@ export interface Network {
   /**
    * Sends each message to `message.to`, in order per peer and kind. Messages are encoded before
    * this returns. Never blocks: if a queue is full, the message is dropped and the peer is reported
-   * as unreachable. Messages to unknown members are dropped.
+   * as unreachable. Messages to unknown members are dropped. A MsgSnap needs `sendSnapshot`.
    */
   send(messages: readonly Message[]): void;
-  /**
-   * Sends a MsgSnap with the whole database. The result is reported to `PeerHandlers.snapshotSent`.
-   */
-  sendSnapshot(message: Message, database: SnapshotSource): void;
+  /** Sends a MsgSnap with the whole database, closes that, and calls `done` once. */
+  sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void;
   /** Sends a request to a peer URL. `done` is called once, also after a timeout. */
   ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void;
   /**
@@ -183,8 +181,6 @@ export interface PeerHandlers {
    * returned sink.
    */
   snapshot(message: Message): SnapshotSink;
-  /** `database` tells which transfer has ended: two to the same member may overlap. */
-  snapshotSent(to: bigint, isOk: boolean, database?: SnapshotSource): void;
   /** Called when a message to this peer was dropped or its connection broke. */
   unreachable(id: bigint): void;
   /**

@@ -128,7 +128,7 @@ export class RecordingHandlers implements PeerHandlers {
   urls: readonly string[] = ["http://127.0.0.1:1"];
   readonly removedIds: Set<bigint> = new Set();
   readonly messages: Message[] = [];
-  readonly sent: [bigint, boolean][] = [];
+  readonly sent: boolean[] = [];
   readonly unreachableIds: bigint[] = [];
   readonly refusedIds: bigint[] = [];
   readonly requests: PeerRequest[] = [];
@@ -162,10 +162,11 @@ export class RecordingHandlers implements PeerHandlers {
     return this.sink;
   }
 
-  snapshotSent(to: bigint, isOk: boolean): void {
-    this.sent.push([to, isOk]);
+  /** For `sendSnapshot`. */
+  readonly onSent = (isOk: boolean): void => {
+    this.sent.push(isOk);
     this.#look();
-  }
+  };
 
   unreachable(id: bigint): void {
     this.unreachableIds.push(id);

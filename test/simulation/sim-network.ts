@@ -224,15 +224,15 @@ export class SimNetwork implements Network {
     }
   }
 
-  sendSnapshot(message: Message, database: SnapshotSource): void {
+  sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void {
     const link = this.#links.get(message.to);
     if (link === undefined) {
       database.close();
-      this.later(() => this.handlers?.snapshotSent(message.to, false, database));
+      this.later(() => done(false));
       return;
     }
     if (this.clock.isAlive) this.fabric.onSent?.(message);
-    const transfer = new SnapshotTransfer(link, encodeMessage(message), database, () =>
+    const transfer = new SnapshotTransfer(link, encodeMessage(message), database, done, () =>
       this.#transfers.delete(transfer),
     );
     this.#transfers.add(transfer);

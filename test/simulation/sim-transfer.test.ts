@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Done, PeerHandlers, SnapshotSink } from "../../src/io/io.ts";
+import type { Done, PeerHandlers, SnapshotSink, SnapshotSource } from "../../src/io/io.ts";
 import { MessageType, newMessage } from "../../src/wire/generated/messages/raft.ts";
 import { CALM, urlOf } from "./sim-network.ts";
 import { SimWorld } from "./world.ts";
@@ -30,18 +30,21 @@ class Transfer {
     }
     world.runFor(200);
     const message = { ...newMessage(), type: MessageType.MsgSnap, from: 1n, to: 2n };
-    world.network.port(1n)!.sendSnapshot(message, {
+    const database: SnapshotSource = {
       sizeBytes: content.length,
       read: (position, target) => {
         const part = content.subarray(position, position + target.length);
         target.set(part);
         return part.length;
       },
-      prefetch: (_position: number, _lengthBytes: number, done: () => void) => done(),
+      prefetch: (_position, _lengthBytes, done) => done(),
       close: () => {
         assert.ok(!this.isClosed, "closed once");
         this.isClosed = true;
       },
+    };
+    world.network.port(1n)!.sendSnapshot(message, database, (isOk) => {
+      this.sent = isOk;
     });
   }
 
@@ -68,10 +71,6 @@ class Transfer {
       isRemoved: () => false,
       message: () => {},
       snapshot: () => sink,
-      snapshotSent: (to, isOk) => {
-        assert.equal(to, 2n);
-        this.sent = isOk;
-      },
       unreachable: () => {},
       refused: () => {},
       removed: () => {},

@@ -17,6 +17,7 @@ export class SnapshotTransfer {
   readonly #link: SimLink;
   readonly #message: Uint8Array;
   readonly #database: SnapshotSource;
+  readonly #done: (isOk: boolean) => void;
   readonly #onEnd: () => void;
   /** The transfer breaks after this many bytes. */
   readonly #breaksAt: number;
@@ -26,10 +27,17 @@ export class SnapshotTransfer {
   #isOver = false;
   #progress = 0;
 
-  constructor(link: SimLink, message: Uint8Array, database: SnapshotSource, onEnd: () => void) {
+  constructor(
+    link: SimLink,
+    message: Uint8Array,
+    database: SnapshotSource,
+    done: (isOk: boolean) => void,
+    onEnd: () => void,
+  ) {
     this.#link = link;
     this.#message = message;
     this.#database = database;
+    this.#done = done;
     this.#onEnd = onEnd;
     const { random, faults } = link.port.fabric;
     const { snapshotCutOneIn } = faults;
@@ -65,7 +73,7 @@ export class SnapshotTransfer {
     const { port, memberId } = this.#link;
     port.later(() => {
       port.handlers?.unreachable(memberId);
-      port.handlers?.snapshotSent(memberId, false, this.#database);
+      this.#done(false);
     });
   }
 
@@ -155,12 +163,10 @@ export class SnapshotTransfer {
     this.#finish();
     this.#database.close();
     const { fabric, machine } = this.#sender;
-    const { target, memberId } = this.#link;
+    const { target } = this.#link;
     fabric.schedule.after(fabric.delayMs(target!, machine), () => {
       const isHeard = fabric.passes(target!, machine);
-      this.#sender.clock.whenAwake(() =>
-        this.#sender.handlers?.snapshotSent(memberId, isHeard, this.#database),
-      );
+      this.#sender.clock.whenAwake(() => this.#done(isHeard));
     });
   }
 

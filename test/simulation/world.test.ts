@@ -21,7 +21,6 @@ function handlersFor(id: bigint, heard: Partial<PeerHandlers>): PeerHandlers {
     isRemoved: () => false,
     message: () => {},
     snapshot: () => assert.fail("no snapshot was sent"),
-    snapshotSent: () => assert.fail("no snapshot was sent"),
     unreachable: () => {},
     refused: () => {},
     removed: () => assert.fail("a member was reported as removed"),

@@ -60,10 +60,9 @@ export class Peer {
   /** Sends the message on the best link. Messages without room are dropped and reported. */
   send(message: Message): void {
     const { msgapp, message: other } = this.#writers;
-    const { type } = message;
-    if (type === MessageType.MsgApp && msgapp.isAttached) {
+    if (message.type === MessageType.MsgApp && msgapp.isAttached) {
       if (!msgapp.send(message)) this.#drop(message, "streamMsgAppV2");
-    } else if (type !== MessageType.MsgSnap && other.isAttached) {
+    } else if (other.isAttached) {
       if (!other.send(message)) this.#drop(message, "streamMsg");
     } else if (!this.#pipeline.send(message)) {
       this.#drop(message, "pipeline");
@@ -75,14 +74,17 @@ export class Peer {
     this.#writers.message.flush();
   }
 
-  sendSnapshot(message: Message, database: SnapshotSource): void {
-    const upload = new SnapshotUpload(
+  sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void {
+    const upload: SnapshotUpload = new SnapshotUpload(
       {
         context: this.#context,
         peerId: this.#peerId,
         picker: this.#picker,
         status: this.status,
-        onOver: (over) => this.#snapshots.delete(over),
+        onOver: (isOk) => {
+          this.#snapshots.delete(upload);
+          done(isOk);
+        },
       },
       message,
       database,
@@ -120,9 +122,6 @@ export class Peer {
 
   #drop(message: Message, way: string): void {
     reportDropped(this.#context, this.status, message, way);
-    if (message.type === MessageType.MsgSnap) {
-      this.#context.self.snapshotSent(this.#peerId, false);
-    }
   }
 }
 

@@ -2,7 +2,7 @@
 // not dialled.
 
 import type { PeerResponse } from "../../io/io.ts";
-import { type Message, MessageType } from "../../wire/generated/messages/raft.ts";
+import type { Message } from "../../wire/generated/messages/raft.ts";
 import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
 import { REMOVED_TEXT } from "./http-bodies.ts";
 import type { PeerContext, PeerStatus, UrlPicker } from "./peer-context.ts";
@@ -11,11 +11,6 @@ import { encodeRaftMessage } from "./streams/raft-message.ts";
 /** etcd's limit: enough to bridge a second without network. */
 const QUEUED_MESSAGES_MAX = 64;
 const REQUESTS_MAX = 4;
-
-interface Item {
-  readonly type: MessageType;
-  readonly body: Uint8Array;
-}
 
 interface PipelineParts {
   readonly context: PeerContext;
@@ -27,7 +22,7 @@ interface PipelineParts {
 export class Pipeline {
   readonly #parts: PipelineParts;
   readonly #id: string;
-  readonly #queue: Item[] = [];
+  readonly #queue: Uint8Array[] = [];
   readonly #cancels = new Set<() => void>();
   #isStopped = false;
 
@@ -40,7 +35,7 @@ export class Pipeline {
   /** Returns false when the queue is full. */
   send(message: Message): boolean {
     if (this.#queue.length >= QUEUED_MESSAGES_MAX) return false;
-    this.#queue.push({ type: message.type, body: encodeRaftMessage(message) });
+    this.#queue.push(encodeRaftMessage(message));
     this.#pump();
     return true;
   }
@@ -59,37 +54,36 @@ export class Pipeline {
     }
   }
 
-  #post(item: Item): void {
+  #post(body: Uint8Array): void {
     const { context, peerId, picker } = this.#parts;
     const url = picker.pick();
     const headers = { ...context.ownHeaders(), "Content-Type": "application/protobuf" };
     const timeoutMs = context.timeouts.dialMs + context.timeouts.readMs;
-    const call = { method: "POST", url, path: "/raft", headers, body: item.body } as const;
+    const call = { method: "POST", url, path: "/raft", headers, body } as const;
     const cancel = context.client.call({ ...call, timeoutMs }, (response) => {
       this.#cancels.delete(cancel);
       const error =
         response instanceof Error
           ? response.message
           : postError(context, peerId, `${url}/raft`, response);
-      if (!this.#isStopped) this.#onPosted(item, url, error);
+      if (!this.#isStopped) this.#onPosted(body.length, url, error);
       this.#pump();
     });
     this.#cancels.add(cancel);
   }
 
-  #onPosted(item: Item, url: string, error: string | null): void {
+  #onPosted(sizeBytes: number, url: string, error: string | null): void {
     const { context, peerId, picker, status } = this.#parts;
     const { metrics, self } = context;
     if (error === null) {
       status.activate();
-      metrics.sentBytes.with(this.#id).add(item.body.length);
+      metrics.sentBytes.with(this.#id).add(sizeBytes);
     } else {
       picker.unreachable(url);
       status.deactivate("pipeline", "write", error);
       metrics.sentFailures.with(this.#id).add();
       self.unreachable(peerId);
     }
-    if (item.type === MessageType.MsgSnap) self.snapshotSent(peerId, error === null);
   }
 
   #log(message: string): void {

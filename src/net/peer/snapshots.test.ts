@@ -107,9 +107,9 @@ test("a database is read and sent in pieces, and arrives complete", async () => 
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
   const database = new Database(5_000_003);
-  a.transport.sendSnapshot(snapshot(A, B), database);
+  a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
-  assert.deepEqual(a.handlers.sent, [[B, true]]);
+  assert.deepEqual(a.handlers.sent, [true]);
   const { sink } = b.handlers;
   assert.deepEqual([sink.bytes, sink.sum, sink.hasEnded], [5_000_003, database.sum, true]);
   assert.equal(sink.message?.snapshot?.metadata?.index, 77);
@@ -123,9 +123,9 @@ test("a database is read and sent in pieces, and arrives complete", async () => 
 test("an empty database arrives", async () => {
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
-  a.transport.sendSnapshot(snapshot(A, B), new Database(0));
+  a.transport.sendSnapshot(snapshot(A, B), new Database(0), a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
-  assert.deepEqual(a.handlers.sent, [[B, true]]);
+  assert.deepEqual(a.handlers.sent, [true]);
   assert.deepEqual([b.handlers.sink.bytes, b.handlers.sink.hasEnded], [0, true]);
 });
 
@@ -133,9 +133,9 @@ test("if the database cannot be read, the receiver discards what it has", async 
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
   const database = new Database(2_000_000, 1_000_000);
-  a.transport.sendSnapshot(snapshot(A, B), database);
+  a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
-  assert.deepEqual(a.handlers.sent, [[B, false]]);
+  assert.deepEqual(a.handlers.sent, [false]);
   assert.ok(a.handlers.unreachableIds.includes(B));
   assert.equal(database.closedCount, 1);
   await b.handlers.until(() => b.handlers.sink.aborted !== undefined);
@@ -150,9 +150,9 @@ for (const [name, change] of [
     const [a, b] = [await start(A), await start(B)];
     introduce(a, b);
     change(b);
-    a.transport.sendSnapshot(snapshot(A, B), new Database(3_000_000));
+    a.transport.sendSnapshot(snapshot(A, B), new Database(3_000_000), a.handlers.onSent);
     await a.handlers.until(() => a.handlers.sent.length > 0);
-    assert.deepEqual(a.handlers.sent, [[B, false]]);
+    assert.deepEqual(a.handlers.sent, [false]);
     const response = await post(b, body(snapshot(A, B), new Uint8Array(10)));
     assert.equal(response.status, 500);
     assert.equal(response.body, "failed to save KV snapshot (full)\n");
@@ -211,8 +211,8 @@ test("a snapshot from a removed member, or for another one, is refused and not k
 test("a snapshot for an unknown member is reported as failed, and its source is closed", async () => {
   const a = await start(A);
   const database = new Database(10);
-  a.transport.sendSnapshot(snapshot(A, B), database);
-  assert.deepEqual(a.handlers.sent, [[B, false]]);
+  a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
+  assert.deepEqual(a.handlers.sent, [false]);
   assert.equal(database.closedCount, 1);
 });
 
@@ -220,17 +220,17 @@ test("if the peer is removed, the transfer is aborted, reported and closed", asy
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
   const database = new Database(50_000_000);
-  a.transport.sendSnapshot(snapshot(A, B), database);
+  a.transport.sendSnapshot(snapshot(A, B), database, a.handlers.onSent);
   await b.handlers.until(() => b.handlers.sink.message !== undefined);
   a.transport.removePeer(B);
-  assert.deepEqual(a.handlers.sent, [[B, false]]);
+  assert.deepEqual(a.handlers.sent, [false]);
   assert.equal(database.closedCount, 1);
 });
 
 test("sent and received snapshots are counted", async () => {
   const [a, b] = [await start(A), await start(B)];
   introduce(a, b);
-  a.transport.sendSnapshot(snapshot(A, B), new Database(1000));
+  a.transport.sendSnapshot(snapshot(A, B), new Database(1000), a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
   const sent = a.transport.metrics;
   assert.equal(sent.snapshotsSent.with("b").value, 1);

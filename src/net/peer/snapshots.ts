@@ -37,7 +37,7 @@ interface SnapshotUploadParts {
   readonly peerId: bigint;
   readonly picker: UrlPicker;
   readonly status: PeerStatus;
-  readonly onOver: (sender: SnapshotUpload) => void;
+  readonly onOver: (isOk: boolean) => void;
 }
 
 export class SnapshotUpload {
@@ -192,8 +192,7 @@ export class SnapshotUpload {
       metrics.snapshotSendFailures.with(this.#id).add();
       self.unreachable(peerId);
     }
-    self.snapshotSent(peerId, error === null, this.#database);
-    onOver(this);
+    onOver(error === null);
   }
 }
 

@@ -193,13 +193,13 @@ export class PeerTransport implements Network, PeerDirectory {
     for (const peer of this.#peers.values()) peer.flush();
   }
 
-  sendSnapshot(message: Message, database: SnapshotSource): void {
+  sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void {
     const peer = this.#peers.get(message.to);
     if (peer === undefined) {
       database.close();
-      this.#context?.self.snapshotSent(message.to, false, database);
+      done(false);
     } else {
-      peer.sendSnapshot(message, database);
+      peer.sendSnapshot(message, database, done);
     }
   }
 

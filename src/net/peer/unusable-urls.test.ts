@@ -42,9 +42,9 @@ test("a peer with unusable URLs is not reached, and other peers are not affected
   await a.handlers.until(() => lost.every(({ id }) => a.handlers.unreachableIds.includes(id)));
   for (const urls of UNUSABLE) a.transport.updatePeer(B, urls);
   const database = { sizeBytes: 1, prefetch() {}, read: () => 1, close() {} };
-  a.transport.sendSnapshot({ ...message, type: MessageType.MsgSnap }, database);
+  a.transport.sendSnapshot({ ...message, type: MessageType.MsgSnap }, database, a.handlers.onSent);
   await a.handlers.until(() => a.handlers.sent.length > 0);
-  assert.deepEqual(a.handlers.sent, [[100n, false]]);
+  assert.deepEqual(a.handlers.sent, [false]);
   assert.ok(log.has("peer cannot be reached at its URL"));
 
   // With a correct URL the peer is reached.

@@ -1,6 +1,6 @@
 // Sends a request to a member that may have several addresses. The first useful response counts.
 
-import type { Network, PeerRequest, PeerResponse, SnapshotSource } from "../../io/io.ts";
+import type { Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import {
   decodeMemberValue,
   encodeMember,
@@ -128,8 +128,9 @@ export const NO_NETWORK: Network = {
   updatePeer() {},
   removePeer() {},
   send() {},
-  sendSnapshot(_, database: SnapshotSource) {
+  sendSnapshot(_, database, done) {
     database.close();
+    done(false);
   },
   ask(url, _, done) {
     done(new Error(`this member runs without a network and cannot reach ${url}`));

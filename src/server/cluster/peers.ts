@@ -14,7 +14,6 @@ import type {
   PeerRequest,
   PeerResponse,
   SnapshotSink,
-  SnapshotSource,
 } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { decodeMember, idText, type MemberRecord, type Members } from "../../state/members.ts";
@@ -288,10 +287,6 @@ export class Peers implements PeerHandlers {
       return new RefusingSink(new Error("the snapshot is not for this member"));
     }
     return this.#parts.receiver.receive(message, this.#known.get(message.from) ?? []);
-  }
-
-  snapshotSent(to: bigint, isOk: boolean, database?: SnapshotSource): void {
-    this.#parts.sender.sent(to, isOk, database);
   }
 
   unreachable(id: bigint): void {

@@ -4,17 +4,10 @@
 // commit. Raft keeps the entries that the follower will need next (`Raft.neededAfter`).
 //
 //   MsgSnap ─► index saved ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
-//                                                              snapshotSent ─► raft.reportSnapshot
+//                                                                its result ─► raft.reportSnapshot
 
 import type { Logger } from "../../base/log.ts";
-import type {
-  Clock,
-  Disk,
-  Network,
-  PeerRequest,
-  PeerResponse,
-  SnapshotSource,
-} from "../../io/io.ts";
+import type { Clock, Disk, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -79,15 +72,6 @@ export class SnapshotSender {
     this.#parts.indexSaver.saveForFollower(() => {
       if (!this.#isStopped) this.#pin(message, ATTEMPTS_MAX);
     });
-  }
-
-  /**
-   * Called when the transport has finished a transfer. The result of one from an earlier term must
-   * not end the present one, whose pages would be reused while they are sent.
-   */
-  sent(to: bigint, isOk: boolean, database: SnapshotSource | undefined): void {
-    const offer = this.#offers.get(idText(to));
-    if (offer?.source === database) offer?.sent(isOk);
   }
 
   /** Answers what followers fetch by themselves. Returns false for other requests. */
@@ -172,6 +156,6 @@ export class SnapshotSender {
     });
     this.#offers.set(to, offer);
     before?.stop();
-    network.sendSnapshot(message, offer.source);
+    network.sendSnapshot(message, offer.source, (isOk) => offer.sent(isOk));
   }
 }
