@@ -180,10 +180,21 @@ function decideForMemory(figures: Figures): Decision | undefined {
   const winBytes = historyBytes * (1 - historyRecordsMax / 2 / historyRecords);
   const wanted = revisionToWin(figures, winBytes);
   const leastRevision = revisionToWin(figures, winBytes / 2);
-  const { watchedRevision, compactRevision } = figures;
-  const revision = watchedRevision >= leastRevision ? Math.min(wanted, watchedRevision) : wanted;
-  if (revision <= compactRevision) return undefined;
-  const reason = "memory is nearly full: also recent history is compacted";
+  const decision = urgentCompaction(figures, "memory is nearly full", wanted, leastRevision);
+  return decision.revision > figures.compactRevision ? decision : undefined;
+}
+
+/** Spares the history that a watcher has not received, unless too little is won then. */
+function urgentCompaction(
+  { watchedRevision }: Figures,
+  cause: string,
+  wanted: number,
+  leastRevision: number,
+): Extract<Decision, { action: "compact" }> {
+  const isWatcherSpared = watchedRevision >= leastRevision;
+  const revision = isWatcherSpared ? Math.min(wanted, watchedRevision) : wanted;
+  const what = isWatcherSpared ? "recent history" : "history that a watcher has not received";
+  const reason = `${cause}: also ${what} is compacted`;
   return { action: "compact", reason, revision, leastRevision, isUrgent: true };
 }
 
@@ -207,11 +218,7 @@ function decideForQuota(figures: Figures): Decision {
   const isWorthIt = (revision: number): boolean =>
     historyBytes >= winMin && revision >= leastRevision && revision > figures.compactRevision;
   if (isUrgent && !figures.isUrgentCompactionBlocked && isWorthIt(wanted)) {
-    const isWatcherSpared = watchedRevision >= leastRevision;
-    const revision = isWatcherSpared ? Math.min(wanted, watchedRevision) : wanted;
-    const what = isWatcherSpared ? "recent history" : "history that a watcher has not received";
-    const reason = `${used}: also ${what} is compacted`;
-    return { action: "compact", reason, revision, leastRevision, isUrgent };
+    return urgentCompaction(figures, used, wanted, leastRevision);
   }
   const revision = Math.min(old, watchedRevision);
   if (!figures.isCompactionBlocked && isWorthIt(revision)) {

@@ -81,9 +81,11 @@ test("short of memory: changes are refused when their revisions are not compacte
   assert.equal(bench.room.historyRecordsMax, 100);
   assert.ok(!bench.room.awaitsCompaction);
   for (let n = 0; n < 200; n++) bench.applied.put("old", "1");
+  bench.room.check();
   assert.ok(bench.room.awaitsCompaction);
   assert.ok(!bench.refusesPut("old"));
   bench.applied.put("old", "1");
+  bench.room.check();
   const body = encodePutRequest({ key: bytes("old") });
   assert.equal(bench.room.refuse(RequestField.Put, body, 0, body.length), historyTooLong);
 });

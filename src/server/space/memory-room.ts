@@ -109,6 +109,8 @@ export class MemoryRoom {
   historyRecordsMax: number = Number.POSITIVE_INFINITY;
   /** From this many on, all puts are refused while memory is short. */
   #refusedRecords = 0;
+  /** The number of older revisions at the last tick at which memory was short. */
+  #historyRecords = 0;
   readonly #parts: MemoryRoomParts;
   readonly #put = new PutView();
   readonly #deletion = new DeleteView();
@@ -145,6 +147,17 @@ export class MemoryRoom {
 
   /** Called on every tick. */
   check(): void {
+    this.#measureIfDue();
+    if (this.isShort) this.#countHistory();
+  }
+
+  /** Adds up all prefixes, which is too slow for every put. */
+  #countHistory(): number {
+    this.#historyRecords = this.#parts.mvcc.space.total(Column.HistoryRecords);
+    return this.#historyRecords;
+  }
+
+  #measureIfDue(): void {
     const { clock, memory } = this.#parts;
     const nowMs = clock.monotonicMs();
     if (memory === undefined || nowMs < this.#nextMs) return;
@@ -194,7 +207,7 @@ export class MemoryRoom {
     const wasShort = this.isShort;
     this.isShort = isAbove(REFUSED_SHARE, wasShort);
     if (this.isShort && !wasShort) {
-      this.#refusedRecords = Math.max(this.#historyRecords, allowed) + allowed;
+      this.#refusedRecords = Math.max(this.#countHistory(), allowed) + allowed;
       log.warn("memory is full: new keys and leases are refused", fields);
     } else if (wasShort && !this.isShort) {
       log.info("there is memory for new keys and leases again", fields);
@@ -204,10 +217,6 @@ export class MemoryRoom {
   /** True if puts will soon be refused unless a compaction hurries. */
   get awaitsCompaction(): boolean {
     return this.isShort && this.#historyRecords > this.historyRecordsMax;
-  }
-
-  get #historyRecords(): number {
-    return this.#parts.mvcc.space.total(Column.HistoryRecords);
   }
 
   /** Returns why a request cannot be proposed, or null. */
