@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HeapGrowth } from "./heap-growth.ts";
+import { HeapGrowth, IdleCollection } from "./heap-growth.ts";
 
 const mebibyte = 1024 * 1024;
 
@@ -28,4 +28,15 @@ test("the heap may grow less while collections are rare, and more when they are 
   assert.equal(after(2, 1), 400);
   assert.equal(after(60, 4), 400);
   assert.equal(after(7, 7), 200);
+});
+
+test("a member asks for a collection when its work is over, and again only after more work", () => {
+  const collection = new IdleCollection();
+  const isDue = (cpuMs: number, cpuShare: number) => collection.isDue(cpuMs, cpuShare, 20e6);
+  assert.ok(!isDue(1000, 0.01));
+  assert.ok(!isDue(9000, 0.3));
+  assert.ok(isDue(9010, 0.01));
+  assert.ok(!isDue(10_000, 0.01));
+  assert.ok(!collection.isDue(12_000, 0.01, 200e6));
+  assert.ok(isDue(12_000, 0.01));
 });

@@ -12,10 +12,13 @@
 // until it is full. That saves time only for a busy member, so for others it does not grow.
 //
 // What the collector has freed goes back to the system when the member has little to do. A busy one
-// would soon need it again.
+// would soon need it again. V8 leaves up to 64 MB of dead buffers alone, so a member whose work is
+// over asks it for a collection.
 
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
+import { measureMemory } from "node:vm";
+import { SpareMemory } from "../../base/spare-memory.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { processMemory } from "./process-facts.ts";
 
@@ -31,10 +34,28 @@ const GROWTH_PERCENT_MIN = 20;
 const PERIOD_MS = 1000;
 /** A member has little to do while it takes less than this share of a processor. */
 const CALM_CPU_SHARE = 0.2;
+/** A member is nearly idle while it takes less than this share. */
+const IDLE_CPU_SHARE = 0.05;
 /** A member is busy while it takes more than this share. */
 const BUSY_CPU_SHARE = 0.5;
 /** Less freed memory is not worth giving back. */
 const FREED_BYTES_MIN = 16 * 1024 * 1024;
+/** The work that justifies a collection: thirty times as much as the collection takes. */
+const WORK_MS_PER_HEAP_BYTE = 100 / 1e6;
+
+/** Decides when to ask for a collection. */
+export class IdleCollection {
+  /** The CPU time of the process when it last asked. */
+  #askedCpuMs = 0;
+
+  /** Called in each period, with the CPU time so far and the share that it took of this period. */
+  isDue(cpuMs: number, cpuShare: number, heapUsedBytes: number): boolean {
+    const hasWorked = cpuMs - this.#askedCpuMs >= WORK_MS_PER_HEAP_BYTE * heapUsedBytes;
+    if (!hasWorked || cpuShare >= IDLE_CPU_SHARE) return false;
+    this.#askedCpuMs = cpuMs;
+    return true;
+  }
+}
 
 /** Decides how much the heap may grow. */
 export class HeapGrowth {
@@ -64,6 +85,7 @@ export class HeapGrowth {
 export function keepHeapGrowth(): void {
   const freed = new FreedMemory();
   const growth = new HeapGrowth();
+  const collection = new IdleCollection();
   const setPercent = flagSetter("heap-growing-percent");
   const setYoungFactor = flagSetter("semi-space-growth-factor");
   let hasCollected = false;
@@ -79,6 +101,11 @@ export function keepHeapGrowth(): void {
     hasCollected = false;
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
     freed.check(usedBytes, cpuShare < CALM_CPU_SHARE);
+    if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
+      SpareMemory.dropAll();
+      // A measurement makes V8 collect within 20 seconds, in steps. `gc()` would stop the thread.
+      void measureMemory().then(() => freed.expect());
+    }
     setPercent(growth.percent(heapUsedBytes, limitBytes - usedBytes));
     setYoungFactor(cpuShare > BUSY_CPU_SHARE ? 2 : 1);
   };
@@ -107,6 +134,11 @@ function flagSetter(name: string): (value: number) => void {
 class FreedMemory {
   /** The least that V8 has not accounted for since memory was last given back. */
   #leastBytes = Number.POSITIVE_INFINITY;
+
+  /** Makes the next calm period give memory back, however little. */
+  expect(): void {
+    this.#leastBytes = Number.NEGATIVE_INFINITY;
+  }
 
   /** Called in each period, with the memory that the process uses. */
   check(usedBytes: number, isCalm: boolean): void {

@@ -36,7 +36,10 @@ async function run(signals: StopSignals): Promise<void> {
   });
   // Node would print warnings as plain text between the JSON lines of the log.
   process.removeAllListeners("warning");
-  process.on("warning", ({ name, message }) => log.warn("warning of Node.js", { name, message }));
+  process.on("warning", ({ name, message }) => {
+    // An operator can do nothing about the functions that we use.
+    if (name !== "ExperimentalWarning") log.warn("warning of Node.js", { name, message });
+  });
   keepHeapGrowth();
   try {
     // Imported on demand: --version, --help and invalid flags do not need it.

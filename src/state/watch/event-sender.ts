@@ -3,6 +3,7 @@
 //
 //   │ header: the same for all │ 0x10 id │ events: the same for the group │
 
+import { SpareMemory } from "../../base/spare-memory.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 import {
@@ -252,11 +253,7 @@ const PREV_KV_TAG = (3 << 3) | 2;
 const MOD_REVISION_TAG = 3 << 3;
 
 const ARENA_BYTES = 64 * 1024;
-/**
- * A larger arena is released after the batch. The largest transaction of the default limits fits
- * with its previous values: new memory for it would take longer than all else.
- */
-const KEPT_ARENA_BYTES = 4 * 1024 * 1024;
+const largerArenas = new SpareMemory();
 /** Up to this many references to small records may stay until the next batch overwrites them. */
 const KEPT_MAX = 64;
 
@@ -273,7 +270,8 @@ export class EventBatch {
   readonly revisions: number[] = [];
   readonly plain: EncodedColumn = new EncodedColumn();
   readonly withPrevious: EncodedColumn = new EncodedColumn();
-  arena: Uint8Array = new Uint8Array(ARENA_BYTES);
+  readonly #usualArena = new Uint8Array(ARENA_BYTES);
+  arena: Uint8Array = this.#usualArena;
   readonly #mvcc: Mvcc;
   readonly #keys: string[] = [];
   readonly #buffers: Uint8Array[] = [];
@@ -325,7 +323,8 @@ export class EventBatch {
     this.count = 0;
     this.sizeBytes = 0;
     this.#used = 0;
-    if (this.arena.length > KEPT_ARENA_BYTES) this.arena = new Uint8Array(ARENA_BYTES);
+    if (this.arena !== this.#usualArena) largerArenas.give(this.arena);
+    this.arena = this.#usualArena;
   }
 
   /** What was encoded so far, in memory that is not used again. */
@@ -383,9 +382,7 @@ export class EventBatch {
   #ensure(sizeBytes: number): void {
     const needed = this.#used + sizeBytes;
     if (needed <= this.arena.length) return;
-    const larger = new Uint8Array(Math.max(needed, 2 * this.arena.length));
-    larger.set(this.arena.subarray(0, this.#used));
-    this.arena = larger;
+    this.arena = largerArenas.enlarge(this.arena, this.#used, needed);
   }
 
   /**

@@ -6,7 +6,6 @@ import { BucketView, readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { Freelist, freelistHeader, readFreelist } from "./freelist.ts";
 import { encodeMetaPage, FREELIST_ABSENT, type Meta, readMetas } from "./meta.ts";
-import { BlockPool } from "./output.ts";
 import {
   BoltError,
   BUCKET_ELEMENT,
@@ -70,7 +69,6 @@ export class Db {
   readonly pageSize: number;
   readonly cache: PageCache;
   readonly freelist: Freelist = new Freelist();
-  readonly blocks: BlockPool = new BlockPool();
   readonly #source: PageSource;
   #view: View;
   /** The high-water mark in the other meta page. Unknown before the first commit. */

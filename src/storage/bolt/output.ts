@@ -1,6 +1,7 @@
 // Collects the pages that a write transaction produces into runs: pages that are adjacent in the
 // file are adjacent in memory and go out as one write.
 
+import { SpareMemory } from "../../base/spare-memory.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import type { Freelist } from "./freelist.ts";
 import type { Meta } from "./meta.ts";
@@ -153,45 +154,21 @@ export class Output {
 }
 
 // Memory that lives as long as a write transaction: the pages that it reads in order to change
-// them, and the blocks in which it builds new ones. The next transaction reuses it; as garbage it
-// would cause a full collection every few commits.
+// them, and the blocks in which it builds new ones. The next transaction reuses it.
 
 /** Size of a block: a write of 1 MiB costs the thread as little as one of 4 KiB. */
 const BLOCK_BYTES = 1 << 20;
-/** Blocks kept for later transactions: enough for a commit of ten thousand records. */
-const POOLED_BLOCKS_MAX = 8;
-
-export class BlockPool {
-  readonly #blocks: Uint8Array[] = [];
-
-  take(): Uint8Array | undefined {
-    return this.#blocks.pop();
-  }
-
-  /** Takes back blocks that are no longer read or written. */
-  give(blocks: readonly Uint8Array[]): void {
-    for (const block of blocks) {
-      if (block.length !== BLOCK_BYTES || this.#blocks.length === POOLED_BLOCKS_MAX) continue;
-      this.#blocks.push(block);
-    }
-  }
-}
+const spareBlocks = new SpareMemory();
 
 export class TxMemory implements ScanMemory {
-  readonly #pool: BlockPool;
   readonly #blocks: Uint8Array[] = [];
   #bytes: Uint8Array = new Uint8Array(0);
   #view: DataView = viewOf(this.#bytes);
   #used = 0;
 
-  constructor(pool: BlockPool) {
-    this.#pool = pool;
-  }
-
   /** Returns a block of at least `lengthMin` bytes with arbitrary content. */
   block(lengthMin: number): Uint8Array {
-    const pooled = lengthMin <= BLOCK_BYTES ? this.#pool.take() : undefined;
-    const block = pooled ?? rawMemory(Math.max(BLOCK_BYTES, lengthMin));
+    const block = lengthMin > BLOCK_BYTES ? rawMemory(lengthMin) : spareBlocks.take(BLOCK_BYTES);
     this.#blocks.push(block);
     return block;
   }
@@ -221,7 +198,7 @@ export class TxMemory implements ScanMemory {
 
   /** Ends the transaction, after everything that it wrote is in the file. */
   release(): void {
-    this.#pool.give(this.#blocks);
+    for (const block of this.#blocks) if (block.length === BLOCK_BYTES) spareBlocks.give(block);
     this.#blocks.length = 0;
   }
 

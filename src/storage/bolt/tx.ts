@@ -55,7 +55,7 @@ export class Tx implements TreeStore {
     this.#meta = db.view.meta;
     this.txid = this.#meta.txid + 1;
     this.pageSize = this.#meta.pageSize;
-    this.memory = new TxMemory(db.blocks);
+    this.memory = new TxMemory();
     this.output = new Output(db.freelist, this.memory, this.#meta);
   }
 

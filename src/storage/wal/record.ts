@@ -11,6 +11,7 @@
 // has the crc reached before it and no data.
 
 import { crc32c } from "../../base/crc32c.ts";
+import { SpareMemory } from "../../base/spare-memory.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
 import {
   type SnapshotInit,
@@ -48,12 +49,12 @@ const OVERHEAD_BYTES_MAX = 80;
 
 /** Fits the usual group of one turn; a larger group grows the buffer. */
 const BUFFER_BYTES = 256 * 1024;
-/** A larger buffer is released after use. */
-const BUFFER_KEEP_BYTES = 4 * 1024 * 1024;
+const largerBuffers = new SpareMemory();
 
 /** Encodes a group of records for one write. `reset` makes the buffer available again. */
 export class RecordEncoder {
-  #bytes = new Uint8Array(BUFFER_BYTES);
+  readonly #usual = new Uint8Array(BUFFER_BYTES);
+  #bytes: Uint8Array = this.#usual;
   #length = 0;
   /** Running checksum over the data of all records so far. */
   crc: number;
@@ -73,7 +74,8 @@ export class RecordEncoder {
 
   reset(): void {
     this.#length = 0;
-    if (this.#bytes.length > BUFFER_KEEP_BYTES) this.#bytes = new Uint8Array(BUFFER_BYTES);
+    if (this.#bytes !== this.#usual) largerBuffers.give(this.#bytes);
+    this.#bytes = this.#usual;
   }
 
   /** Makes room for all entries of a large group at once, because growing copies what is there. */
@@ -154,9 +156,7 @@ export class RecordEncoder {
   #reserve(dataLength: number): void {
     const needed = this.#length + dataLength + OVERHEAD_BYTES_MAX;
     if (needed <= this.#bytes.length) return;
-    const larger = new Uint8Array(Math.max(needed, this.#bytes.length * 2));
-    larger.set(this.#bytes.subarray(0, this.#length));
-    this.#bytes = larger;
+    this.#bytes = largerBuffers.enlarge(this.#bytes, this.#length, needed);
   }
 
   /**
