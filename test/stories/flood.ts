@@ -74,9 +74,15 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
   const { clients, keys, valueBytes, puts, everyMs = 0 } = load;
   const errors = new Map<string, number>();
   let next = 0;
-  const firstMs = performance.now();
-  const writer = async (at: number): Promise<void> => {
+  const connect = async (at: number): Promise<Client> => {
     const client = new Client({ endpoints: [endpoints[at % endpoints.length]!] });
+    await client.maintenance.status({});
+    return client;
+  };
+  // The first puts would otherwise include the time that all clients need to connect.
+  const connected = await Promise.all(Array.from({ length: clients }, (_, at) => connect(at)));
+  const firstMs = performance.now();
+  const writer = async (client: Client): Promise<void> => {
     while (next < puts) {
       const dueMs = firstMs + next * everyMs;
       const key = bytes(`key${next++ % keys}`);
@@ -92,7 +98,7 @@ async function write(load: Flood, endpoints: readonly string[], tookMs: number[]
     }
     client.close();
   };
-  await Promise.all(Array.from({ length: clients }, (_, at) => writer(at)));
+  await Promise.all(connected.map(writer));
   return errors;
 }
 
