@@ -350,9 +350,10 @@ test("a defragmentation of a stopped member's database does no harm", () => {
   assert.equal(bench.content(), content);
 });
 
-test("a start that is killed again and again makes progress", () => {
+test("a start that is killed again and again makes progress to its end", () => {
   const bench = new Bench();
-  // No step of 5,000 records ends with a transaction by itself.
+  const STEP_RECORDS = 5000;
+  // No step ends with a transaction by itself.
   const KEYS = 299;
   const TXNS = 200;
   for (let n = 0; n < TXNS; n++) {
@@ -368,7 +369,7 @@ test("a start that is killed again and again makes progress", () => {
   bench.stop();
   for (const name of bench.savedFiles()) bench.machine.disk.remove(`${FOLDER}/${name}`);
   const counts: number[] = [];
-  for (let start = 0; start < 2; start++) {
+  for (let start = 0; start < 12; start++) {
     const io = bench.machine.start();
     let steps = 0;
     // Every look at the clock takes ten seconds, so that each step is a long one.
@@ -402,6 +403,6 @@ test("a start that is killed again and again makes progress", () => {
   bench.start();
   assert.equal(bench.started["with-saved-index"], true);
   const left = Number(bench.started["records"]);
-  assert.ok(left > 0 && left < TXNS * KEYS, `${left} records left after ${counts.join()}`);
+  assert.ok(left > 0 && left <= STEP_RECORDS + KEYS, `${left} records left after ${counts.join()}`);
   assert.equal(bench.content(), content);
 });

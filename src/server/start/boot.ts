@@ -71,6 +71,8 @@ const INFLIGHT_MESSAGES_MAX = 512;
  * most of which the link drops.
  */
 const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
+/** How long a start takes to sort and save a key. */
+const SAVING_MS_PER_KEY = 0.005;
 /** Pages of the database have no checksums, so a changed byte can appear as any of these. */
 const SIGNS_OF_DAMAGE = [BoltError, InvariantError, ProtoError, SyntaxError, RangeError, TypeError];
 /** Log records to read before other work may run: a few milliseconds. */
@@ -281,8 +283,9 @@ function* restoreWith(
       log.info("restoring kvstore", fields);
       if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
     }
-    // Not near the end, because it takes about as long as the reading before it.
-    if (tookMs >= saveAtMs && leftMs > tookMs && opening.canSave) {
+    // Not if the end is nearer. Small keys take about as long to save as they took to read.
+    const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
+    if (tookMs >= saveAtMs && leftMs > savingMs && opening.canSave) {
       yield* savingPart(opening, { ...parts, disk, random });
       saveAtMs = SAVED_AGAIN_FACTOR * (clock.monotonicMs() - beganMs);
     }

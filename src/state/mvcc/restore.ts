@@ -96,10 +96,9 @@ export class Restore {
     return isDone;
   }
 
-  /** False in the middle of a revision, and while a compaction is unfinished. */
+  /** False before the first record, when nothing is new, and in the middle of a revision. */
   get canSave(): boolean {
-    const [finished, scheduled] = this.#compactions;
-    return this.#fromMain > this.#mvcc.currentRevision && finished === scheduled;
+    return this.recordCount > 0 && this.#fromMain > this.#mvcc.currentRevision;
   }
 
   /**
@@ -109,7 +108,7 @@ export class Restore {
   *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
-    const compaction = { counted: allCounted(this.#compactions[0]!), deletedTotal: 0 };
+    const compaction = { counted: this.#counted, deletedTotal: 0 };
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
@@ -121,6 +120,11 @@ export class Restore {
     } finally {
       index.continueRestore();
     }
+  }
+
+  /** How far the keys that were read are compacted. A saved index may be ahead of the records. */
+  get #counted(): Counted {
+    return this.#loading?.counted ?? allCounted(this.#compactions[0]!);
   }
 
   /** The last finished and the last scheduled compaction according to the database; -1 for none. */
@@ -191,7 +195,7 @@ export class Restore {
     const [finished, scheduled] = this.#compactions as [number, number];
     mvcc.compactRevision = finished;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
-    const counted = this.#loading?.counted ?? allCounted(finished);
+    const counted = this.#counted;
     if (counted.revision > finished) this.unfinished.push(counted);
     if (scheduled > counted.revision)
       this.unfinished.push({ revision: scheduled, main: 0, sub: 0 });

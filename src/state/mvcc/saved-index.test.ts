@@ -4,6 +4,7 @@ import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
 import type { MemoryStore } from "../../../test/model/memory-store.ts";
 import { stateOptions } from "../../../test/model/pair.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { Job } from "../../base/job.ts";
 import { COLUMNS, ROOT } from "../accounting/prefix-tree.ts";
 import { State } from "../state.ts";
 import { type Counted, hasCounted } from "./compaction.ts";
@@ -178,6 +179,45 @@ test("a state with a saved index equals one that was built from all records", ()
     Object.values(counts).every((count) => count > 0),
     JSON.stringify(counts),
   );
+});
+
+/** Returns what a start saves after some steps, or `parts` if it has ended before. */
+function interrupted(store: MemoryStore, parts: readonly Uint8Array[] | undefined, steps: number) {
+  let next = 0;
+  const opening = State.opening(
+    stateOptions(store.copy()),
+    parts && (() => parts[next++]?.slice()),
+  );
+  for (let n = 0; n < steps || !opening.canSave; n++) {
+    if (opening.step(7)) return parts;
+  }
+  const saved: Uint8Array[] = [];
+  Job.finish(opening.saving((part) => saved.push(part)));
+  return saved;
+}
+
+test("starts save their progress at any time, also while a compaction is unfinished", () => {
+  const counts = { idle: 0, scheduled: 0, counted: 0 };
+  for (let seed = 1; seed <= SEEDS; seed++) {
+    const random = new SimRandom(`interrupted ${seed}`);
+    const life = new Life(random);
+    for (let n = random.below(300); n >= 0; n--) life.step();
+    const { applied } = life;
+    const saved = random.oneIn(3) ? undefined : life.saved;
+    let parts = saved?.parts;
+    for (let start = 0; start < 2; start++) {
+      parts = interrupted(applied.store, parts, random.below(20));
+    }
+    if (parts === undefined || parts === saved?.parts) continue;
+    const job = applied.state.compaction.current;
+    if (job === undefined) counts.idle++;
+    else counts[saved?.counted.revision === job.revision ? "counted" : "scheduled"]++;
+    const loaded = open(applied.store, parts);
+    const rebuilt = applied.restarted();
+    for (const state of [loaded, rebuilt]) state.finishCompaction();
+    assertEqual(loaded, rebuilt, `seed ${seed}`);
+  }
+  assert.ok(Math.min(...Object.values(counts)) > 0, JSON.stringify(counts));
 });
 
 test("an index from before or after the compactions of the database is refused", () => {
