@@ -62,3 +62,19 @@ test("the rest of a database comes only from the state with which it began", () 
   assert.deepEqual(fetchFrom(first), { isComplete: true, bytes: whole });
   assert.equal(fetchFrom(stateWith(2)).isComplete, false);
 });
+
+test("an offer that was stopped sets no timer, which would keep the process alive", () => {
+  const world = new SimWorld(1);
+  const { clock, disk } = world.machine(1n).start();
+  const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });
+  const empty = { savedIndex: 0, prefetch() {}, read: () => 0, close() {} };
+  const database = empty as unknown as BackendSnapshot;
+  const results: boolean[] = [];
+  const offer = new Offer({ clock, disk, dataDir }, database, (isOk) => results.push(isOk));
+  offer.answer("/quorate/index", 0, () => {});
+  clock.after = () => assert.fail("a timer was set");
+  offer.stop();
+  offer.source.close();
+  offer.sent(false);
+  assert.deepEqual(results, [false]);
+});

@@ -108,7 +108,7 @@ export class Offer {
 
   /** Called when the transport has closed the source and knows the result. */
   sent(isOk: boolean): void {
-    if (isOk || !this.#isAsked) this.#end(isOk);
+    if (isOk || !this.#isAsked || this.#isStopped) this.#end(isOk);
     else this.#keep(AWAITED_MS);
   }
 
