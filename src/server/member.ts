@@ -3,6 +3,7 @@
 
 import { Job } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
+import { SpareMemory } from "../base/spare-memory.ts";
 import { every } from "../io/every.ts";
 import type {
   Clock,
@@ -420,6 +421,8 @@ export class Member {
     const close = (): void => {
       this.backend.close(() => {
         this.#wal.close();
+        // A program that embeds the member goes on.
+        SpareMemory.dropAll();
         done();
       });
     };

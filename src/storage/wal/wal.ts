@@ -340,6 +340,8 @@ export class Wal {
 
   #finish(error: Error | null): void {
     this.#isWriting = false;
+    // A large buffer must not wait for the next write, which may never come.
+    this.#encoder.reset();
     if (error !== null) this.#failure = error;
     const done = this.#done;
     // Take them first: `done` may begin the next write, whose snapshot records are not durable yet.
