@@ -2,9 +2,11 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { contentOf as fileContent, replaceFile } from "../../test/simulation/content-of.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
+import type { BackendOptions } from "./backend-options.ts";
 import { Bucket } from "./schema.ts";
 import { openStore, type Store } from "./store.ts";
 
@@ -20,10 +22,10 @@ class Bench {
     return this.#io.disk;
   }
 
-  open(path: string): Backend {
+  open(path: string, options: Pick<BackendOptions, "waitsForFreeMs"> = {}): Backend {
     const { clock, disk } = this.#io;
     return Backend.open({
-      ...{ clock, disk, path, log: silentLogger },
+      ...{ clock, disk, path, log: silentLogger, ...options },
       batchIntervalMs: 100,
       batchLimit: 10_000,
       onFatal: (error) => assert.fail(error),
@@ -82,6 +84,27 @@ test("the new content is there at once, and uncommitted changes are gone", () =>
   put(backend, "after", 51);
   bench.wait((done) => backend.close(done));
   assert.equal(contentOf(bench.open("/data/db")), "after");
+});
+
+test("a defragmentation that waits for the free pages of the old file ends with the new", () => {
+  const bench = new Bench();
+  bench.make("/data/new", "new", 50);
+  const killed = bench.open("/data/killed");
+  for (let main = 1; main < 4000; main++) killed.reserveRecord(main, 0, false, 1000);
+  bench.wait((done) => killed.commit(done));
+  replaceFile(bench.disk, "/data/db", fileContent(bench.disk, "/data/killed"));
+  const backend = bench.open("/data/db", { waitsForFreeMs: 0 });
+  bench.wait((done) => {
+    backend.defragment(done);
+    const replace = (): void =>
+      backend.replaceBy(
+        bench.store("/data/new"),
+        () => true,
+        () => {},
+      );
+    backend.commit(replace);
+  });
+  assert.equal(contentOf(backend), "new");
 });
 
 test("a replacement waits for readers, and a pinned snapshot keeps its content", () => {

@@ -232,6 +232,8 @@ test("a thousand requests in one read are handled in several turns, in order", (
   bench.connection.receive(Buffer.concat(calls.slice(0, 999).flat()));
   assert.equal(bench.output.includes("answer 998."), false);
   assert.equal(bench.socket.isPaused, true);
+  bench.socket.emit("drain");
+  assert.equal(bench.socket.isPaused, true, "room for output is no room for input");
   // TLS may deliver more although the socket is paused.
   bench.connection.receive(Buffer.concat(calls[999]!));
   while (tasks.length > 0) tasks.shift()!();
