@@ -89,7 +89,7 @@ function buildStock(set) {
   const partial = join(target, `.${process.pid}`);
   mkdirSync(partial, { recursive: true });
   // As in etcd's releases, build without C code and debug symbols, which also saves time.
-  const flags = ["-mod=readonly", "-buildvcs=false", "-ldflags=-s -w"];
+  const flags = ["-mod=readonly", "-buildvcs=false", "-gcflags=all=-dwarf=false", "-ldflags=-s -w"];
   const packages = missing.map((name) => programs[name]);
   const command = testTags === undefined ? ["build"] : ["test", "-c", `-tags=${testTags}`];
   const result = spawnSync("go", [...command, ...flags, "-o", `${partial}/`, ...packages], {
