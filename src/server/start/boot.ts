@@ -81,9 +81,9 @@ const STEP_RECORDS = 5000;
 const PROGRESS_MS = 1000;
 /**
  * When to save what was read so far. A supervisor may kill a start that takes long; the next one
- * then goes on from there.
+ * then goes on from there. Saving may take as long again, which must fit into its patience.
  */
-const SAVED_AFTER_MS = 15_000;
+const SAVED_AFTER_MS = 5000;
 const SAVED_AGAIN_FACTOR = 3;
 
 export interface Booted {
