@@ -266,7 +266,6 @@ export class Wal {
 
   /** A lost commit index is learned again, so a failure here does not matter. */
   #writeLastState(): void {
-    this.#encoder.reset();
     this.#encoder.addState(this.#state!);
     this.#stateIsBuffered = false;
     try {
@@ -282,7 +281,6 @@ export class Wal {
     done: Done | undefined,
   ): void {
     const encoder = this.#encoder;
-    encoder.reset();
     if (this.#stateIsBuffered) {
       // A snapshot record must not be found without the hard state that committed it.
       const isNeeded = hardState === undefined || this.#snapshots.areWaiting;
@@ -340,7 +338,7 @@ export class Wal {
 
   #finish(error: Error | null): void {
     this.#isWriting = false;
-    // A large buffer must not wait for the next write, which may never come.
+    // Every write ends here. Reset now, so that an idle log holds no large buffer.
     this.#encoder.reset();
     if (error !== null) this.#failure = error;
     const done = this.#done;
