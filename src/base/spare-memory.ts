@@ -1,8 +1,10 @@
-// Large pieces of memory between two uses. New ones for each use would cause a full collection
-// every few uses. Kept for good, they would make a member as large as it was in its busiest second.
-// So they are dropped when the process has nothing to do.
+// Keeps large pieces of memory for reuse, because allocating them each time would cause frequent
+// full collections. The process drops them when it is idle, so that a member does not stay as large
+// as it was in its busiest second.
 
-/** Limits the pieces of one kind: eight are enough for a commit of ten thousand records. */
+import { rawMemory } from "./raw-memory.ts";
+
+/** Limits the pieces of one pool: eight are enough for a commit of ten thousand records. */
 const PIECES_MAX = 8;
 /**
  * Larger pieces are not kept. The events of the largest transaction of the default limits fit, with
@@ -10,12 +12,12 @@ const PIECES_MAX = 8;
  */
 const PIECE_BYTES_MAX = 4 << 20;
 
-/** One kind of pieces. It lives as long as the process, and all members in that share it. */
+/** A pool for one purpose. It lives as long as the process, whose members all share it. */
 export class SpareMemory {
   static readonly #all: SpareMemory[] = [];
   readonly #pieces: Uint8Array[] = [];
 
-  /** Leaves the pieces of all kinds to the garbage collector. */
+  /** Leaves the pieces of all pools to the garbage collector. */
   static dropAll(): void {
     for (const spare of SpareMemory.#all) spare.#pieces.length = 0;
   }
@@ -30,17 +32,17 @@ export class SpareMemory {
       const piece = this.#pieces.pop()!;
       if (piece.length >= lengthMin) return piece;
     }
-    return new Uint8Array(Buffer.allocUnsafeSlow(lengthMin).buffer);
+    return rawMemory(lengthMin);
   }
 
-  /** Returns at least `lengthMin` bytes, and twice as many as `bytes`, with its first `count`. */
+  /** Copies the first `count` bytes into a piece at least twice as long, and `lengthMin` long. */
   enlarge(bytes: Uint8Array, count: number, lengthMin: number): Uint8Array {
     const larger = this.take(Math.max(lengthMin, 2 * bytes.length));
     larger.set(bytes.subarray(0, count));
     return larger;
   }
 
-  /** Takes back a piece that nobody reads or writes any more. */
+  /** Keeps a piece for reuse. The caller must not read or write it afterwards. */
   give(piece: Uint8Array): void {
     const isKept = piece.length <= PIECE_BYTES_MAX && this.#pieces.length < PIECES_MAX;
     if (isKept) this.#pieces.push(piece);

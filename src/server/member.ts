@@ -421,7 +421,7 @@ export class Member {
     const close = (): void => {
       this.backend.close(() => {
         this.#wal.close();
-        // A program that embeds the member goes on.
+        // Release the pools, because a program that embeds the member keeps running.
         SpareMemory.dropAll();
         done();
       });

@@ -3,7 +3,7 @@
 
 import { assert } from "../base/assert.ts";
 import { latin1 } from "../base/latin1.ts";
-import { rawMemory } from "./bolt/page.ts";
+import { rawMemory } from "../base/raw-memory.ts";
 import {
   Bucket,
   MetaKey,

@@ -7,9 +7,9 @@
 
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
+import { rawMemory } from "../base/raw-memory.ts";
 import type { Disk, Done, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
-import { rawMemory } from "./bolt/page.ts";
 
 const HEADER_BYTES = 8;
 /** Parts share memory of this size: V8 collects garbage after each allocation of 64 MB or more. */

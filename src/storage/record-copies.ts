@@ -7,6 +7,7 @@
 // The caller knows all sizes beforehand, from the key index.
 
 import { assert } from "../base/assert.ts";
+import { rawMemory } from "../base/raw-memory.ts";
 import type { Batch } from "./batch.ts";
 import type { View } from "./bolt/db.ts";
 import {
@@ -15,7 +16,6 @@ import {
   Page,
   PageFlag,
   pageError,
-  rawMemory,
   readHeader,
   viewOf,
 } from "./bolt/page.ts";

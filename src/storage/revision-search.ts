@@ -3,8 +3,9 @@
 // equal. For branch pages, which every search visits, the main revisions are extracted into an
 // array.
 
+import { rawMemory } from "../base/raw-memory.ts";
 import type { BucketView } from "./bolt/bucket.ts";
-import { type Page, rawMemory } from "./bolt/page.ts";
+import type { Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "./schema.ts";
 
 const WORD = 2 ** 32;

@@ -81,7 +81,7 @@ const STEP_RECORDS = 5000;
 const PROGRESS_MS = 1000;
 /**
  * When to save what was read so far. A supervisor may kill a start that takes long; the next one
- * then goes on from there. Saving may take as long again, which must fit into its patience.
+ * then goes on from there. Saving may take as long again, and must end before the kill.
  */
 const SAVED_AFTER_MS = 5000;
 const SAVED_AGAIN_FACTOR = 3;
@@ -283,7 +283,7 @@ function* restoreWith(
       log.info("restoring kvstore", fields);
       if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
     }
-    // Not if the end is nearer. Small keys take about as long to save as they took to read.
+    // Save only if that is quicker than the rest. Small keys take as long to save as to read.
     const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
     if (tookMs >= saveAtMs && leftMs > savingMs && opening.canSave) {
       yield* savingPart(opening, { ...parts, disk, random });

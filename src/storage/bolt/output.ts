@@ -1,6 +1,7 @@
 // Collects the pages that a write transaction produces into runs: pages that are adjacent in the
 // file are adjacent in memory and go out as one write.
 
+import { rawMemory } from "../../base/raw-memory.ts";
 import { SpareMemory } from "../../base/spare-memory.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import type { Freelist } from "./freelist.ts";
@@ -12,7 +13,6 @@ import {
   Page,
   type PageSource,
   pageError,
-  rawMemory,
   readHeader,
   viewOf,
 } from "./page.ts";

@@ -9,6 +9,7 @@
 // with a large key index for a long time. So a leaf enters a slab only when it is read a second
 // time; the first time it passes through a scratch page (`passingPage`).
 
+import { rawMemory } from "../../base/raw-memory.ts";
 import {
   elementsProblem,
   headerProblem,
@@ -17,7 +18,6 @@ import {
   type PageHeader,
   type PageSource,
   pageError,
-  rawMemory,
   readHeader,
   viewOf,
 } from "./page.ts";

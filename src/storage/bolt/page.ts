@@ -224,14 +224,6 @@ export function compareBytes(
   return aLength - bLength;
 }
 
-/**
- * Allocates memory without clearing it. Not a Buffer, because its `slice` is a window: code that
- * takes it for a copy would see it overwritten.
- */
-export function rawMemory(length: number): Uint8Array {
-  return new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);
-}
-
 export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }

@@ -1,6 +1,7 @@
 // Visits the entries of a bucket in key order. Leaves written together are adjacent in the file;
 // the longer a scan runs, the more of them it reads at once, bypassing the cache.
 
+import { rawMemory } from "../../base/raw-memory.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import {
   elementsProblem,
@@ -9,7 +10,6 @@ import {
   PageFlag,
   type PageHeader,
   pageError,
-  rawMemory,
   readHeader,
   viewOf,
 } from "./page.ts";
