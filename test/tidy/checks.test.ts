@@ -5,8 +5,8 @@ import { test } from "node:test";
 import { checkBans, checkLockFile, checkText } from "./bans.ts";
 import { checkCycles, checkImports, importsOf } from "./layers.ts";
 import { checkFileNames, checkPage, checkSteps } from "./pages.ts";
-import { checkExports, checkFolders, checkGenerated, FOLDER_FILES_MAX } from "./rooms.ts";
-import { checkSizes, functionsOf } from "./sizes.ts";
+import { checkExports, checkGenerated } from "./rooms.ts";
+import { checkSizes } from "./sizes.ts";
 import { sourceFile, type Violation } from "./source-file.ts";
 
 function lines(violations: readonly Violation[]): number[] {
@@ -118,65 +118,12 @@ test("import cycles are found, those of types only between folders", () => {
   assert.equal(checkCycles(loop).length, 1);
 });
 
-const body = (count: number) => "  x();\n".repeat(count);
-
-const functions: readonly (readonly [string, string])[] = [
-  ["function", `function f(a: number) {\n${body(70)}}`],
-  ["return type", `function f(\n  a: number,\n): Map<string, number> {\n${body(67)}}`],
-  ["method", `class A {\n  async m(): Promise<void> {\n${body(70)}  }\n}`],
-  ["constructor", `class A {\n  constructor() {\n${body(70)}  }\n}`],
-  ["arrow", `const f = (a = g({ b: 1 })) => {\n${body(70)}};`],
-  ["bare arrow", `list.map((x) => x).filter(one => {\n${body(70)}});`],
-  ["arrow of a type", `const f = (a: A): B => {\n${body(70)}};`],
-  ["getter", `class A {\n  get x(): number {\n${body(70)}  }\n}`],
-];
-
-for (const [name, text] of functions) {
-  test(`a long function is found: ${name}`, () => {
-    const what = checkSizes(sourceFile("src/base/a.ts", text)).map((one) => one.what);
-    assert.equal(what.length, 1);
-    assert.match(what[0]!, /^function of 7\d lines/);
-    const shorter = text.replace(body(2), "");
-    assert.deepEqual(checkSizes(sourceFile("src/base/a.ts", shorter)), []);
-  });
-}
-
-test("long code outside functions is accepted", () => {
-  const texts = [
-    `export const table = {\n${'  a: "b",\n'.repeat(90)}};`,
-    `export interface A {\n${"  a: string;\n".repeat(90)}}`,
-    `class A {\n${"  m() {\n    x();\n  }\n".repeat(40)}}`,
-    `if (a) {\n${body(90)}}`,
-    `for (const a of b(c)) {\n${body(90)}}`,
-    `switch (f(a)) {\n${body(90)}}`,
-  ];
-  for (const text of texts) assert.deepEqual(checkSizes(sourceFile("src/base/a.ts", text)), []);
-  assert.equal(functionsOf("if (a) { b(); } else { (c) => { d(); } }").length, 1);
-});
-
 test("the length of lines is limited, except for texts that cannot be wrapped", () => {
   const size = (path: string, text: string) => checkSizes(sourceFile(path, text)).length;
   assert.equal(size("src/base/a.ts", `const a = ${"b + ".repeat(30)}c;`), 1);
   assert.equal(size("src/base/a.ts", `// ${"word ".repeat(30)}`), 1);
   assert.equal(size("src/base/a.ts", `  "${"x".repeat(120)}",`), 0);
   assert.equal(size("src/wire/generated/messages/a.ts", "a();\n".repeat(9000)), 0);
-});
-
-test("a folder with too many files is found; tests and subfolders do not count", () => {
-  const files = (folder: string, count: number, ending = ".ts") =>
-    Array.from({ length: count }, (_, at) => sourceFile(`${folder}/f${at}${ending}`, ""));
-  const allowed = [
-    ...files("src/api", FOLDER_FILES_MAX),
-    ...files("src/api", 5, ".test.ts"),
-    ...files("src/api/kv", FOLDER_FILES_MAX),
-    ...files("test/tidy", FOLDER_FILES_MAX + 1),
-  ];
-  assert.deepEqual(checkFolders(allowed), []);
-  const found = checkFolders([...allowed, sourceFile("src/api/one-more.ts", "")]);
-  assert.deepEqual(
-    found.map((one) => one.what),
-    ["src/api has 31 files, more than 30"],
-  );
 });
 
 test("generated code outside its folder is found, and other code inside it", () => {

@@ -35,7 +35,7 @@ export function violation(file: SourceFile, position: number, what: string): Vio
   return { path: file.path, line: lineAt(file.text, position), what };
 }
 
-export function lineAt(text: string, position: number): number {
+function lineAt(text: string, position: number): number {
   let line = 1;
   for (let at = text.indexOf("\n"); at >= 0 && at < position; at = text.indexOf("\n", at + 1)) {
     line++;

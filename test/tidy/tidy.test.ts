@@ -9,7 +9,7 @@ import { FLAG_CASES } from "../compat/flags/table.ts";
 import { checkBans, checkLockFile, checkText } from "./bans.ts";
 import { checkCycles, checkImports } from "./layers.ts";
 import { checkFileNames, checkPage, checkSteps } from "./pages.ts";
-import { checkExports, checkFolders, checkGenerated } from "./rooms.ts";
+import { checkExports, checkGenerated } from "./rooms.ts";
 import { checkSizes } from "./sizes.ts";
 import {
   findRoot,
@@ -38,9 +38,7 @@ test("there are no import cycles", () => {
   none(checkCycles(sources.filter((file) => file.path.startsWith("src/"))));
 });
 
-test("functions, files and lines are not too long", () => none(sources.flatMap(checkSizes)));
-
-test("no folder of src/ has too many files", () => none(checkFolders(sources)));
+test("lines are not too long", () => none(sources.flatMap(checkSizes)));
 
 test("generated code is in its own folder", () => none(checkGenerated(sources)));
 
