@@ -1,7 +1,7 @@
 // `npm run release`: makes what people install, in dist/release/:
 //
 //   quorate-v0.1.0-linux-amd64.tar.gz          etcd, etcdctl and etcdutl
-//   etcd-server_3.7.4+quorate0.1.0_amd64.deb   the same with a service, for Debian and Ubuntu
+//   etcd-server_3.7.5+quorate0.1.0_amd64.deb   the same with a service, for Debian and Ubuntu
 //   quorate-v0.1.0-oci.tar                     a container image for both kinds of processors
 //   sbom.json, SHA256SUMS                      what is inside, and the digests
 //

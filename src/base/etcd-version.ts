@@ -1,7 +1,7 @@
 // The etcd release that this program is compatible with and reports as its version. CONTRIBUTING
 // explains how to move to the next one.
 
-export const ETCD_VERSION = "3.7.4";
+export const ETCD_VERSION = "3.7.5";
 export const ETCD_API_VERSION = "3.7";
 
 /** Our own version, which must match package.json. */

@@ -168,7 +168,7 @@ export interface Network {
 export interface PeerHandlers {
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  /** Our version, as in "3.7.4", and the oldest version of a peer that we support. */
+  /** Our version, as in "3.7.5", and the oldest version of a peer that we support. */
   readonly version: string;
   readonly minClusterVersion: string;
   /** Returns this member's current peer URLs, which are sent to peers that do not know us. */

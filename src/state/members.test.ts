@@ -169,7 +169,7 @@ test("a member's name and client URLs are stored", () => {
 });
 
 test("the cluster version and downgrades are stored", () => {
-  const s = new AppliedState({ serverVersion: "3.7.4" });
+  const s = new AppliedState({ serverVersion: "3.7.5" });
   const setVersion = (ver: string): void =>
     void s.apply(RequestField.ClusterVersionSet, encodeClusterVersionSetRequest({ ver }));
   const setDowngrade = (enabled: boolean, ver: string): void =>

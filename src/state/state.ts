@@ -46,7 +46,7 @@ export interface StateOptions {
   readonly maxLearners: number;
   /** Records that a compaction processes in one batch. */
   readonly compactionBatchLimit: number;
-  /** As "3.7.4". */
+  /** As "3.7.5". */
   readonly serverVersion: string;
   /** A secret that clients cannot guess; it affects no response. */
   readonly hashKey: HashKey;

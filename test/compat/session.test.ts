@@ -23,7 +23,7 @@ function answerOf(items: readonly Item[], command: string): string {
   return step.answer.join("\n");
 }
 
-test("etcdctl 3.7.4 has the same output with both servers", { timeout: 600_000 }, async () => {
+test("etcdctl 3.7.5 has the same output with both servers", { timeout: 600_000 }, async () => {
   const items = await compare("session", "3.7");
   assert.match(answerOf(items, "etcdctl get app/ --prefix"), /^\| app\/name\n\| etcd$/m);
   assert.match(
@@ -40,7 +40,7 @@ test("Debian's etcdctl 3.4 has the same output with both servers", {
   assert.match(answerOf(items, "etcdctl get app/ --prefix"), /^\| app\/name\n\| etcd$/m);
 });
 
-test("etcdutl 3.7.4 handles our snapshot, and a restored member runs", async () => {
+test("etcdutl 3.7.5 handles our snapshot, and a restored member runs", async () => {
   const items = await compare("etcdutl", "3.7");
   assert.match(answerOf(items, 'etcdctl get "" --prefix -w fields'), /"Value" : "2"/);
 });

@@ -62,7 +62,7 @@ export function stateOptions(records: RecordStore): StateOptions {
     minLeaseTtl: 2,
     maxLearners: 1,
     compactionBatchLimit: 3,
-    serverVersion: "3.7.4",
+    serverVersion: "3.7.5",
     hashKey: { low: 42, high: 0 },
     isAwaited: () => true,
     onChanges: () => {},

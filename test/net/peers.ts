@@ -123,7 +123,7 @@ const WAIT_MS = 180_000;
 export class RecordingHandlers implements PeerHandlers {
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  version = "3.7.4";
+  version = "3.7.5";
   minClusterVersion = "3.0.0";
   urls: readonly string[] = ["http://127.0.0.1:1"];
   readonly removedIds: Set<bigint> = new Set();
@@ -262,7 +262,7 @@ export function peerHeaders(
 ): Record<string, string> {
   return {
     "X-Server-From": hexId(from),
-    "X-Server-Version": "3.7.4",
+    "X-Server-Version": "3.7.5",
     "X-Min-Cluster-Version": "3.0.0",
     "X-Etcd-Cluster-ID": hexId(CLUSTER_ID),
     ...changes,

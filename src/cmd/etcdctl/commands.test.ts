@@ -74,7 +74,7 @@ const status = byMethod({
   Status: () =>
     encodeStatusResponse({
       header,
-      version: "3.7.4",
+      version: "3.7.5",
       storageVersion: "3.7.0",
       dbSize: 20480,
       dbSizeInUse: 16384,
@@ -97,7 +97,7 @@ const status = byMethod({
 
 test("endpoint status prints a line or table row per endpoint or member", async () => {
   const line =
-    "a1, 3.7.4, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 6, 6, one, two, , false\n";
+    "a1, 3.7.5, 3.7.0, 20 kB, 16 kB, 20%, 2.1 GB, true, false, 2, 6, 6, one, two, , false\n";
   assert.equal((await run(["endpoint", "status"], status)).out, `127.0.0.1:2379, ${line}`);
   const cluster = await run(["endpoint", "status", "--cluster"], status);
   assert.equal(cluster.out, `http://c:1, ${line}`);

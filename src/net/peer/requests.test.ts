@@ -115,7 +115,7 @@ for (const [name, changes, isTaken] of versions) {
 test("a stream for a removed member gets 410", async () => {
   const response = await stream("/raft/stream/message/f3");
   assert.deepEqual([response.status, response.body], [410, "removed member\n"]);
-  assert.equal(response.headers["x-server-version"], "3.7.4");
+  assert.equal(response.headers["x-server-version"], "3.7.5");
 });
 
 test("a stream for an unknown member gets 404", async () => {

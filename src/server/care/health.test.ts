@@ -44,7 +44,7 @@ test("three healthy members are well, and one of them may fail", () => {
     assert.equal(new Set(members.map(({ fingerprint }) => fingerprint)).size, 1);
     for (const one of members) {
       assert.deepEqual([one.reachable, one.differs, one.lag, one.revision], [true, false, 0, 2]);
-      assert.equal(one.version, "3.7.4");
+      assert.equal(one.version, "3.7.5");
       assert.match(one.quorateVersion, /^\d/);
     }
   }
@@ -61,7 +61,7 @@ test("a lost member is shown as it was, with the commands that replace it", () =
   assert.equal(status.verdict, "watch");
   assert.equal(status.mayFail, 0);
   const shown = status.members.find((member) => member.id === id)!;
-  assert.deepEqual([shown.reachable, shown.role, shown.version], [false, "", "3.7.4"]);
+  assert.deepEqual([shown.reachable, shown.role, shown.version], [false, "", "3.7.5"]);
   assert.ok(shown.seenMsAgo >= 60_000 && shown.seenMsAgo < 75_000, String(shown.seenMsAgo));
   const [trouble] = status.troubles;
   assert.ok(trouble!.commands.includes(`etcdctl member remove ${id.toString(16)}`));
@@ -94,7 +94,7 @@ test("without a quorum the last member tells what it knows", () => {
   assert.match(status.summary, /^Trouble\. There is no leader, so nobody can write\. Next limit/);
   assert.equal(status.troubles.length, 1);
   assert.match(status.troubles[0]!.cause, /^1 of 3 voting members respond; missing: m1, m2$/);
-  assert.ok(status.members.every(({ version }) => version === "3.7.4"));
+  assert.ok(status.members.every(({ version }) => version === "3.7.5"));
 });
 
 test("a member with other data is marked", () => {

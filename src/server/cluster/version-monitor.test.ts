@@ -15,7 +15,7 @@ const OWN = 0x11n;
 
 class Fixture {
   readonly clock: ManualClock = new ManualClock();
-  readonly applied: AppliedState = new AppliedState({ serverVersion: "3.7.4" });
+  readonly applied: AppliedState = new AppliedState({ serverVersion: "3.7.5" });
   readonly monitor: VersionMonitor;
   /** The versions that members run, by URL; undefined for members that cannot be reached. */
   readonly versions: Map<string, string | undefined> = new Map();
@@ -73,7 +73,7 @@ test("a single member decides on the cluster version at once", () => {
 
 test("the cluster version is the lowest of its members' and rises with them", () => {
   const fixture = new Fixture("http://b", "http://c");
-  fixture.versions.set("http://b", "3.6.14").set("http://c", "3.7.4");
+  fixture.versions.set("http://b", "3.6.14").set("http://c", "3.7.5");
   fixture.isLeader = false;
   fixture.monitor.check();
   assert.equal(fixture.clusterVersion, undefined);
@@ -101,7 +101,7 @@ test("while a member cannot be reached, a new cluster has the version 3.0.0", ()
 
 test("a downgrade lowers the version by one minor version and ends when all run it", () => {
   const fixture = new Fixture("http://b");
-  fixture.versions.set("http://b", "3.7.4");
+  fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();
   fixture.downgradeTo("3.6.0");
   fixture.clock.pass(4000);
@@ -115,7 +115,7 @@ test("a downgrade lowers the version by one minor version and ends when all run 
 
 test("a downgrade by more than one minor version is not carried out", () => {
   const fixture = new Fixture("http://b");
-  fixture.versions.set("http://b", "3.7.4");
+  fixture.versions.set("http://b", "3.7.5");
   fixture.monitor.check();
   fixture.downgradeTo("3.5.0");
   fixture.clock.pass(8000);

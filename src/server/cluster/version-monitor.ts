@@ -292,7 +292,7 @@ function readVersions({ status, body }: PeerResponse): Versions {
   return { etcdserver: String(etcdserver), etcdcluster: String(etcdcluster) };
 }
 
-/** Returns "3.7.0" for "3.7.4", or undefined if `version` is not a version. */
+/** Returns "3.7.0" for "3.7.5", or undefined if `version` is not a version. */
 export function clusterVersionOf(version: string): string | undefined {
   const parts = /^(\d+)\.(\d+)\.(\d+)(?:[-+].*)?$/.exec(version);
   return parts === null ? undefined : `${parts[1]}.${parts[2]}.0`;

@@ -41,7 +41,7 @@ function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: Wo
   const answerTo = (path: string): PeerResponse => {
     const headers = { "x-etcd-cluster-id": "cc" };
     if (path === "/members") return { status: 200, headers, body: encodePeerMembers(existing) };
-    const versions = { etcdserver: "3.7.4", etcdcluster: clusterVersion };
+    const versions = { etcdserver: "3.7.5", etcdcluster: clusterVersion };
     const text = path === "/version" ? JSON.stringify(versions) : `${world.isDowngrading === true}`;
     return { status: 200, headers, body: Buffer.from(text) };
   };

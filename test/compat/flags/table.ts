@@ -1,4 +1,4 @@
-// Every flag of etcd 3.7.4 with a value that etcd accepts and, where there is one, a value that it
+// Every flag of etcd 3.7.5 with a value that etcd accepts and, where there is one, a value that it
 // refuses.
 
 export interface FlagCase {

@@ -1,4 +1,4 @@
-// Replays every recorded answer of etcd 3.7.4 against each combination of programs that a user may
+// Replays every recorded answer of etcd 3.7.5 against each combination of programs that a user may
 // have: all ours, our command line with a stock server, our server with the stock command line.
 // Without a Go toolchain there are no reference programs, so only the first combination runs.
 

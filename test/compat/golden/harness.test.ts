@@ -83,13 +83,13 @@ test("ids, ports, times, sizes and paths are replaced, revisions are not", () =>
   assert.deepEqual(
     lines(
       `{"member_id":${memberId},"revision":7}\n${clusterId.toString(16)} took 1.234567ms\n` +
-        `127.0.0.1:21300, ${memberId.toString(16)}, 3.7.4, 20 kB, 16 kB, 20%, 2.1 GB, true, false, ` +
+        `127.0.0.1:21300, ${memberId.toString(16)}, 3.7.5, 20 kB, 16 kB, 20%, 2.1 GB, true, false, ` +
         "2, 12, 12, \nsaved /dir/golden-x/a.db\n",
     ),
     [
       '{"member_id":<MEMBER1:dec>,"revision":7}',
       "<CLUSTER> took <DURATION>",
-      "127.0.0.1:<CPORT1>, <MEMBER1>, 3.7.4, <SIZE>, <SIZE>, <PCT>, 2.1 GB, true, false, " +
+      "127.0.0.1:<CPORT1>, <MEMBER1>, 3.7.5, <SIZE>, <SIZE>, <PCT>, 2.1 GB, true, false, " +
         "2, <RAFTINDEX>, <RAFTINDEX>,<SP>",
       "saved <TMP>/a.db",
     ],

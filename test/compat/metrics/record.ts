@@ -9,7 +9,7 @@ import { MemberProcess } from "../member-process.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 import { metricRows, scrape, use } from "./use.ts";
 
-const HEAD = `# What etcd 3.7.4 has on /metrics, but what is Go's own: recorded by record.ts.
+const HEAD = `# What etcd 3.7.5 has on /metrics, but what is Go's own: recorded by record.ts.
 # name | type | labels | bounds of the histogram
 `;
 const directory = mkdtempSync(join(tmpdir(), "metrics-"));

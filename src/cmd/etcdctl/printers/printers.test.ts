@@ -94,10 +94,10 @@ test("json: numbers are exact, names are as in the .proto file, zeros are omitte
 });
 
 test("json: empty messages are shown, strings are quoted, ids can be hexadecimal", () => {
-  const status = { version: "3.7.4", errors: ["a<b>"], downgradeInfo: {}, dbSize: 20480 };
+  const status = { version: "3.7.5", errors: ["a<b>"], downgradeInfo: {}, dbSize: 20480 };
   assert.equal(
     messageJson(StatusResponse_DESCRIPTOR, status),
-    '{"version":"3.7.4","dbSize":20480,"errors":["a\\u003cb\\u003e"],"downgradeInfo":{}}',
+    '{"version":"3.7.5","dbSize":20480,"errors":["a\\u003cb\\u003e"],"downgradeInfo":{}}',
   );
   const members = { members: [{ id: 255n, name: "m1", peerURLs: ["http://a:1"] }] };
   assert.equal(

@@ -94,7 +94,7 @@ test("the request for a stream has etcd's headers", async () => {
     "GET /raft/stream/msgapp/fedcba9876543210 HTTP/1.1",
     `Host: ${new URL(url).host}`,
     "X-Server-From: fedcba9876543210",
-    "X-Server-Version: 3.7.4",
+    "X-Server-Version: 3.7.5",
     "X-Min-Cluster-Version: 3.0.0",
     "X-Etcd-Cluster-ID: abcdef0123456789",
     `X-PeerURLs: ${a.url}`,
@@ -215,7 +215,7 @@ test("a stream that becomes silent is closed", async () => {
   const url = await fakePeer((socket) =>
     onHead(socket, () => {
       const head =
-        "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.4\r\nTransfer-Encoding: chunked\r\n\r\n";
+        "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.5\r\nTransfer-Encoding: chunked\r\n\r\n";
       socket.write(head);
     }),
   );
@@ -236,7 +236,7 @@ for (const [name, body] of [
     const url = await fakePeer((socket) =>
       onHead(socket, () => {
         const head =
-          "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.4\r\nTransfer-Encoding: chunked\r\n\r\n";
+          "HTTP/1.1 200 OK\r\nX-Server-Version: 3.7.5\r\nTransfer-Encoding: chunked\r\n\r\n";
         socket.write(head + body, "latin1");
       }),
     );
@@ -271,7 +271,7 @@ test("a peer that does not read is disconnected, and the lost messages are repor
   socket.pause();
   socket.write(
     "GET /raft/stream/msgapp/b HTTP/1.1\r\nHost: x\r\nX-Server-From: b\r\n" +
-      "X-Server-Version: 3.7.4\r\nX-Min-Cluster-Version: 3.0.0\r\n" +
+      "X-Server-Version: 3.7.5\r\nX-Min-Cluster-Version: 3.0.0\r\n" +
       "X-Etcd-Cluster-ID: abcdef0123456789\r\nX-Raft-To: a\r\n\r\n",
   );
   await log.until("established TCP streaming connection");

@@ -237,7 +237,7 @@ function cluster(more: { errors?: string[]; sizeAfter?: number } = {}): FakeSetu
   const status = (): Uint8Array =>
     encodeStatusResponse({
       header: { ...header, memberId: 0xa2n },
-      version: "3.7.4",
+      version: "3.7.5",
       dbSize: defragmented > 0 ? (more.sizeAfter ?? 1000) : 9900,
       dbSizeInUse: 1000,
       dbSizeQuota: 10_000,

@@ -10,7 +10,7 @@ import { Code, RpcError } from "../../../../wire/status.ts";
 
 const members: readonly MemberHealthInit[] = [1, 2, 3].map((at) => ({
   ...{ id: BigInt(at), name: `n${at}`, clientUrls: [`http://n${at}:2379`], reachable: true },
-  ...{ role: at === 1 ? "leader" : "follower", version: "3.7.4", quorateVersion: "0.1.0" },
+  ...{ role: at === 1 ? "leader" : "follower", version: "3.7.5", quorateVersion: "0.1.0" },
   ...{ dbSize: 1_234_567, revision: 4711, fingerprint: "a1b2c3d4", comparedIndex: 9 },
 }));
 
@@ -57,9 +57,9 @@ test("a healthy cluster is one screen of 80 columns, and exit code 0", async () 
     `Well. One more member may fail. Next limit: certificate, in 23 days.
 
 member          role     version            lag database  revision, fingerprint
-n1              leader   3.7.4/0.1.0          0   1.2 MB  4711 a1b2c3d4
-n2              follower 3.7.4/0.1.0          0   1.2 MB  4711 a1b2c3d4
-n3              follower 3.7.4/0.1.0          0   1.2 MB  4711 a1b2c3d4
+n1              leader   3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
+n2              follower 3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
+n3              follower 3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
 
 limit         of                        used                  reached
 certificate   …-name-of-a-folder/n2.crt                       in 23 days
