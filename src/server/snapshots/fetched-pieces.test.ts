@@ -9,6 +9,8 @@ import { DataDir } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
 import { fetchRest, Offer, parseFetch } from "./fetched-pieces.ts";
 
+const secret = Buffer.alloc(16, 7);
+
 test("a piece begins at a whole byte, whatever a stranger asks for", () => {
   const fromOf = (text: string): number | undefined =>
     parseFetch({ method: "GET", path: `/quorate/database?member=1&from=${text}` })?.from;
@@ -43,17 +45,16 @@ test("the rest of a database comes only from the state with which it began", () 
   first.read(0, whole);
   const positionBytes = 20_000;
   const fetchFrom = (state: BackendSnapshot): { isComplete: boolean; bytes: Uint8Array } => {
-    const offer = new Offer({ clock, disk, dataDir }, state, () => {});
+    const offer = new Offer({ clock, disk, dataDir }, { database: state, secret }, () => {});
     network.ask = (_url, request, done) => {
-      const { name, from } = parseFetch(request)!;
-      offer.answer(name, from, done);
+      offer.answer(parseFetch(request)!, done);
     };
     disk.remove("/data/part");
     const file = disk.open("/data/part", { mode: "create" });
     file.writeNow(whole.subarray(0, positionBytes), 0);
     let isComplete: boolean | undefined;
     const parts = { clock, disk, network, dataDir, memberId: 2n };
-    fetchRest(parts, ["http://m1:2380"], { file, positionBytes }, (result) => {
+    fetchRest(parts, { urls: ["http://m1:2380"], secret }, { file, positionBytes }, (result) => {
       isComplete = result;
     });
     assert.ok(world.runUntil(() => isComplete !== undefined, 10_000));
@@ -70,11 +71,35 @@ test("an offer that was stopped sets no timer, which would keep the process aliv
   const empty = { savedIndex: 0, prefetch() {}, read: () => 0, close() {} };
   const database = empty as unknown as BackendSnapshot;
   const results: boolean[] = [];
-  const offer = new Offer({ clock, disk, dataDir }, database, (isOk) => results.push(isOk));
-  offer.answer("/quorate/index", 0, () => {});
+  const offer = new Offer({ clock, disk, dataDir }, { database, secret }, (isOk) =>
+    results.push(isOk),
+  );
+  offer.answer({ name: "/quorate/index", member: "2", from: 0, secret }, () => {});
   clock.after = () => assert.fail("a timer was set");
   offer.stop();
   offer.source.close();
   offer.sent(false);
   assert.deepEqual(results, [false]);
+});
+
+test("only a caller with the transfer's secret can read the database", () => {
+  const { clock, disk } = new SimWorld(1).machine(1n).start();
+  const dataDir = DataDir.open(disk, silentLogger, { dataDir: "/data", walDir: undefined });
+  const prefetch = (_position: number, _length: number, done: () => void): void => done();
+  const fake = { savedIndex: 0, sizeBytes: 10, prefetch, read: () => 10, close() {} };
+  const database = fake as unknown as BackendSnapshot;
+  const offer = new Offer({ clock, disk, dataDir }, { database, secret }, () => {});
+  const statusOf = (headers: Record<string, string>): number => {
+    let status = 0;
+    const request = { method: "GET", path: "/quorate/database?member=2&from=0", headers };
+    offer.answer(parseFetch(request)!, (response) => {
+      status = response.status;
+    });
+    return status;
+  };
+  assert.equal(statusOf({}), 404);
+  for (const guess of ["", "07", "08".repeat(16), "07".repeat(17), "not hex"]) {
+    assert.equal(statusOf({ "x-quorate-secret": guess }), 404, guess);
+  }
+  assert.equal(statusOf({ "x-quorate-secret": secret.toString("hex") }), 200);
 });

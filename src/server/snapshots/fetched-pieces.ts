@@ -8,7 +8,13 @@
 // The database tells whether the index belongs to it, and that has checksums. So whatever goes
 // wrong there, the follower does without it. A Go member answers that it has no such paths, and a
 // leader keeps nothing for a Go member, which never asks.
+//
+// The peer port may have no TLS, and the database holds every value and password hash. Each
+// transfer therefore has a random secret, which the leader sends only to the follower's peer URL,
+// in the `context` of the MsgSnap (raft ignores that field for snapshots). A request without the
+// secret gets the same 404 as a request for a transfer that does not exist.
 
+import { timingSafeEqual } from "node:crypto";
 import { dirname } from "node:path/posix";
 import type {
   Clock,
@@ -33,6 +39,8 @@ const DATABASE_PATH = "/quorate/database";
 /** Of the saved index, or of the transaction that made the state of the database. */
 const NUMBER = "x-quorate-number";
 const SIZE = "x-quorate-bytes";
+const SECRET = "x-quorate-secret";
+export const TRANSFER_SECRET_BYTES = 16;
 const PIECE_BYTES = 1 << 20;
 /**
  * How long a leader keeps a database after the connection broke. A follower notices that after five
@@ -62,6 +70,7 @@ export class Offer {
   readonly source: SnapshotSource;
   readonly #clock: Clock;
   readonly #database: BackendSnapshot;
+  readonly #secret: Uint8Array;
   readonly #readable: Map<string, Readable>;
   readonly #index: File | undefined;
   readonly #done: (isOk: boolean) => void;
@@ -76,11 +85,12 @@ export class Offer {
   /** `done` is called when the follower needs the database no more. */
   constructor(
     { clock, disk, dataDir }: Pick<FetchParts, "clock" | "disk" | "dataDir">,
-    database: BackendSnapshot,
+    { database, secret }: { database: BackendSnapshot; secret: Uint8Array },
     done: (isOk: boolean) => void,
   ) {
     this.#clock = clock;
     this.#database = database;
+    this.#secret = secret;
     this.#done = done;
     const prefetch = database.prefetch.bind(database);
     const read = database.read.bind(database);
@@ -118,7 +128,11 @@ export class Offer {
     if (this.#isClosed) this.#end(false);
   }
 
-  answer(name: string, from: number, respond: (response: PeerResponse) => void): void {
+  answer({ name, from, secret }: FetchRequest, respond: (response: PeerResponse) => void): void {
+    if (secret.length !== this.#secret.length || !timingSafeEqual(secret, this.#secret)) {
+      respond(plainText(404, "404 page not found"));
+      return;
+    }
     this.#isAsked = true;
     const file = this.#readable.get(name);
     if (this.#isOver || file === undefined || !(from >= 0 && from < file.sizeBytes)) {
@@ -166,19 +180,27 @@ function pieceOf(file: Readable, from: number): PeerResponse {
   }
 }
 
+interface FetchRequest {
+  readonly name: string;
+  readonly member: string;
+  readonly from: number;
+  readonly secret: Uint8Array;
+}
+
 /** Returns what a follower asks for, or undefined if the request is for something else. */
-export function parseFetch({
-  method,
-  path,
-}: PeerRequest):
-  | { readonly name: string; readonly member: string; readonly from: number }
-  | undefined {
+export function parseFetch({ method, path, headers }: PeerRequest): FetchRequest | undefined {
   const [name = "", query] = path.split("?", 2);
   if (method !== "GET" || (name !== INDEX_PATH && name !== DATABASE_PATH)) return undefined;
   const asked = new URLSearchParams(query);
   const from = Number(asked.get("from") ?? -1);
+  const secret = Buffer.from(headers?.[SECRET] ?? "", "hex");
   // A file cannot be read from a fraction of a byte on.
-  return { name, member: asked.get("member") ?? "", from: Number.isInteger(from) ? from : -1 };
+  return {
+    name,
+    member: asked.get("member") ?? "",
+    from: Number.isInteger(from) ? from : -1,
+    secret,
+  };
 }
 
 // The follower's side.
@@ -191,6 +213,12 @@ export interface FetchParts {
   readonly memberId: bigint;
 }
 
+/** The leader's peer URLs, and the secret of the transfer that it started. */
+export interface FetchSource {
+  readonly urls: readonly string[];
+  readonly secret: Uint8Array;
+}
+
 interface Piece {
   readonly number: number;
   readonly bytes: Uint8Array;
@@ -200,7 +228,7 @@ interface Piece {
 /** Fetches pieces until the end. After a broken connection it goes on where it was. */
 class Fetch {
   readonly #parts: FetchParts;
-  readonly #urls: readonly string[];
+  readonly #source: FetchSource;
   readonly #name: string;
   readonly #take: (piece: Piece, done: Done) => void;
   readonly #done: (isComplete: boolean) => void;
@@ -211,12 +239,12 @@ class Fetch {
 
   constructor(
     parts: FetchParts,
-    from: { readonly urls: readonly string[]; readonly name: string; readonly at: number },
+    from: { readonly source: FetchSource; readonly name: string; readonly at: number },
     take: (piece: Piece, done: Done) => void,
     done: (isComplete: boolean) => void,
   ) {
     this.#parts = parts;
-    this.#urls = from.urls;
+    this.#source = from.source;
     this.#name = from.name;
     this.#positionBytes = from.at;
     this.#take = take;
@@ -238,9 +266,11 @@ class Fetch {
   #next(): void {
     const { network, memberId, clock } = this.#parts;
     const path = `${this.#name}?member=${idText(memberId)}&from=${this.#positionBytes}`;
-    const request = { method: "GET", path };
+    const { urls, secret } = this.#source;
+    const headers = { [SECRET]: Buffer.from(secret).toString("hex") };
+    const request = { method: "GET", path, headers };
     const read = (response: PeerResponse): PeerResponse => response;
-    askPeer({ network, urls: this.#urls, request, read }, (response) => {
+    askPeer({ network, urls, request, read }, (response) => {
       if (this.#isOver) return;
       if (!(response instanceof Error)) this.#received(response);
       else if (this.#retries++ === RETRIES_MAX) this.#end(false);
@@ -283,10 +313,10 @@ export class IndexFetch {
   #done: () => void = () => {};
 
   /** `arrived` is called when the file is complete and has its name. */
-  constructor(parts: FetchParts, urls: readonly string[], arrived: (savedIndex: number) => void) {
+  constructor(parts: FetchParts, source: FetchSource, arrived: (savedIndex: number) => void) {
     this.#parts = parts;
     this.#arrived = arrived;
-    const from = { urls, name: INDEX_PATH, at: 0 };
+    const from = { source, name: INDEX_PATH, at: 0 };
     const take = (piece: Piece, done: Done): void => this.#take(piece, done);
     this.#fetch = new Fetch(parts, from, take, (isComplete) => this.#end(isComplete));
   }
@@ -354,7 +384,7 @@ export class IndexFetch {
  */
 export function fetchRest(
   parts: FetchParts,
-  urls: readonly string[],
+  source: FetchSource,
   { file, positionBytes }: { file: File; positionBytes: number },
   done: (isComplete: boolean) => void,
 ): { stop(): void } {
@@ -362,7 +392,7 @@ export function fetchRest(
     if (piece.number !== txidOf(file)) taken(new Error("the leader sends another state"));
     else writeSynced(file, piece.bytes, piece.positionBytes, taken);
   };
-  return new Fetch(parts, { urls, name: DATABASE_PATH, at: positionBytes }, take, done);
+  return new Fetch(parts, { source, name: DATABASE_PATH, at: positionBytes }, take, done);
 }
 
 /** Returns what the first page of an incomplete database says, or undefined if it is missing. */

@@ -27,7 +27,7 @@ function transfer() {
     install: () => ({ indexArrived: () => {}, transferEnded: () => {} }),
     step: () => assert.fail("raft got the snapshot"),
   });
-  const message = { snapshot: { metadata: { index: 9 } } } as Message;
+  const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;
   const sink = receiver.receive(message, ["http://m2:2380"]);
   const results: (Error | null)[] = [];
   const done: Done = (error) => results.push(error);

@@ -16,7 +16,7 @@ import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
 import { appliedIndexOf } from "../../storage/store.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { type FetchParts, fetchRest, IndexFetch } from "./fetched-pieces.ts";
+import { type FetchParts, type FetchSource, fetchRest, IndexFetch } from "./fetched-pieces.ts";
 import type { SnapshotInstall } from "./install.ts";
 
 /**
@@ -87,8 +87,7 @@ export class RefusingSink implements SnapshotSink {
 class FileSink implements SnapshotSink {
   readonly #parts: SnapshotReceiverParts;
   readonly #message: Message;
-  /** Of the leader. */
-  readonly #urls: readonly string[];
+  readonly #source: FetchSource;
   readonly #indexFetch: IndexFetch;
   readonly #index: number;
   readonly #isStopped: () => boolean;
@@ -114,7 +113,7 @@ class FileSink implements SnapshotSink {
   ) {
     this.#parts = parts;
     this.#message = message;
-    this.#urls = urls;
+    this.#source = { urls, secret: message.context };
     const index = message.snapshot!.metadata!.index;
     this.#index = index;
     this.#isStopped = isStopped;
@@ -123,7 +122,7 @@ class FileSink implements SnapshotSink {
     this.#path = `${dataDir.snapDirectory}/tmp-${index}-${number}.snap.db`;
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
-    this.#indexFetch = new IndexFetch(parts, urls, (number) =>
+    this.#indexFetch = new IndexFetch(parts, this.#source, (number) =>
       parts.install().indexArrived(number),
     );
   }
@@ -246,7 +245,7 @@ class FileSink implements SnapshotSink {
     const from = { file: this.#file, positionBytes: this.#sizeBytes };
     const fields = { path: this.#path, "received-bytes": this.#sizeBytes };
     this.#parts.log.info("fetching the rest of the database snapshot", fields);
-    this.#rest = fetchRest(this.#parts, this.#urls, from, (isComplete) => {
+    this.#rest = fetchRest(this.#parts, this.#source, from, (isComplete) => {
       if (isComplete) this.#save(() => {});
       else this.#discard();
     });

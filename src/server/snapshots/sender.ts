@@ -7,7 +7,7 @@
 //                                                                its result ─► raft.reportSnapshot
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock, Disk, Network, PeerRequest, PeerResponse, Random } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -17,7 +17,7 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { plainText } from "../cluster/ask-peer.ts";
-import { Offer, parseFetch } from "./fetched-pieces.ts";
+import { Offer, parseFetch, TRANSFER_SECRET_BYTES } from "./fetched-pieces.ts";
 import type { IndexSaver } from "./index-saver.ts";
 
 /**
@@ -34,6 +34,7 @@ const ATTEMPTS_MAX = 10;
 interface SnapshotSenderParts {
   readonly log: Logger;
   readonly clock: Clock;
+  readonly random: Random;
   readonly disk: Disk;
   readonly dataDir: DataDir;
   readonly network: Network;
@@ -48,6 +49,7 @@ interface SnapshotSenderParts {
 
 export class SnapshotSender {
   readonly #parts: SnapshotSenderParts;
+  readonly #random: Random;
   /** The databases on their way, by receiver. */
   readonly #offers = new Map<string, Offer>();
   #inFlight = 0;
@@ -57,6 +59,7 @@ export class SnapshotSender {
 
   constructor(parts: SnapshotSenderParts) {
     this.#parts = parts;
+    this.#random = parts.random.fork("snapshot transfer secrets");
   }
 
   configurationChanged(index: number): void {
@@ -80,7 +83,7 @@ export class SnapshotSender {
     if (asked === undefined) return false;
     const offer = this.#offers.get(asked.member);
     if (offer === undefined) respond(plainText(404, "404 page not found"));
-    else offer.answer(asked.name, asked.from, respond);
+    else offer.answer(asked, respond);
     return true;
   }
 
@@ -145,7 +148,9 @@ export class SnapshotSender {
     });
     const to = idText(message.to);
     const before = this.#offers.get(to);
-    const offer = new Offer(this.#parts, database, (isOk) => {
+    const secret = this.#random.bytes(TRANSFER_SECRET_BYTES);
+    message.context = secret;
+    const offer = new Offer(this.#parts, { database, secret }, (isOk) => {
       // Raft no longer asks about an earlier one.
       if (this.#offers.get(to) !== offer) {
         this.#inFlight--;
