@@ -50,8 +50,8 @@ async function bundleWhatChanged() {
     name.endsWith(".js") &&
     !name.endsWith(".test.js") &&
     changedSince(join(parentPath ?? path, name), bundledMs);
-  const bundlers = ["bundle.mjs", "declarations.mjs", "real-timers.mjs", "small-client.mjs"].map(
-    (name) => join(root, "scripts", name),
+  const bundlers = ["bundle.mjs", "declarations.mjs", "real-timers.mjs"].map((name) =>
+    join(root, "scripts", name),
   );
   const isOld =
     bundlers.some((path) => changedSince(path, bundledMs)) ||

@@ -6,8 +6,7 @@
 //   dist/programs/console.html   the page /console, with its script and style inside
 //   dist/package/ENTRY.js     the modules for `import "quorate/embed"` and the like; ENTRY.cjs for
 //                             `require`
-//   packages/client/dist/     the same of the package `quorate-client`. Rare parts are in `parts/`, and
-//                             load with their first use; the bundlers of users keep them apart, too.
+//   packages/client/dist/     the same of the package `quorate-client`
 //   …/types/                  their type declarations, in both forms
 //   dist/programs/LICENSES.txt  those of the packages inside the programs
 import { createHash } from "node:crypto";
@@ -21,7 +20,6 @@ import {
 } from "node:fs";
 import { join } from "node:path";
 import { copyDeclarations } from "./declarations.mjs";
-import { INTERNAL_PROPERTIES, withStaticImports } from "./small-client.mjs";
 
 /** The module of each program, which exports its `main`. The server's also exports `startEtcd`. */
 const PROGRAMS = {
@@ -48,14 +46,8 @@ const ENTRIES = {
   testing: "src/cmd/embed/testing",
 };
 
-/**
- * The modules of `quorate-client`. Bundlers drop the enums of all messages from a program that does
- * not use them, because they are a module.
- */
+/** The module of `quorate-client`. */
 const CLIENT = { index: "src/client/index" };
-/** Has a build of its own: parts shared with the whole client would make both larger. */
-const CORE = { core: "src/client/core" };
-const MESSAGES = { messages: "src/wire/generated/api-messages" };
 const CLIENT_PACKAGE = { "src/client/index": "quorate-client" };
 
 const COMMON = {
@@ -126,22 +118,14 @@ export async function bundle(root) {
   writeFileSync(join(dist, "programs", "LICENSES.txt"), licences);
   const [own, client] = [join(dist, "package"), join(root, "packages", "client", "dist")];
   for (const outdir of [own, client]) rmSync(outdir, { recursive: true, force: true });
-  const parts = { splitting: true, chunkNames: "parts/[name]-[hash]" };
-  for (const [format, split, extension] of [
-    [{ ...COMMON, format: "esm" }, parts, "js"],
-    [COMMON_JS, {}, "cjs"],
+  for (const [format, extension] of [
+    [{ ...COMMON, format: "esm" }, "js"],
+    [COMMON_JS, "cjs"],
   ]) {
-    const plugins = [neighbours(packagePaths(extension)), withoutVitest(extension)];
+    const plugins = [neighbours(PACKAGE_PATHS), withoutVitest(extension)];
     const common = { ...format, plugins, inject };
-    const smaller = { ...common, ...split, plugins: [...plugins, constants(join(dist, "src"))] };
-    await build({ ...smaller, entryPoints: entriesOf(CLIENT), outdir: client });
-    const core = {
-      mangleProps: INTERNAL_PROPERTIES,
-      plugins: [constants(join(dist, "src"), withStaticImports)],
-    };
-    await build({ ...common, ...core, entryPoints: entriesOf(CORE), outdir: client });
-    await build({ ...common, entryPoints: entriesOf(MESSAGES), outdir: client });
-    copyDeclarations(dist, Object.values({ ...CLIENT, ...CORE }), join(client, "types"), extension);
+    await build({ ...common, entryPoints: entriesOf(CLIENT), outdir: client });
+    copyDeclarations(dist, Object.values(CLIENT), join(client, "types"), extension);
     await build({ ...common, entryPoints: entriesOf(ENTRIES), outdir: own });
     const [modules, types] = [Object.values(ENTRIES), join(own, "types")];
     copyDeclarations(dist, modules, types, extension, CLIENT_PACKAGE);
@@ -231,13 +215,10 @@ function sign(path) {
 }
 
 /** Makes the entries of the package import the server and each other. */
-function packagePaths(extension) {
-  return {
-    "./program.js": "../programs/etcd.cjs",
-    "../../client/index.js": "quorate-client",
-    "../wire/generated/api-messages.js": `./messages.${extension}`,
-  };
-}
+const PACKAGE_PATHS = {
+  "./program.js": "../programs/etcd.cjs",
+  "../../client/index.js": "quorate-client",
+};
 
 /** Makes bundles import the modules in `paths` from there, instead of each containing a copy. */
 function neighbours(paths) {
@@ -249,41 +230,6 @@ function neighbours(paths) {
           ? { path: paths[path], external: true }
           : undefined,
       );
-    },
-  };
-}
-
-/**
- * Replaces members of enums by their values, as compilers do with a `const enum`. Otherwise each
- * program that uses the client has the names of all frame types, error codes and methods.
- * `prepare` changes each module first, because only one plugin can load it.
- */
-function constants(folder, prepare = (text) => text) {
-  const enums =
-    /^export const (\w+) = \{((?:\s*\w+: (?:\d\w*|"[^"]*"),?|\s*\/\*\*.*?\*\/)+\s*)\};$/gm;
-  const files = readdirSync(folder, { recursive: true })
-    .filter((name) => name.endsWith(".js") && !name.endsWith(".test.js"))
-    .map((name) => readFileSync(join(folder, name), "utf8"));
-  const values = new Map([
-    ["Number.NEGATIVE_INFINITY", "-Infinity"],
-    ["Number.POSITIVE_INFINITY", "Infinity"],
-  ]);
-  for (const [, name, members] of files.flatMap((text) => [...text.matchAll(enums)])) {
-    for (const [, member, value] of members.matchAll(/(\w+): (\d\w*|"[^"]*")/g)) {
-      const key = `${name}.${member}`;
-      // Two enums may have the same name.
-      values.set(key, (values.get(key) ?? value) === value ? value : undefined);
-    }
-  }
-  return {
-    name: "constants",
-    setup(build) {
-      build.onLoad({ filter: /\.js$/ }, ({ path }) => ({
-        contents: prepare(readFileSync(path, "utf8")).replace(
-          /\b[A-Z]\w+\.[A-Z]\w*\b/g,
-          (key) => values.get(key) ?? key,
-        ),
-      }));
     },
   };
 }

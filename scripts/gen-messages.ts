@@ -13,8 +13,8 @@
 //   M_DESCRIPTOR       names, numbers and types of the fields, for JSON, `-w fields` and the
 //                      client's rare calls
 //
-// Codecs, descriptors and enums have files of their own, because the client's bundle must not have
-// all three; the files in messages/ have everything.
+// Codecs, descriptors and enums have files of their own, so that a module loads only what it
+// uses; the files in messages/ have everything.
 //
 // Names become camelCase, and names in capitals lower case (`ID` → `id`). Ids of members, clusters,
 // leases and requests are bigints; all other 64-bit numbers are numbers, the nearest double above

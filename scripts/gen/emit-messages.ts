@@ -39,15 +39,10 @@ export const HOT_FILES: ReadonlySet<string> = new Set(
     .map((name) => `${name}.ts`),
 );
 
-/** Messages of rare files that get code, so that `quorate-client/core` needs no descriptors. */
-const LOGIN_MESSAGES = new Set(["AuthenticateRequest", "AuthenticateResponse"]);
-
 export function emitCodecFile(model: Model, file: string): string {
   const messages = model.messages.filter((message) => message.file === file);
   if (!HOT_FILES.has(file)) {
-    const body = messages
-      .map((one) => (LOGIN_MESSAGES.has(one.name) ? emitMessage(one) : emitRareMessage(one)))
-      .join("\n");
+    const body = messages.map(emitRareMessage).join("\n");
     const imports = emitDescriptorImports(model, file) + emitImports(model, file, body);
     return `${headOf(model, file)}${imports}\n${emitDescriptors(model, file)}\n${body}`;
   }

@@ -36,6 +36,8 @@ import {
   AuthDisableResponse_DESCRIPTOR,
   AuthEnableRequest_DESCRIPTOR,
   AuthEnableResponse_DESCRIPTOR,
+  AuthenticateRequest_DESCRIPTOR,
+  AuthenticateResponse_DESCRIPTOR,
   AuthRoleAddRequest_DESCRIPTOR,
   AuthRoleAddResponse_DESCRIPTOR,
   AuthRoleDeleteRequest_DESCRIPTOR,
@@ -66,101 +68,106 @@ import {
   AuthUserRevokeRoleResponse_DESCRIPTOR,
 } from "../wire/generated/descriptors/rpc-auth.ts";
 import { AuthPaths } from "../wire/generated/paths/auth.ts";
-import { authenticate } from "./authenticate.ts";
 import type { CallOptions, Calls } from "./call-engine.ts";
 import { unaryMethod } from "./methods.ts";
 
-const authEnable = /* @__PURE__ */ unaryMethod(
+const authenticate = unaryMethod(
+  AuthPaths.Authenticate,
+  "write",
+  AuthenticateRequest_DESCRIPTOR,
+  AuthenticateResponse_DESCRIPTOR,
+);
+const authEnable = unaryMethod(
   AuthPaths.AuthEnable,
   "write",
   AuthEnableRequest_DESCRIPTOR,
   AuthEnableResponse_DESCRIPTOR,
 );
-const authDisable = /* @__PURE__ */ unaryMethod(
+const authDisable = unaryMethod(
   AuthPaths.AuthDisable,
   "write",
   AuthDisableRequest_DESCRIPTOR,
   AuthDisableResponse_DESCRIPTOR,
 );
-const authStatus = /* @__PURE__ */ unaryMethod(
+const authStatus = unaryMethod(
   AuthPaths.AuthStatus,
   "read",
   AuthStatusRequest_DESCRIPTOR,
   AuthStatusResponse_DESCRIPTOR,
 );
-const userAdd = /* @__PURE__ */ unaryMethod(
+const userAdd = unaryMethod(
   AuthPaths.UserAdd,
   "write",
   AuthUserAddRequest_DESCRIPTOR,
   AuthUserAddResponse_DESCRIPTOR,
 );
-const userGet = /* @__PURE__ */ unaryMethod(
+const userGet = unaryMethod(
   AuthPaths.UserGet,
   "read",
   AuthUserGetRequest_DESCRIPTOR,
   AuthUserGetResponse_DESCRIPTOR,
 );
-const userList = /* @__PURE__ */ unaryMethod(
+const userList = unaryMethod(
   AuthPaths.UserList,
   "read",
   AuthUserListRequest_DESCRIPTOR,
   AuthUserListResponse_DESCRIPTOR,
 );
-const userDelete = /* @__PURE__ */ unaryMethod(
+const userDelete = unaryMethod(
   AuthPaths.UserDelete,
   "write",
   AuthUserDeleteRequest_DESCRIPTOR,
   AuthUserDeleteResponse_DESCRIPTOR,
 );
-const userChangePassword = /* @__PURE__ */ unaryMethod(
+const userChangePassword = unaryMethod(
   AuthPaths.UserChangePassword,
   "write",
   AuthUserChangePasswordRequest_DESCRIPTOR,
   AuthUserChangePasswordResponse_DESCRIPTOR,
 );
-const userGrantRole = /* @__PURE__ */ unaryMethod(
+const userGrantRole = unaryMethod(
   AuthPaths.UserGrantRole,
   "write",
   AuthUserGrantRoleRequest_DESCRIPTOR,
   AuthUserGrantRoleResponse_DESCRIPTOR,
 );
-const userRevokeRole = /* @__PURE__ */ unaryMethod(
+const userRevokeRole = unaryMethod(
   AuthPaths.UserRevokeRole,
   "write",
   AuthUserRevokeRoleRequest_DESCRIPTOR,
   AuthUserRevokeRoleResponse_DESCRIPTOR,
 );
-const roleAdd = /* @__PURE__ */ unaryMethod(
+const roleAdd = unaryMethod(
   AuthPaths.RoleAdd,
   "write",
   AuthRoleAddRequest_DESCRIPTOR,
   AuthRoleAddResponse_DESCRIPTOR,
 );
-const roleGet = /* @__PURE__ */ unaryMethod(
+const roleGet = unaryMethod(
   AuthPaths.RoleGet,
   "read",
   AuthRoleGetRequest_DESCRIPTOR,
   AuthRoleGetResponse_DESCRIPTOR,
 );
-const roleList = /* @__PURE__ */ unaryMethod(
+const roleList = unaryMethod(
   AuthPaths.RoleList,
   "read",
   AuthRoleListRequest_DESCRIPTOR,
   AuthRoleListResponse_DESCRIPTOR,
 );
-const roleDelete = /* @__PURE__ */ unaryMethod(
+const roleDelete = unaryMethod(
   AuthPaths.RoleDelete,
   "write",
   AuthRoleDeleteRequest_DESCRIPTOR,
   AuthRoleDeleteResponse_DESCRIPTOR,
 );
-const roleGrantPermission = /* @__PURE__ */ unaryMethod(
+const roleGrantPermission = unaryMethod(
   AuthPaths.RoleGrantPermission,
   "write",
   AuthRoleGrantPermissionRequest_DESCRIPTOR,
   AuthRoleGrantPermissionResponse_DESCRIPTOR,
 );
-const roleRevokePermission = /* @__PURE__ */ unaryMethod(
+const roleRevokePermission = unaryMethod(
   AuthPaths.RoleRevokePermission,
   "write",
   AuthRoleRevokePermissionRequest_DESCRIPTOR,

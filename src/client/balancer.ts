@@ -5,14 +5,12 @@
 import { offAbort, onAbort } from "../base/on-abort.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import type { Connection } from "../net/grpc/client.ts";
-import type { OpenCall } from "../net/grpc/client-call.ts";
 import {
   CLIENT_IS_CLOSING,
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
 } from "../net/grpc/client-errors.ts";
-import type { RpcError } from "../wire/status.ts";
-import type { MemberChecks } from "./member-checks.ts";
+import { MemberChecks, Route } from "./member-checks.ts";
 
 /** Pause before members are asked for the first time. */
 const CHECK_MS = 300;
@@ -20,28 +18,11 @@ const CHECK_MS = 300;
 /** Calls at a member that the client no longer uses have this long to end. */
 const LEAVE_MS = 10_000;
 
-/** A connection, and what the balancer knows of the member behind it. */
-export class Route {
-  readonly connection: Connection;
-  readonly calls: Set<OpenCall> = new Set();
-  /** Why the member is useless. */
-  fault: RpcError | undefined;
-
-  constructor(connection: Connection) {
-    this.connection = connection;
-  }
-
-  get isReady(): boolean {
-    return this.connection.state === "ready";
-  }
-}
-
 export class Balancer {
   readonly #routes: Route[] = [];
   readonly #clock: Clock;
-  readonly #checksMembers: boolean;
   readonly #waiting = new Set<() => void>();
-  #checks: MemberChecks | undefined;
+  readonly #checks: MemberChecks | undefined;
   #timer: Timer | undefined;
   #turn = 0;
   #opened = false;
@@ -51,7 +32,7 @@ export class Balancer {
 
   constructor(connections: readonly Connection[], clock: Clock, checksMembers: boolean) {
     this.#clock = clock;
-    this.#checksMembers = checksMembers;
+    this.#checks = checksMembers ? new MemberChecks(this.#routes, clock) : undefined;
     this.replace(connections);
   }
 
@@ -140,24 +121,19 @@ export class Balancer {
 
   #take(at: number): Route {
     this.#turn = (at + 1) % this.#routes.length;
-    if (this.#timer === undefined && this.#checksMembers) this.#checkLater(CHECK_MS);
+    if (this.#timer === undefined && this.#checks !== undefined) this.#checkLater(CHECK_MS);
     return this.#routes[at]!;
   }
 
   #checkLater(pauseMs: number): void {
-    this.#timer = this.#clock.after(pauseMs, () => void this.#checkMembers());
+    this.#timer = this.#clock.after(pauseMs, () => this.#checkMembers());
     // The calls keep the process alive, not the question of how their members are.
     this.#timer.unref?.();
   }
 
-  async #checkMembers(): Promise<void> {
-    if (this.#checks === undefined) {
-      // Short programs end before they need this code.
-      const { MemberChecks } = await import("./member-checks.ts");
-      this.#checks = new MemberChecks(this.#routes, this.#clock);
-    }
+  #checkMembers(): void {
     this.#timer = undefined;
-    const pauseMs = this.#isClosed ? undefined : this.#checks.run();
+    const pauseMs = this.#isClosed ? undefined : this.#checks?.run();
     if (pauseMs !== undefined) this.#checkLater(pauseMs);
   }
 

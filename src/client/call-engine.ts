@@ -27,9 +27,10 @@ import {
   Unreachable,
 } from "../net/grpc/client-errors.ts";
 import type { Metadata } from "../net/http2/client/request-encoder.ts";
-import { ActedErrors } from "../wire/acted-errors.ts";
+import { Errors } from "../wire/errors.ts";
 import { Code, isError, RpcError } from "../wire/status.ts";
-import { Balancer, type Route, within } from "./balancer.ts";
+import { Balancer, within } from "./balancer.ts";
+import type { Route } from "./member-checks.ts";
 
 export interface UnaryMethod<Request, Response> {
   readonly path: string;
@@ -123,9 +124,9 @@ export const RENEWALS_MAX = 5;
 
 /** The server's reasons to reject a token. */
 export const TOKEN_ERRORS: readonly RpcError[] = [
-  ActedErrors.InvalidAuthToken,
-  ActedErrors.AuthOldRevision,
-  ActedErrors.UserEmpty,
+  Errors.InvalidAuthToken,
+  Errors.AuthOldRevision,
+  Errors.UserEmpty,
 ];
 
 /** How long a write that may be repeated waits at first for its response, then twice as long. */
@@ -255,7 +256,7 @@ export class CallEngine {
       this.#token = await this.#authenticate!(this);
     } catch (error) {
       // The cluster has authentication disabled: continue without a token.
-      if (!isError(error, ActedErrors.AuthNotEnabled)) throw error;
+      if (!isError(error, Errors.AuthNotEnabled)) throw error;
       this.#token = "";
     }
   }
@@ -346,8 +347,8 @@ export class CallEngine {
    * clients whom their certificate names, and who have no token to renew.
    */
   isRefusal(error: unknown): boolean {
-    if (isError(error, ActedErrors.NotSupportedForLearner)) return this.#balancer.size > 1;
-    return this.#token === "" && isError(error, ActedErrors.AuthOldRevision);
+    if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;
+    return this.#token === "" && isError(error, Errors.AuthOldRevision);
   }
 
   /** Opens a stream. @throws RpcError when no connection is ready before the timeout */

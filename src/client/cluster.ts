@@ -28,31 +28,31 @@ import { ClusterPaths } from "../wire/generated/paths/cluster.ts";
 import type { CallOptions, Calls } from "./call-engine.ts";
 import { unaryMethod } from "./methods.ts";
 
-const memberAdd = /* @__PURE__ */ unaryMethod(
+const memberAdd = unaryMethod(
   ClusterPaths.MemberAdd,
   "write",
   MemberAddRequest_DESCRIPTOR,
   MemberAddResponse_DESCRIPTOR,
 );
-const memberRemove = /* @__PURE__ */ unaryMethod(
+const memberRemove = unaryMethod(
   ClusterPaths.MemberRemove,
   "write",
   MemberRemoveRequest_DESCRIPTOR,
   MemberRemoveResponse_DESCRIPTOR,
 );
-const memberUpdate = /* @__PURE__ */ unaryMethod(
+const memberUpdate = unaryMethod(
   ClusterPaths.MemberUpdate,
   "write",
   MemberUpdateRequest_DESCRIPTOR,
   MemberUpdateResponse_DESCRIPTOR,
 );
-const memberPromote = /* @__PURE__ */ unaryMethod(
+const memberPromote = unaryMethod(
   ClusterPaths.MemberPromote,
   "write",
   MemberPromoteRequest_DESCRIPTOR,
   MemberPromoteResponse_DESCRIPTOR,
 );
-const memberList = /* @__PURE__ */ unaryMethod(
+const memberList = unaryMethod(
   ClusterPaths.MemberList,
   "read",
   MemberListRequest_DESCRIPTOR,

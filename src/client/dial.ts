@@ -4,7 +4,8 @@ import type { Clock } from "../io/io.ts";
 import { type Jitter, systemJitter } from "../io/jitter.ts";
 import { SystemClock } from "../io/system-clock.ts";
 import { type Address, Channel, type ChannelState, type Connection } from "../net/grpc/client.ts";
-import type { ClientTls, TlsDialer } from "../net/grpc/client-tls.ts";
+import type { ClientTls } from "../net/grpc/client-tls.ts";
+import { Auth } from "./auth.ts";
 import { CallEngine, type Failure } from "./call-engine.ts";
 
 export interface ClientOptions {
@@ -46,32 +47,18 @@ export interface ClientOptions {
 
 const DIAL_TIMEOUT_MS = 2_000;
 
-/** Provides the code for TLS, which a bundle contains only if it names this function. */
-export async function loadTls(options: ClientTls): Promise<TlsDialer> {
-  const { TlsDialer } = await import("../net/grpc/client-tls.ts");
-  return new TlsDialer(options);
-}
-
-export type LoadTls = typeof loadTls;
-
-function connectTo(endpoint: Endpoint, options: ClientOptions, load?: LoadTls): Connection {
+function connectTo(endpoint: Endpoint, options: ClientOptions): Connection {
   if (options.connect !== undefined) return options.connect(endpoint);
   const tls =
     endpoint.tls === "never"
       ? undefined
       : (options.tls ?? (endpoint.tls === "always" ? {} : undefined));
-  if (tls === undefined) return new Channel({ ...options, ...endpoint, tls });
-  if (load === undefined)
-    throw new TypeError("TLS needs the option loadTls of quorate-client/core");
-  return new Channel({ ...options, ...endpoint, tls: () => load(tls) });
+  return new Channel({ ...options, ...endpoint, tls });
 }
 
 async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<string> {
-  // Loaded on demand, because few clients authenticate.
-  const { authenticate } = await import("./authenticate.ts");
   const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
-  const response = await caller.unary(
-    authenticate,
+  const response = await new Auth(caller).authenticate(
     { name: options.username ?? "", password: options.password ?? "" },
     // Zero means no timeout. A login can be repeated, but etcd's own clients do not.
     {
@@ -89,16 +76,11 @@ async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<stri
  * Creates the caller; it connects with the first call. @throws RpcError when there are no endpoints
  */
 export function dial(options: ClientOptions): CallEngine {
-  return dialWith(loadTls, options);
-}
-
-/** Creates a caller that may lack TLS. @throws TypeError if an endpoint needs it then */
-export function dialWith(load: LoadTls | undefined, options: ClientOptions): CallEngine {
   // Like etcd's clients, ignore a name without a password and call without a user.
   const hasUser = options.username && options.password;
   const connect = (text: string): Connection => {
     const endpoint = parseEndpoint(text);
-    const connection = connectTo(endpoint, options, load);
+    const connection = connectTo(endpoint, options);
     const { onState } = options;
     connection.onChange(() => onState?.(endpoint, connection.state, connection.lastError));
     return connection;

@@ -8,7 +8,7 @@ export * as messages from "../wire/generated/api-messages.ts";
 export type { Auth } from "./auth.ts";
 export type { CallOptions, MessageStream } from "./call-engine.ts";
 export type { Cluster } from "./cluster.ts";
-export type { BulkOptions } from "./etcd/bulk.ts";
+export type { BulkOptions, GetManyOptions } from "./etcd/bulk.ts";
 export {
   binary,
   type Codec,
@@ -18,10 +18,8 @@ export {
   type SchemaResult,
   utf8,
 } from "./etcd/codec.ts";
-export type { ConnectOptions, EtcdEvents } from "./etcd/connecting.ts";
-export type { CoreStore, ReadOptions } from "./etcd/core-store.ts";
 export type { Emitter } from "./etcd/emitter.ts";
-export { connect, Etcd } from "./etcd/etcd.ts";
+export { type ConnectOptions, connect, Etcd, type EtcdEvents } from "./etcd/etcd.ts";
 export {
   type ClientErrorName,
   EtcdError,
@@ -29,8 +27,7 @@ export {
   type EtcdErrorOptions,
   isEtcdError,
 } from "./etcd/etcd-error.ts";
-export type { Held, HoldOptions, Lead, Lock } from "./etcd/holding.ts";
-export type { Leadership } from "./etcd/leadership.ts";
+export type { Held, Lead, Leadership, Lock } from "./etcd/holding.ts";
 export type { Listing, ListOptions } from "./etcd/listing.ts";
 export type { Mirror, MirrorEvents, MirrorOptions } from "./etcd/mirror.ts";
 export type { RawApi } from "./etcd/raw-api.ts";
@@ -42,15 +39,16 @@ export type {
   LeaseId,
   ManyOptions,
   OnInvalid,
+  ReadOptions,
   RequestOptions,
   StoreOptions,
   WriteOptions,
 } from "./etcd/scope.ts";
-export type { GetManyOptions, Store, UpdateOptions } from "./etcd/store.ts";
+export type { Store } from "./etcd/store.ts";
 export type { Transaction, TransactionOptions } from "./etcd/transaction.ts";
-export type { SharedLease } from "./etcd/ttl.ts";
+export type { HoldOptions, SharedLease } from "./etcd/ttl.ts";
 export type { Change, Watching, WatchOptions } from "./etcd/watching.ts";
-export type { Changes, Pairs, PutOptions } from "./etcd/writes.ts";
+export type { Changes, Pairs, PutOptions, UpdateOptions } from "./etcd/writes.ts";
 export type { Kv } from "./kv.ts";
 export type { Lease } from "./lease.ts";
 export type { Maintenance } from "./maintenance.ts";

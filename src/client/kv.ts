@@ -1,8 +1,17 @@
 // The KV service.
 
 import {
+  type DeleteRangeRequestInit,
+  type DeleteRangeResponse,
+  decodeDeleteRangeResponse,
+  decodePutResponse,
+  decodeRangeResponse,
+  encodeDeleteRangeRequest,
+  encodePutRequest,
   encodeRangeRequest,
   newRangeResponse,
+  type PutRequestInit,
+  type PutResponse,
   type RangeRequestInit,
   type RangeResponse,
 } from "../wire/generated/codecs/rpc-kv.ts";
@@ -21,13 +30,30 @@ import {
   CompactionResponse_DESCRIPTOR,
 } from "../wire/generated/descriptors/rpc-txn.ts";
 import { KVPaths } from "../wire/generated/paths/kv.ts";
-import { BasicKv } from "./basic-kv.ts";
 import type { CallOptions, Calls, StreamMethod, UnaryMethod } from "./call-engine.ts";
 import { serverStream, unaryMethod } from "./methods.ts";
 
 /** Servers accept this many conditions or operations in a transaction by default. */
 export const OPERATIONS_MAX = 128;
 
+const range: UnaryMethod<RangeRequestInit, RangeResponse> = {
+  path: KVPaths.Range,
+  effect: "read",
+  encode: encodeRangeRequest,
+  decode: decodeRangeResponse,
+};
+const put: UnaryMethod<PutRequestInit, PutResponse> = {
+  path: KVPaths.Put,
+  effect: "write",
+  encode: encodePutRequest,
+  decode: decodePutResponse,
+};
+const deleteRange: UnaryMethod<DeleteRangeRequestInit, DeleteRangeResponse> = {
+  path: KVPaths.DeleteRange,
+  effect: "write",
+  encode: encodeDeleteRangeRequest,
+  decode: decodeDeleteRangeResponse,
+};
 const rangeStream: StreamMethod<RangeRequestInit, RangeStreamResponse> = {
   path: KVPaths.RangeStream,
   encode: encodeRangeRequest,
@@ -55,12 +81,29 @@ function isReadOnly(request: TxnRequestInit): boolean {
 }
 
 /** The KV service: reads, writes and transactions. */
-export class Kv extends BasicKv {
+export class Kv {
   readonly #caller: Calls;
 
   constructor(caller: Calls) {
-    super(caller);
     this.#caller = caller;
+  }
+
+  /** Reads a key or a range of keys; see `prefixEnd` for the end of a prefix. */
+  range(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
+    return this.#caller.unary(range, request, options);
+  }
+
+  /** Writes a key. */
+  put(request: PutRequestInit, options?: CallOptions): Promise<PutResponse> {
+    return this.#caller.unary(put, request, options);
+  }
+
+  /** Deletes a key or a range of keys. */
+  deleteRange(
+    request: DeleteRangeRequestInit,
+    options?: CallOptions,
+  ): Promise<DeleteRangeResponse> {
+    return this.#caller.unary(deleteRange, request, options);
   }
 
   /**

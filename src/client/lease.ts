@@ -29,25 +29,25 @@ import { Code, RpcError } from "../wire/status.ts";
 import type { CallOptions, Calls, MessageStream, UnaryMethod } from "./call-engine.ts";
 import { streamMethod, unaryMethod } from "./methods.ts";
 
-const leaseGrant = /* @__PURE__ */ unaryMethod(
+const leaseGrant = unaryMethod(
   LeasePaths.LeaseGrant,
   "write",
   LeaseGrantRequest_DESCRIPTOR,
   LeaseGrantResponse_DESCRIPTOR,
 );
-const leaseRevoke = /* @__PURE__ */ unaryMethod(
+const leaseRevoke = unaryMethod(
   LeasePaths.LeaseRevoke,
   "write",
   LeaseRevokeRequest_DESCRIPTOR,
   LeaseRevokeResponse_DESCRIPTOR,
 );
-const leaseTimeToLive = /* @__PURE__ */ unaryMethod(
+const leaseTimeToLive = unaryMethod(
   LeasePaths.LeaseTimeToLive,
   "read",
   LeaseTimeToLiveRequest_DESCRIPTOR,
   LeaseTimeToLiveResponse_DESCRIPTOR,
 );
-const leaseLeases = /* @__PURE__ */ unaryMethod(
+const leaseLeases = unaryMethod(
   LeasePaths.LeaseLeases,
   "read",
   LeaseLeasesRequest_DESCRIPTOR,

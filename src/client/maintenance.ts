@@ -37,49 +37,49 @@ import { MaintenancePaths } from "../wire/generated/paths/maintenance.ts";
 import type { CallOptions, Calls } from "./call-engine.ts";
 import { serverStream, streamMethod, unaryMethod } from "./methods.ts";
 
-const alarm = /* @__PURE__ */ unaryMethod(
+const alarm = unaryMethod(
   MaintenancePaths.Alarm,
   "write",
   AlarmRequest_DESCRIPTOR,
   AlarmResponse_DESCRIPTOR,
 );
-const status = /* @__PURE__ */ unaryMethod(
+const status = unaryMethod(
   MaintenancePaths.Status,
   "read",
   StatusRequest_DESCRIPTOR,
   StatusResponse_DESCRIPTOR,
 );
-const defragment = /* @__PURE__ */ unaryMethod(
+const defragment = unaryMethod(
   MaintenancePaths.Defragment,
   "write",
   DefragmentRequest_DESCRIPTOR,
   DefragmentResponse_DESCRIPTOR,
 );
-const hash = /* @__PURE__ */ unaryMethod(
+const hash = unaryMethod(
   MaintenancePaths.Hash,
   "read",
   HashRequest_DESCRIPTOR,
   HashResponse_DESCRIPTOR,
 );
-const hashKV = /* @__PURE__ */ unaryMethod(
+const hashKV = unaryMethod(
   MaintenancePaths.HashKV,
   "read",
   HashKVRequest_DESCRIPTOR,
   HashKVResponse_DESCRIPTOR,
 );
-const moveLeader = /* @__PURE__ */ unaryMethod(
+const moveLeader = unaryMethod(
   MaintenancePaths.MoveLeader,
   "write",
   MoveLeaderRequest_DESCRIPTOR,
   MoveLeaderResponse_DESCRIPTOR,
 );
-const downgrade = /* @__PURE__ */ unaryMethod(
+const downgrade = unaryMethod(
   MaintenancePaths.Downgrade,
   "write",
   DowngradeRequest_DESCRIPTOR,
   DowngradeResponse_DESCRIPTOR,
 );
-const snapshot = /* @__PURE__ */ streamMethod(
+const snapshot = streamMethod(
   MaintenancePaths.Snapshot,
   SnapshotRequest_DESCRIPTOR,
   SnapshotResponse_DESCRIPTOR,

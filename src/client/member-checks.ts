@@ -14,12 +14,12 @@
 // then, and other writes fail 0.25 s later.
 
 import type { Clock } from "../io/io.ts";
+import type { Connection } from "../net/grpc/client.ts";
 import type { OpenCall } from "../net/grpc/client-call.ts";
 import { CONTEXT_CANCELED } from "../net/grpc/client-errors.ts";
-import { ActedErrors } from "../wire/acted-errors.ts";
+import { Errors } from "../wire/errors.ts";
 import { HealthPaths } from "../wire/generated/paths/health.ts";
 import { Code, isError, RpcError } from "../wire/status.ts";
-import type { Route } from "./balancer.ts";
 
 /** How often to look for questions that are due or overdue. */
 const LOOK_MS = 100;
@@ -45,6 +45,22 @@ const GRACE_ALONE_MS = 5_000;
 const SILENT = new RpcError(Code.Unavailable, "the member does not respond");
 const RETIRED = new RpcError(Code.Unavailable, "the server is going away");
 const LEADER_REQUIRED = { hasleader: "true" };
+
+/** A connection, and what the balancer knows of the member behind it. */
+export class Route {
+  readonly connection: Connection;
+  readonly calls: Set<OpenCall> = new Set();
+  /** Why the member is useless. */
+  fault: RpcError | undefined;
+
+  constructor(connection: Connection) {
+    this.connection = connection;
+  }
+
+  get isReady(): boolean {
+    return this.connection.state === "ready";
+  }
+}
 
 /** What is known of the member behind a connection. */
 class Health {
@@ -141,7 +157,7 @@ export class MemberChecks {
       // The connection is lost, or the client is idle: this says nothing about the member.
       if (error === CONTEXT_CANCELED || !route.isReady) return;
       // Any other error is a response, too.
-      if (error === SILENT || isError(error, ActedErrors.NoLeader)) fault = error as RpcError;
+      if (error === SILENT || isError(error, Errors.NoLeader)) fault = error as RpcError;
     }
     const nowMs = this.#clock.monotonicMs();
     health.judgedMs = nowMs;

@@ -1,5 +1,5 @@
-// Defines the calls that are rare: their messages are encoded and decoded by their descriptors,
-// which takes a tenth of the code in a bundle.
+// Defines the methods that are not on a hot path. Their messages are encoded and decoded through
+// their descriptors instead of generated code.
 
 import type { MessageDescriptor } from "../wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../wire/protobuf/message-codec.ts";

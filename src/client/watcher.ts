@@ -9,7 +9,7 @@
 //     └──────────────── after a pause ◄──────────────────┘        canceled: the end
 
 import { offAbort, onAbort } from "../base/on-abort.ts";
-import { ActedErrors } from "../wire/acted-errors.ts";
+import { Errors } from "../wire/errors.ts";
 import type { Event } from "../wire/generated/codecs/kv.ts";
 import {
   decodeWatchResponse,
@@ -27,6 +27,7 @@ import {
   type StreamMethod,
   TOKEN_ERRORS,
 } from "./call-engine.ts";
+import { errorText } from "./error-text.ts";
 
 export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
   path: WatchPaths.Watch,
@@ -47,11 +48,6 @@ const REFUSALS_MAX = 5;
 /** Pause before a lost stream is reopened. */
 const REOPEN_MS = 100;
 
-/** Loads what a watcher needs when it fails. */
-export function loadErrorText(): Promise<typeof import("./error-text.ts")> {
-  return import("./error-text.ts");
-}
-
 type Stream = MessageStream<WatchRequestInit, WatchResponse>;
 
 /** Returns the token error behind a cancellation, if it is one. */
@@ -64,7 +60,7 @@ function tokenErrorOf(reason: string): RpcError | undefined {
  */
 function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
   if (!(error instanceof RpcError)) return false;
-  if (isError(error, ActedErrors.NoLeader)) return requireLeader !== true;
+  if (isError(error, Errors.NoLeader)) return requireLeader !== true;
   // Without a deadline of its own, a watcher can only have waited too long for a login.
   if (error.code === Code.DeadlineExceeded) return timeoutMs === undefined;
   return error.code === Code.Unavailable || error.code === Code.Internal;
@@ -235,9 +231,8 @@ export class Watcher {
     return false;
   }
 
-  async #fail(error: unknown): Promise<WatchResponse> {
+  #fail(error: unknown): WatchResponse {
     this.close();
-    const { errorText } = await loadErrorText();
     const response = newWatchResponse();
     response.canceled = true;
     response.cancelReason = errorText(error);

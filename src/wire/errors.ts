@@ -1,7 +1,6 @@
 // The 63 errors that clients recognise by their exact text. Compare them by identity. The key is
 // etcd's name without `Err`.
 
-import { type ActedErrorName, ActedErrors } from "./acted-errors.ts";
 import { Code, RpcError } from "./status.ts";
 
 const CANCELED = {
@@ -18,6 +17,7 @@ const DEADLINE_EXCEEDED = {
 } as const;
 
 const FAILED_PRECONDITION = {
+  AuthNotEnabled: "authentication is not enabled",
   BadLeaderTransferee: "bad leader transferee",
   ClusterIDMismatch: "cluster ID mismatch",
   ClusterVersionUnavailable: "cluster version not found during downgrade",
@@ -30,6 +30,7 @@ const FAILED_PRECONDITION = {
   NoInflightDowngrade: "no inflight downgrade job",
   NotCapable: "not capable",
   NotLeader: "not leader",
+  NotSupportedForLearner: "rpc not supported for learner",
   PeerURLExist: "Peer URLs already exists",
   PermissionNotGranted: "permission is not granted to the role",
   RoleAlreadyExist: "role name already exists",
@@ -44,6 +45,7 @@ const FAILED_PRECONDITION = {
 
 const INVALID_ARGUMENT = {
   AuthFailed: "authentication failed, invalid user ID or password",
+  AuthOldRevision: "revision of auth store is old",
   DuplicateKey: "duplicate key given in txn request",
   EmptyKey: "key is not provided",
   InvalidAuthMgmt: "invalid auth management",
@@ -57,6 +59,7 @@ const INVALID_ARGUMENT = {
   RequestTooLarge: "request is too large",
   RoleEmpty: "role name is empty",
   TooManyOps: "too many operations in txn request",
+  UserEmpty: "user name is empty",
   ValueProvided: "value is provided",
   WrongDowngradeVersionFormat: "wrong downgrade target version format",
 } as const;
@@ -72,13 +75,22 @@ const OUT_OF_RANGE = {
   LeaseTTLTooLarge: "too large lease TTL",
 } as const;
 
+const PERMISSION_DENIED = {
+  PermissionDenied: "permission denied",
+} as const;
+
 const RESOURCE_EXHAUSTED = {
   NoSpace: "mvcc: database space exceeded",
   RequestTooManyRequests: "too many requests",
 } as const;
 
+const UNAUTHENTICATED = {
+  InvalidAuthToken: "invalid auth token",
+} as const;
+
 const UNAVAILABLE = {
   LeaderChanged: "leader changed",
+  NoLeader: "no leader",
   Stopped: "server stopped",
   Timeout: "request timed out",
   TimeoutDueToConnectionLost: "request timed out, possibly due to connection lost",
@@ -88,7 +100,6 @@ const UNAVAILABLE = {
 } as const;
 
 export type ErrorName =
-  | ActedErrorName
   | keyof typeof CANCELED
   | keyof typeof DATA_LOSS
   | keyof typeof DEADLINE_EXCEEDED
@@ -96,11 +107,12 @@ export type ErrorName =
   | keyof typeof INVALID_ARGUMENT
   | keyof typeof NOT_FOUND
   | keyof typeof OUT_OF_RANGE
+  | keyof typeof PERMISSION_DENIED
   | keyof typeof RESOURCE_EXHAUSTED
+  | keyof typeof UNAUTHENTICATED
   | keyof typeof UNAVAILABLE;
 
 export const Errors: Readonly<Record<ErrorName, RpcError>> = {
-  ...ActedErrors,
   ...make(Code.Canceled, CANCELED),
   ...make(Code.DataLoss, DATA_LOSS),
   ...make(Code.DeadlineExceeded, DEADLINE_EXCEEDED),
@@ -108,7 +120,9 @@ export const Errors: Readonly<Record<ErrorName, RpcError>> = {
   ...make(Code.InvalidArgument, INVALID_ARGUMENT),
   ...make(Code.NotFound, NOT_FOUND),
   ...make(Code.OutOfRange, OUT_OF_RANGE),
+  ...make(Code.PermissionDenied, PERMISSION_DENIED),
   ...make(Code.ResourceExhausted, RESOURCE_EXHAUSTED),
+  ...make(Code.Unauthenticated, UNAUTHENTICATED),
   ...make(Code.Unavailable, UNAVAILABLE),
 };
 

@@ -3,7 +3,6 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { BasicKv } from "../../src/client/basic-kv.ts";
 import {
   type InvalidEntry,
   isEtcdError,
@@ -12,6 +11,7 @@ import {
   type Store,
   type WatchOptions,
 } from "../../src/client/index.ts";
+import { Kv } from "../../src/client/kv.ts";
 import { until } from "../until.ts";
 import { useMember } from "./one-member.ts";
 
@@ -389,12 +389,12 @@ test("an update is not lost while its key is being registered again", async () =
   await using registration = await app.register("a", "old");
   const id = BigInt(`0x${registration.lease}`);
   // The client has a new lease, and sends the old value with it.
-  const { put } = BasicKv.prototype;
+  const { put } = Kv.prototype;
   let updated: Promise<void> | undefined;
   const spy = mock.method(
-    BasicKv.prototype,
+    Kv.prototype,
     "put",
-    function (this: BasicKv, ...args: Parameters<typeof put>) {
+    function (this: Kv, ...args: Parameters<typeof put>) {
       if (args[0].lease !== id) updated ??= registration.update("new");
       return put.apply(this, args);
     },

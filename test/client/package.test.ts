@@ -16,7 +16,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import WebSocket from "ws";
-import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
+import { MemberProcess } from "../compat/member-process.ts";
 import { freePorts } from "../ports.ts";
 import { findRoot } from "../tidy/source-file.ts";
 
@@ -81,29 +81,6 @@ test("the client's package is small, complete and has no dependencies", () => {
     }`;
   const { stdout, stderr } = run(join("alone", "program.mjs"), text);
   assert.equal(stdout, "EtcdError\nEtcdError\n", stderr);
-});
-
-test("a client needs none of its files later", async (t) => {
-  const member = await MemberProcess.start(OUR_ETCD, join(project, "data"), await freePorts());
-  t.after(() => member.stop());
-  // If the parts are not loaded yet, the files come back for another try.
-  const text = `import { renameSync } from "node:fs";
-    import { setTimeout as sleep } from "node:timers/promises";
-    import { connect } from "quorate-client";
-    const parts = "node_modules/quorate-client/dist/parts";
-    const etcd = await connect("${member.endpoint}");
-    for (let code; code !== "FutureRev"; ) {
-      await sleep(1_500);
-      renameSync(parts, "away");
-      code = await etcd.get("a", { revision: 1e9 }).catch((error) => error.code);
-      if (code === "FutureRev") console.log(await etcd.create("a", "1"));
-      renameSync("away", parts);
-    }
-    await etcd.close();`;
-  writeFileSync(join(project, "alone", "later.mjs"), text);
-  const options = { cwd: join(project, "alone"), encoding: "utf8", timeout: 60_000 } as const;
-  const { stdout, stderr } = spawnSync(process.execPath, ["later.mjs"], options);
-  assert.equal(stdout, "true\n", stderr);
 });
 
 test("the manual's test file passes, as a module and as CommonJS", () => {

@@ -3,8 +3,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Auth } from "../../src/client/auth.ts";
-import { Cluster } from "../../src/client/cluster.ts";
 import {
   binary,
   connect,
@@ -17,10 +15,6 @@ import {
   type SchemaResult,
   type Store,
 } from "../../src/client/index.ts";
-import { Kv } from "../../src/client/kv.ts";
-import { Lease } from "../../src/client/lease.ts";
-import { Maintenance } from "../../src/client/maintenance.ts";
-import { Watch } from "../../src/client/watch.ts";
 import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./one-member.ts";
 
@@ -61,20 +55,6 @@ test("puts and deletes reach the server in the order of the calls", async () => 
   assert.equal(await app.get("a"), "2");
   await Promise.all([app.deleteAll(""), app.put("b", "3")]);
   assert.deepEqual(await app.getMany(["a", "b"]), [undefined, "3"]);
-});
-
-test("METHODS in raw-api.ts has all methods of the services", () => {
-  const { kv, watch, lease, cluster, maintenance, auth } = member.etcd.raw;
-  const services = { Kv, Watch, Lease, Cluster, Maintenance, Auth };
-  const found = { Kv: kv, Watch: watch, Lease: lease, Cluster: cluster, Maintenance: maintenance };
-  for (const [name, { prototype }] of Object.entries(services)) {
-    const names = new Set<string>();
-    for (let level = prototype; level !== Object.prototype; level = Object.getPrototypeOf(level)) {
-      for (const method of Object.getOwnPropertyNames(level)) names.add(method);
-    }
-    names.delete("constructor");
-    assert.deepEqual(Object.keys({ Auth: auth, ...found }[name]!).sort(), [...names].sort(), name);
-  }
 });
 
 test("a request of the raw API may be left out if all of its fields are optional", async () => {

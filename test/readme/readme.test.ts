@@ -33,7 +33,7 @@ test("the example in the README runs", () => {
 });
 
 test("every entry of the packages has its file and its types", () => {
-  const entries = { ".": [".", "./embed", "./testing"], "packages/client": [".", "./core"] };
+  const entries = { ".": [".", "./embed", "./testing"], "packages/client": ["."] };
   for (const [folder, expected] of Object.entries(entries)) {
     const text = readFileSync(join(findRoot(), folder, "package.json"), "utf8");
     const { exports } = JSON.parse(text) as { exports: Record<string, unknown> };

@@ -52,7 +52,6 @@ test("a method of the store can be replaced", async () => {
 /** Fails to compile if one of the types is `any`, or if a store cannot be faked. */
 const TYPES = `
 import { connect, json, type Store } from "quorate-client";
-import { connect as connectCore, type CoreStore, loadTls } from "quorate-client/core";
 import { connect as connectToo } from "quorate";
 import { startEtcd } from "quorate/embed";
 import { useEtcd } from "quorate/testing";
@@ -72,10 +71,6 @@ export async function all(): Promise<void> {
   check((await etcd.typed("dates/", json(text)).get("a"))?.getTime());
   for (const pair of await same.mirror("a")) check(pair);
   check(await etcd.raw.kv.range({ key: new Uint8Array() }));
-  const core = await connectCore("localhost:2379", { loadTls });
-  for await (const change of core.watch("a")) check(change);
-  check<CoreStore>(same);
-  check<"lock" extends keyof typeof core ? never : string>("the small entry has no locks");
   check(await startEtcd());
   check(useEtcd());
 }
@@ -85,16 +80,13 @@ export const whole = (methods: Pick<Store, keyof Store>): Store => methods;
 
 const PROGRAM = `
 import { connect, json } from "quorate-client";
-import { connect as connectCore } from "quorate-client/core";
 import { startEtcd } from "quorate/embed";
 const cluster = await startEtcd({ memory: true });
 const etcd = await connect(cluster.endpoints);
 const users = etcd.typed("users/", json());
 await users.put("1", { logins: 0 });
 await users.update("1", ({ logins }) => ({ logins: logins + 1 }));
-const core = await connectCore(cluster.endpoints);
-const value = await etcd.lock("name", () => core.get("users/1"));
-core.close();
+const value = await etcd.lock("name", () => etcd.get("users/1"));
 etcd.close();
 await cluster.stop();
 if (value !== '{"logins":1}') throw new Error(value);

@@ -94,12 +94,9 @@ function callAround(code: string, position: number): string {
   return "";
 }
 
-/**
- * The only files that may re-export names: the exports of `package.json`, generated ones, and the
- * module that gathers what the client loads later.
- */
+/** The only files that may re-export names: the exports of `package.json`, and generated ones. */
 const FRONT_DOORS = [
-  ...["src/client/index.ts", "src/client/core.ts", "src/client/etcd/rare.ts"],
+  "src/client/index.ts",
   ...["client", "index", "program"].map((name) => `src/cmd/embed/${name}.ts`),
 ];
 

@@ -4,10 +4,19 @@
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";
-import { Kv, OPERATIONS_MAX } from "../kv.ts";
-import { anySignal, type Key, type Scope, type WriteOptions } from "./scope.ts";
-import type { GetManyOptions } from "./store.ts";
+import { OPERATIONS_MAX } from "../kv.ts";
+import {
+  anySignal,
+  type Key,
+  type ManyOptions,
+  type ReadOptions,
+  type Scope,
+  type WriteOptions,
+} from "./scope.ts";
 import { type Pairs, pairsOf, Writes } from "./writes.ts";
+
+/** A value that is left out as invalid is undefined, like that of a missing key. */
+export interface GetManyOptions extends ReadOptions, ManyOptions {}
 
 export interface BulkOptions extends WriteOptions {
   /** How many transactions may run concurrently. Default: 4. */
@@ -123,7 +132,7 @@ export async function getMany<Value>(
   keys: readonly Key[],
   options?: GetManyOptions,
 ): Promise<readonly (Value | undefined)[]> {
-  const kv = new Kv(scope.options.caller);
+  const { kv } = scope;
   const values: (Value | undefined)[] = [];
   let { revision = 0, serializable = false } = options ?? {};
   while (values.length < keys.length) {

@@ -1,23 +1,44 @@
 // The client: its connections and their events, the store of all keys, and the raw API.
 
+import type { Logger } from "../../base/log.ts";
+import type { ClientTls } from "../../net/grpc/client-tls.ts";
+import { Errors } from "../../wire/errors.ts";
+import { isError } from "../../wire/status.ts";
 import type { CallEngine } from "../call-engine.ts";
-import { loadTls } from "../dial.ts";
-import { loadErrorText } from "../watcher.ts";
-import {
-  type ConnectOptions,
-  type EtcdEvents,
-  readyOrClosed,
-  rootScope,
-  untilReady,
-} from "./connecting.ts";
+import { dial } from "../dial.ts";
+import { Kv } from "../kv.ts";
+import { utf8 } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
-import { loadRare } from "./load-rare.ts";
+import { EtcdError } from "./etcd-error.ts";
+import { explainConnect } from "./explain.ts";
 import { type RawApi, rawApi } from "./raw-api.ts";
-import { loadExplain } from "./scope.ts";
+import { anySignal, type RequestOptions, Scope, TIMEOUT_MS } from "./scope.ts";
 import { Store } from "./store.ts";
 
-/** Programs that end earlier do not need the parts that load on demand. */
-const LOAD_MS = 1_000;
+/** The events of a client: see `Etcd.on`. */
+export interface EtcdEvents {
+  /** The client has connected to a member. */
+  readonly connected: { readonly endpoint: string };
+  /** The client has lost the connection to a member; it reconnects automatically. */
+  readonly disconnected: { readonly endpoint: string; readonly reason: string };
+  /** A registration has lost its lease; the client registers the key again. */
+  readonly leaseLost: { readonly key: string; readonly lease: string };
+}
+
+export interface ConnectOptions extends RequestOptions, ClientTls {
+  /** The user, for clusters with authentication. */
+  readonly username?: string | undefined;
+  /** The user's password; the client fetches and renews the token. */
+  readonly password?: string | undefined;
+  /** A token instead of name and password, such as a JWT. */
+  readonly token?: string | undefined;
+  /** How long to wait for a reachable member. Default: 5 seconds. */
+  readonly connectTimeoutMs?: number | undefined;
+  /** Receives a line for each attempt to make a request that has failed. */
+  readonly log?: Logger | undefined;
+}
+
+const CONNECT_TIMEOUT_MS = 5_000;
 
 /**
  * Connects to a cluster through one or more members: `host:port`, `https://host:port` or
@@ -32,7 +53,14 @@ export async function connect(
   endpoints: string | readonly string[],
   options?: ConnectOptions,
 ): Promise<Etcd> {
-  return await readyOrClosed(new Etcd(endpoints, options));
+  const etcd = new Etcd(endpoints, options);
+  try {
+    await etcd.ready();
+    return etcd;
+  } catch (error) {
+    void etcd.close();
+    throw error;
+  }
 }
 
 /** A client, and the store of all keys. */
@@ -53,17 +81,14 @@ export class Etcd extends Store<string, string | Uint8Array> {
    */
   constructor(endpoints: string | readonly string[], options: ConnectOptions = {}) {
     const events = new Emitter<EtcdEvents>();
-    const scope = rootScope(endpoints, options, events, loadTls);
-    super(scope);
-    const { caller } = scope.options;
+    const caller = makeCaller(endpoints, options, events);
+    const { timeoutMs, signal } = options;
+    const onLeaseLost = (event: EtcdEvents["leaseLost"]): void => events.emit("leaseLost", event);
+    const defaults = { timeoutMs, signal };
+    super(new Scope({ caller, prefix: "", codec: utf8, defaults, onLeaseLost }));
     this.#options = options;
     this.#caller = caller;
     this.#events = events;
-    // An update may replace the files of a program that runs: then nothing could be loaded later.
-    const load = async (): Promise<void> => {
-      await Promise.allSettled([loadRare(), loadExplain(), loadErrorText()]);
-    };
-    caller.clock.after(LOAD_MS, () => void load()).unref?.();
   }
 
   /** The services of etcd's own API. */
@@ -73,8 +98,18 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 
   /** Resolves when a member has answered. @throws EtcdError as `connect` does */
-  ready(): Promise<void> {
-    return untilReady(this.#caller, this.#options);
+  async ready(): Promise<void> {
+    const { signal, connectTimeoutMs = CONNECT_TIMEOUT_MS } = this.#options;
+    try {
+      // Any response of the KV service, even an error, proves that the server is etcd.
+      const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
+      const within = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
+      await new Kv(this.#caller).range(request, { connectTimeoutMs, signal: within });
+    } catch (thrown) {
+      if (isError(thrown, Errors.PermissionDenied)) return;
+      signal?.throwIfAborted();
+      throw explainConnect(thrown, this.#caller.endpoints);
+    }
   }
 
   /** Adds a listener; returns a function that removes it. */
@@ -127,4 +162,52 @@ export class Etcd extends Store<string, string | Uint8Array> {
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
+}
+
+/**
+ * Returns the engine of a client; it connects with its first call. @throws EtcdError | TypeError
+ */
+function makeCaller(
+  endpoints: string | readonly string[],
+  options: ConnectOptions,
+  events: Emitter<EtcdEvents>,
+): CallEngine {
+  const connected = new Set<string>();
+  const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
+  if (!Array.isArray(list) || list.some((one) => typeof one !== "string")) {
+    throw new TypeError('connect needs an endpoint, such as "localhost:2379", or an array of them');
+  }
+  const { username, password, token, log } = options;
+  const connectTimeoutMs = options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS;
+  if (list.length === 0) throw new EtcdError("Unavailable", "connect needs an endpoint");
+  if (username && !password) {
+    throw new EtcdError("InvalidArgument", "connect has a username, but no password");
+  }
+  return dial({
+    endpoints: list,
+    tls: tlsOf(options),
+    username,
+    password,
+    token,
+    connectTimeoutMs,
+    checksMembers: true,
+    // A login may have to wait for a member, and then for an election like every other call.
+    dialTimeoutMs: connectTimeoutMs + TIMEOUT_MS,
+    onFailure: ({ method, attempt, error }) =>
+      log?.warn("a request has failed", { method, attempt, error: error.message }),
+    onState: ({ text }, state, reason) => {
+      if (state === "ready") {
+        connected.add(text);
+        events.emit("connected", { endpoint: text });
+      } else if (state === "failed" && connected.delete(text))
+        events.emit("disconnected", { endpoint: text, reason });
+    },
+  });
+}
+
+const TLS_OPTIONS = ["ca", "cert", "key", "servername", "rejectUnauthorized"] as const;
+
+/** Returns the options if they say something about TLS. */
+function tlsOf(options: ClientTls): ClientTls | undefined {
+  return TLS_OPTIONS.some((name) => options[name] !== undefined) ? options : undefined;
 }

@@ -1,5 +1,4 @@
-// Turns the errors of failed calls into EtcdErrors. It is loaded with the first failure, because
-// the texts of all errors are large.
+// Converts the errors of failed calls to EtcdErrors.
 
 import { CLIENT_IS_CLOSING, Unreachable } from "../../net/grpc/client-errors.ts";
 import { type ErrorName, Errors } from "../../wire/errors.ts";
@@ -7,7 +6,6 @@ import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
 import { isError, RpcError } from "../../wire/status.ts";
 import { codeName } from "../../wire/status-text.ts";
 import { EtcdError, type EtcdErrorCode } from "./etcd-error.ts";
-import type { Scope } from "./scope.ts";
 
 const nameOfMessage = new Map<string, ErrorName>(
   Object.entries(Errors).map(([name, error]) => [error.message, name as ErrorName]),
@@ -21,34 +19,6 @@ const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   // It may be the last error of a write that was sent several times.
   "NoLeader",
 ]);
-
-/** Under load, followers are some milliseconds behind the leader. */
-const LAG_MS = 100;
-const LAGGING_MAX = 10;
-
-/**
- * Handles the error of a call. A read at a revision that another member has reported fails if the
- * member that answers has not applied it yet: it is repeated. All other errors are thrown.
- */
-export async function recover<Result>(
-  scope: Pick<Scope<never, never>, "pause">,
-  first: unknown,
-  run: () => Promise<Result>,
-  operation: string,
-  effect: "read" | "write",
-): Promise<Result> {
-  let thrown = first;
-  for (let attempt = 1; attempt < LAGGING_MAX; attempt++) {
-    if (effect === "write" || !isError(thrown, Errors.FutureRev)) break;
-    await scope.pause(LAG_MS);
-    try {
-      return await run();
-    } catch (again) {
-      thrown = again;
-    }
-  }
-  throw explain(thrown, operation, effect);
-}
 
 /**
  * Wraps the error of a failed call. `operation` precedes the server's text: `put "a": etcdserver:

@@ -19,20 +19,10 @@ import { Session } from "../session.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import { anySignal, type ManyOptions, type RequestOptions, Scope, show } from "./scope.ts";
 import type { Store } from "./store.ts";
-import { giveBack, wholeSeconds } from "./ttl.ts";
+import { giveBack, type HoldOptions, wholeSeconds } from "./ttl.ts";
 
 /** Creates a store. Passed as a parameter, because importing the store here would be circular. */
-export type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
-
-/** Options of locks, elections and leases. */
-export interface HoldOptions {
-  /** How long other clients wait after this process dies. Default: 15 seconds. */
-  readonly ttlSeconds?: number | undefined;
-  /** Stops waiting; the call then throws the signal's reason. */
-  readonly signal?: AbortSignal | undefined;
-  /** How long to wait. Default: until it is this client's turn, also through outages. */
-  readonly timeoutMs?: number | undefined;
-}
+type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
 /** Long enough to survive a leader change in the cluster, short enough for the waiting clients. */
 const HOLD_TTL_SECONDS = 15;
@@ -170,70 +160,96 @@ export class Lead<Value = string, Input = Value> extends Held<Value, Input> {
   }
 }
 
-/** See `Leadership.lead`. */
-export async function lead<Value, Input, Result>(
-  scope: Scope<Value, Input>,
-  name: string,
-  makeStore: MakeStore<Value, Input>,
-  value: Input,
-  run: (lead: Lead<Value, Input>) => Promise<Result> | Result,
-  options: HoldOptions,
-): Promise<Result> {
-  const turn = await waitForTurn(scope, "lead", name, scope.encode(name, value), options);
-  return new Lead(scope, makeStore, turn, name).use(run);
-}
+/**
+ * An election: see `Store.election`.
+ *
+ * @example
+ * const scheduler = etcd.election("scheduler");
+ * await scheduler.lead("host-1", async ({ signal }) => {
+ *   while (!signal.aborted) await scheduleOnce();
+ * });
+ */
+export class Leadership<Value = string, Input = Value> {
+  readonly #scope: Scope<Value, Input>;
+  readonly #name: string;
+  readonly #makeStore: MakeStore<Value, Input>;
 
-/** See `Leadership.leader`. */
-export async function leader<Value>(
-  scope: Scope<Value, never>,
-  name: string,
-  options: RequestOptions | undefined,
-): Promise<Value | undefined> {
-  const { caller, prefix } = scope.options;
-  const found = await scope.call("leader", name, "read", options, (call) =>
-    firstInQueue({ caller }, prefix + name, call),
-  );
-  return found === undefined ? undefined : scope.decode(found.key, found.value, found.modRevision);
-}
+  constructor(scope: Scope<Value, Input>, name: string, makeStore: MakeStore<Value, Input>) {
+    this.#scope = scope;
+    this.#name = name;
+    this.#makeStore = makeStore;
+  }
 
-/** See `Leadership.observe`. */
-export async function* observe<Value>(
-  scope: Scope<Value, never>,
-  name: string,
-  options: (RequestOptions & ManyOptions) | undefined,
-): AsyncGenerator<Value, void, undefined> {
-  const { caller, prefix } = scope.options;
-  const signal = anySignal(options?.signal, scope.options.defaults.signal);
-  const begin = () => observeElection({ caller }, prefix + name, { ...PATIENT, signal });
-  let leaders = begin();
-  try {
-    for (;;) {
-      let next: IteratorResult<First, void>;
-      try {
-        next = await scope.call("observe", name, "read", options, () => leaders.next());
-      } catch (error) {
-        if (!isOutage(error)) throw error;
-        await scope.pause(RETRY_MS);
-        leaders = begin();
-        continue;
+  /**
+   * Waits until this process is elected, runs the function while it leads, and resigns when the
+   * function returns. @throws EtcdError
+   */
+  async lead<Result>(
+    value: Input,
+    run: (lead: Lead<Value, Input>) => Promise<Result> | Result,
+    options: HoldOptions = {},
+  ): Promise<Result> {
+    const scope = this.#scope;
+    const name = this.#name;
+    const turn = await waitForTurn(scope, "lead", name, scope.encode(name, value), options);
+    return new Lead(scope, this.#makeStore, turn, name).use(run);
+  }
+
+  /**
+   * Returns the value that the leader proclaims, or undefined if there is no leader. @throws
+   * EtcdError
+   */
+  async leader(options?: RequestOptions): Promise<Value | undefined> {
+    const scope = this.#scope;
+    const name = this.#name;
+    const { caller, prefix } = scope.options;
+    const found = await scope.call("leader", name, "read", options, (call) =>
+      firstInQueue({ caller }, prefix + name, call),
+    );
+    return found === undefined
+      ? undefined
+      : scope.decode(found.key, found.value, found.modRevision);
+  }
+
+  /**
+   * Yields each value that a leader proclaims, beginning with the current one. @throws EtcdError
+   */
+  async *observe(options?: RequestOptions & ManyOptions): AsyncGenerator<Value, void, undefined> {
+    const scope = this.#scope;
+    const name = this.#name;
+    const { caller, prefix } = scope.options;
+    const signal = anySignal(options?.signal, scope.options.defaults.signal);
+    const begin = () => observeElection({ caller }, prefix + name, { ...PATIENT, signal });
+    let leaders = begin();
+    try {
+      for (;;) {
+        let next: IteratorResult<First, void>;
+        try {
+          next = await scope.call("observe", name, "read", options, () => leaders.next());
+        } catch (error) {
+          if (!isOutage(error)) throw error;
+          await scope.pause(RETRY_MS);
+          leaders = begin();
+          continue;
+        }
+        if (next.done === true) {
+          signal?.throwIfAborted();
+          return;
+        }
+        const { kv } = next.value;
+        let value: Value;
+        try {
+          value = scope.decode(kv.key, kv.value, kv.modRevision);
+        } catch (error) {
+          scope.tolerate(error, kv, options);
+          continue;
+        }
+        yield value;
       }
-      if (next.done === true) {
-        signal?.throwIfAborted();
-        return;
-      }
-      const { kv } = next.value;
-      let value: Value;
-      try {
-        value = scope.decode(kv.key, kv.value, kv.modRevision);
-      } catch (error) {
-        scope.tolerate(error, kv, options);
-        continue;
-      }
-      yield value;
+    } finally {
+      // Its watch would keep the process alive.
+      await leaders.return();
     }
-  } finally {
-    // Its watch would keep the process alive.
-    await leaders.return();
   }
 }
 

@@ -11,8 +11,7 @@
 import type { Codec } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import type { ListOptions } from "./listing.ts";
-import { pagesOf } from "./pages.ts";
+import { type ListOptions, pagesOf } from "./listing.ts";
 import {
   anySignal,
   type InvalidEntry,

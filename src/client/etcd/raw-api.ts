@@ -1,15 +1,16 @@
-// `etcd.raw`: the services of etcd's own API. The code of the rarer ones is loaded with their first
-// call, so here are only the names of their methods.
+// `etcd.raw`: the services of etcd's own API. Their calls throw EtcdErrors, and JSON.stringify
+// accepts their responses although they contain 64-bit integers.
 
-import type { Auth } from "../auth.ts";
-import type { CallEngine, CallOptions } from "../call-engine.ts";
-import type { Cluster } from "../cluster.ts";
-import type { Kv } from "../kv.ts";
-import type { Lease } from "../lease.ts";
-import type { Maintenance } from "../maintenance.ts";
-import type { Watch } from "../watch.ts";
+import { Auth } from "../auth.ts";
+import type { CallEngine, CallOptions, Calls, MessageStream } from "../call-engine.ts";
+import { Cluster } from "../cluster.ts";
+import { Kv } from "../kv.ts";
+import { Lease } from "../lease.ts";
+import { Maintenance } from "../maintenance.ts";
+import { Watch } from "../watch.ts";
 import { type WatchCreate, Watcher } from "../watcher.ts";
-import { loadRare } from "./load-rare.ts";
+import type { EtcdError } from "./etcd-error.ts";
+import { explain } from "./explain.ts";
 
 /**
  * The services of etcd's own API. Requests and responses are protocol messages with byte fields.
@@ -34,45 +35,82 @@ export interface RawApi {
   watcher(create: WatchCreate, options?: CallOptions): Watcher;
 }
 
-type AnyMethod = (...args: never[]) => unknown;
-
-/** The methods of each service; a star marks those that return an iterator. */
-const METHODS = {
-  Kv: "range *rangeStream rangeStreamed put deleteRange txn compact",
-  Watch: "watch",
-  Lease: "leaseGrant leaseRevoke leaseTimeToLive leaseLeases leaseKeepAlive leaseKeepAliveOnce",
-  Cluster: "memberAdd memberRemove memberUpdate memberPromote memberList",
-  Maintenance: "alarm status defragment hash hashKV *snapshot moveLeader downgrade",
-  Auth:
-    "authEnable authDisable authStatus authenticate userAdd userGet userList userDelete " +
-    "userChangePassword userGrantRole userRevokeRole roleAdd roleGet roleList roleDelete " +
-    "roleGrantPermission roleRevokePermission",
-};
-
 export function rawApi(caller: CallEngine): RawApi {
-  const service = <Service>(name: keyof typeof METHODS): Service => {
-    const call = async (method: string, args: never[]): Promise<unknown> => {
-      const rare = await loadRare();
-      const loaded = new rare[name](rare.rawCalls(caller)) as unknown as Record<string, AnyMethod>;
-      return loaded[method]!(...args);
-    };
-    const methods = METHODS[name].split(" ").map((method) => {
-      if (!method.startsWith("*")) return [method, (...args: never[]) => call(method, args)];
-      const iterator = method.slice(1);
-      const iterate = async function* (...args: never[]): AsyncGenerator<unknown> {
-        yield* (await call(iterator, args)) as AsyncIterable<unknown>;
-      };
-      return [iterator, iterate];
-    });
-    return Object.fromEntries(methods);
-  };
+  const calls = rawCalls(caller);
   return {
-    kv: service("Kv"),
-    watch: service("Watch"),
-    lease: service("Lease"),
-    cluster: service("Cluster"),
-    maintenance: service("Maintenance"),
-    auth: service("Auth"),
+    kv: new Kv(calls),
+    watch: new Watch(calls),
+    lease: new Lease(calls),
+    cluster: new Cluster(calls),
+    maintenance: new Maintenance(calls),
+    auth: new Auth(calls),
     watcher: (create, options) => new Watcher(caller, create, options),
   };
+}
+
+function rawCalls(caller: CallEngine): Calls {
+  return {
+    async unary(method, request, options) {
+      try {
+        return printable(await caller.unary(method, request, options));
+      } catch (thrown) {
+        throw reasonOf(thrown, method.path, method.effect, options?.signal);
+      }
+    },
+    async stream(method, options) {
+      try {
+        return explained(await caller.stream(method, options), method.path, options?.signal);
+      } catch (thrown) {
+        throw reasonOf(thrown, method.path, "read", options?.signal);
+      }
+    },
+    isTokenError: (error) => caller.isTokenError((error as EtcdError).cause),
+  };
+}
+
+function explained<Request, Response>(
+  stream: MessageStream<Request, Response>,
+  path: string,
+  signal: AbortSignal | undefined,
+): MessageStream<Request, Response> {
+  return {
+    send: (request) => stream.send(request),
+    end: () => stream.end(),
+    cancel: () => stream.cancel(),
+    async next() {
+      try {
+        const response = await stream.next();
+        return response === undefined ? undefined : printable(response);
+      } catch (thrown) {
+        throw reasonOf(thrown, path, "read", signal);
+      }
+    },
+  };
+}
+
+function reasonOf(
+  thrown: unknown,
+  path: string,
+  effect: "read" | "write",
+  signal: AbortSignal | undefined,
+): unknown {
+  if (signal?.aborted === true) return signal.reason;
+  return explain(thrown, path.slice(path.lastIndexOf("/") + 1), effect);
+}
+
+/** Adds a non-enumerable `toJSON` to the response. */
+function printable<Result>(response: Result): Result {
+  const toJSON = (): unknown => jsonOf({ ...response });
+  return Object.defineProperty(response, "toJSON", { value: toJSON, enumerable: false });
+}
+
+/**
+ * Converts a value as the JSON gateway does: 64-bit integers become strings, bytes become base64.
+ */
+function jsonOf(value: unknown): unknown {
+  if (typeof value === "bigint") return value.toString();
+  if (value instanceof Uint8Array) return Buffer.from(value).toString("base64");
+  if (Array.isArray(value)) return value.map(jsonOf);
+  if (typeof value !== "object" || value === null) return value;
+  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, jsonOf(one)]));
 }

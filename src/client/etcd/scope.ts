@@ -2,14 +2,17 @@
 // a store go through `call`, which converts the server's errors.
 
 import { JoinedAbort } from "../../base/on-abort.ts";
+import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { concatBytes } from "../../wire/protobuf/writer.ts";
-import { BasicKv } from "../basic-kv.ts";
+import { isError } from "../../wire/status.ts";
 import type { CallEngine, CallOptions } from "../call-engine.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../key-range.ts";
+import { Kv } from "../kv.ts";
 import { type Codec, decodeText, toBytes } from "./codec.ts";
 import { EtcdError, type EtcdErrorOptions, isEtcdError } from "./etcd-error.ts";
+import { explain } from "./explain.ts";
 
 /** A string stands for its UTF-8 bytes. */
 export type Key = string | Uint8Array;
@@ -20,6 +23,16 @@ export interface RequestOptions {
   readonly timeoutMs?: number | undefined;
   /** Cancels the call, which then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
+}
+
+export interface ReadOptions extends RequestOptions {
+  /** Reads the store as of this revision. */
+  readonly revision?: number | undefined;
+  /**
+   * Allows any member to answer without asking the leader: faster and available without a quorum,
+   * but possibly slightly stale.
+   */
+  readonly serializable?: boolean | undefined;
 }
 
 /** An entry whose key is not UTF-8, or whose value the codec cannot read. */
@@ -76,6 +89,13 @@ export interface Entry<Value = string> {
 /** Default timeout. Long enough to survive a leader election, which takes about three seconds. */
 export const TIMEOUT_MS = 10_000;
 
+/**
+ * A read at a revision that another member reported fails with `FutureRev` until the responding
+ * member has applied it. Followers lag by a few milliseconds under load, so such reads are retried.
+ */
+const LAG_PAUSE_MS = 100;
+const LAG_ATTEMPTS_MAX = 10;
+
 /** Requires that `key` still is the one created at revision `token`. */
 interface Guard {
   readonly key: Uint8Array;
@@ -96,12 +116,12 @@ interface ScopeOptions<Value, Input> {
 
 export class Scope<Value, Input> {
   readonly options: ScopeOptions<Value, Input>;
-  readonly kv: BasicKv;
+  readonly kv: Kv;
   readonly #prefixBytes: Uint8Array;
 
   constructor(options: ScopeOptions<Value, Input>) {
     this.options = options;
-    this.kv = new BasicKv(options.caller);
+    this.kv = new Kv(options.caller);
     this.#prefixBytes = toBytes(options.prefix, "the prefix");
   }
 
@@ -221,20 +241,22 @@ export class Scope<Value, Input> {
     const isRepeatable = (options?.retry ?? defaults.retry) === "idempotent";
     const merged = { timeoutMs: timeoutMs > 0 ? timeoutMs : undefined, signal, isRepeatable };
     try {
-      return await run(merged);
-    } catch (thrown) {
-      merged.signal?.throwIfAborted();
-      const { recover } = await loadExplain();
-      return await recover(this, thrown, () => run(merged), `${verb} ${show(key)}`, effect);
+      for (let attempt = 1; ; attempt++) {
+        try {
+          return await run(merged);
+        } catch (thrown) {
+          signal?.throwIfAborted();
+          const isLagging = effect === "read" && isError(thrown, Errors.FutureRev);
+          if (!isLagging || attempt === LAG_ATTEMPTS_MAX) {
+            throw explain(thrown, `${verb} ${show(key)}`, effect);
+          }
+          await this.pause(LAG_PAUSE_MS);
+        }
+      }
     } finally {
       joined?.release();
     }
   }
-}
-
-/** Loads what errors need, only from here: Node looks for it again for each file that does so. */
-export function loadExplain(): Promise<typeof import("./explain.ts")> {
-  return import("./explain.ts");
 }
 
 /** The scope of each store, for transactions over several stores. */

@@ -1,56 +1,55 @@
 // The keys below one prefix, read and written with one codec. Namespaces, typed stores and the
 // store that a lock guards are all stores, each with a different scope.
 //
-// Most programs use few of the larger parts, such as locks and mirrors. So their code is loaded
-// with their first use, and a bundler can keep it apart. Gets, plain puts and deletes are sent
-// before the method returns, so that they reach the server in the order of the calls.
+// Gets, plain puts and deletes are sent before the method returns, so that they reach the server
+// in the order of the calls.
 
-import type { BulkOptions } from "./bulk.ts";
+import type { KeyValue } from "../../wire/generated/messages/kv.ts";
+import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
+import { type BulkOptions, type GetManyOptions, getMany, putAll } from "./bulk.ts";
 import { type Codec, nothing } from "./codec.ts";
-import { CoreStore, deleteKeys, putKey, type ReadOptions, readKey } from "./core-store.ts";
-import type { HoldOptions, Lock } from "./holding.ts";
-import { Leadership } from "./leadership.ts";
+import { Leadership, Lock } from "./holding.ts";
 import { Listing, type ListOptions } from "./listing.ts";
-import { loadRare } from "./load-rare.ts";
-import type { Mirror, MirrorOptions } from "./mirror.ts";
-import type { RegisterOptions, Registration } from "./registration.ts";
+import { Mirror, type MirrorOptions } from "./mirror.ts";
+import { type RegisterOptions, Registration } from "./registration.ts";
 import {
+  type Entry,
   type Key,
-  type ManyOptions,
+  type ReadOptions,
   type RequestOptions,
   Scope,
   type StoreOptions,
   scopes,
+  show,
   type WriteOptions,
 } from "./scope.ts";
-import type { Transaction, TransactionOptions } from "./transaction.ts";
-import type { SharedLease } from "./ttl.ts";
-import type { Changes, Pairs, PutOptions, Writes } from "./writes.ts";
-
-/** A value that is left out as invalid is undefined, like that of a missing key. */
-export interface GetManyOptions extends ReadOptions, ManyOptions {}
-
-export interface UpdateOptions<Value> extends RequestOptions {
-  /** Passed to the function when the key does not exist. Without it, a missing key is an error. */
-  readonly initial?: Value | undefined;
-}
+import { type Transaction, type TransactionOptions, transaction } from "./transaction.ts";
+import { type HoldOptions, SharedLease, timeToLive } from "./ttl.ts";
+import { Watching, type WatchOptions } from "./watching.ts";
+import { type Changes, type Pairs, type PutOptions, type UpdateOptions, Writes } from "./writes.ts";
 
 /**
  * All keys with one prefix, and a type for their values. `Store` without type arguments is a store
  * of strings. Functions that take a `Store` accept clients, namespaces, and what resembles them in
  * tests.
  */
-export class Store<Value = string, Input = Value> extends CoreStore<Value, Input> {
+export class Store<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
+  readonly #writes: Writes<Value, Input>;
 
   constructor(scope: Scope<Value, Input>) {
-    super(scope);
     this.#scope = scope;
+    this.#writes = new Writes(scope);
     scopes.set(this, scope);
   }
 
+  /** The prefix of all keys of this store. Callers pass and receive keys without it. */
+  get prefix(): string {
+    return this.#scope.options.prefix;
+  }
+
   /** Returns the store of all keys that begin with `prefix`. */
-  override namespace(prefix: string): Store<Value, Input> {
+  namespace(prefix: string): Store<Value, Input> {
     return this.typed(prefix, this.#scope.options.codec);
   }
 
@@ -61,7 +60,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * const users = etcd.typed("users/", json<{ name: string }>());
    * await users.put("17", { name: "Anna" });
    */
-  override typed<Other, OtherInput = Other>(
+  typed<Other, OtherInput = Other>(
     prefix: string,
     codec: Codec<Other, OtherInput>,
   ): Store<Other, OtherInput> {
@@ -75,9 +74,26 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * @example
    * const patient = etcd.with({ timeoutMs: 60_000, retry: "idempotent" });
    */
-  override with(defaults: StoreOptions): Store<Value, Input> {
+  with(defaults: StoreOptions): Store<Value, Input> {
     const { options } = this.#scope;
     return new Store(new Scope({ ...options, defaults: { ...options.defaults, ...defaults } }));
+  }
+
+  /** Returns the value of a key, or undefined when it does not exist. @throws EtcdError */
+  async get(key: Key, options?: ReadOptions): Promise<Value | undefined> {
+    const kv = await this.#readKey(key, options);
+    return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
+  }
+
+  /** Returns a key with its value and revisions. @throws EtcdError */
+  async entry(key: Key, options?: ReadOptions): Promise<Entry<Value> | undefined> {
+    const kv = await this.#readKey(key, options);
+    return kv === undefined ? undefined : this.#scope.entry(kv);
+  }
+
+  /** Returns the number of keys that begin with `prefix`. @throws EtcdError */
+  async count(prefix: Key = "", options?: ReadOptions): Promise<number> {
+    return (await this.#readRange("count", prefix, this.#scope.range(prefix), options)).count;
   }
 
   /** Returns the values of any number of keys, all from one snapshot. @throws EtcdError */
@@ -85,7 +101,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
     keys: readonly Key[],
     options?: GetManyOptions,
   ): Promise<readonly (Value | undefined)[]> {
-    const { getMany } = await loadRare();
     return getMany(this.#scope, keys, options);
   }
 
@@ -95,12 +110,8 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * @example
    * await etcd.put("sessions/anna", "logged in", { ttlSeconds: 600 });
    */
-  override async put(key: Key, value: Input, options?: PutOptions): Promise<number> {
-    const scope = this.#scope;
-    if (options?.ttlSeconds !== undefined || scope.options.guard !== undefined) {
-      return (await this.#writes()).put(key, value, options);
-    }
-    return await putKey(scope, key, value, options);
+  async put(key: Key, value: Input, options?: PutOptions): Promise<number> {
+    return await this.#writes.put(key, value, options);
   }
 
   /** Writes a key if it does not exist; reports whether it wrote. @throws EtcdError */
@@ -113,7 +124,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * key must not exist. @throws EtcdError
    */
   async putIf(key: Key, value: Input, revision: number, options?: PutOptions): Promise<boolean> {
-    return (await this.#writes()).putIf(key, value, revision, options);
+    return await this.#writes.putIf(key, value, revision, options);
   }
 
   /**
@@ -129,8 +140,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
     change: (value: Value) => Input | Promise<Input>,
     options?: UpdateOptions<Value>,
   ): Promise<Value> {
-    const writes = await this.#writes();
-    return writes.update(key, change, () => this.entry(key, options), options);
+    return await this.#writes.update(key, change, () => this.entry(key, options), options);
   }
 
   /**
@@ -149,7 +159,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
     changes: Changes<Input>,
     options?: PutOptions,
   ): Promise<boolean> {
-    return (await this.#writes()).writeIf(revisions, changes, options);
+    return await this.#writes.writeIf(revisions, changes, options);
   }
 
   /**
@@ -157,7 +167,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * such key. @throws EtcdError
    */
   async ttl(key: Key, options?: RequestOptions): Promise<number | undefined> {
-    return this.#timeToLive(key, false, options);
+    return timeToLive(this.#scope, key, await this.#readKey(key, options), false, options);
   }
 
   /**
@@ -165,7 +175,7 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * `ttl` does. All keys with the same lease live on with it. @throws EtcdError
    */
   async touch(key: Key, options?: RequestOptions): Promise<number | undefined> {
-    return this.#timeToLive(key, true, options);
+    return timeToLive(this.#scope, key, await this.#readKey(key, options), true, options);
   }
 
   /**
@@ -173,25 +183,24 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * closed or this process ends. @throws EtcdError
    */
   async lease(options?: HoldOptions): Promise<SharedLease> {
-    const { SharedLease } = await loadRare();
     return SharedLease.open(this.#scope, options);
   }
 
   /** Deletes a key; reports whether it existed. @throws EtcdError */
-  override async delete(key: Key, options?: WriteOptions): Promise<boolean> {
-    return (await this.#delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
+  async delete(key: Key, options?: WriteOptions): Promise<boolean> {
+    return (await this.#writes.delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
   }
 
   /**
    * Deletes a key if its last change was at `revision`; reports whether it did. @throws EtcdError
    */
   async deleteIf(key: Key, revision: number, options?: WriteOptions): Promise<boolean> {
-    return (await this.#writes()).deleteIf(key, revision, options);
+    return await this.#writes.deleteIf(key, revision, options);
   }
 
   /** Deletes all keys that begin with `prefix`; returns how many there were. @throws EtcdError */
-  override async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
-    return this.#delete("deleteAll", prefix, this.#scope.range(prefix), options);
+  async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
+    return this.#writes.delete("deleteAll", prefix, this.#scope.range(prefix), options);
   }
 
   /**
@@ -199,7 +208,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * atomic; an error names the first one that failed. @throws EtcdError
    */
   async putAll(pairs: Pairs<Input>, options?: BulkOptions): Promise<number> {
-    const { putAll } = await loadRare();
     return putAll(this.#scope, pairs, options);
   }
 
@@ -222,6 +230,21 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
   }
 
   /**
+   * Watches all keys that begin with `prefix`, from now on or from a given revision.
+   *
+   * @example
+   * for await (const { type, key, value } of etcd.watch("jobs/")) console.log(type, key, value);
+   */
+  watch(prefix: Key = "", options?: WatchOptions): Watching<Value> {
+    return new Watching(this.#scope, this.#scope.range(prefix), show(prefix), options);
+  }
+
+  /** Watches one key. */
+  watchKey(key: Key, options?: WatchOptions): Watching<Value> {
+    return new Watching(this.#scope, { key: this.#scope.key(key) }, show(key), options);
+  }
+
+  /**
    * Returns a map of all keys that begin with `prefix`, which follows their changes. @throws
    * EtcdError
    *
@@ -231,7 +254,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * console.log(config.get("config/level"));
    */
   async mirror(prefix = "", options?: MirrorOptions): Promise<Mirror<Value>> {
-    const { Mirror } = await loadRare();
     return Mirror.open(this.#scope, prefix, options);
   }
 
@@ -260,7 +282,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
     runOrOptions?: ((held: Lock<Value, Input>) => Promise<Result> | Result) | HoldOptions,
     options?: HoldOptions,
   ): Promise<Result | Lock<Value, Input>> {
-    const { Lock } = await loadRare();
     const make = (scope: Scope<Value, Input>) => new Store(scope);
     if (typeof runOrOptions !== "function") return Lock.take(this.#scope, name, make, runOrOptions);
     const lock = await Lock.take(this.#scope, name, make, options);
@@ -272,7 +293,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * another client holds it or waits for it. @throws EtcdError
    */
   async tryLock(name: string, options?: HoldOptions): Promise<Lock<Value, Input> | undefined> {
-    const { Lock } = await loadRare();
     return Lock.takeIfFree(this.#scope, name, (scope) => new Store(scope), options);
   }
 
@@ -296,7 +316,6 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
    * await registration.close();
    */
   async register(key: Key, value: Input, options?: RegisterOptions): Promise<Registration<Input>> {
-    const { Registration } = await loadRare();
     return Registration.open(this.#scope, key, value, options);
   }
 
@@ -314,35 +333,23 @@ export class Store<Value = string, Input = Value> extends CoreStore<Value, Input
     run: (tx: Transaction<Value, Input>) => Promise<Result> | Result,
     options?: TransactionOptions,
   ): Promise<Result> {
-    const { transaction } = await loadRare();
     return transaction(this.#scope, run, options);
   }
 
-  async #delete(
-    verb: string,
-    key: Key,
-    request: { key: Uint8Array; rangeEnd?: Uint8Array },
-    options: WriteOptions | undefined,
-  ): Promise<number> {
-    const scope = this.#scope;
-    if (scope.options.guard !== undefined) {
-      return (await this.#writes()).delete(verb, key, request, options);
-    }
-    return await deleteKeys(scope, verb, key, request, options);
+  /** Returns a key as the server stores it, without decoding its value. */
+  async #readKey(key: Key, options: ReadOptions | undefined): Promise<KeyValue | undefined> {
+    return (await this.#readRange("get", key, { key: this.#scope.key(key) }, options)).kvs[0];
   }
 
-  /** Returns the writes that are more than one put or delete. */
-  async #writes(): Promise<Writes<Value, Input>> {
-    const { Writes } = await loadRare();
-    return new Writes(this.#scope);
-  }
-
-  async #timeToLive(
-    key: Key,
-    renews: boolean,
-    options: RequestOptions | undefined,
-  ): Promise<number | undefined> {
-    const { timeToLive } = await loadRare();
-    return timeToLive(this.#scope, key, () => readKey(this.#scope, key, options), renews, options);
+  #readRange(
+    verb: "count" | "get",
+    name: Key,
+    { key, rangeEnd }: { key: Uint8Array; rangeEnd?: Uint8Array },
+    options: ReadOptions | undefined,
+  ): Promise<RangeResponse> {
+    const { revision, serializable } = options ?? {};
+    const request = { key, rangeEnd, revision, serializable, countOnly: verb === "count" };
+    const { kv } = this.#scope;
+    return this.#scope.call(verb, name, "read", options, (call) => kv.range(request, call));
   }
 }

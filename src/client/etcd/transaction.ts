@@ -6,11 +6,11 @@ import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { isError } from "../../wire/status.ts";
 import { type Isolation, type Stm, transact } from "../stm.ts";
 import { EtcdError } from "./etcd-error.ts";
+import { explain } from "./explain.ts";
 import {
   type Key,
   type LeaseId,
   leaseOf,
-  loadExplain,
   type Scope,
   scopes,
   show,
@@ -118,10 +118,10 @@ export class Transaction<Value = string, Input = Value> {
   /** Returns any number of values, with as few requests as possible. @throws EtcdError */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
     const names = keys.map((key) => this.#scope.key(key));
-    const values = await this.#run.read(names).catch(async (error) => {
+    const values = await this.#run.read(names).catch((error) => {
       // After a compaction the transaction begins again.
       if (isError(error, Errors.Compacted)) throw error;
-      throw (await loadExplain()).explain(error, `transaction: get ${show(keys[0]!)}`, "read");
+      throw explain(error, `transaction: get ${show(keys[0]!)}`, "read");
     });
     return values.map((value, at) =>
       value === undefined

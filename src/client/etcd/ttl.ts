@@ -7,8 +7,17 @@ import { isError } from "../../wire/status.ts";
 import { within } from "../balancer.ts";
 import { Lease } from "../lease.ts";
 import { Session } from "../session.ts";
-import type { HoldOptions } from "./holding.ts";
 import { type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
+
+/** Options of locks, elections and leases. */
+export interface HoldOptions {
+  /** How long other clients wait after this process dies. Default: 15 seconds. */
+  readonly ttlSeconds?: number | undefined;
+  /** Stops waiting; the call then throws the signal's reason. */
+  readonly signal?: AbortSignal | undefined;
+  /** How long to wait. Default: until it is this client's turn, also through outages. */
+  readonly timeoutMs?: number | undefined;
+}
 
 /** Default time to live of a `SharedLease`. */
 const TTL_SECONDS = 15;
@@ -39,11 +48,10 @@ export function giveBack(
 export async function timeToLive(
   scope: Scope<unknown, never>,
   key: Key,
-  read: () => Promise<KeyValue | undefined>,
+  kv: KeyValue | undefined,
   isRenewed: boolean,
   options: RequestOptions | undefined,
 ): Promise<number | undefined> {
-  const kv = await read();
   if (kv === undefined) return undefined;
   const id = kv.lease;
   if (id === 0n) return Number.POSITIVE_INFINITY;

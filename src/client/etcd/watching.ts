@@ -18,7 +18,8 @@ import type { RangeRequestInit, RangeResponse } from "../../wire/generated/messa
 import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
 import { Watcher } from "../watcher.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { anySignal, loadExplain, type ManyOptions, type Scope } from "./scope.ts";
+import { explainCancel } from "./explain.ts";
+import { anySignal, type ManyOptions, type Scope } from "./scope.ts";
 
 const END: IteratorReturnResult<void> = { done: true, value: undefined };
 
@@ -186,7 +187,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
       if (response.canceled && !(await this.#goesOn(response))) {
         this.close();
         this.#signal?.throwIfAborted();
-        throw (await loadExplain()).explainCancel(response, `watch ${this.#what}`);
+        throw explainCancel(response, `watch ${this.#what}`);
       }
       this.#next = this.#ask();
       for (const { type, kv } of response.events) {

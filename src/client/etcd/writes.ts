@@ -1,5 +1,5 @@
-// The writes of a store that are more than one put or delete: conditional writes and those under a
-// lock become transactions with a comparison, and a time to live needs a lease.
+// The writes of a store. Conditional writes and writes under a lock become transactions with a
+// comparison, and a time to live needs a lease.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Timer } from "../../io/io.ts";
@@ -10,7 +10,7 @@ import {
   type RequestOpInit,
   type TxnResponse,
 } from "../../wire/generated/messages/rpc-txn.ts";
-import type { CallEngine } from "../call-engine.ts";
+import type { CallEngine, CallOptions } from "../call-engine.ts";
 import { commitOnce } from "../commit-once.ts";
 import { Lease } from "../lease.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
@@ -24,7 +24,6 @@ import {
   show,
   type WriteOptions,
 } from "./scope.ts";
-import type { UpdateOptions } from "./store.ts";
 import { wholeSeconds } from "./ttl.ts";
 
 export interface PutOptions extends WriteOptions {
@@ -32,6 +31,11 @@ export interface PutOptions extends WriteOptions {
   readonly ttlSeconds?: number | undefined;
   /** Attaches the key to this lease: `entry.lease`, that of a registration, or a `SharedLease`. */
   readonly lease?: LeaseId | undefined;
+}
+
+export interface UpdateOptions<Value> extends RequestOptions {
+  /** Passed to the function when the key does not exist. Without it, a missing key is an error. */
+  readonly initial?: Value | undefined;
 }
 
 /** Keys and their values in any form that is common in JavaScript. */
@@ -78,7 +82,7 @@ export class Writes<Value, Input> {
   async put(key: Key, value: Input, options: PutOptions | undefined): Promise<number> {
     const scope = this.#scope;
     const request = this.#putRequest(key, value);
-    return this.#withLease(key, options, async (lease) => {
+    return await this.#withLease(key, options, async (lease) => {
       const requestPut = { ...request, lease };
       const { header } = await (scope.options.guard === undefined
         ? scope.call("put", key, "write", options, (call) => scope.kv.put(requestPut, call))
@@ -152,7 +156,7 @@ export class Writes<Value, Input> {
     write: (lease: bigint) => Promise<Result>,
   ): Promise<Result> {
     const { ttlSeconds, lease } = options ?? {};
-    if (lease !== undefined || ttlSeconds === undefined) return write(leaseOf(lease));
+    if (lease !== undefined || ttlSeconds === undefined) return await write(leaseOf(lease));
     const ttl = wholeSeconds(ttlSeconds);
     const service = new Lease(this.#scope.options.caller);
     // The grant changes no key, and a second one only leaves a lease that expires.
@@ -218,6 +222,11 @@ export class Writes<Value, Input> {
     request: { key: Uint8Array; rangeEnd?: Uint8Array },
     options: WriteOptions | undefined,
   ): Promise<number> {
+    const scope = this.#scope;
+    if (scope.options.guard === undefined) {
+      const send = (call: CallOptions) => scope.kv.deleteRange(request, call);
+      return (await scope.call(verb, key, "write", options, send)).deleted;
+    }
     const operations = [{ requestDeleteRange: request }];
     const response = await this.write(verb, key, [], operations, options);
     return response.responses[0]?.responseDeleteRange?.deleted ?? 0;

@@ -52,12 +52,7 @@ function forwardingStore(
   cluster: () => EmbeddedCluster | undefined,
 ): TestStore {
   const store = Object.defineProperty({}, "cluster", { get: cluster });
-  const original: object = Object.getPrototypeOf(Etcd.prototype);
-  // A `Store` inherits some of its methods from `CoreStore`.
-  const members = {
-    ...Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(original)),
-    ...Object.getOwnPropertyDescriptors(original),
-  };
+  const members = Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(Etcd.prototype));
   for (const [name, { value }] of Object.entries(members)) {
     const read = (): unknown => Reflect.get(present(), name);
     const call = (...args: never[]): unknown => Reflect.apply(value, present(), args);

@@ -21,14 +21,14 @@ import {
   tooLarge,
 } from "./client-call.ts";
 import { CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
-import type { TlsDialer } from "./client-tls.ts";
+import { type ClientTls, TlsDialer } from "./client-tls.ts";
 
 export interface ChannelOptions extends CallLimits {
   readonly address: Address;
   /** The `:authority` of the calls. */
   readonly authority: string;
-  /** Loads what makes TLS connections; without it they are plain. */
-  readonly tls?: (() => Promise<TlsDialer>) | undefined;
+  /** Without it, connections are plaintext. */
+  readonly tls?: ClientTls | undefined;
   /** After how long without a ping a server with open calls gets one. 0: never. */
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
@@ -87,8 +87,7 @@ const NO_PREFACE = "error reading server preface: ";
 
 export class Channel implements Connection {
   readonly #options: ChannelOptions;
-  /** Loaded with the first connection: many clients use no TLS. */
-  #dialer: TlsDialer | undefined;
+  readonly #dialer: TlsDialer | undefined;
   readonly #listeners: (() => void)[] = [];
   #state: ChannelState = "idle";
   #session: ClientSession | undefined;
@@ -107,6 +106,7 @@ export class Channel implements Connection {
 
   constructor(options: ChannelOptions) {
     this.#options = options;
+    this.#dialer = options.tls && new TlsDialer(options.tls);
   }
 
   get state(): ChannelState {
@@ -194,20 +194,9 @@ export class Channel implements Connection {
 
   #attempt(): void {
     this.#change("connecting");
-    const { address, tls } = this.#options;
+    const { address } = this.#options;
     if (address.kind === "bad") this.#failed(undefined, address.reason);
-    else if (tls === undefined || this.#dialer !== undefined) this.#dial(address);
-    else void this.#dialWithTls(address, tls);
-  }
-
-  async #dialWithTls(address: ReachableAddress, load: () => Promise<TlsDialer>): Promise<void> {
-    try {
-      this.#dialer = await load();
-    } catch (error) {
-      this.#failed(undefined, (error as Error).message);
-      return;
-    }
-    if (this.#state === "connecting") this.#dial(address);
+    else this.#dial(address);
   }
 
   #dial(address: ReachableAddress): void {

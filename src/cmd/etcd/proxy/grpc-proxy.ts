@@ -25,7 +25,7 @@ import type { Limits } from "../../../net/limits.ts";
 import { bindAll } from "../../../net/listener.ts";
 import { ClientServer } from "../../../net/server.ts";
 import type { TlsOptions } from "../../../net/tls/options.ts";
-import { ActedErrors } from "../../../wire/acted-errors.ts";
+import { Errors } from "../../../wire/errors.ts";
 import { decodeRangeResponse } from "../../../wire/generated/codecs/rpc-kv.ts";
 import { MemberListResponse_DESCRIPTOR } from "../../../wire/generated/descriptors/rpc-cluster.ts";
 import { RangeRequest_DESCRIPTOR } from "../../../wire/generated/descriptors/rpc-kv.ts";
@@ -448,7 +448,7 @@ export class GrpcProxy {
     } catch (error) {
       const isDenied =
         error instanceof RpcError &&
-        (error.code === Code.PermissionDenied || error.message === ActedErrors.UserEmpty.message);
+        (error.code === Code.PermissionDenied || error.message === Errors.UserEmpty.message);
       if (isDenied) return json('{"health":"true","reason":""}');
       const reason = `GET ERROR:${(error as Error).message}`;
       const body = JSON.stringify({ health: "false", reason });

@@ -4,9 +4,9 @@
 
 import { hostname } from "node:os";
 import type { Logger } from "../../../base/log.ts";
-import { BasicKv } from "../../../client/basic-kv.ts";
 import type { CallEngine } from "../../../client/call-engine.ts";
 import { prefixEnd } from "../../../client/key-range.ts";
+import { Kv } from "../../../client/kv.ts";
 import { Session } from "../../../client/session.ts";
 
 /** Pause before a proxy that has lost its lease registers again. */
@@ -59,7 +59,7 @@ export class Registration {
   async #put(lease: bigint): Promise<void> {
     const { prefix, address } = this.#options;
     const value = { Op: 0, Addr: address, Metadata: JSON.stringify({ name: hostname() }) };
-    await new BasicKv(this.#members).put({
+    await new Kv(this.#members).put({
       key: Buffer.from(`${prefix}/${address}`),
       value: Buffer.from(JSON.stringify(value)),
       lease,
@@ -69,7 +69,7 @@ export class Registration {
   /** Returns all registered proxies. Keys in another form are left out. */
   async list(): Promise<ListedProxy[]> {
     const key = Buffer.from(`${this.#options.prefix}/`);
-    const { kvs } = await new BasicKv(this.#members).range({ key, rangeEnd: prefixEnd(key) });
+    const { kvs } = await new Kv(this.#members).range({ key, rangeEnd: prefixEnd(key) });
     return kvs.flatMap(({ value }) => {
       try {
         const { Addr, Metadata } = JSON.parse(Buffer.from(value).toString());

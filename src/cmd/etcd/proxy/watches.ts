@@ -15,7 +15,6 @@ import { latin1 } from "../../../base/latin1.ts";
 import { Counter, Gauge } from "../../../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../../../client/call-engine.ts";
 import { type WatchCreate, Watcher } from "../../../client/watcher.ts";
-import { ActedErrors } from "../../../wire/acted-errors.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   encodeWatchCreateRequest,
@@ -280,7 +279,7 @@ class ClientWatcher {
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
     const created = !this.#isCreated;
     const watchId = created ? NO_WATCHER : this.id;
-    if (cancelReason === ActedErrors.NoLeader.message) this.stream.fail(ActedErrors.NoLeader);
+    if (cancelReason === Errors.NoLeader.message) this.stream.fail(Errors.NoLeader);
     else {
       const rest = { compactRevision, cancelReason };
       this.stream.send({ header, watchId, created, canceled: true, ...rest });

@@ -6,10 +6,8 @@ import { Permission_DESCRIPTOR, UserAddOptions_DESCRIPTOR } from "../descriptors
 import { ResponseHeader_DESCRIPTOR } from "../descriptors/rpc.ts";
 import { encodeMessage, newMessage, readMessage, sizeMessage, writeMessage } from "../../protobuf/message-codec.ts";
 import { Reader } from "../../protobuf/reader.ts";
-import { sizeDelimited, utf8Length, writeBytes, writeString, writeUint32 } from "../../protobuf/writer.ts";
 import type { Permission, PermissionInit, UserAddOptions, UserAddOptionsInit } from "./auth.ts";
 import type { ResponseHeader, ResponseHeaderInit } from "./rpc.ts";
-import { newResponseHeader, readResponseHeader, sizeResponseHeader, writeResponseHeader } from "./rpc.ts";
 
 export const AuthEnableRequest_DESCRIPTOR: MessageDescriptor<AuthEnableRequest, AuthEnableRequestInit> = /* @__PURE__ */ describeMessage("etcdserverpb.AuthEnableRequest", "proto3");
 export const AuthDisableRequest_DESCRIPTOR: MessageDescriptor<AuthDisableRequest, AuthDisableRequestInit> = /* @__PURE__ */ describeMessage("etcdserverpb.AuthDisableRequest", "proto3");
@@ -147,64 +145,27 @@ export interface AuthenticateRequestInit {
 }
 
 export function newAuthenticateRequest(): AuthenticateRequest {
-  return {
-    name: "",
-    password: "",
-  };
+  return newMessage(AuthenticateRequest_DESCRIPTOR);
 }
 
 export function decodeAuthenticateRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): AuthenticateRequest {
   return readAuthenticateRequest(new Reader(bytes, start, end), newAuthenticateRequest());
 }
 
-/** Reads to the end of the reader's range, into `m`. */
 export function readAuthenticateRequest(r: Reader, m: AuthenticateRequest): AuthenticateRequest {
-  while (r.at < r.end) {
-    const tag = r.tag();
-    switch (tag) {
-      case 10: {
-        m.name = r.string();
-        break;
-      }
-      case 18: {
-        m.password = r.string();
-        break;
-      }
-      default:
-        r.skip(tag);
-    }
-  }
-  return m;
+  return readMessage(r, AuthenticateRequest_DESCRIPTOR, m);
 }
 
 export function sizeAuthenticateRequest(m: AuthenticateRequestInit): number {
-  let size = 0;
-  const f1 = m.name;
-  if (f1) size += 1 + sizeDelimited(utf8Length(f1));
-  const f2 = m.password;
-  if (f2) size += 1 + sizeDelimited(utf8Length(f2));
-  return size;
+  return sizeMessage(AuthenticateRequest_DESCRIPTOR, m);
 }
 
 export function writeAuthenticateRequest(m: AuthenticateRequestInit, target: Uint8Array, at: number): number {
-  let offset = at;
-  const f1 = m.name;
-  if (f1) {
-    target[offset++] = 10;
-    offset = writeString(target, offset, f1);
-  }
-  const f2 = m.password;
-  if (f2) {
-    target[offset++] = 18;
-    offset = writeString(target, offset, f2);
-  }
-  return offset;
+  return writeMessage(AuthenticateRequest_DESCRIPTOR, m, target, at);
 }
 
 export function encodeAuthenticateRequest(m: AuthenticateRequestInit): Uint8Array {
-  const target = new Uint8Array(sizeAuthenticateRequest(m));
-  writeAuthenticateRequest(m, target, 0);
-  return target;
+  return encodeMessage(AuthenticateRequest_DESCRIPTOR, m);
 }
 
 export interface AuthUserAddRequest {
@@ -750,71 +711,27 @@ export interface AuthenticateResponseInit {
 }
 
 export function newAuthenticateResponse(): AuthenticateResponse {
-  return {
-    header: undefined,
-    token: "",
-  };
+  return newMessage(AuthenticateResponse_DESCRIPTOR);
 }
 
 export function decodeAuthenticateResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): AuthenticateResponse {
   return readAuthenticateResponse(new Reader(bytes, start, end), newAuthenticateResponse());
 }
 
-/** Reads to the end of the reader's range, into `m`. */
 export function readAuthenticateResponse(r: Reader, m: AuthenticateResponse): AuthenticateResponse {
-  while (r.at < r.end) {
-    const tag = r.tag();
-    switch (tag) {
-      case 10: {
-        const outer = r.enter();
-        m.header = readResponseHeader(r, m.header ?? newResponseHeader());
-        r.leave(outer);
-        break;
-      }
-      case 18: {
-        m.token = r.string();
-        break;
-      }
-      default:
-        r.skip(tag);
-    }
-  }
-  return m;
+  return readMessage(r, AuthenticateResponse_DESCRIPTOR, m);
 }
 
 export function sizeAuthenticateResponse(m: AuthenticateResponseInit): number {
-  let size = 0;
-  const f1 = m.header;
-  if (f1 !== undefined) size += 1 + sizeDelimited(f1 instanceof Uint8Array ? f1.length : sizeResponseHeader(f1));
-  const f2 = m.token;
-  if (f2) size += 1 + sizeDelimited(utf8Length(f2));
-  return size;
+  return sizeMessage(AuthenticateResponse_DESCRIPTOR, m);
 }
 
 export function writeAuthenticateResponse(m: AuthenticateResponseInit, target: Uint8Array, at: number): number {
-  let offset = at;
-  const f1 = m.header;
-  if (f1 !== undefined) {
-    target[offset++] = 10;
-    if (f1 instanceof Uint8Array) {
-      offset = writeBytes(target, offset, f1);
-    } else {
-      offset = writeUint32(target, offset, sizeResponseHeader(f1));
-      offset = writeResponseHeader(f1, target, offset);
-    }
-  }
-  const f2 = m.token;
-  if (f2) {
-    target[offset++] = 18;
-    offset = writeString(target, offset, f2);
-  }
-  return offset;
+  return writeMessage(AuthenticateResponse_DESCRIPTOR, m, target, at);
 }
 
 export function encodeAuthenticateResponse(m: AuthenticateResponseInit): Uint8Array {
-  const target = new Uint8Array(sizeAuthenticateResponse(m));
-  writeAuthenticateResponse(m, target, 0);
-  return target;
+  return encodeMessage(AuthenticateResponse_DESCRIPTOR, m);
 }
 
 export interface AuthUserAddResponse {
