@@ -316,13 +316,24 @@ test("a batch is committed after an interval, or when it is large or has many ch
   assert.deepEqual(h.backend.problems(), []);
 });
 
+test("the first writes to a new database are committed within the batch interval", () => {
+  const h = new Harness(1, { calmIntervalMs: 5000 });
+  for (let index = 1; index <= 10; index++) {
+    h.putRecord(index, 0, "a");
+    h.backend.setApplied(index, 1);
+    h.world.runFor(150);
+    assert.equal(h.backend.durableAppliedIndex, index);
+  }
+});
+
 test("a few small changes may wait longer than the interval, many may not", () => {
   const h = new Harness(1, { calmIntervalMs: 5000 });
+  h.putRecord(100, 0, "a");
   h.commit();
   let index = 0;
   const putMany = (count: number): void => {
     for (let at = 0; at < count; at++) {
-      h.putRecord(++index, 0, "a");
+      h.putRecord(100 + ++index, 0, "a");
       h.backend.setApplied(index, 1);
     }
   };

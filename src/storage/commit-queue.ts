@@ -26,6 +26,12 @@ const READERS_RETRY_MS = 5;
 /** The free pages of a smaller file are found as quickly as a list of them is read. */
 const LISTED_PAGES_MIN = 64;
 
+/**
+ * Commits are not deferred until the database has this many revisions. Tests and tools write a few
+ * keys to a new member, kill it, and expect to find them in its database, as they do with etcd.
+ */
+const DEFERRAL_MIN_REVISION = 100;
+
 interface Replacement {
   readonly from: Store;
   readonly isFree: () => boolean;
@@ -159,7 +165,8 @@ export class CommitQueue {
 
   readonly #cutUnlessCalm = (): void => {
     const { batchIntervalMs, calmIntervalMs = 0 } = this.#options;
-    this.#isCalm = !this.#isCalm && this.#open.isSmall && calmIntervalMs > batchIntervalMs;
+    const mayDefer = calmIntervalMs > batchIntervalMs && this.#lastMain >= DEFERRAL_MIN_REVISION;
+    this.#isCalm = !this.#isCalm && this.#open.isSmall && mayDefer;
     if (this.#isCalm) {
       this.#timer = this.#clock.after(calmIntervalMs - batchIntervalMs, this.#cutUnlessCalm);
     } else this.#cut();

@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
 import { Job } from "../../base/job.ts";
 import { type Fields, type Logger, silentLogger } from "../../base/log.ts";
 import { Backend } from "../../storage/backend.ts";
-import { defragmentAtStart } from "./boot.ts";
+import { boot, defragmentAtStart } from "./boot.ts";
 
 const atOnce = (...args: Parameters<typeof defragmentAtStart>): void =>
   Job.finish(defragmentAtStart(...args));
@@ -145,4 +146,18 @@ test("a full disk: the error is logged and the database is unchanged", () => {
     assert.deepEqual(disk.list("/data"), ["db"]);
     close(backend);
   }
+});
+
+test("bootstrap commits the schema before any entry is applied", () => {
+  const world = new SimWorld(3);
+  const { backend } = Job.finish(
+    boot({
+      world: world.machine(1n).start(),
+      log: silentLogger,
+      options: memberOptions({ backendCalmIntervalMs: 5000 }),
+      onFatal: (error) => assert.fail(error),
+    }),
+  );
+  world.runFor(50);
+  assert.equal(backend.metrics.commitSeconds.count, 1);
 });

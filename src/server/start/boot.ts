@@ -344,6 +344,8 @@ function begin(
   const { options, log } = parts;
   checkIsNew(backend.appliedIndex, dataDir);
   log.info("bootstrapping cluster");
+  // Create the buckets now, because etcd's tools cannot read a database without them.
+  backend.commit();
   const { joined } = options;
   const members = initialMembers(options);
   const clusterId = joined?.clusterId ?? clusterIdOf(members.map((member) => member.id));
