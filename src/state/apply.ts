@@ -381,11 +381,12 @@ const leaseCheckpoint: Handler["handle"] = ({ leases, members }, bytes, start, e
   for (const { id, remainingTTL } of request.checkpoints) {
     leases.checkpoint(id, remainingTTL, false, persist);
   }
-  // The next leader may have got the request from the one that wrote it, and renewed leases since.
-  if (request.quorateTerm !== term) return;
-  leases.epoch.declare();
+  // A deposed leader's proposal may be forwarded to the next leader, which may have renewed the
+  // leases since. Only its resets still apply, because they cannot shorten a lease.
+  const isCurrent = request.quorateTerm === term;
+  if (isCurrent) leases.epoch.declare();
   for (const { id, remainingTTL } of request.quorateCheckpoints) {
-    leases.checkpoint(id, remainingTTL, true, true);
+    if (isCurrent || remainingTTL === 0) leases.checkpoint(id, remainingTTL, true, true);
   }
 };
 
@@ -413,8 +414,12 @@ const clusterVersionSet: Handler["handle"] = (state, bytes, start, end, outcome)
 const clusterMemberAttrSet: Handler["handle"] = (state, bytes, start, end, outcome) => {
   const request = decodeClusterMemberAttrSetRequest(bytes, start, end);
   const { name = "", clientUrls = [] } = request.memberAttributes ?? {};
-  if (state.members.setAttributes(request.memberID, name, clientUrls)) return;
-  outcome.skip(`the attributes are of ${idText(request.memberID)}, which never was a member`);
+  const checkpoint = request.quorateLeaseCheckpoint;
+  if (!state.members.setAttributes(request.memberID, name, clientUrls)) {
+    outcome.skip(`the attributes are of ${idText(request.memberID)}, which never was a member`);
+  } else if (checkpoint.length > 0) {
+    leaseCheckpoint(state, checkpoint, 0, checkpoint.length, outcome, false);
+  }
 };
 
 const downgradeInfoSet: Handler["handle"] = (state, bytes, start, end, outcome) => {

@@ -46,6 +46,8 @@ class Peer {
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,
+      memberId: OWN,
+      options: { name: "m1", clientUrls: [] },
       term: () => 1,
       propose() {},
       self: () => NO_USER,

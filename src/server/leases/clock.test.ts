@@ -6,6 +6,7 @@ import { silentLogger } from "../../base/log.ts";
 import { NO_USER } from "../../state/auth/rights.ts";
 import { Outcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
+import { decodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import {
   decodeLeaseCheckpointRequest,
   type LeaseCheckpointRequest,
@@ -34,12 +35,23 @@ function newClock(
     retryMs: RETRY_MS,
     term: () => 2,
     sharesCheckpoints: false,
+    memberId: 1n,
+    options: { name: "m1", clientUrls: [] },
     confirmRead: () => true,
     isLeader,
     self: () => NO_USER,
     propose: (field, bytes, _start, _end, waiter) => {
       if (field === RequestField.LeaseRevoke) revokes.push(waiter);
-      else checkpoints.push({ waiter, ...decodeLeaseCheckpointRequest(bytes) });
+      else {
+        // Anything that Go members ignore must be carried by an attribute update.
+        const isShared = field === RequestField.LeaseCheckpoint;
+        const body = isShared
+          ? bytes
+          : decodeClusterMemberAttrSetRequest(bytes).quorateLeaseCheckpoint;
+        const request = decodeLeaseCheckpointRequest(body);
+        assert.equal(request.checkpoints.length > 0, isShared);
+        checkpoints.push({ waiter, ...request });
+      }
     },
   });
 }
@@ -164,7 +176,7 @@ test("a renewal is acknowledged only when the log has it, if the log has a check
   assert.deepEqual(left, [30]);
   // The checkpoint is not applied yet, but may be, by another leader.
   leases.renew(ID, renewal);
-  assert.equal(checkpoints[1]?.checkpoints[0]?.remainingTTL, 0);
+  assert.equal(checkpoints[1]?.quorateCheckpoints[0]?.remainingTTL, 0);
   checkpoints[1].waiter.fail(proposalDropped);
   assert.deepEqual(renewed, [60]);
   clock.pass(1000);
@@ -195,4 +207,25 @@ test("a lease that was renewed in time does not end while the log is written", (
   assert.deepEqual([renewedSeconds, revokes.length], [-1, 0]);
   checkpoints.at(-1)!.waiter.settle(new Outcome(1, 1));
   assert.deepEqual([renewedSeconds, revokes.length], [60, 0]);
+});
+
+test("a renewal also resets a checkpoint that Go members have applied", () => {
+  const clock = new ManualClock();
+  const { state } = new AppliedState();
+  const checkpoints: (LeaseCheckpointRequest & { readonly waiter: Waiter })[] = [];
+  const leases = newClock(clock, state, [], () => true, checkpoints);
+  leases.promote();
+  state.leases.grant(ID, 60);
+  clock.pass(31_000);
+  const renewed: number[] = [];
+  leases.renew(ID, { renewed: (ttl) => renewed.push(ttl), notPrimary: () => assert.fail() });
+  // A deposed leader's shared checkpoint is applied before the private reset.
+  state.leases.checkpoint(ID, 20, false, true);
+  state.leases.checkpoint(ID, 0, true, true);
+  checkpoints.at(-1)!.waiter.settle(new Outcome(1, 1));
+  assert.deepEqual(renewed, []);
+  assert.deepEqual(checkpoints.at(-1)!.checkpoints, [{ id: ID, remainingTTL: 0 }]);
+  state.leases.checkpoint(ID, 0, false, true);
+  checkpoints.at(-1)!.waiter.settle(new Outcome(2, 1));
+  assert.deepEqual(renewed, [60]);
 });

@@ -23,7 +23,13 @@ import { SplitMap } from "../../base/split-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Who } from "../../state/auth/rights.ts";
-import type { Lease, LeaseListener, Leases } from "../../state/lease/leases.ts";
+import {
+  hasSharedCheckpoint,
+  type Lease,
+  type LeaseListener,
+  type Leases,
+} from "../../state/lease/leases.ts";
+import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import {
   encodeLeaseCheckpointRequest,
   encodeLeaseRevokeRequest,
@@ -411,7 +417,12 @@ export class TimerStart implements Job {
 //
 // In etcd checkpoints exist behind the feature gate LeaseCheckpoint. A Go leader without it would
 // let such a lease live for its remaining time only, each time that a client renews it. So
-// without this gate we write them in fields that Go members ignore (state/lease/leases.ts).
+// without this gate we write private checkpoints, which Go members ignore (state/lease/leases.ts).
+//
+// A private checkpoint travels in an extension field of a ClusterMemberAttrSet request that repeats
+// the leader's own attributes, which is a no-op for etcd. It is not a LeaseCheckpoint entry because
+// tools that parse the WAL, such as etcd's robustness suite, abort on entry types that etcd does
+// not write with default flags.
 
 /** The longest time between two checkpoints that Go members get as well. */
 const SHARED_INTERVAL_MS = 300_000;
@@ -432,6 +443,9 @@ interface CheckpointParts {
   readonly term: () => number;
   /** The feature gate LeaseCheckpoint: Go members get the checkpoints as well. */
   readonly sharesCheckpoints: boolean;
+  readonly memberId: bigint;
+  /** The attributes that this member publishes. */
+  readonly options: { readonly name: string; readonly clientUrls: readonly string[] };
 }
 
 class LeaseCheckpoints {
@@ -503,8 +517,12 @@ class LeaseCheckpoints {
    */
   reset(timer: LeaseTimer, done: (isWritten: boolean) => void): void {
     const { checkpointCount } = timer;
-    this.#write({ checkpoints: [{ id: timer.lease.id, remainingTTL: 0 }] }, (isWritten) => {
-      if (isWritten) timer.resetCount = Math.max(timer.resetCount, checkpointCount);
+    const checkpoints = [{ id: timer.lease.id, remainingTTL: 0 }];
+    const isShared = this.#parts.sharesCheckpoints || hasSharedCheckpoint(timer.lease);
+    this.#write(isShared ? { checkpoints } : { quorateCheckpoints: checkpoints }, (isWritten) => {
+      // A private reset does not clear a shared checkpoint that was applied in the meantime.
+      const isCleared = isWritten && (isShared || !hasSharedCheckpoint(timer.lease));
+      if (isCleared) timer.resetCount = Math.max(timer.resetCount, checkpointCount);
       // Another checkpoint may have been proposed meanwhile.
       if (isWritten && timer.isCheckpointed) this.reset(timer, done);
       else done(isWritten);
@@ -516,10 +534,19 @@ class LeaseCheckpoints {
   }
 
   #write(request: LeaseCheckpointRequestInit, done: (isWritten: boolean) => void): void {
-    const { propose, term } = this.#parts;
+    const { propose, term, memberId, options } = this.#parts;
     const body = encodeLeaseCheckpointRequest({ ...request, quorateTerm: term() });
     const waiter = { settle: () => done(true), fail: () => done(false) };
-    propose(RequestField.LeaseCheckpoint, body, 0, body.length, waiter);
+    if (request.checkpoints !== undefined) {
+      propose(RequestField.LeaseCheckpoint, body, 0, body.length, waiter);
+      return;
+    }
+    const carrier = encodeClusterMemberAttrSetRequest({
+      memberID: memberId,
+      memberAttributes: { name: options.name, clientUrls: options.clientUrls },
+      quorateLeaseCheckpoint: body,
+    });
+    propose(RequestField.ClusterMemberAttrSet, carrier, 0, carrier.length, waiter);
   }
 }
 

@@ -118,6 +118,9 @@ test("remaining times count as long as all leaders are Quorate's", () => {
   assert.equal(left(s), 100, "a leader that was replaced has measured this");
   apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
   assert.equal(left(s), 30);
+  apply(s, 5, { quorateTerm: 4, quorateCheckpoints: [{ id: 1n, remainingTTL: 0 }] });
+  assert.equal(left(s), 100, "a deposed leader's reset still applies");
+  apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
   // Another program serves on the database, and ignores the leases that are renewed.
   const store = s.store.copy();
   store.put(Bucket.meta, MetaKey.consistentIndex, uint64Bytes(99));

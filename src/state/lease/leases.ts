@@ -139,9 +139,10 @@ export class Leases implements LeaseAttachments {
    */
   checkpoint(id: bigint, remainingTtl: number, isOurs: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
-    if (lease === undefined) return;
+    // A private checkpoint must not hide a shared one, which the leader has to reset on Go members.
+    if (lease === undefined || (isOurs && hasSharedCheckpoint(lease))) return;
     lease.remainingTtl = remainingTtl;
-    lease.remainingEpoch = isOurs ? this.epoch.number : 0;
+    lease.remainingEpoch = isOurs && remainingTtl > 0 ? this.epoch.number : 0;
     if (persist) this.#save(lease);
     this.listener?.checkpointed(lease);
   }
@@ -191,6 +192,11 @@ export class Leases implements LeaseAttachments {
         : { remainingTTL: remainingTtl };
     this.#records.put(Bucket.lease, uint64Bytes(id), encodeLease({ id, ttl, ...left }));
   }
+}
+
+/** Reports whether the lease has a checkpoint that Go members have applied as well. */
+export function hasSharedCheckpoint(lease: Lease): boolean {
+  return lease.remainingTtl > 0 && lease.remainingEpoch === 0;
 }
 
 /** Remembers an attached slot for later permission checks. */

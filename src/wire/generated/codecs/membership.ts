@@ -9,7 +9,7 @@ export const RaftAttributes_DESCRIPTOR: MessageDescriptor<RaftAttributes, RaftAt
 export const Attributes_DESCRIPTOR: MessageDescriptor<Attributes, AttributesInit> = /* @__PURE__ */ describeMessage("membershippb.Attributes", "proto3", "name:1s client_urls:2s*");
 export const Member_DESCRIPTOR: MessageDescriptor<Member, MemberInit> = /* @__PURE__ */ describeMessage("membershippb.Member", "proto3", "ID:1U raft_attributes:2m member_attributes:3m", () => [RaftAttributes_DESCRIPTOR, Attributes_DESCRIPTOR]);
 export const ClusterVersionSetRequest_DESCRIPTOR: MessageDescriptor<ClusterVersionSetRequest, ClusterVersionSetRequestInit> = /* @__PURE__ */ describeMessage("membershippb.ClusterVersionSetRequest", "proto3", "ver:1s");
-export const ClusterMemberAttrSetRequest_DESCRIPTOR: MessageDescriptor<ClusterMemberAttrSetRequest, ClusterMemberAttrSetRequestInit> = /* @__PURE__ */ describeMessage("membershippb.ClusterMemberAttrSetRequest", "proto3", "member_ID:1U member_attributes:2m", () => [Attributes_DESCRIPTOR]);
+export const ClusterMemberAttrSetRequest_DESCRIPTOR: MessageDescriptor<ClusterMemberAttrSetRequest, ClusterMemberAttrSetRequestInit> = /* @__PURE__ */ describeMessage("membershippb.ClusterMemberAttrSetRequest", "proto3", "member_ID:1U member_attributes:2m quorate_lease_checkpoint:1000b", () => [Attributes_DESCRIPTOR]);
 export const DowngradeInfoSetRequest_DESCRIPTOR: MessageDescriptor<DowngradeInfoSetRequest, DowngradeInfoSetRequestInit> = /* @__PURE__ */ describeMessage("membershippb.DowngradeInfoSetRequest", "proto3", "enabled:1t ver:2s");
 
 export interface RaftAttributes {
@@ -151,11 +151,13 @@ export function encodeClusterVersionSetRequest(m: ClusterVersionSetRequestInit):
 export interface ClusterMemberAttrSetRequest {
   memberID: bigint;
   memberAttributes: Attributes | undefined;
+  quorateLeaseCheckpoint: Uint8Array;
 }
 
 export interface ClusterMemberAttrSetRequestInit {
   readonly memberID?: bigint | undefined;
   readonly memberAttributes?: AttributesInit | Uint8Array | undefined;
+  readonly quorateLeaseCheckpoint?: Uint8Array | undefined;
 }
 
 export function newClusterMemberAttrSetRequest(): ClusterMemberAttrSetRequest {
