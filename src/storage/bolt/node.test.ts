@@ -3,6 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import {
   type Inode,
+  inodeBytes,
   type Node,
   newBranch,
   newLeaf,
@@ -91,13 +92,33 @@ test("pages are filled to the requested size, and branches have at least two ele
           const withNext = sizeOf(node.inodes, from, end + 1);
           assert.ok(withNext > fillBytes || !node.isLeaf, "there was room for the next");
         }
-        // More than a page: one large value, preceded by at most what fits into its last page.
-        if (node.isLeaf && size > PAGE_SIZE) {
-          const alone = sizeOf(node.inodes, end - 1, end);
-          assert.equal(Math.ceil(size / PAGE_SIZE), Math.ceil(alone / PAGE_SIZE));
+        // The last element of a multi-page leaf is there only if that saves a page.
+        if (node.isLeaf && size > PAGE_SIZE && count > 1) {
+          const pages = (a: number, b: number) => Math.ceil(sizeOf(node.inodes, a, b) / PAGE_SIZE);
+          assert.ok(pages(from, end) < pages(from, end - 1) + pages(end - 1, end));
+          assert.ok(count === 2 || pages(from, end - 1) === 1, "more than two large values");
         }
         from = end;
       }
     }),
   );
+});
+
+test("leaves take at most 1.04 times as many pages as bbolt's, for every value size", () => {
+  const fillBytes = Math.floor(0.9 * PAGE_SIZE);
+  for (let valueSize = 10; valueSize <= 1 << 20; valueSize += Math.ceil(valueSize / 500)) {
+    const bytes = new Uint8Array(0);
+    const inode = { bytes, at: 0, keySize: 17, valueSize, flags: 0, page: 0, child: undefined };
+    // bbolt fills a leaf up to the threshold, but with at least two elements.
+    const perLeaf = Math.max(2, Math.floor((fillBytes - sizeOf([])) / inodeBytes(inode)));
+    const node = { ...newLeaf(), inodes: new Array<Inode>(4 * perLeaf).fill(inode) };
+    const bboltPages = 4 * Math.ceil(sizeOf(node.inodes, 0, perLeaf) / PAGE_SIZE);
+    let pages = 0;
+    for (let from = 0; from < node.inodes.length; ) {
+      const end = pieceEnd(node, from, PAGE_SIZE, fillBytes);
+      pages += Math.ceil(sizeOf(node.inodes, from, end) / PAGE_SIZE);
+      from = end;
+    }
+    assert.ok(pages <= 1.04 * bboltPages, `${valueSize} bytes: ${pages} pages, not ${bboltPages}`);
+  }
 });

@@ -109,30 +109,48 @@ export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.l
 const BRANCH_COUNT_MIN = 2;
 
 /**
- * Returns the end of the page that begins at `from` when the inodes are distributed over pages
- * filled to `fillBytes`. A value larger than a page gets a run of pages of its own, so that
- * changing its neighbour does not write it again; smaller elements before it share the run if they
- * fit into its last page.
+ * Two large values share a leaf only up to this many pages. Above it, sharing saves less than 3%,
+ * which does not justify reading and rewriting both values whenever one of them is needed.
+ */
+const SHARED_PAGES_MAX = 32;
+
+/**
+ * Splits a node: returns the end index of the page that starts with the inode at `from`.
+ *
+ * Pages are filled up to `fillBytes`. bbolt also puts at least two elements in every leaf, which
+ * halves the padding of medium-sized values. We pair elements only if that saves a page, so the
+ * file is no larger than bbolt's and other large values can be read and deleted independently.
  */
 export function pieceEnd(node: Node, from: number, pageSize: number, fillBytes: number): number {
   const { inodes } = node;
   const countMin = node.isLeaf ? 1 : BRANCH_COUNT_MIN;
   let size = PAGE_HEADER_BYTES;
   let end = from;
-  let fit = from;
-  for (; end < inodes.length && size < pageSize; end++) {
+  for (; end < inodes.length; end++) {
     const added = inodeBytes(inodes[end]!);
-    if (size + added <= fillBytes || end - from < countMin) fit = end + 1;
-    else if (fit === end && added > pageSize && sharesLastPage(size, added, pageSize)) fit++;
+    if (end - from >= countMin && size + added > fillBytes) break;
     size += added;
   }
-  if (end === inodes.length && size < pageSize) return end;
-  return node.isLeaf ? fit : lastWithRest(from, fit, inodes.length);
+  // A node is not split if the remainder fits into one page.
+  let totalSize = size;
+  for (let i = end; i < inodes.length && totalSize < pageSize; i++) {
+    totalSize += inodeBytes(inodes[i]!);
+  }
+  if (end === inodes.length || totalSize < pageSize) return inodes.length;
+  if (!node.isLeaf) return lastWithRest(from, end, inodes.length);
+  const added = inodeBytes(inodes[end]!);
+  const mayShare = end - from === 1 || added > pageSize;
+  return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
 }
 
-function sharesLastPage(size: number, added: number, pageSize: number): boolean {
-  const alone = Math.ceil((PAGE_HEADER_BYTES + added) / pageSize);
-  return Math.ceil((size + added) / pageSize) === alone;
+/** Reports whether an element of `addedBytes` should join a leaf instead of starting a new one. */
+export function sharingSavesPage(leafBytes: number, addedBytes: number, pageSize: number): boolean {
+  const leafPages = Math.ceil(leafBytes / pageSize);
+  const addedPages = Math.ceil((PAGE_HEADER_BYTES + addedBytes) / pageSize);
+  const sharedPages = Math.ceil((leafBytes + addedBytes) / pageSize);
+  return (
+    sharedPages < leafPages + addedPages && (leafPages === 1 || sharedPages <= SHARED_PAGES_MAX)
+  );
 }
 
 /**

@@ -25,6 +25,7 @@ import {
   newLeaf,
   nodeOf,
   pieceEnd,
+  sharingSavesPage,
   sizeOf,
   writeNode,
 } from "./node.ts";
@@ -396,13 +397,36 @@ class Merger {
       } else if (this.#isUnderfull(child)) {
         const merged = this.#mergeAt(parent, i);
         if (merged >= 0) i = merged - 1;
+      } else if (this.#formPair(inodes[i - 1]?.child, child)) {
+        this.#join(parent, --i);
       }
     }
   }
 
   #isUnderfull(node: Node): boolean {
     if (!node.isLeaf && node.inodes.length < 2) return true;
-    return sizeOf(node.inodes) <= this.#mergeBytes;
+    const limitBytes = node.inodes.length === 1 ? this.#store.pageSize / 2 : this.#mergeBytes;
+    return sizeOf(node.inodes) <= limitBytes;
+  }
+
+  /**
+   * Reports whether two leaves with one large value each should share their pages. Only modified
+   * leaves qualify, because they are rewritten anyway.
+   */
+  #formPair(left: Node | undefined, right: Node): boolean {
+    if (left?.isLeaf !== true || left.inodes.length !== 1 || right.inodes.length !== 1)
+      return false;
+    const addedBytes = inodeBytes(right.inodes[0]!);
+    return sharingSavesPage(sizeOf(left.inodes), addedBytes, this.#store.pageSize);
+  }
+
+  /** Moves the elements of the child after `left` into that child. Both must be loaded. */
+  #join(parent: Node, left: number): void {
+    const target = parent.inodes[left]!.child!;
+    const source = parent.inodes.splice(left + 1, 1)[0]!.child!;
+    for (const inode of source.inodes) target.inodes.push(inode);
+    freePage(this.#store, source);
+    target.unbalanced = true;
   }
 
   /**
@@ -415,10 +439,7 @@ class Merger {
       const a = this.#neighbour(parent, left);
       const b = this.#neighbour(parent, left + 1);
       if (a === undefined || b === undefined || !this.#mayMerge(a, b)) continue;
-      for (const inode of b.inodes) a.inodes.push(inode);
-      freePage(this.#store, b);
-      a.unbalanced = true;
-      parent.inodes.splice(left + 1, 1);
+      this.#join(parent, left);
       return left;
     }
     return -1;

@@ -565,3 +565,23 @@ function assertContent(view: View, expected: Map<string, string>): void {
   const inOrder = [...expected].sort(([a], [b]) => (a < b ? -1 : 1));
   assert.deepEqual([...content(view, "key")], inOrder);
 }
+
+test("medium-sized values are paired again after every other one is deleted", () => {
+  const keyOf = (i: number): string => String(i).padStart(4, "0");
+  for (const [valueBytes, pagesPerPair] of [
+    [1950, 1],
+    [5000, 3],
+  ] as const) {
+    const store = new TestDb();
+    store.commit((tx) => {
+      for (let i = 0; i < 400; i++) put(tx, "key", keyOf(i), new Uint8Array(valueBytes), 0.9);
+    });
+    store.commit((tx) => {
+      tx.bucket("key", 0.9);
+      for (let i = 0; i < 400; i += 2) remove(tx, "key", keyOf(i));
+    });
+    const { sizeBytes, freeBytes, pageSize } = store.db;
+    const pages = (sizeBytes - freeBytes) / pageSize;
+    assert.ok(pages <= 100 * pagesPerPair + 10, `${valueBytes} bytes: ${pages} pages`);
+  }
+});

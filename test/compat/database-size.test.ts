@@ -1,0 +1,85 @@
+// Stores the same values in etcd and in Quorate, and compares the database sizes. The sizes in
+// between are covered by a model of bbolt's page splitting in src/storage/bolt/node.test.ts.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import type { Client } from "../../src/client/client.ts";
+import { freePorts } from "../ports.ts";
+import { amount } from "./extent.ts";
+import { MemberProcess, OUR_ETCD } from "./member-process.ts";
+import { stockBinaries } from "./stock-binaries.ts";
+
+const RATIO_MAX = 1.05;
+const TXN_PUTS_MAX = 128;
+const TXN_BYTES_MAX = 1 << 20;
+/** Enough data that the fixed size of an empty database does not matter. */
+const DATA_BYTES = 2 << 20;
+const KEYS_MIN = 8;
+const KEYS_MAX = 5000;
+
+/** The size of the i-th value. */
+type Sizes = (i: number) => number;
+
+/** Replaces all data, and returns the database size in use before and after a defragmentation. */
+async function measure({ kv, maintenance }: Client, count: number, sizes: Sizes) {
+  const all = Uint8Array.of(0);
+  // The put guarantees a new revision to compact.
+  await kv.put({ key: all });
+  const { header } = await kv.deleteRange({ key: all, rangeEnd: all });
+  await kv.compact({ revision: header!.revision, physical: true });
+  await maintenance.defragment({});
+  for (let i = 0; i < count; ) {
+    const success = [];
+    for (let bytes = 0; i < count && success.length < TXN_PUTS_MAX; i++) {
+      bytes += sizes(i);
+      if (bytes > TXN_BYTES_MAX) break;
+      const key = Buffer.from(`/registry/objects/${i}`);
+      success.push({ requestPut: { key, value: new Uint8Array(sizes(i)) } });
+    }
+    await kv.txn({ success });
+  }
+  // Hash commits the pending batch.
+  await maintenance.hash({});
+  const written = Number((await maintenance.status({})).dbSizeInUse);
+  await maintenance.defragment({});
+  return { written, defragmented: Number((await maintenance.status({})).dbSizeInUse) };
+}
+
+test("the database is at most 1.05 times as large as etcd's for values of 10 B to 1 MB", async (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-size-"));
+  const members: MemberProcess[] = [];
+  t.after(async () => {
+    for (const member of members) await member.kill();
+    rmSync(directory, { recursive: true, force: true });
+  });
+  for (const program of [stockBinaries("3.7")["etcd"]!, OUR_ETCD]) {
+    const dataDir = join(directory, `m${members.length}`);
+    members.push(
+      await MemberProcess.start(program, dataDir, await freePorts(), ["--unsafe-no-fsync"]),
+    );
+  }
+  // Sizes at which two values need one page fewer together than apart, then a geometric sweep.
+  const sweep = [1800, 1950, 4200, 6000, 9000, 17_000, 66_000, 1_000_000];
+  for (let size = 10; size < 1_000_000; size = Math.ceil(size * amount(4, 1.1))) sweep.push(size);
+  const cases = sweep.map((size): [string, number, Sizes] => [`${size} B`, size, () => size]);
+  for (const limit of [4000, 20_000]) {
+    cases.push([`mixed up to ${limit} B`, limit / 2, (i) => (i * i * 7919) % limit]);
+  }
+  const ratios: number[] = [];
+  const tooLarge: string[] = [];
+  for (const [name, meanBytes, sizes] of cases) {
+    const count = Math.min(KEYS_MAX, Math.max(KEYS_MIN, 2 * Math.ceil(DATA_BYTES / meanBytes / 2)));
+    const [etcd, ours] = await Promise.all(members.map((m) => measure(m.client, count, sizes)));
+    for (const phase of ["written", "defragmented"] as const) {
+      const ratio = ours![phase] / etcd![phase];
+      ratios.push(ratio);
+      if (!(ratio <= RATIO_MAX)) tooLarge.push(`${name}, ${phase}: ${ratio.toFixed(3)}`);
+    }
+  }
+  const range = [Math.min(...ratios), Math.max(...ratios)].map((ratio) => ratio.toFixed(3));
+  t.diagnostic(`${cases.length} cases, ${range.join(" to ")} times etcd's size`);
+  assert.deepEqual(tooLarge, []);
+});
