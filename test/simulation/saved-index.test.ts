@@ -406,3 +406,54 @@ test("a start that is killed again and again makes progress to its end", () => {
   assert.ok(left > 0 && left <= STEP_RECORDS + KEYS, `${left} records left after ${counts.join()}`);
   assert.equal(bench.content(), content);
 });
+
+test("a compaction that proceeds without the saved index removes its file", () => {
+  const bench = new Bench();
+  const { disk } = bench.machine;
+  const { roomBytes } = disk;
+  for (let round = 0; round < 3; round++) {
+    bench.write(30);
+    bench.world.runFor(30_000);
+    assert.equal(bench.savedFiles().length, 1);
+    disk.roomBytes = 0;
+    bench.compact();
+    disk.roomBytes = roomBytes;
+    assert.deepEqual(bench.savedFiles(), []);
+  }
+});
+
+test("a corrupted saved index is removed at startup", () => {
+  const bench = new Bench();
+  bench.write(30);
+  bench.stop();
+  const [name] = bench.savedFiles();
+  replaceFile(bench.machine.disk, `${FOLDER}/${name}`, new Uint8Array(100).fill(1));
+  bench.start();
+  assert.deepEqual(bench.savedFiles(), []);
+});
+
+test("a shutdown during a periodic save saves the index again", () => {
+  const bench = new Bench();
+  const { disk } = bench.machine;
+  bench.write(30);
+  // Stall the periodic save at its final sync while more records arrive.
+  let resume: (() => void) | undefined;
+  const { open } = disk;
+  disk.open = (path, options) => {
+    const file = open.call(disk, path, options);
+    if (!path.includes("quorate-index-")) return file;
+    disk.open = open;
+    const sync = file.sync.bind(file);
+    file.sync = (done) => {
+      resume = () => sync(done);
+    };
+    return file;
+  };
+  assert.ok(bench.world.runUntil(() => resume !== undefined, LIMIT_MS));
+  bench.write(50);
+  bench.machine.clock.after(1000, resume!);
+  assert.ok(bench.stop());
+  assert.equal(bench.savedFiles().length, 1);
+  bench.start();
+  assert.deepEqual(bench.started, { records: 0, "with-saved-index": true });
+});

@@ -16,16 +16,17 @@
 
 import { timingSafeEqual } from "node:crypto";
 import { dirname } from "node:path/posix";
-import type {
-  Clock,
-  Disk,
-  Done,
-  File,
-  Network,
-  PeerRequest,
-  PeerResponse,
-  SnapshotSource,
-  Timer,
+import {
+  type Clock,
+  type Disk,
+  type Done,
+  type File,
+  type Network,
+  type PeerRequest,
+  type PeerResponse,
+  removeQuietly,
+  type SnapshotSource,
+  type Timer,
 } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
@@ -334,7 +335,7 @@ export class IndexFetch {
     };
   }
 
-  /** Ends it. An incomplete file stays until `findSavedIndex` removes all others. */
+  /** Cancels the fetch and removes the incomplete file. */
   stop(): void {
     this.#fetch.stop();
   }
@@ -373,6 +374,7 @@ export class IndexFetch {
     } catch {
       // The follower does without the index.
     }
+    if (this.#file !== undefined) removeQuietly(disk, `${this.#path}${PART}`);
     over();
   }
 }

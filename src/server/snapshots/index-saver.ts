@@ -146,7 +146,7 @@ export class IndexSaver {
       this.#save();
       return false;
     }
-    backend.setSavedIndex(0);
+    discardSavedIndex(this.#parts);
     return true;
   }
 
@@ -166,10 +166,20 @@ export class IndexSaver {
     this.#saveAbove(this.#dueBytes / LAST_SHARE + READ_BYTES_PER_KEY * keyCount, done);
   }
 
+  /**
+   * Saves the index if the saved one lacks more than `missingBytes` of records. A save that is
+   * already running may be far behind or get invalidated, so the check follows its completion.
+   */
   #saveAbove(missingBytes: number, done: () => void): void {
-    if (!this.#isSaving && this.#missingBytes > missingBytes) this.#save();
-    if (this.#isSaving) this.#waiting.push(done);
-    else done();
+    this.#afterSaving(() => {
+      if (!this.#isSaving && this.#missingBytes > missingBytes) this.#save();
+      this.#afterSaving(done);
+    });
+  }
+
+  #afterSaving(task: () => void): void {
+    if (this.#isSaving) this.#waiting.push(task);
+    else task();
   }
 
   /** How much a start would have to read now. */
@@ -195,7 +205,7 @@ export class IndexSaver {
       this.#endedMs = clock.monotonicMs();
       this.#tookMs = this.#endedMs - beganMs;
       if (error !== null) log.warn("failed to save the index", { error });
-      else if (saving.isValid) this.#use(number, writtenBytes, saving.counted);
+      if (error === null && saving.isValid) this.#use(number, writtenBytes, saving.counted);
       else removeQuietly(disk, savedIndexPath(dataDir, number));
       for (const done of this.#waiting.splice(0)) done();
     };
@@ -226,7 +236,6 @@ export class IndexSaver {
           return;
         }
         writer.close();
-        removeQuietly(this.#parts.disk, writer.path);
         end(error);
       });
     } else if (saving.isDone) writer.finish(end);
@@ -243,8 +252,7 @@ export class IndexSaver {
     backend.setSavedIndex(number);
     this.#savedBytes = writtenBytes;
     this.#counted = counted;
-    // Closing the database commits as well, and the next start removes the older file.
-    if (this.#isLast || before === 0) return;
+    if (before === 0) return;
     backend.commit(() => removeQuietly(disk, savedIndexPath(dataDir, before)));
   }
 }
@@ -255,6 +263,16 @@ function hasRoom(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boole
 
 export function savedIndexPath({ snapDirectory }: DataDir, number: number): string {
   return `${dirname(snapDirectory)}/${PREFIX}${number.toString(16).padStart(12, "0")}`;
+}
+
+/** Stops using the saved index and removes its file. */
+export function discardSavedIndex({
+  backend,
+  disk,
+  dataDir,
+}: Pick<IndexSaverParts, "backend" | "disk" | "dataDir">): void {
+  if (backend.savedIndex !== 0) removeQuietly(disk, savedIndexPath(dataDir, backend.savedIndex));
+  backend.setSavedIndex(0);
 }
 
 /**

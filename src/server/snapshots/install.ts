@@ -19,7 +19,7 @@
 // memory needs a `forget` method, which `State.replace` calls before it restores the part.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Disk, Done, Timer } from "../../io/io.ts";
+import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/restore.ts";
@@ -35,7 +35,7 @@ import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { correctMembers } from "../start/logged-members.ts";
-import { findSavedIndex, savedIndexPath } from "./index-saver.ts";
+import { discardSavedIndex, findSavedIndex, savedIndexPath } from "./index-saver.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
 
 /** Records read per step: about half a millisecond. */
@@ -106,7 +106,7 @@ export class SnapshotInstall {
   /** Begins to load the saved index of a database that is still on its way. */
   indexArrived(savedIndex: number): void {
     const { state, disk, dataDir, clock } = this.#parts;
-    this.#takeAhead()?.close();
+    this.#discardAhead();
     let ahead: LeaderKeys | undefined;
     const step = (): boolean => {
       if (this.#isStopped || this.#ahead !== ahead) return true;
@@ -127,7 +127,16 @@ export class SnapshotInstall {
   /** Called when a database has arrived or never will. Raft may have no use for it. */
   transferEnded(): void {
     if (this.#ahead === undefined) return;
-    this.#aheadTimer ??= this.#parts.clock.after(KEPT_MS, () => this.#takeAhead()?.close());
+    this.#aheadTimer ??= this.#parts.clock.after(KEPT_MS, () => this.#discardAhead());
+  }
+
+  /** Drops the index of a database that was never installed, and removes its file. */
+  #discardAhead(): void {
+    const { backend, disk, dataDir } = this.#parts;
+    const ahead = this.#takeAhead();
+    ahead?.close();
+    if (ahead === undefined || ahead.savedIndex === backend.savedIndex) return;
+    removeQuietly(disk, savedIndexPath(dataDir, ahead.savedIndex));
   }
 
   #takeAhead(): LeaderKeys | undefined {
@@ -249,7 +258,7 @@ export class SnapshotInstall {
     const { log, state, watch, replaced, backend, disk, dataDir, options } = this.#parts;
     const before = watch.revision;
     state.replace(keys);
-    if (!isSaved) backend.setSavedIndex(0);
+    if (!isSaved) discardSavedIndex(this.#parts);
     if (!isOurs(backend)) {
       const members = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;

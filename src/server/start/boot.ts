@@ -47,7 +47,7 @@ import { QUOTA_KEYS } from "../care/quota-keys.ts";
 import { FORMAT, type Mark } from "../integrity/marks.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { uncommittedBytesMax } from "../requests/proposals.ts";
-import { findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
+import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
 import { logMemory, MemoryForecast, type ProcessMemory } from "../space/memory-room.ts";
 import { advise } from "./advice.ts";
 import { clusterIdOf, memberIdOf } from "./identity.ts";
@@ -251,7 +251,7 @@ function* restore(parts: Restoring): Generator<undefined, StateRead> {
       saved.close();
     }
   }
-  backend.setSavedIndex(0);
+  discardSavedIndex({ backend, disk: world.disk, dataDir });
   return yield* restoreWith(parts, undefined);
 }
 
