@@ -22,6 +22,7 @@ export interface FakeSetup {
   readonly environment?: Readonly<Record<string, string>>;
   readonly isUp?: boolean;
   readonly interrupted?: () => Promise<void>;
+  readonly isInputTerminal?: boolean;
   readonly isErrorTerminal?: boolean;
 }
 
@@ -39,6 +40,7 @@ export interface Ran {
 /** Runs a command line against the fake cluster. */
 export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<Ran> {
   const console = new MemoryConsole(setup.stdin, setup.isErrorTerminal);
+  console.isInputTerminal = setup.isInputTerminal ?? false;
   const clock = new SkippingClock();
   const connections: FakeConnection[] = [];
   const options: ClientOptions[] = [];
@@ -93,7 +95,7 @@ export class MemoryConsole implements Console {
   readonly #parts: Buffer[] = [];
   errors = "";
   #input: Buffer;
-  readonly isInputTerminal = false;
+  isInputTerminal = false;
   readonly isOutputTerminal = false;
   readonly isErrorTerminal: boolean;
 

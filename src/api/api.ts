@@ -18,6 +18,7 @@ import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
 import { LockQueue, lockMethods } from "./locks/lock-queue.ts";
 import { maintenanceMethods } from "./maintenance.ts";
+import { throttleMethods, withThrottles } from "./throttles.ts";
 import { watchMethods } from "./watches/watch.ts";
 
 /** The limits that the flags give. */
@@ -51,13 +52,15 @@ export class Api {
       ...electionMethods(member, locks),
       ...maintenanceMethods(member),
       ...clusterMethods(member),
-      ...careMethods(member, this.limited, this.guard),
+      ...careMethods(member, this.guard),
+      ...throttleMethods(member),
       ...authMethods(member),
       ...healthMethods(member),
     ];
     const guarded = methods.map(([path, method]) => {
       const failWith: FailWith = (call, error) => this.guard.failWith(path, call, error);
-      return [path, this.guard.wrap(path, withRights(member, path, method, failWith))] as const;
+      const authorized = withRights(member, path, withThrottles(member, path, method), failWith);
+      return [path, this.guard.wrap(path, authorized)] as const;
     });
     this.methods = this.limited.limit(new Map(guarded));
   }

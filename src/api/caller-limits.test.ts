@@ -79,27 +79,3 @@ test("a rate allows that many requests at once, and again after a second", () =>
   limited.nowMs = 5000;
   assert.deepEqual(three(), ["", "", "", TOO_MANY]);
 });
-
-test("a restrained client has one rate for all connections, and others are not limited", () => {
-  const limited = new Limited();
-  const client = { certificateName: "", address: "10.0.0.7", agent: "loop/1" };
-  const wild = [1, 2].map((port) => new Origin(`10.0.0.7:${port}`, "", "loop/1"));
-  const other = new Origin("10.0.0.7:3", "", "etcdctl");
-  const puts = () => wild.map((origin) => limited.call("", origin));
-  assert.equal(limited.limited.restrain(client, 3), true);
-  assert.deepEqual([...puts(), ...puts()], ["", "", "", TOO_MANY]);
-  assert.equal(limited.call("", other), "");
-  assert.equal(limited.call("", wild[0]!, 1, Paths.KV.Range), "");
-  assert.equal(limited.call("", wild[0]!, 1, Paths.KV.DeleteRange), "");
-  limited.nowMs = 1000;
-  assert.deepEqual(puts(), ["", ""]);
-  limited.limited.restrain(client, 0);
-  limited.nowMs = 9000;
-  assert.deepEqual(puts(), [TOO_MANY, TOO_MANY]);
-  assert.deepEqual(
-    limited.limited.restraints.map(({ refused }) => refused),
-    [2],
-  );
-  limited.limited.restrain(client, undefined);
-  assert.deepEqual(puts(), ["", ""]);
-});

@@ -19,7 +19,6 @@ import { Column } from "../state/accounting/prefix-tree.ts";
 import type { Lease } from "../state/lease/leases.ts";
 import {
   decodeHistoryRequest,
-  decodeRestrainRequest,
   decodeUsageRequest,
   decodeWritersRequest,
   encodeActionsResponse,
@@ -27,20 +26,17 @@ import {
   encodeForecastResponse,
   encodeHistoryResponse,
   encodeQuotasResponse,
-  encodeRestrainResponse,
   encodeUsageResponse,
   encodeWritersResponse,
   type FindingInit,
   type KeyUsageInit,
   type PrefixUsageInit,
   type QuotaUsageInit,
-  type RestrainRequest,
   type WriterInit,
 } from "../wire/generated/messages/quorate.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { isClient, type LimitedCallers, type Restraint } from "./caller-limits.ts";
 import type { Guard } from "./guard.ts";
 import { runForCall } from "./run-for-call.ts";
 import { sendBytes, withoutFields } from "./send.ts";
@@ -64,11 +60,7 @@ const WRITERS_DEFAULT = 20;
 const LEASES_MAX = 20;
 const HOUR_MS = 3600_000;
 
-export function careMethods(
-  member: CareMember,
-  limited: LimitedCallers,
-  guard: Guard,
-): [string, Method][] {
+export function careMethods(member: CareMember, guard: Guard): [string, Method][] {
   return [
     [
       Paths.Care.Usage,
@@ -84,7 +76,7 @@ export function careMethods(
         const { limit } = decodeWritersRequest(bytes, start, end);
         const busiest = new BusiestLeases(member.state.leases.all(), LEASES_MAX);
         runForCall(member, call, Paths.Care.Writers, busiest, () => {
-          sendWriters(member, call, limit, busiest.leases, limited.restraints);
+          sendWriters(member, call, limit, busiest.leases);
         });
       }),
     ],
@@ -96,12 +88,6 @@ export function careMethods(
       Paths.Care.History,
       unary((call, bytes, start, end) => {
         sendHistory(member, call, decodeHistoryRequest(bytes, start, end).window);
-      }),
-    ],
-    [
-      Paths.Care.Restrain,
-      unary((call, bytes, start, end) => {
-        restrain(member, call, limited, decodeRestrainRequest(bytes, start, end));
       }),
     ],
   ];
@@ -185,7 +171,6 @@ function sendWriters(
   call: UnaryCall,
   limit: number,
   leases: readonly Lease[],
-  restraints: readonly Restraint[],
 ): void {
   const { care, state } = member;
   const nowMs = member.clock.monotonicMs();
@@ -211,7 +196,6 @@ function sendWriters(
       })),
       leaseCount: state.leases.count,
       emptyLeaseCount: state.leases.emptyCount,
-      restraints,
     }),
   );
 }
@@ -301,35 +285,6 @@ function sendHistory(member: CareMember, call: UnaryCall, window: string): void 
   const { stepMs } = ring;
   const header = member.headerAt();
   sendBytes(call, encodeHistoryResponse({ header, endUnixMs, stepMs, series: ring.series() }));
-}
-
-function restrain(
-  member: CareMember,
-  call: UnaryCall,
-  limited: LimitedCallers,
-  { certificateName, address, agent, writesPerSecond, disconnect }: RestrainRequest,
-): void {
-  const client = { certificateName, address, agent };
-  const isEnd = writesPerSecond <= 0 && !disconnect;
-  if (!limited.restrain(client, isEnd ? undefined : Math.max(0, writesPerSecond))) {
-    const text = "etcdserver: too many clients are restrained: end some of these restraints first";
-    call.fail(new RpcError(Code.ResourceExhausted, text));
-    return;
-  }
-  const { remoteAddress } = call;
-  const connections = disconnect
-    ? // The caller wants the response.
-      limited.disconnect((one) => isClient(client, one) && one.remoteAddress !== remoteAddress)
-    : 0;
-  const about = { "certificate-name": certificateName, address, agent, connections };
-  const by = { "requested-by": remoteAddress };
-  if (isEnd) member.log.info("a client may write without restraint again", { ...about, ...by });
-  else {
-    const limit = { "writes-per-second": writesPerSecond };
-    member.log.warn("a client is restrained", { ...about, ...limit, ...by });
-  }
-  const { restraints } = limited;
-  sendBytes(call, encodeRestrainResponse({ header: member.headerAt(), connections, restraints }));
 }
 
 // Finds the leases with the most puts, some leases per step, because there may be a million.

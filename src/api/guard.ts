@@ -31,7 +31,6 @@ const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Care.Quotas,
   Paths.Care.Status,
   Paths.Care.History,
-  Paths.Care.Restrain,
   Paths.Health.Check,
   Paths.Health.Watch,
 ]);

@@ -10,7 +10,7 @@ import {
   decodeForecastResponse,
   decodeHistoryResponse,
   decodeQuotasResponse,
-  decodeRestrainResponse,
+  decodeThrottleResponse,
   decodeUsageResponse,
   decodeWritersResponse,
   encodeActionsRequest,
@@ -18,15 +18,18 @@ import {
   encodeForecastRequest,
   encodeHistoryRequest,
   encodeQuotasRequest,
-  encodeRestrainRequest,
+  encodeThrottleAddRequest,
+  encodeThrottleListRequest,
+  encodeThrottleRemoveRequest,
   encodeUsageRequest,
   encodeWritersRequest,
   type ForecastResponse,
   type HistoryRequestInit,
   type HistoryResponse,
   type QuotasResponse,
-  type RestrainRequestInit,
-  type RestrainResponse,
+  type ThrottleAddRequestInit,
+  type ThrottleRemoveRequestInit,
+  type ThrottleResponse,
   type UsageRequestInit,
   type UsageResponse,
   type WritersRequestInit,
@@ -81,11 +84,25 @@ const history: UnaryMethod<HistoryRequestInit, HistoryResponse> = {
   decode: decodeHistoryResponse,
 };
 
-const restrain: UnaryMethod<RestrainRequestInit, RestrainResponse> = {
-  path: CarePaths.Restrain,
+const throttleAdd: UnaryMethod<ThrottleAddRequestInit, ThrottleResponse> = {
+  path: CarePaths.ThrottleAdd,
   effect: "write",
-  encode: encodeRestrainRequest,
-  decode: decodeRestrainResponse,
+  encode: encodeThrottleAddRequest,
+  decode: decodeThrottleResponse,
+};
+
+const throttleRemove: UnaryMethod<ThrottleRemoveRequestInit, ThrottleResponse> = {
+  path: CarePaths.ThrottleRemove,
+  effect: "write",
+  encode: encodeThrottleRemoveRequest,
+  decode: decodeThrottleResponse,
+};
+
+const throttleList: UnaryMethod<object, ThrottleResponse> = {
+  path: CarePaths.ThrottleList,
+  effect: "read",
+  encode: encodeThrottleListRequest,
+  decode: decodeThrottleResponse,
 };
 
 export class Care {
@@ -120,9 +137,22 @@ export class Care {
     return this.#caller.unary(history, request, options);
   }
 
-  /** Limits or disconnects a client of this member, or ends such a restraint. */
-  restrain(request: RestrainRequestInit, options?: CallOptions): Promise<RestrainResponse> {
-    return this.#caller.unary(restrain, request, options);
+  /** Limits the write rate of a client on all members. Returns the active throttles. */
+  throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleAdd, request, options);
+  }
+
+  /** Removes the throttle with exactly this selector. Fails with NotFound if there is none. */
+  throttleRemove(
+    request: ThrottleRemoveRequestInit,
+    options?: CallOptions,
+  ): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleRemove, request, options);
+  }
+
+  /** Returns the active throttles, and how many writes this member has rejected for each. */
+  throttleList(options?: CallOptions): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleList, {}, options);
   }
 
   /** Returns the quotas of prefixes and their usage. */

@@ -11,7 +11,6 @@ import { Authority } from "../../test/net/authority.ts";
 import { frame, grpcHeaders, headerBlock, message, RawClient } from "../../test/net/raw-client.ts";
 import { TestServer } from "../../test/net/test-server.ts";
 import { freePort } from "../../test/ports.ts";
-import type { Origin } from "../wire/rpc.ts";
 import type { HttpExchange } from "./http1/exchange.ts";
 import { ErrorCode, Flag, FrameType, PREFACE, readUint32 } from "./http2/frames.ts";
 import { DRAIN_PING_TIMEOUT_MS, HEADER_LIST_BYTES_MAX, TICK_MS } from "./limits.ts";
@@ -496,23 +495,6 @@ test("a port can serve only gRPC or only HTTP", async (t) => {
 function lastStreamIds(client: RawClient): number[] {
   return client.of(FrameType.GoAway, 0).map(({ payload }) => readUint32(payload, 0));
 }
-
-test("the connections of one client can be closed", async (t) => {
-  const target = serve(t);
-  const address = await target.listen();
-  const [meant, other] = [new RawClient(address).hello(), new RawClient(address).hello()];
-  const known: string[] = [];
-  const note = ({ remoteAddress }: Origin): boolean => known.push(remoteAddress) === 0;
-  await target.until(() => {
-    known.length = 0;
-    return target.server.disconnect(note) === 0 && known.length === 2;
-  });
-  const port = meant.socket.localPort;
-  const isMeant = ({ remoteAddress }: Origin): boolean => remoteAddress.endsWith(`:${port}`);
-  assert.equal(target.server.disconnect(isMeant), 1);
-  await target.until(() => meant.isClosed);
-  assert.equal(other.isClosed, false);
-});
 
 test("closing sends two GOAWAYs, lets calls finish, and then closes the connections", async (t) => {
   const target = serve(t);

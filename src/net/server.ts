@@ -18,7 +18,7 @@ import { every } from "../io/every.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { JobQueue } from "../io/job-queue.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
-import type { HttpHandler, MethodTable, Origin, RefusedConnection } from "../wire/rpc.ts";
+import type { HttpHandler, MethodTable, RefusedConnection } from "../wire/rpc.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import { GrpcMetrics } from "./grpc/metrics.ts";
 import { GrpcService } from "./grpc/service.ts";
@@ -72,8 +72,6 @@ export interface ClientServerOptions {
   readonly admitsOnly?: RegExp | undefined;
 }
 
-/** Closing a connection takes some ten microseconds. */
-const CLOSED_PER_STEP = 50;
 /** How often `close` checks whether all connections have ended. */
 const CLOSE_POLL_MS = 20;
 
@@ -202,25 +200,6 @@ export class ClientServer {
 
   flush(): void {
     this.#outbox.flush();
-  }
-
-  /** Closes the connections of the clients that are meant, and returns their number. */
-  disconnect(isMeant: (origin: Origin) => boolean): number {
-    const meant = [...this.#connections, ...this.#http1.connections].filter(({ origin }) =>
-      isMeant(origin),
-    );
-    const left = meant.values();
-    const step = (): boolean => {
-      for (let i = 0; i < CLOSED_PER_STEP; i++) {
-        const { value: connection, done } = left.next();
-        if (done === true) return true;
-        connection.destroy();
-      }
-      return false;
-    };
-    const purpose = { what: "connections to close", peer: null };
-    JobQueue.of(this.#options.clock).own.run({ step }, purpose, () => {});
-    return meant.length;
   }
 
   /** Lets open calls end within `graceMs`, then closes all connections. */

@@ -194,7 +194,14 @@ export class Member {
     this.watch = newWatchableStore(kit, this.header, () => this.watchScheduler.wake());
     this.watchScheduler = newWatchScheduler(kit, this.watch);
     const { program, hasher } = parts;
-    this.care = new Care({ ...parts, ...kit, room, memoryRoom: this.memory, watch: this.watch });
+    this.care = new Care({
+      ...parts,
+      ...kit,
+      room,
+      memoryRoom: this.memory,
+      watch: this.watch,
+      systemUser: () => this.auth.self,
+    });
     this.auth = new Authentication({ ...kit, hasher });
     this.leaseClock = newLeaseClock(kit, this.auth);
     this.#leaseIds = new RequestIds(this.id, this.clock.wallMs());

@@ -16,8 +16,8 @@ export class Origin {
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
   /**
-   * Common name of the client's verified certificate. "" without a certificate, and for requests of
-   * the JSON gateway, where etcd never takes the user from the certificate.
+   * Common name of the client's verified certificate; "" without one. It does not identify the user
+   * of a JSON gateway request, as in etcd.
    */
   readonly commonName: string;
   /** The `user-agent` of the first request. */

@@ -45,7 +45,7 @@ test("the quota is full", async () => {
     for ((at = 0; at < 9; at++)); do etcdctl put /logs/$at < value || true; done`;
   assert.match(await hosts.run("n1", fill), /database space exceeded/);
   const output = await hosts.runPage("no-space");
-  assert.match(output, /alarm:NOSPACE.*recovered/s);
+  assert.match(output, /alarm:NOSPACE.*(Reclaimed|No NOSPACE alarm is active)/s);
   await hosts.run("n1", "etcdctl put again 1");
 });
 

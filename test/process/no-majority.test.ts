@@ -59,7 +59,7 @@ test("a member that starts without a majority tells only its status, and other c
     ask("/console"),
     ask("/v3/care/status", {}),
     ask("/v3/kv/range", { key: "AA==", serializable: true }),
-    ask("/v3/care/restrain", { address: "10.0.0.7", writes_per_second: 1 }),
+    ask("/v3/care/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
     ask("/v3/maintenance/snapshot", {}),
     ask("/debug/pprof/heap"),
   ]);

@@ -252,17 +252,17 @@ async function restoreVersions(page: Page, { kv }: Client): Promise<void> {
   await until(async () => (await kv.range({ key })).kvs.length === 1, atIntervals);
 }
 
-async function restrainClient(page: Page): Promise<void> {
+async function throttleClient(page: Page): Promise<void> {
   const confirm = async (name: string): Promise<void> => {
     const button = { name, exact: true };
     await page.getByRole("button", button).first().click();
     await page.getByRole("alertdialog").getByRole("button", button).click();
   };
   await show(page, "clients");
-  await confirm("Limit");
-  await page.getByText("10 writes a second, 0 refused").waitFor();
-  await confirm("End limit");
-  await page.getByText("10 writes a second, 0 refused").waitFor({ state: "detached" });
+  await confirm("Throttle");
+  await page.getByText(/10 writes per second, expires in/).waitFor();
+  await confirm("Remove");
+  await page.getByText(/10 writes per second, expires in/).waitFor({ state: "detached" });
 }
 
 /** A member with a user whose token ends before the page asks again. */
@@ -381,7 +381,7 @@ async function outOfSpace(browser: Browser): Promise<void> {
   await assert.rejects(flood, { message: /database space exceeded/ });
   const page = await openPage(browser, member.endpoint);
   await page
-    .getByText(/etcdctl.* recover/)
+    .getByText(/etcdctl.* reclaim/)
     .first()
     .waitFor();
   await page.getByText("Quota of the store").waitFor();
@@ -519,7 +519,7 @@ async function useEverything(browser: Browser): Promise<void> {
     const page = await openPage(browser, full.endpoint);
     await step("keys and values of every kind are shown as text", () => readKeys(page));
     await step("old and deleted versions come back", () => restoreVersions(page, full.client));
-    await step("a client is limited, and the limit ends", () => restrainClient(page));
+    await step("a throttle is added and removed", () => throttleClient(page));
     await page.close();
     await step("a session that ends can be renewed", () => logInTwice(browser));
     await step("a member without a quorum shows what it knows", () => withoutQuorum(browser));

@@ -79,7 +79,7 @@ async function main(): Promise<void> {
     const at = `--endpoints=${member.endpoint}`;
     for (const command of ["du", "writers", "forecast", "care"]) screen("etcdctl", command, at);
     screen("etcdctl", "top", at, "--count=1");
-    screen("etcdctl", "recover", at, "--dry-run");
+    screen("etcdctl", "reclaim", at, "--force", "--dry-run");
   } finally {
     await member.stop();
   }

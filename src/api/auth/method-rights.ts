@@ -74,7 +74,9 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   [Paths.Care.Writers, "admin"],
   [Paths.Care.Actions, "admin"],
   [Paths.Care.Quotas, "admin"],
-  [Paths.Care.Restrain, "admin"],
+  [Paths.Care.ThrottleAdd, "admin"],
+  [Paths.Care.ThrottleRemove, "admin"],
+  [Paths.Care.ThrottleList, "admin"],
   [Paths.Care.Forecast, "user"],
   // Only administrators see the names of prefixes in it. A login needs a leader, so a member
   // without one tells anybody, and leaves out the addresses.

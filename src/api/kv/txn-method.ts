@@ -32,6 +32,7 @@ import { Code, RpcError } from "../../wire/status.ts";
 import { failWrite, proposeFor } from "../propose-for.ts";
 import { runForCall } from "../run-for-call.ts";
 import { fits, IN_PLACE_BYTES, sendPieces } from "../send.ts";
+import { admitWrite } from "../throttles.ts";
 import { isSlow, warnSlow } from "./slow-requests.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
 
@@ -108,6 +109,7 @@ function propose(
   end: number,
   costBytes: number,
 ): void {
+  if (!admitWrite(member, call)) return;
   const { writers } = member.care;
   const refusal = member.refuseOverQuota(costBytes);
   writers.note(call.origin, WriteKind.Txn, end - start, member.nowMs);

@@ -440,6 +440,7 @@ export function careMetrics(member: Member): Metric[] {
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
     ...gauges({
+      quorate_throttles_active: ["Number of active throttles.", () => care.throttles.active.length],
       quorate_prefix_live_bytes: [
         "Bytes of the newest records of all keys below a prefix.",
         (readsNames) => prefixSamples(member, Column.LiveBytes, readsNames),
@@ -462,6 +463,7 @@ export function careMetrics(member: Member): Metric[] {
         "Requests of a client that change the store.",
         (readsNames) => writerSamples(member, readsNames),
       ],
+      quorate_throttled_requests_total: ["Writes rejected by a throttle.", care.throttles.rejected],
       quorate_self_care_actions_total: ["Actions that self-care has taken.", care.self.actions],
       quorate_self_care_won_bytes_total: ["Bytes that self-care has freed.", care.self.bytesWon],
     }),

@@ -149,8 +149,6 @@ export class ClientPorts {
     const { config } = loaded;
     const { connectionLimits: perConnection, userLimits: perUser } = config;
     const api = new Api(member, loaded.log, { perConnection, perUser });
-    api.limited.disconnect = (isMeant) =>
-      this.#servers.reduce((sum, server) => sum + server.disconnect(isMeant), 0);
     const facts = { runtimeVersion: runtimeName(), featureGates: gatesOf(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
     pushAll(this.#metrics, [

@@ -149,13 +149,12 @@ export function largeResponseRows(responses: ResponseScheduler): Metric[] {
   });
 }
 
-// Exports how many requests were refused because of --connection-limits, --user-limits, or a
-// restraint.
+// Exports how many requests were rejected because of --connection-limits or --user-limits.
 
 export function limitRows({ refused }: LimitedCallers): Metric[] {
   return counters({
     quorate_requests_over_limit_total: [
-      "Requests refused because their connection, user or client had reached its limit.",
+      "Requests rejected because their connection or user had reached its limit.",
       refused,
     ],
   });

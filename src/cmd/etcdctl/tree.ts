@@ -481,6 +481,26 @@ const quota: readonly Command<CtlSession>[] = [
   },
 ];
 
+const throttle: readonly Command<CtlSession>[] = [
+  {
+    name: "add",
+    arguments: "<selector>... (--rate <writes per second> | --block)",
+    short: "Limits or blocks a client's writes on all members",
+    load: async () => (await import("./commands/care/throttle.ts")).throttleAdd,
+  },
+  {
+    name: "list",
+    short: "Lists the active throttles",
+    load: async () => (await import("./commands/care/throttle.ts")).throttleList,
+  },
+  {
+    name: "remove",
+    arguments: "<selector>...",
+    short: "Removes a throttle before it expires",
+    load: async () => (await import("./commands/care/throttle.ts")).throttleRemove,
+  },
+];
+
 /**
  * Only suggest our commands for near matches, so that etcd's suggestions for misspelt commands stay
  * the same.
@@ -528,15 +548,22 @@ export const care: readonly Command<CtlSession>[] = [
     commands: quota,
   },
   {
+    name: "throttle",
+    short: "Write rate limits for clients",
+    listed: "Write rate limits for clients; see `etcdctl throttle --help`",
+    ...ours,
+    commands: throttle,
+  },
+  {
     name: "care",
     short: "Shows what self-care has done, and why",
     ...ours,
     load: async () => (await import("./commands/care/care.ts")).careCommand,
   },
   {
-    name: "recover",
-    short: "Repairs a cluster that has run out of space",
+    name: "reclaim",
+    short: "Frees space after a NOSPACE alarm by discarding history",
     ...ours,
-    load: async () => (await import("./commands/care/recover.ts")).body,
+    load: async () => (await import("./commands/care/reclaim.ts")).reclaimCommand,
   },
 ];

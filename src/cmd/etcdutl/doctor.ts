@@ -250,7 +250,7 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
   new FileRecords(store).forEach(Bucket.alarm, (key) => {
     const { memberID, alarm } = decodeAlarmMember(key);
     const name = alarm === 1 ? "NOSPACE" : "CORRUPT";
-    const advice = alarm === 1 ? "etcdctl recover" : CORRUPT_ADVICE;
+    const advice = alarm === 1 ? "etcdctl reclaim" : CORRUPT_ADVICE;
     report.note(path, `alarm ${name} of member ${memberID.toString(16)}`, advice);
   });
   const { sizeBytes, freeBytes } = store.db;

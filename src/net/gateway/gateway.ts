@@ -195,9 +195,9 @@ function gatewayPath(url: string): string | undefined {
   }
 }
 
-/** The gateway does not pass on the name in a certificate: see web-requests.ts. */
+/** Keeps the certificate name for throttles and logs. Authentication ignores it, as in etcd. */
 function originOf({ origin, headers }: HttpExchange): Origin {
-  return new Origin(origin.remoteAddress, "", headers["user-agent"] ?? "");
+  return new Origin(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
 }
 
 // The paths of the JSON gateway. Three methods of leases have an older path as well.
@@ -254,7 +254,9 @@ const ROUTES: readonly (readonly [path: string, method: string])[] = [
   ["/v3/care/quotas", Paths.Care.Quotas],
   ["/v3/care/status", Paths.Care.Status],
   ["/v3/care/history", Paths.Care.History],
-  ["/v3/care/restrain", Paths.Care.Restrain],
+  ["/v3/care/throttle/add", Paths.Care.ThrottleAdd],
+  ["/v3/care/throttle/remove", Paths.Care.ThrottleRemove],
+  ["/v3/care/throttle/list", Paths.Care.ThrottleList],
   ["/v3/lock/lock", Paths.Lock.Lock],
   ["/v3/lock/unlock", Paths.Lock.Unlock],
   ["/v3/election/campaign", Paths.Election.Campaign],

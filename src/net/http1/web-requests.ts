@@ -170,7 +170,7 @@ export interface AccessRules {
 export const openToAll: AccessRules = { cors: ["*"], hostWhitelist: [] };
 
 /**
- * The gateway does not pass on the name in the client's certificate, so a call would have no user.
+ * The gateway does not authenticate by the client's certificate, so a call would have no user.
  * Like etcd, it returns this error instead. The console knows that, and logs in with a password.
  */
 const NAME_IGNORED =

@@ -12,6 +12,7 @@ import type { Clock, Disk, Network, PeerRequest, PeerResponse, Timer } from "../
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { COLUMNS, Column, PREFIX_NODES_MAX } from "../../state/accounting/prefix-tree.ts";
+import type { Who } from "../../state/auth/rights.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -36,6 +37,7 @@ import {
   SelfCare,
   WriteRate,
 } from "./self-care.ts";
+import { Throttles } from "./throttles.ts";
 import { fullestText, KeySurvey } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
@@ -68,6 +70,7 @@ interface CareParts {
   readonly watch: WatchableStore;
   readonly network: Pick<Network, "ask">;
   readonly proposals: Pick<Proposals, "propose">;
+  readonly systemUser: () => Who;
   readonly memberId: bigint;
   readonly options: MemberOptions;
   readonly disk: Disk;
@@ -87,6 +90,7 @@ export class Care {
   readonly history: History = new History();
   readonly self: SelfCare;
   readonly quotas: PrefixQuotas;
+  readonly throttles: Throttles;
   /** undefined when automatic backups are off. */
   readonly backups: Backups | undefined;
   readonly #parts: CareParts;
@@ -113,6 +117,7 @@ export class Care {
     parts.watch.onLeftBehind = (nextRevision) => this.noteRead(nextRevision);
     this.quotas = new PrefixQuotas(parts.state.mvcc, parts.log, parts.clock);
     this.quotas.refresh();
+    this.throttles = new Throttles(parts);
     const mode = parts.options.selfCare ?? "off";
     const silentSinceMs = new Map<bigint, number>();
     this.self = new SelfCare({
@@ -142,6 +147,7 @@ export class Care {
   /** Checks after each batch of applied entries whether the store needs care. */
   checkAfterApply(): void {
     this.quotas.refresh();
+    this.throttles.refresh();
     if (this.self.mode === "off") return;
     const { backend, clock, state } = this.#parts;
     const isCalm = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
@@ -260,6 +266,7 @@ export class Care {
     const { writtenBytes } = backend;
     this.#window.note({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
     this.#noteFigures();
+    this.throttles.deleteExpired();
     for (const { quota, room } of this.quotas.states)
       if (typeof quota !== "string") room.noteLevel();
     if (nowMs - this.#countedMs >= COUNT_INTERVAL_MS) {

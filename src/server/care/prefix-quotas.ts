@@ -16,16 +16,15 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceAccount } from "../../state/accounting/space-account.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
 import type { Outcome } from "../../state/outcome.ts";
-import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Waiter } from "../requests/proposals.ts";
 import { type PrefixQuota, parseQuota, QUOTA_KEYS, QUOTAS_MAX } from "./quota-keys.ts";
+import { type Setting, SettingKeys } from "./setting-keys.ts";
 
 /**
  * Maximum number of quotas to list: those in force, and as many again with the reason why they are
@@ -34,8 +33,6 @@ import { type PrefixQuota, parseQuota, QUOTA_KEYS, QUOTAS_MAX } from "./quota-ke
 const QUOTAS_LISTED_MAX: number = 2 * QUOTAS_MAX;
 /** Puts per step when a request has its result: a tenth of a millisecond. */
 const RELEASED_PER_STEP = 512;
-/** The sum of these grows with every change of a key. */
-const CHANGES = [Column.Creates, Column.Updates, Column.Deletes];
 
 const put = new PutView();
 
@@ -53,13 +50,13 @@ export class PrefixQuotas {
   readonly #log: Logger;
   readonly #clock: Clock;
   #states: QuotaState[] = [];
-  #space: SpaceAccount | undefined;
-  #version = -1;
+  readonly #keys: SettingKeys;
 
   constructor(mvcc: Mvcc, log: Logger, clock: Clock) {
     this.#clock = clock;
     this.#mvcc = mvcc;
     this.#log = log;
+    this.#keys = new SettingKeys(mvcc, QUOTA_KEYS, QUOTAS_LISTED_MAX);
   }
 
   get states(): readonly QuotaState[] {
@@ -68,12 +65,8 @@ export class PrefixQuotas {
 
   /** Reloads the quotas if they have changed. */
   refresh(): void {
-    const { space } = this.#mvcc;
-    const version = space.tree.sumBelow(QUOTA_KEYS, CHANGES) ?? 0;
-    if (version === this.#version && space === this.#space) return;
-    this.#version = version;
-    this.#space = space;
-    this.#load();
+    const settings = this.#keys.readIfChanged();
+    if (settings !== undefined) this.#load(settings);
   }
 
   /** True if there are no quotas to enforce. */
@@ -97,22 +90,12 @@ export class PrefixQuotas {
     return admission;
   }
 
-  #load(): void {
-    const mvcc = this.#mvcc;
-    const slots = new Uint32Array(QUOTAS_LISTED_MAX);
-    const end = rangeEndOfPrefix(QUOTA_KEYS);
-    const count = mvcc.index.collectLive(QUOTA_KEYS, end, slots, slots.length);
+  #load(settings: readonly Setting[]): void {
     const before = new Map(this.#states.map((state) => [state.prefix, state]));
     this.#states = [];
-    for (const slot of slots.subarray(0, count)) {
-      if (!mvcc.findRecordOf(slot, mvcc.currentRevision)) continue;
-      const { foundBytes, foundStart, foundEnd } = mvcc.records;
-      const { key, value } = decodeKeyValue(foundBytes, foundStart, foundEnd);
-      const prefix = latin1(key).slice(QUOTA_KEYS.length);
-      this.#add(prefix, latin1(value), before.get(prefix));
-    }
+    for (const { name, value } of settings) this.#add(name, value, before.get(name));
     const inForce = this.#states.filter(({ quota }) => typeof quota !== "string");
-    mvcc.space.hold(inForce.map(({ prefix }) => prefix));
+    this.#mvcc.space.hold(inForce.map(({ prefix }) => prefix));
     // The size of a large prefix is only known after some turns.
     for (const { room } of inForce) room.bytes();
   }

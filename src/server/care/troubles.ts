@@ -196,7 +196,7 @@ function spaceTroubles({ members, alarms }: Findings): Trouble[] {
       severity: "trouble",
       text: "The quota is full, and writes are refused",
       cause: `the alarm NOSPACE is raised by ${namesOf(raised)}`,
-      commands: ["etcdctl du", "etcdctl writers", "etcdctl recover  # after you have deleted keys"],
+      commands: ["etcdctl du", "etcdctl writers", "etcdctl reclaim  # after you have deleted keys"],
       page: page("no-space"),
     },
   ];

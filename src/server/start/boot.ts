@@ -44,6 +44,7 @@ import { Wal, type WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata, encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { QUOTA_KEYS } from "../care/quota-keys.ts";
+import { THROTTLE_PREFIX } from "../care/throttle-keys.ts";
 import { FORMAT, type Mark } from "../integrity/marks.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { uncommittedBytesMax } from "../requests/proposals.ts";
@@ -211,7 +212,7 @@ function stateOptionsOf(
     records: backend,
     log,
     quotaBytes: options.quotaBackendBytes,
-    pinnedPrefixes: [QUOTA_KEYS],
+    pinnedPrefixes: [QUOTA_KEYS, THROTTLE_PREFIX],
     minLeaseTtl: minLeaseTtlSeconds(options),
     maxLearners: options.maxLearners,
     compactionBatchLimit: options.compactionBatchLimit,

@@ -1,5 +1,5 @@
 // Runs kill -9 during a member's automatic maintenance (self-care, a backup), and kills the member
-// or the command during `etcdctl recover`. Afterwards the file must pass `bbolt check`, and HashKV
+// or the command during `etcdctl reclaim`. Afterwards the file must pass `bbolt check`, and HashKV
 // must equal that of a store that was not killed. QUORATE_MAINTENANCE_KILLS sets the rounds for
 // each.
 
@@ -197,8 +197,16 @@ test(`${KILLS} kills during a backup leave only complete backups`, {
   assert.ok(cutCount > 0, "none of them came in time");
 });
 
-function recover(member: MemberProcess): ChildProcess {
-  const args = ["--endpoints", member.endpoint, "recover", `--snapshot=${join(backups, "r.db")}`];
+function reclaim(member: MemberProcess): ChildProcess {
+  rmSync(join(backups, "r.db"), { force: true });
+  const args = [
+    "--endpoints",
+    member.endpoint,
+    "reclaim",
+    "--force",
+    "--yes",
+    `--snapshot=${join(backups, "r.db")}`,
+  ];
   return spawn(join(BIN, "etcdctl"), args, { stdio: "ignore", env: BARE_ENVIRONMENT });
 }
 
@@ -207,17 +215,17 @@ const ended = (child: ChildProcess): Promise<number | null> =>
     ? Promise.resolve(child.exitCode)
     : new Promise((resolve) => child.once("exit", (code) => resolve(code)));
 
-test(`${KILLS} kills during etcdctl recover lose no data`, { timeout: TIMEOUT_MS }, async () => {
+test(`${KILLS} kills during etcdctl reclaim lose no data`, { timeout: TIMEOUT_MS }, async () => {
   let member = await start(fresh(), OFF);
   const beganMs = performance.now();
-  assert.equal(await ended(recover(member)), 0);
+  assert.equal(await ended(reclaim(member)), 0);
   const wholeMs = performance.now() - beganMs;
   await member.stop();
   assert.equal(await check(killed), REVISIONS);
   let cutCount = 0;
   for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
     member = await start(fresh(), OFF);
-    const command = recover(member);
+    const command = reclaim(member);
     await pause(random.spread(kill, KILLS, wholeMs));
     if (kill % 2 === 0) await member.kill();
     else command.kill("SIGKILL");
@@ -226,11 +234,10 @@ test(`${KILLS} kills during etcdctl recover lose no data`, { timeout: TIMEOUT_MS
     await check(killed);
     // Run it again without killing it: it must succeed.
     member = await start(killed, OFF);
-    rmSync(join(backups, "r.db"), { force: true });
-    assert.equal(await ended(recover(member)), 0);
+    assert.equal(await ended(reclaim(member)), 0);
     await member.stop();
   }
-  console.log(`# ${KILLS} kills, ${cutCount} recoveries did not come to their end`);
+  console.log(`# ${KILLS} kills, ${cutCount} runs were interrupted`);
   assert.ok(cutCount > 0, "none of them was cut");
   assert.ok(existsSync(join(backups, "r.db")));
 });

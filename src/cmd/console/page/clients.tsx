@@ -1,4 +1,4 @@
-// Who writes, and how much; and ways to slow somebody down.
+// The clients that write most, and the throttles that limit them.
 
 import { spanText } from "../../../base/duration-text.ts";
 import { countText } from "../figures.ts";
@@ -11,11 +11,11 @@ interface Writers {
   readonly leases?: readonly LeaseWriter[];
   readonly lease_count?: Int64;
   readonly empty_lease_count?: Int64;
-  readonly restraints?: readonly Restraint[];
 }
 
 /** Names a client, or all clients with an equal certificate, address or program. */
 interface Identity {
+  readonly user?: string;
   readonly certificate_name?: string;
   readonly address?: string;
   readonly agent?: string;
@@ -39,9 +39,11 @@ interface LeaseWriter {
   readonly bytes?: Int64;
 }
 
-interface Restraint extends Identity {
+interface Throttle {
+  readonly selector: Identity;
   readonly writes_per_second?: Int64;
-  readonly refused?: Int64;
+  readonly expires_in_ms?: Int64;
+  readonly rejected?: Int64;
 }
 
 const EVERY_MS = 5000;
@@ -51,12 +53,15 @@ const LEASES_MAX = 10;
 
 export function Clients() {
   const writers = useLive<Writers>("care/writers", { limit: WRITERS_MAX }, EVERY_MS);
-  const restrain = async (body: object): Promise<string> => {
-    const { connections } = await ask<{ connections?: Int64 }>("care/restrain", body);
-    writers.refresh();
-    return connections === undefined
-      ? "Done."
-      : `${countText(int(connections))} connections closed.`;
+  const throttles = useLive<{ throttles?: readonly Throttle[] }>(
+    "care/throttle/list",
+    {},
+    EVERY_MS,
+  );
+  const change: ChangeThrottle = async (action, body) => {
+    await ask(`care/throttle/${action}`, body);
+    throttles.refresh();
+    return "Done.";
   };
   return (
     <Loaded live={writers}>
@@ -69,14 +74,14 @@ export function Clients() {
             {data.writers === undefined ? (
               <Empty>Nobody has written since this member started.</Empty>
             ) : (
-              <WriterTable writers={data.writers} restrain={restrain} />
+              <WriterTable writers={data.writers} change={change} />
             )}
             <p class="note">
               Each member counts the requests that it receives. The other members may have more.
             </p>
           </Section>
-          {data.restraints !== undefined && (
-            <RestraintList restraints={data.restraints} restrain={restrain} />
+          {throttles.data?.throttles !== undefined && (
+            <ThrottleList throttles={throttles.data.throttles} change={change} />
           )}
           <Leases data={data} />
         </>
@@ -85,9 +90,12 @@ export function Clients() {
   );
 }
 
-type Restrain = (body: object) => Promise<string>;
+type ChangeThrottle = (action: "add" | "remove", body: object) => Promise<string>;
 
-function WriterTable(props: { readonly writers: readonly Writer[]; readonly restrain: Restrain }) {
+function WriterTable(props: {
+  readonly writers: readonly Writer[];
+  readonly change: ChangeThrottle;
+}) {
   return (
     <div class="wide">
       <table>
@@ -102,7 +110,7 @@ function WriterTable(props: { readonly writers: readonly Writer[]; readonly rest
         </thead>
         <tbody>
           {props.writers.map((writer) => (
-            <WriterRow key={nameOf(writer).join("\n")} writer={writer} restrain={props.restrain} />
+            <WriterRow key={nameOf(writer).join("\n")} writer={writer} change={props.change} />
           ))}
         </tbody>
       </table>
@@ -111,25 +119,36 @@ function WriterTable(props: { readonly writers: readonly Writer[]; readonly rest
 }
 
 /** Returns what people know a client by, and the rest. */
-function nameOf({ certificate_name = "", address = "", agent = "" }: Identity): [string, string] {
-  const [name = "everybody", ...rest] = [certificate_name, address, agent].filter(
+function nameOf({
+  user = "",
+  certificate_name = "",
+  address = "",
+  agent = "",
+}: Identity): [string, string] {
+  const [name = "unknown", ...rest] = [user, certificate_name, address, agent].filter(
     (one) => one !== "",
   );
   return [name, rest.join(", ")];
 }
 
-function identityOf({ certificate_name, address, agent }: Identity): Identity {
-  return { certificate_name, address, agent } as Identity;
+function identityOf({ user, certificate_name, address, agent }: Identity): Identity {
+  return { user, certificate_name, address, agent } as Identity;
 }
 
 /** Slow enough to relieve a cluster, and enough for a client that keeps its leases. */
 const LIMITED_WRITES = 10;
 
-function WriterRow({ writer, restrain }: { readonly writer: Writer; readonly restrain: Restrain }) {
+function WriterRow({
+  writer,
+  change,
+}: {
+  readonly writer: Writer;
+  readonly change: ChangeThrottle;
+}) {
   const [name, rest] = nameOf(writer);
   const writes = int(writer.puts) + int(writer.txns) + int(writer.deletes) + int(writer.leases);
   const refused = int(writer.refused);
-  const identity = identityOf(writer);
+  const selector = identityOf(writer);
   return (
     <tr>
       <th scope="row">
@@ -137,14 +156,14 @@ function WriterRow({ writer, restrain }: { readonly writer: Writer; readonly res
         {mayChange.value && (
           <div class="deeds">
             <ConfirmButton
-              label="Limit"
-              question={`Allow ${LIMITED_WRITES} writes a second?`}
-              onConfirm={() => restrain({ ...identity, writes_per_second: LIMITED_WRITES })}
+              label="Throttle"
+              question={`Allow ${LIMITED_WRITES} writes per second on each member, for one hour?`}
+              onConfirm={() => change("add", { selector, writes_per_second: LIMITED_WRITES })}
             />
             <ConfirmButton
-              label="Disconnect"
-              question="Close its connections and refuse its writes?"
-              onConfirm={() => restrain({ ...identity, disconnect: true })}
+              label="Block"
+              question="Reject its writes on all members, for one hour?"
+              onConfirm={() => change("add", { selector, block: true })}
             />
           </div>
         )}
@@ -161,33 +180,38 @@ function WriterRow({ writer, restrain }: { readonly writer: Writer; readonly res
   );
 }
 
-function RestraintList(props: {
-  readonly restraints: readonly Restraint[];
-  readonly restrain: Restrain;
+function ThrottleList(props: {
+  readonly throttles: readonly Throttle[];
+  readonly change: ChangeThrottle;
 }) {
   return (
-    <Section title="Limited clients" note="Until this member restarts">
+    <Section title="Throttles" note="Active on all members">
       <ul class="actions">
-        {props.restraints.map((one) => (
-          <li key={nameOf(one).join("\n")}>
-            <div>
-              <strong>{nameOf(one)[0]}</strong> <span class="note">{nameOf(one)[1]}</span>
-              <p>
-                {int(one.writes_per_second) === 0
-                  ? "No writes"
-                  : `${countText(int(one.writes_per_second))} writes a second`}
-                , {countText(int(one.refused))} refused{" "}
-                {mayChange.value && (
-                  <ConfirmButton
-                    label="End limit"
-                    question="Let it write as before?"
-                    onConfirm={() => props.restrain(identityOf(one))}
-                  />
-                )}
-              </p>
-            </div>
-          </li>
-        ))}
+        {props.throttles.map((throttle) => {
+          const { selector } = throttle;
+          const [name, rest] = nameOf(selector);
+          const rate = int(throttle.writes_per_second);
+          const expiresInMs = int(throttle.expires_in_ms);
+          return (
+            <li key={JSON.stringify(selector)}>
+              <div>
+                <strong>{name}</strong> <span class="note">{rest}</span>
+                <p>
+                  {rate === 0 ? "Blocked" : `${countText(rate)} writes per second`},{" "}
+                  {expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`},{" "}
+                  {countText(int(throttle.rejected))} rejected by this member{" "}
+                  {mayChange.value && (
+                    <ConfirmButton
+                      label="Remove"
+                      question="Remove this throttle from all members?"
+                      onConfirm={() => props.change("remove", { selector })}
+                    />
+                  )}
+                </p>
+              </div>
+            </li>
+          );
+        })}
       </ul>
     </Section>
   );

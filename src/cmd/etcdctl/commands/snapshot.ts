@@ -180,7 +180,13 @@ function receiveErrorText(error: unknown): string {
   return error.message.startsWith("context ") ? error.message : statusText(error);
 }
 
-export async function save(session: CtlSession, endpoint: string, path: string): Promise<Saved> {
+/** Saves a snapshot of one member. Like etcd's command, it replaces an existing file by default. */
+export async function save(
+  session: CtlSession,
+  endpoint: string,
+  path: string,
+  { overwrite = true }: { readonly overwrite?: boolean } = {},
+): Promise<Saved> {
   const startMs = session.world.nowMs();
   const config = await session.config();
   const caller = await session.openCaller({ ...config, endpoints: [endpoint] }, "client");
@@ -201,6 +207,7 @@ export async function save(session: CtlSession, endpoint: string, path: string):
       took,
       "etcd-version": saved.version,
     });
+    if (!overwrite && existsSync(path)) throw interrupted(`${path} already exists`);
     if (part !== undefined) rename(part, path);
     info(session, "saved", { path });
     return saved;

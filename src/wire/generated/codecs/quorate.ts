@@ -15,7 +15,7 @@ export const UsageResponse_DESCRIPTOR: MessageDescriptor<UsageResponse, UsageRes
 export const WritersRequest_DESCRIPTOR: MessageDescriptor<WritersRequest, WritersRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersRequest", "proto3", "limit:1n");
 export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i refused:9i uncertain:10i idle_ms:11i");
 export const LeaseWriter_DESCRIPTOR: MessageDescriptor<LeaseWriter, LeaseWriterInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseWriter", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
-export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i restraints:9m*", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseWriter_DESCRIPTOR, Restraint_DESCRIPTOR]);
+export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseWriter_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
 export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i quota_in_ms:12i quota_of_live_in_ms:13i self_care:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
 export const ActionsRequest_DESCRIPTOR: MessageDescriptor<ActionsRequest, ActionsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsRequest", "proto3");
@@ -32,9 +32,12 @@ export const Trouble_DESCRIPTOR: MessageDescriptor<Trouble, TroubleInit> = /* @_
 export const HistoryRequest_DESCRIPTOR: MessageDescriptor<HistoryRequest, HistoryRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryRequest", "proto3", "window:1s");
 export const HistoryResponse_DESCRIPTOR: MessageDescriptor<HistoryResponse, HistoryResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
-export const RestrainRequest_DESCRIPTOR: MessageDescriptor<RestrainRequest, RestrainRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.RestrainRequest", "proto3", "certificate_name:1s address:2s agent:3s writes_per_second:4i disconnect:5t");
-export const RestrainResponse_DESCRIPTOR: MessageDescriptor<RestrainResponse, RestrainResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.RestrainResponse", "proto3", "header:1m connections:2i restraints:3m*", () => [ResponseHeader_DESCRIPTOR, Restraint_DESCRIPTOR]);
-export const Restraint_DESCRIPTOR: MessageDescriptor<Restraint, RestraintInit> = /* @__PURE__ */ describeMessage("quoratepb.Restraint", "proto3", "certificate_name:1s address:2s agent:3s writes_per_second:4i refused:5i");
+export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
+export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
+export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest, ThrottleAddRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleAddRequest", "proto3", "selector:1m writes_per_second:2i block:3t duration_ms:4i", () => [ClientSelector_DESCRIPTOR]);
+export const ThrottleRemoveRequest_DESCRIPTOR: MessageDescriptor<ThrottleRemoveRequest, ThrottleRemoveRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleRemoveRequest", "proto3", "selector:1m", () => [ClientSelector_DESCRIPTOR]);
+export const ThrottleListRequest_DESCRIPTOR: MessageDescriptor<ThrottleListRequest, ThrottleListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleListRequest", "proto3");
+export const ThrottleResponse_DESCRIPTOR: MessageDescriptor<ThrottleResponse, ThrottleResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleResponse", "proto3", "header:1m throttles:2m*", () => [ResponseHeader_DESCRIPTOR, Throttle_DESCRIPTOR]);
 export const CompactionEntry_DESCRIPTOR: MessageDescriptor<CompactionEntry, CompactionEntryInit> = /* @__PURE__ */ describeMessage("quoratepb.CompactionEntry", "proto3", "revision:1i physical:2t self_care:1000t");
 
 export interface UsageRequest {
@@ -390,7 +393,6 @@ export interface WritersResponse {
   leases: LeaseWriter[];
   leaseCount: number;
   emptyLeaseCount: number;
-  restraints: Restraint[];
 }
 
 export interface WritersResponseInit {
@@ -402,7 +404,6 @@ export interface WritersResponseInit {
   readonly leases?: readonly (LeaseWriterInit | Uint8Array)[] | undefined;
   readonly leaseCount?: number | undefined;
   readonly emptyLeaseCount?: number | undefined;
-  readonly restraints?: readonly (RestraintInit | Uint8Array)[] | undefined;
 }
 
 export function newWritersResponse(): WritersResponse {
@@ -1069,120 +1070,214 @@ export function encodeSeries(m: SeriesInit): Uint8Array {
   return encodeMessage(Series_DESCRIPTOR, m);
 }
 
-export interface RestrainRequest {
+export interface ClientSelector {
+  user: string;
   certificateName: string;
   address: string;
   agent: string;
-  writesPerSecond: number;
-  disconnect: boolean;
 }
 
-export interface RestrainRequestInit {
+export interface ClientSelectorInit {
+  readonly user?: string | undefined;
   readonly certificateName?: string | undefined;
   readonly address?: string | undefined;
   readonly agent?: string | undefined;
+}
+
+export function newClientSelector(): ClientSelector {
+  return newMessage(ClientSelector_DESCRIPTOR);
+}
+
+export function decodeClientSelector(bytes: Uint8Array, start = 0, end: number = bytes.length): ClientSelector {
+  return readClientSelector(new Reader(bytes, start, end), newClientSelector());
+}
+
+export function readClientSelector(r: Reader, m: ClientSelector): ClientSelector {
+  return readMessage(r, ClientSelector_DESCRIPTOR, m);
+}
+
+export function sizeClientSelector(m: ClientSelectorInit): number {
+  return sizeMessage(ClientSelector_DESCRIPTOR, m);
+}
+
+export function writeClientSelector(m: ClientSelectorInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClientSelector_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClientSelector(m: ClientSelectorInit): Uint8Array {
+  return encodeMessage(ClientSelector_DESCRIPTOR, m);
+}
+
+export interface Throttle {
+  selector: ClientSelector | undefined;
+  writesPerSecond: number;
+  expiresInMs: number;
+  rejected: number;
+}
+
+export interface ThrottleInit {
+  readonly selector?: ClientSelectorInit | Uint8Array | undefined;
   readonly writesPerSecond?: number | undefined;
-  readonly disconnect?: boolean | undefined;
+  readonly expiresInMs?: number | undefined;
+  readonly rejected?: number | undefined;
 }
 
-export function newRestrainRequest(): RestrainRequest {
-  return newMessage(RestrainRequest_DESCRIPTOR);
+export function newThrottle(): Throttle {
+  return newMessage(Throttle_DESCRIPTOR);
 }
 
-export function decodeRestrainRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): RestrainRequest {
-  return readRestrainRequest(new Reader(bytes, start, end), newRestrainRequest());
+export function decodeThrottle(bytes: Uint8Array, start = 0, end: number = bytes.length): Throttle {
+  return readThrottle(new Reader(bytes, start, end), newThrottle());
 }
 
-export function readRestrainRequest(r: Reader, m: RestrainRequest): RestrainRequest {
-  return readMessage(r, RestrainRequest_DESCRIPTOR, m);
+export function readThrottle(r: Reader, m: Throttle): Throttle {
+  return readMessage(r, Throttle_DESCRIPTOR, m);
 }
 
-export function sizeRestrainRequest(m: RestrainRequestInit): number {
-  return sizeMessage(RestrainRequest_DESCRIPTOR, m);
+export function sizeThrottle(m: ThrottleInit): number {
+  return sizeMessage(Throttle_DESCRIPTOR, m);
 }
 
-export function writeRestrainRequest(m: RestrainRequestInit, target: Uint8Array, at: number): number {
-  return writeMessage(RestrainRequest_DESCRIPTOR, m, target, at);
+export function writeThrottle(m: ThrottleInit, target: Uint8Array, at: number): number {
+  return writeMessage(Throttle_DESCRIPTOR, m, target, at);
 }
 
-export function encodeRestrainRequest(m: RestrainRequestInit): Uint8Array {
-  return encodeMessage(RestrainRequest_DESCRIPTOR, m);
+export function encodeThrottle(m: ThrottleInit): Uint8Array {
+  return encodeMessage(Throttle_DESCRIPTOR, m);
 }
 
-export interface RestrainResponse {
+export interface ThrottleAddRequest {
+  selector: ClientSelector | undefined;
+  writesPerSecond: number;
+  block: boolean;
+  durationMs: number;
+}
+
+export interface ThrottleAddRequestInit {
+  readonly selector?: ClientSelectorInit | Uint8Array | undefined;
+  readonly writesPerSecond?: number | undefined;
+  readonly block?: boolean | undefined;
+  readonly durationMs?: number | undefined;
+}
+
+export function newThrottleAddRequest(): ThrottleAddRequest {
+  return newMessage(ThrottleAddRequest_DESCRIPTOR);
+}
+
+export function decodeThrottleAddRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ThrottleAddRequest {
+  return readThrottleAddRequest(new Reader(bytes, start, end), newThrottleAddRequest());
+}
+
+export function readThrottleAddRequest(r: Reader, m: ThrottleAddRequest): ThrottleAddRequest {
+  return readMessage(r, ThrottleAddRequest_DESCRIPTOR, m);
+}
+
+export function sizeThrottleAddRequest(m: ThrottleAddRequestInit): number {
+  return sizeMessage(ThrottleAddRequest_DESCRIPTOR, m);
+}
+
+export function writeThrottleAddRequest(m: ThrottleAddRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(ThrottleAddRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeThrottleAddRequest(m: ThrottleAddRequestInit): Uint8Array {
+  return encodeMessage(ThrottleAddRequest_DESCRIPTOR, m);
+}
+
+export interface ThrottleRemoveRequest {
+  selector: ClientSelector | undefined;
+}
+
+export interface ThrottleRemoveRequestInit {
+  readonly selector?: ClientSelectorInit | Uint8Array | undefined;
+}
+
+export function newThrottleRemoveRequest(): ThrottleRemoveRequest {
+  return newMessage(ThrottleRemoveRequest_DESCRIPTOR);
+}
+
+export function decodeThrottleRemoveRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ThrottleRemoveRequest {
+  return readThrottleRemoveRequest(new Reader(bytes, start, end), newThrottleRemoveRequest());
+}
+
+export function readThrottleRemoveRequest(r: Reader, m: ThrottleRemoveRequest): ThrottleRemoveRequest {
+  return readMessage(r, ThrottleRemoveRequest_DESCRIPTOR, m);
+}
+
+export function sizeThrottleRemoveRequest(m: ThrottleRemoveRequestInit): number {
+  return sizeMessage(ThrottleRemoveRequest_DESCRIPTOR, m);
+}
+
+export function writeThrottleRemoveRequest(m: ThrottleRemoveRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(ThrottleRemoveRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeThrottleRemoveRequest(m: ThrottleRemoveRequestInit): Uint8Array {
+  return encodeMessage(ThrottleRemoveRequest_DESCRIPTOR, m);
+}
+
+export interface ThrottleListRequest {
+}
+
+export interface ThrottleListRequestInit {
+}
+
+export function newThrottleListRequest(): ThrottleListRequest {
+  return newMessage(ThrottleListRequest_DESCRIPTOR);
+}
+
+export function decodeThrottleListRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ThrottleListRequest {
+  return readThrottleListRequest(new Reader(bytes, start, end), newThrottleListRequest());
+}
+
+export function readThrottleListRequest(r: Reader, m: ThrottleListRequest): ThrottleListRequest {
+  return readMessage(r, ThrottleListRequest_DESCRIPTOR, m);
+}
+
+export function sizeThrottleListRequest(m: ThrottleListRequestInit): number {
+  return sizeMessage(ThrottleListRequest_DESCRIPTOR, m);
+}
+
+export function writeThrottleListRequest(m: ThrottleListRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(ThrottleListRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeThrottleListRequest(m: ThrottleListRequestInit): Uint8Array {
+  return encodeMessage(ThrottleListRequest_DESCRIPTOR, m);
+}
+
+export interface ThrottleResponse {
   header: ResponseHeader | undefined;
-  connections: number;
-  restraints: Restraint[];
+  throttles: Throttle[];
 }
 
-export interface RestrainResponseInit {
+export interface ThrottleResponseInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
-  readonly connections?: number | undefined;
-  readonly restraints?: readonly (RestraintInit | Uint8Array)[] | undefined;
+  readonly throttles?: readonly (ThrottleInit | Uint8Array)[] | undefined;
 }
 
-export function newRestrainResponse(): RestrainResponse {
-  return newMessage(RestrainResponse_DESCRIPTOR);
+export function newThrottleResponse(): ThrottleResponse {
+  return newMessage(ThrottleResponse_DESCRIPTOR);
 }
 
-export function decodeRestrainResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): RestrainResponse {
-  return readRestrainResponse(new Reader(bytes, start, end), newRestrainResponse());
+export function decodeThrottleResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): ThrottleResponse {
+  return readThrottleResponse(new Reader(bytes, start, end), newThrottleResponse());
 }
 
-export function readRestrainResponse(r: Reader, m: RestrainResponse): RestrainResponse {
-  return readMessage(r, RestrainResponse_DESCRIPTOR, m);
+export function readThrottleResponse(r: Reader, m: ThrottleResponse): ThrottleResponse {
+  return readMessage(r, ThrottleResponse_DESCRIPTOR, m);
 }
 
-export function sizeRestrainResponse(m: RestrainResponseInit): number {
-  return sizeMessage(RestrainResponse_DESCRIPTOR, m);
+export function sizeThrottleResponse(m: ThrottleResponseInit): number {
+  return sizeMessage(ThrottleResponse_DESCRIPTOR, m);
 }
 
-export function writeRestrainResponse(m: RestrainResponseInit, target: Uint8Array, at: number): number {
-  return writeMessage(RestrainResponse_DESCRIPTOR, m, target, at);
+export function writeThrottleResponse(m: ThrottleResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(ThrottleResponse_DESCRIPTOR, m, target, at);
 }
 
-export function encodeRestrainResponse(m: RestrainResponseInit): Uint8Array {
-  return encodeMessage(RestrainResponse_DESCRIPTOR, m);
-}
-
-export interface Restraint {
-  certificateName: string;
-  address: string;
-  agent: string;
-  writesPerSecond: number;
-  refused: number;
-}
-
-export interface RestraintInit {
-  readonly certificateName?: string | undefined;
-  readonly address?: string | undefined;
-  readonly agent?: string | undefined;
-  readonly writesPerSecond?: number | undefined;
-  readonly refused?: number | undefined;
-}
-
-export function newRestraint(): Restraint {
-  return newMessage(Restraint_DESCRIPTOR);
-}
-
-export function decodeRestraint(bytes: Uint8Array, start = 0, end: number = bytes.length): Restraint {
-  return readRestraint(new Reader(bytes, start, end), newRestraint());
-}
-
-export function readRestraint(r: Reader, m: Restraint): Restraint {
-  return readMessage(r, Restraint_DESCRIPTOR, m);
-}
-
-export function sizeRestraint(m: RestraintInit): number {
-  return sizeMessage(Restraint_DESCRIPTOR, m);
-}
-
-export function writeRestraint(m: RestraintInit, target: Uint8Array, at: number): number {
-  return writeMessage(Restraint_DESCRIPTOR, m, target, at);
-}
-
-export function encodeRestraint(m: RestraintInit): Uint8Array {
-  return encodeMessage(Restraint_DESCRIPTOR, m);
+export function encodeThrottleResponse(m: ThrottleResponseInit): Uint8Array {
+  return encodeMessage(ThrottleResponse_DESCRIPTOR, m);
 }
 
 export interface CompactionEntry {

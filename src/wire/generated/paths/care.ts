@@ -8,5 +8,7 @@ export const CarePaths = {
   Quotas: "/quoratepb.Care/Quotas",
   Status: "/quoratepb.Care/Status",
   History: "/quoratepb.Care/History",
-  Restrain: "/quoratepb.Care/Restrain",
+  ThrottleAdd: "/quoratepb.Care/ThrottleAdd",
+  ThrottleRemove: "/quoratepb.Care/ThrottleRemove",
+  ThrottleList: "/quoratepb.Care/ThrottleList",
 } as const;

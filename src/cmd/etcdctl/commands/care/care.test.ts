@@ -6,21 +6,12 @@ import { test } from "node:test";
 import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
 import { bytes } from "../../../../client/bytes.ts";
 import {
-  decodeRestrainRequest,
   encodeActionsResponse,
   encodeForecastResponse,
-  encodeRestrainResponse,
   encodeUsageResponse,
   encodeWritersResponse,
   newPrefixUsage,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
-import { encodeRangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
-import {
-  AlarmType,
-  encodeAlarmResponse,
-  encodeStatusResponse,
-} from "../../../../wire/generated/messages/rpc-maintenance.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 import { foldTree } from "./du.ts";
 
@@ -169,38 +160,6 @@ test("writers, forecast and care print their reports", async () => {
   assert.match(care.out, /^2023-11-14T22:13:20, compact 40, done, 9\.0 kB, 1\.0 kB, 12ms, 50 % of/);
 });
 
-test("writers restrains a client on all members", async () => {
-  const requests: unknown[] = [];
-  const restraint = { address: "10.0.0.1", writesPerSecond: 5, refused: 3 };
-  const setup: FakeSetup = {
-    answer: ({ path, message }) => {
-      if (path.endsWith("/Writers")) return encodeWritersResponse({ restraints: [restraint] });
-      const { address, writesPerSecond, disconnect } = decodeRestrainRequest(message);
-      requests.push({ address, writesPerSecond, disconnect });
-      return encodeRestrainResponse({ connections: 2, restraints: [restraint] });
-    },
-  };
-  const words = ["writers", "--endpoints=a:1,b:2", "--address=10.0.0.1"];
-  const { out, err } = await run([...words, "--writes-per-second=5", "--disconnect"], setup);
-  const expected = { address: "10.0.0.1", writesPerSecond: 5, disconnect: true };
-  assert.deepEqual(requests, [expected, expected]);
-  assert.match(out, /^restrained: 10\.0\.0\.1: 5 writes\/s, 6 refused$/m);
-  assert.match(err, /^closed 4 connections$/m);
-  await run([...words, "--release"], setup);
-  assert.deepEqual(requests.at(-1), { ...expected, writesPerSecond: 0, disconnect: false });
-  assert.equal((await run(words, setup)).code, 128);
-  assert.equal((await run(["writers", "--release"], setup)).code, 128);
-});
-
-test("writers refuses to restrain an address that no client can have", async () => {
-  for (const address of ["10.0.0.7:51234", "n7.example"]) {
-    const ran = await run(["writers", `--address=${address}`, "--writes-per-second=5"]);
-    assert.equal(ran.code, 128);
-    assert.match(plainErrors(ran), /is not an IP address: give it as "etcdctl writers" lists it/);
-    assert.equal(ran.calls.length, 0);
-  }
-});
-
 test("writers names the member that is not Quorate, and counts the others", async () => {
   let calls = 0;
   const answer = (): Uint8Array => {
@@ -229,78 +188,4 @@ test("a server that is not Quorate gets another error than one that is down", as
       /^Error: the server at \S+ does not report what fills its store: /,
     );
   }
-});
-
-/** Fakes two members; m2 is the leader. Tests read the requests from `calls`. */
-function cluster(more: { errors?: string[]; sizeAfter?: number } = {}): FakeSetup {
-  let defragmented = 0;
-  const status = (): Uint8Array =>
-    encodeStatusResponse({
-      header: { ...header, memberId: 0xa2n },
-      version: "3.7.5",
-      dbSize: defragmented > 0 ? (more.sizeAfter ?? 1000) : 9900,
-      dbSizeInUse: 1000,
-      dbSizeQuota: 10_000,
-      leader: 0xa2n,
-      raftAppliedIndex: 9,
-      errors: more.errors ?? ["memberID:161  alarm:NOSPACE"],
-    });
-  return byMethod({
-    MemberList: () =>
-      encodeMemberListResponse({
-        header,
-        members: [{ id: 0xa2n, name: "m2", clientURLs: ["http://c:2"] }],
-      }),
-    Status: status,
-    Compact: () => new Uint8Array(0),
-    Defragment: () => {
-      defragmented++;
-      return new Uint8Array(0);
-    },
-    Alarm: () =>
-      encodeAlarmResponse({ header, alarms: [{ memberID: 0xa2n, alarm: AlarmType.NOSPACE }] }),
-    Range: () => encodeRangeResponse({ header, count: 0 }),
-    Put: () => new Uint8Array(0),
-    DeleteRange: () => new Uint8Array(0),
-  });
-}
-
-const namesOf = (calls: readonly { path: string }[]): string[] =>
-  calls.map(({ path }) => path.split("/").at(-1)!);
-
-test("recover --dry-run changes nothing", async () => {
-  const { out, code, calls } = await run(["recover", "--dry-run"], cluster());
-  assert.equal(code, 0, out);
-  assert.deepEqual([...new Set(namesOf(calls))].sort(), ["Alarm", "MemberList", "Status"]);
-  assert.match(out, /4\. defragment m2 \(leader\)/);
-  assert.match(out, /dry run: nothing was changed\n$/);
-});
-
-test("recover runs its steps in order", async () => {
-  const { out, calls } = await run(["recover", "--snapshot="], cluster());
-  assert.match(out, /9\.9 kB → 1\.0 kB/);
-  assert.match(out, /recovered\n$/);
-  const steps = out.split("\n").filter((line) => /^\d\./.test(line));
-  assert.deepEqual(steps, [
-    "1. look at all members",
-    "2. no snapshot, as asked",
-    "3. compact the history below revision 50 (now is 50)",
-    "4. defragment m2 (leader)",
-    "5. disarm NOSPACE",
-    "6. test: write and delete /quorate/recover-test",
-  ]);
-  assert.deepEqual(namesOf(calls).sort(), [
-    ...["Alarm", "Alarm", "Compact", "Defragment", "DeleteRange", "MemberList", "Put", "Range"],
-    ...["Status", "Status"],
-  ]);
-});
-
-test("recover stops at the first problem", async () => {
-  const corrupt = await run(["recover", "--snapshot="], cluster({ errors: ["alarm:CORRUPT"] }));
-  assert.equal(corrupt.code, 1);
-  assert.match(plainErrors(corrupt), /stopped at step 1: member m2 has an alarm: alarm:CORRUPT/);
-  assert.ok(!namesOf(corrupt.calls).includes("Compact"));
-  const full = await run(["recover", "--snapshot="], cluster({ sizeAfter: 9500 }));
-  assert.match(plainErrors(full), /stopped at step 5: m2 still has 9\.5 kB of 10 kB: delete keys/);
-  assert.ok(!namesOf(full.calls).includes("Put"));
 });

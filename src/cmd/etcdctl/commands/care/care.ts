@@ -4,6 +4,7 @@
 import { spanText } from "../../../../base/duration-text.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { Care } from "../../../../client/care.ts";
+import { Cluster } from "../../../../client/cluster.ts";
 import { errorText } from "../../../../client/error-text.ts";
 import {
   type ActionsResponse,
@@ -48,6 +49,27 @@ export async function asked<Result>(
       `the server at ${endpoints[at]} does not report what fills its store: it is not Quorate, ` +
         `or too old (${errorText(error)})`,
     );
+  }
+}
+
+/** Warns about members that may not enforce a setting. etcd members replicate it but ignore it. */
+export async function warnIfNotEnforced(
+  session: CtlSession,
+  setting: "quotas" | "throttles",
+): Promise<void> {
+  const cluster = new Cluster(await session.caller());
+  const { members } = await cluster.memberList({ linearizable: false }, session.callOptions);
+  for (const { name, clientURLs } of members) {
+    if (clientURLs[0] === undefined) continue;
+    try {
+      await new Care(await session.callerOf(clientURLs[0])).quotas(session.callOptions);
+    } catch (error) {
+      const isEtcd = error instanceof RpcError && error.code === Code.Unimplemented;
+      const problem = isEtcd
+        ? `it is not Quorate and does not enforce ${setting}`
+        : `failed to check whether it enforces ${setting}: ${errorText(error)}`;
+      session.console.err(`warning: member ${name}: ${problem}\n`);
+    }
   }
 }
 

@@ -1,4 +1,3 @@
-import { isIP } from "node:net";
 import { spanText } from "../../../../base/duration-text.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { Care } from "../../../../client/care.ts";
@@ -9,8 +8,6 @@ import {
   type Finding,
   type LeaseWriter,
   type PrefixUsage,
-  type RestrainRequestInit,
-  type Restraint,
   type UsageResponse,
   UsageResponse_DESCRIPTOR,
   type Writer,
@@ -303,7 +300,7 @@ function writesOf({ puts, txns, deletes, leases }: Writer): number {
   return puts + txns + deletes + leases;
 }
 
-/** Names a client, or in a restraint all that it matches. */
+/** Names a client. */
 function whoText({
   certificateName,
   address,
@@ -333,17 +330,8 @@ function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseWriter): string[] 
   return [leaseId(lease), `${ttl}s`, String(keys), String(writes), humanSize(bytes)];
 }
 
-function restraintText(restraint: Restraint): string {
-  const { certificateName, address, agent, writesPerSecond, refused } = restraint;
-  const parts = [certificateName && `CN=${certificateName}`, address, agent].filter(Boolean);
-  const who = parts.length === 0 ? "all clients" : parts.join(" ");
-  const what = writesPerSecond === 0 ? "no writes" : `${writesPerSecond} writes/s`;
-  return `restrained: ${who}: ${what}, ${refused} refused\n`;
-}
-
 function writersView(response: WritersResponse): View {
   const { writers, leases, uptimeMs, writes, bytes } = response;
-  const restrained = response.restraints.map(restraintText);
   const rows = writers.map((writer) => cells(writer, uptimeMs));
   const listed = writers.reduce((sum, writer) => sum + writesOf(writer), 0);
   const total =
@@ -355,13 +343,11 @@ function writersView(response: WritersResponse): View {
     simple: () => [
       ...rows.map((row) => `${row.join(", ")}\n`),
       ...leases.map((lease) => `lease ${leaseCells(lease).join(", ")}\n`),
-      ...restrained,
       total,
     ],
     table: () => [
       drawTable(HEADS, rows),
       ...(leases.length === 0 ? [] : [drawTable(LEASE_HEADS, leases.map(leaseCells))]),
-      ...restrained,
       total,
     ],
   };
@@ -416,47 +402,13 @@ function addWriters(to: WritersResponse, more: WritersResponse, limit: number): 
     writers.set(whoText(writer), sum);
   }
   const busiest = [...writers.values()].sort((a, b) => writesOf(b) - writesOf(a));
-  const restraints = new Map(to.restraints.map((one) => [restraintKey(one), one]));
-  for (const one of more.restraints) {
-    const refused = one.refused + (restraints.get(restraintKey(one))?.refused ?? 0);
-    restraints.set(restraintKey(one), { ...one, refused });
-  }
   return {
     ...to,
-    restraints: [...restraints.values()],
     uptimeMs: Math.max(to.uptimeMs, more.uptimeMs),
     writers: busiest.slice(0, limit),
     writes: to.writes + more.writes,
     bytes: to.bytes + more.bytes,
   };
-}
-
-function restraintKey({ writesPerSecond, ...one }: Restraint): string {
-  return `${writesPerSecond} ${whoText(one)}`;
-}
-
-/** Restrains a client on all members, because it may go to the next one. */
-async function restrain(
-  session: CtlSession,
-  cares: readonly Care[],
-  request: RestrainRequestInit,
-): Promise<void> {
-  const calls = cares.map((care, at) =>
-    asked(session, care.restrain(request, session.callOptions), at),
-  );
-  const results = await Promise.allSettled(calls);
-  const { endpoints } = await session.config();
-  let closed = 0;
-  let failure: unknown;
-  for (const [at, one] of results.entries()) {
-    if (one.status === "fulfilled") closed += one.value.connections;
-    else {
-      failure = one.reason;
-      session.console.err(`not restrained: ${endpoints[at]}: ${errorText(one.reason)}\n`);
-    }
-  }
-  if (failure !== undefined) throw failure;
-  if (request.disconnect === true) session.console.err(`closed ${closed} connections\n`);
 }
 
 export const writersCommand: Body<CtlSession> = {
@@ -467,48 +419,12 @@ full, client.
 
 Each member counts the requests that it has received, so all endpoints are asked and added up.
 
-A client that writes too much can be restrained, until the members restart or --release. Name it by
---certificate-name, --address or --agent, as it is listed, or by several of them:
-
-  etcdctl writers --address 10.0.0.7 --writes-per-second 10
-  etcdctl writers --address 10.0.0.7 --disconnect
-  etcdctl writers --address 10.0.0.7 --release
-
-It can still read and delete. What is above the limit fails with "too many requests". A client that was
-disconnected may come back, but without --writes-per-second it cannot write.`,
+To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
     const limit = flags.unsigned("limit", LIMIT_DEFAULT, "maximum number of clients to show");
-    const certificateName = flags.string("certificate-name", "", "restrain clients by certificate");
-    const address = flags.string("address", "", "restrain clients by address, without the port");
-    const agent = flags.string("agent", "", "restrain clients by user agent");
-    const rate = flags.unsigned("writes-per-second", 0n, "what a restrained client may write");
-    const disconnect = flags.boolean("disconnect", false, "close the client's connections");
-    const release = flags.boolean("release", false, "end a restraint");
     return async (session, args) => {
       if (args.length > 0) throw badArguments("writers command accepts no arguments");
-      const isNamed = [certificateName, address, agent].some(({ value }) => value !== "");
-      const isLimited = rate.value > 0n || disconnect.value;
-      if (isNamed !== (isLimited || release.value) || (isLimited && release.value)) {
-        throw badArguments(
-          "to restrain a client, name it by --certificate-name, --address or --agent, and give " +
-            "--writes-per-second, --disconnect or --release",
-        );
-      }
-      // A restraint that never applies would leave the operator waiting. A release may be of one.
-      if (isLimited && address.value !== "" && isIP(address.value) === 0) {
-        throw badArguments(
-          `${address.value} is not an IP address: give it as "etcdctl writers" lists it, without a port`,
-        );
-      }
       const cares = await caresOf(session);
-      if (isNamed) {
-        const client = { certificateName: certificateName.value, address: address.value };
-        await restrain(session, cares, {
-          ...{ ...client, agent: agent.value },
-          writesPerSecond: Number(rate.value),
-          disconnect: disconnect.value,
-        });
-      }
       session.show(writersView(await allWriters(session, cares, Number(limit.value))));
     };
   },

@@ -58,10 +58,7 @@ test("quota set puts a key and warns of members that do not enforce it", async (
   assert.equal(ours.calls[0]?.path, "/etcdserverpb.KV/Put");
   const mixed = await run(["quota", "set", "/a/", ":10"], cluster(true));
   assert.equal(mixed.out, "OK\n");
-  assert.match(
-    mixed.err,
-    /^warning: member m2: it is not Quorate: what is written through it is not checked\n$/m,
-  );
+  assert.match(mixed.err, /^warning: member m2: it is not Quorate and does not enforce quotas\n$/m);
   assert.doesNotMatch(mixed.err, /member m1/);
 });
 

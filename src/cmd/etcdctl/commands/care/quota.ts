@@ -3,9 +3,6 @@
 
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1 } from "../../../../base/latin1.ts";
-import { Care } from "../../../../client/care.ts";
-import { Cluster } from "../../../../client/cluster.ts";
-import { errorText } from "../../../../client/error-text.ts";
 import { Kv } from "../../../../client/kv.ts";
 import { parseQuota, QUOTA_KEYS } from "../../../../server/care/quota-keys.ts";
 import {
@@ -14,13 +11,12 @@ import {
   QuotasResponse_DESCRIPTOR,
   type QuotaUsage,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { Code, RpcError } from "../../../../wire/status.ts";
 import { bytesOf } from "../../../flags/byte-text.ts";
 import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
 import { drawTable, messageView, type View } from "../../printers.ts";
-import { asked, careOf, keyText } from "./care.ts";
+import { asked, careOf, keyText, warnIfNotEnforced } from "./care.ts";
 
 const HEADS = ["prefix", "bytes", "of", "keys", "of", "problem"];
 
@@ -75,24 +71,6 @@ export const quotaRemove: Body<CtlSession> = {
   },
 };
 
-async function warnOfOthers(session: CtlSession): Promise<void> {
-  const cluster = new Cluster(await session.caller());
-  const { members } = await cluster.memberList({ linearizable: false }, session.callOptions);
-  for (const { name, clientURLs } of members) {
-    if (clientURLs[0] === undefined) continue;
-    try {
-      const care = new Care(await session.callerOf(clientURLs[0]));
-      await care.quotas(session.callOptions);
-    } catch (error) {
-      const isOther = error instanceof RpcError && error.code === Code.Unimplemented;
-      const why = isOther
-        ? "it is not Quorate: what is written through it is not checked"
-        : `it could not be asked whether it knows of quotas: ${errorText(error)}`;
-      session.console.err(`warning: member ${name}: ${why}\n`);
-    }
-  }
-}
-
 export const quotaSet: Body<CtlSession> = {
   long: `Limits the keys below a prefix, for all members: their number, the bytes of their newest
 records, or both. A put that would exceed the quota fails with an error that names the prefix.
@@ -112,6 +90,6 @@ The quota is the key "${QUOTA_KEYS}<prefix>": roles, backups and mirrors see it 
     const kv = new Kv(await session.caller());
     await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
     session.print("OK\n");
-    await warnOfOthers(session);
+    await warnIfNotEnforced(session, "quotas");
   },
 };

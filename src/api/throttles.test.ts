@@ -1,0 +1,235 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { SmallCluster } from "../../test/simulation/small-cluster.ts";
+import { FakeUnary } from "../../test/watch/fake-call.ts";
+import { served } from "../../test/watch/served-member.ts";
+import { silentLogger } from "../base/log.ts";
+import { THROTTLE_PREFIX } from "../server/care/throttle-keys.ts";
+import {
+  type ClientSelectorInit,
+  decodeThrottleResponse,
+  encodeThrottleAddRequest,
+  encodeThrottleRemoveRequest,
+  type ThrottleAddRequestInit,
+} from "../wire/generated/messages/quorate.ts";
+import {
+  decodeAuthenticateResponse,
+  encodeAuthenticateRequest,
+  encodeAuthUserAddRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../wire/generated/messages/rpc-auth.ts";
+import { encodePutRequest, encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../wire/generated/messages/rpc-maintenance.ts";
+import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../wire/generated/services.ts";
+import { Origin } from "../wire/rpc.ts";
+import { Api } from "./api.ts";
+import { METHOD_RIGHTS } from "./auth/method-rights.ts";
+import { THROTTLED_METHODS } from "./throttles.ts";
+
+const TOO_MANY = "etcdserver: too many requests";
+const MINUTE_MS = 60_000;
+const EMPTY = new Uint8Array(0);
+const key = Buffer.from("k");
+const PUT = encodePutRequest({ key });
+const RUNAWAY = new Origin("10.0.0.7:1", "batch", "loop/1");
+const OPERATOR = new Origin("10.0.0.1:1", "admin", "etcdctl");
+
+class Harness {
+  readonly cluster: SmallCluster;
+
+  constructor(size: number) {
+    this.cluster = SmallCluster.started(1, size);
+  }
+
+  call(path: string, request: Uint8Array, origin = OPERATOR, at = 1): FakeUnary {
+    const call = Object.assign(new FakeUnary(), { origin });
+    const method = new Api(this.cluster.member(at), silentLogger).methods.get(path);
+    assert.ok(method?.kind === "unary");
+    method.handle(call, request, 0, request.length);
+    assert.ok(this.cluster.until(() => call.isDone));
+    return call;
+  }
+
+  /** These three return the error message, or "" on success. */
+  put(origin: Origin, at = 1): string {
+    return this.call(Paths.KV.Put, PUT, origin, at).error?.message ?? "";
+  }
+
+  add(request: ThrottleAddRequestInit): string {
+    return (
+      this.call(Paths.Care.ThrottleAdd, encodeThrottleAddRequest(request)).error?.message ?? ""
+    );
+  }
+
+  remove(selector: ClientSelectorInit, origin = OPERATOR, at = 1): string {
+    const request = encodeThrottleRemoveRequest({ selector });
+    return this.call(Paths.Care.ThrottleRemove, request, origin, at).error?.message ?? "";
+  }
+
+  list(at = 1) {
+    const { response } = this.call(Paths.Care.ThrottleList, EMPTY, OPERATOR, at);
+    return decodeThrottleResponse(response!).throttles;
+  }
+}
+
+test("a throttle applies on all members, survives a restart, and is removed through any member", () => {
+  const harness = new Harness(3);
+  const { cluster } = harness;
+  const selector = { certificateName: "batch" };
+  assert.equal(harness.add({ selector, block: true }), "");
+  cluster.stop(3);
+  cluster.start(3);
+  assert.ok(cluster.awaitReady());
+  for (const at of [1, 2, 3]) {
+    assert.equal(harness.list(at).length, 1);
+    assert.deepEqual([harness.put(RUNAWAY, at), harness.put(OPERATOR, at)], [TOO_MANY, ""]);
+    assert.equal(harness.list(at)[0]!.rejected, 1);
+  }
+  // An operator who matches the throttle is not locked out.
+  assert.equal(harness.remove(selector, RUNAWAY, 2), "");
+  assert.ok(cluster.awaitEqual());
+  for (const at of [1, 2, 3]) assert.equal(harness.put(RUNAWAY, at), "");
+});
+
+test("a throttle expires after an hour by default, and its key is deleted", () => {
+  const harness = new Harness(1);
+  const { cluster } = harness;
+  harness.add({ selector: { agent: "loop/1" }, block: true });
+  harness.add({ selector: { user: "other" }, block: true, durationMs: -1 });
+  cluster.world.runFor(59 * MINUTE_MS);
+  assert.equal(harness.put(RUNAWAY), TOO_MANY);
+  const name = `${THROTTLE_PREFIX}agent=loop%2F1`;
+  assert.notEqual(cluster.read(cluster.member(1), name), undefined);
+  cluster.world.runFor(MINUTE_MS);
+  assert.equal(harness.put(RUNAWAY), "");
+  assert.deepEqual(
+    harness.list().map(({ expiresInMs }) => expiresInMs),
+    [-1],
+  );
+  assert.ok(cluster.until(() => cluster.read(cluster.member(1), name) === undefined));
+});
+
+test("all connections of a client share one rate", () => {
+  const harness = new Harness(1);
+  harness.add({ selector: { address: "10.0.0.7", agent: "loop/1" }, writesPerSecond: 3 });
+  const puts = (): string[] =>
+    [1, 2, 3, 4].map((port) => harness.put(new Origin(`10.0.0.7:${port}`, "", "loop/1")));
+  assert.deepEqual(puts(), ["", "", "", TOO_MANY]);
+  assert.equal(harness.put(new Origin("10.0.0.7:9", "", "other")), "");
+  harness.cluster.world.runFor(5000);
+  assert.deepEqual(puts(), ["", "", "", TOO_MANY]);
+});
+
+test("a throttle covers every way of writing, and no read", () => {
+  const harness = new Harness(1);
+  harness.add({ selector: { address: "10.0.0.7" }, block: true });
+  const errorOf = (path: string, request: Uint8Array): string | undefined =>
+    harness.call(path, request, RUNAWAY).error?.message;
+  const { appliedIndex } = harness.cluster.member(1);
+  for (const path of THROTTLED_METHODS) assert.equal(errorOf(path, PUT), TOO_MANY, path);
+  for (const op of [{ requestPut: { key } }, { requestDeleteRange: { key } }]) {
+    for (const txn of [{ success: [op] }, { failure: [{ requestTxn: { success: [op] } }] }]) {
+      assert.equal(errorOf(Paths.KV.Txn, encodeTxnRequest(txn)), TOO_MANY);
+    }
+  }
+  assert.equal(harness.cluster.member(1).appliedIndex, appliedIndex);
+  assert.equal(errorOf(Paths.KV.Range, encodeRangeRequest({ key })), undefined);
+  const readOnly = encodeTxnRequest({ success: [{ requestRange: { key } }] });
+  assert.equal(errorOf(Paths.KV.Txn, readOnly), undefined);
+  // A new method must be throttled, or be added to this list deliberately.
+  const exempt =
+    /\.(Watch|Cluster|Maintenance|Care|Health)\/|\/(Txn|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List))$/;
+  for (const path of METHOD_RIGHTS.keys()) {
+    assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
+  }
+});
+
+test("a throttle selects an authenticated user, and expires while authentication is enabled", () => {
+  const server = served();
+  const call = (path: string, request: Uint8Array, token?: string): FakeUnary => {
+    const made = server.call(path, request, new FakeUnary(token === undefined ? {} : { token }));
+    assert.ok(server.world.runUntil(() => made.isDone, MINUTE_MS));
+    return made;
+  };
+  const users = ["root", "alice"];
+  for (const name of users) {
+    call(Paths.Auth.UserAdd, encodeAuthUserAddRequest({ name, password: "p" }));
+    call(Paths.Auth.UserGrantRole, encodeAuthUserGrantRoleRequest({ user: name, role: "root" }));
+  }
+  assert.equal(call(Paths.Auth.AuthEnable, EMPTY).error, undefined);
+  const [root, alice] = users.map((name) => {
+    const request = encodeAuthenticateRequest({ name, password: "p" });
+    return decodeAuthenticateResponse(call(Paths.Auth.Authenticate, request).response!).token;
+  });
+  const add = encodeThrottleAddRequest({
+    selector: { user: "alice" },
+    block: true,
+    durationMs: 5000,
+  });
+  assert.notEqual(call(Paths.Care.ThrottleAdd, add).error, undefined);
+  assert.equal(call(Paths.Care.ThrottleAdd, add, root).error, undefined);
+  assert.equal(call(Paths.KV.Put, PUT, alice).error?.message, TOO_MANY);
+  assert.equal(call(Paths.KV.Put, PUT, root).error, undefined);
+  assert.ok(server.world.runUntil(() => server.member.care.throttles.isEmpty, MINUTE_MS));
+});
+
+test("removing a throttle that does not exist is an error that lists the active ones", () => {
+  const harness = new Harness(1);
+  harness.add({ selector: { certificateName: "batch", address: "10.0.0.7" }, block: true });
+  assert.equal(
+    harness.remove({ certificateName: "batch" }),
+    "etcdserver: no throttle has the selector cn=batch (active: cn=batch address=10.0.0.7)",
+  );
+  assert.equal(harness.put(RUNAWAY), TOO_MANY);
+});
+
+test("invalid throttles are rejected, and IPv6 addresses match in any notation", () => {
+  const harness = new Harness(1);
+  const selector = { user: "a" };
+  for (const request of [
+    { block: true },
+    { selector: {}, block: true },
+    { selector },
+    { selector, writesPerSecond: -1 },
+    { selector, writesPerSecond: 1, block: true },
+    { selector, block: true, durationMs: -2 },
+    { selector: { agent: "x".repeat(3000) }, block: true },
+    ...["10.0.0.7:1", "n7.example", "10.0.7", "[::1]:1"].map((address) => ({
+      selector: { address },
+      block: true,
+    })),
+  ]) {
+    assert.match(harness.add(request), /invalid throttle/, JSON.stringify(request));
+  }
+  assert.equal(harness.add({ selector: { address: "FD00:0::07" }, block: true }), "");
+  assert.equal(harness.put(new Origin("[fd00::7]:1")), TOO_MANY);
+});
+
+test("malformed throttle keys are ignored", () => {
+  const harness = new Harness(1);
+  const { cluster } = harness;
+  for (const name of ["", "%", "host=x", "user="])
+    cluster.put(cluster.member(1), THROTTLE_PREFIX + name, "rate=0");
+  cluster.put(cluster.member(1), `${THROTTLE_PREFIX}cn=batch`, "none");
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual([harness.list(), harness.put(RUNAWAY)], [[], ""]);
+});
+
+test("during a NOSPACE alarm a throttle can be removed, and adding one explains the failure", () => {
+  const harness = new Harness(1);
+  const request = { selector: { user: "a" }, block: true };
+  harness.add(request);
+  const alarm = {
+    action: AlarmAction.ACTIVATE,
+    memberID: harness.cluster.member(1).id,
+    alarm: AlarmType.NOSPACE,
+  };
+  harness.call(Paths.Maintenance.Alarm, encodeAlarmRequest(alarm));
+  assert.match(harness.add(request), /while the NOSPACE alarm is active/);
+  assert.equal(harness.remove(request.selector), "");
+});

@@ -1,0 +1,210 @@
+// Enforces throttles (server/care/throttles.ts) and serves the RPCs that manage them.
+
+import { latin1Bytes } from "../base/latin1.ts";
+import {
+  DEFAULT_THROTTLE_MS,
+  encodeLimit,
+  encodeSelector,
+  MAX_THROTTLES,
+  selectorText,
+  THROTTLE_PREFIX,
+} from "../server/care/throttle-keys.ts";
+import type { Member } from "../server/member.ts";
+import { Errors } from "../wire/errors.ts";
+import {
+  type ClientSelector,
+  decodeThrottleAddRequest,
+  decodeThrottleRemoveRequest,
+  encodeThrottleResponse,
+  type ThrottleAddRequest,
+} from "../wire/generated/messages/quorate.ts";
+import { encodeDeleteRangeRequest, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
+import { AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
+import { Paths } from "../wire/generated/services.ts";
+import { RequestField } from "../wire/internal-raft-request.ts";
+import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
+import { Code, RpcError } from "../wire/status.ts";
+import { sendBytes, withoutFields } from "./send.ts";
+
+type ThrottleMember = Pick<
+  Member,
+  "auth" | "care" | "clock" | "confirmRead" | "headerAt" | "propose" | "state"
+>;
+
+/** Bounds the key, and the cost of matching a write. */
+const MAX_SELECTOR_BYTES = 2048;
+/** Upper bound of the rate and of the duration in milliseconds, so that both fit into the value. */
+const MAX_NUMBER = 1e14;
+
+/**
+ * The methods that always write. Txn is missing because only its handler knows whether it writes.
+ *
+ * Logins and lease renewals are exempt so that a throttled client can still read and keeps its
+ * keys. Membership changes, maintenance and the throttle RPCs are exempt so that an operator who
+ * matches a throttle can still repair the cluster.
+ */
+export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
+  Paths.KV.Put,
+  Paths.KV.DeleteRange,
+  Paths.KV.Compact,
+  Paths.Lease.LeaseGrant,
+  Paths.Lease.LeaseRevoke,
+  Paths.Lock.Lock,
+  Paths.Lock.Unlock,
+  Paths.Election.Campaign,
+  Paths.Election.Proclaim,
+  Paths.Election.Resign,
+  Paths.Auth.AuthEnable,
+  Paths.Auth.AuthDisable,
+  Paths.Auth.UserAdd,
+  Paths.Auth.UserDelete,
+  Paths.Auth.UserChangePassword,
+  Paths.Auth.UserGrantRole,
+  Paths.Auth.UserRevokeRole,
+  Paths.Auth.RoleAdd,
+  Paths.Auth.RoleDelete,
+  Paths.Auth.RoleGrantPermission,
+  Paths.Auth.RoleRevokePermission,
+]);
+
+/** Charges a write to the caller's throttles, or fails the call and returns false. */
+export function admitWrite(
+  { auth, care }: Pick<Member, "auth" | "care">,
+  call: UnaryCall,
+): boolean {
+  const { throttles, writers } = care;
+  if (throttles.isEmpty || throttles.admit(auth.whoIs(call).username, call.origin)) return true;
+  writers.refused(call.origin);
+  call.fail(Errors.RequestTooManyRequests);
+  return false;
+}
+
+/** Wraps a method with `admitWrite` if it is one of `THROTTLED_METHODS`. */
+export function withThrottles(member: ThrottleMember, path: string, method: Method): Method {
+  if (method.kind !== "unary" || !THROTTLED_METHODS.has(path)) return method;
+  return unary((call, bytes, start, end) => {
+    if (admitWrite(member, call)) method.handle(call, bytes, start, end);
+  });
+}
+
+export function throttleMethods(member: ThrottleMember): [string, Method][] {
+  return [
+    [
+      Paths.Care.ThrottleAdd,
+      unary((call, bytes, start, end) => {
+        add(member, call, decodeThrottleAddRequest(bytes, start, end));
+      }),
+    ],
+    [
+      Paths.Care.ThrottleRemove,
+      unary((call, bytes, start, end) => {
+        const selector = normalize(decodeThrottleRemoveRequest(bytes, start, end).selector);
+        if (selector instanceof RpcError) call.fail(selector);
+        else afterCatchUp(member, call, () => remove(member, call, selector));
+      }),
+    ],
+    [
+      Paths.Care.ThrottleList,
+      withoutFields((call) => afterCatchUp(member, call, () => sendThrottles(member, call))),
+    ],
+  ];
+}
+
+/** Runs `ready` when the member knows all throttles that were added before the call. */
+function afterCatchUp(member: ThrottleMember, call: UnaryCall, ready: () => void): void {
+  if (member.confirmRead({ ready, fail: (error) => call.fail(error) })) ready();
+}
+
+function add(member: ThrottleMember, call: UnaryCall, request: ThrottleAddRequest): void {
+  const { writesPerSecond, block, durationMs } = request;
+  const selector = normalize(request.selector);
+  if (selector instanceof RpcError) {
+    call.fail(selector);
+  } else if (block ? writesPerSecond !== 0 : writesPerSecond < 1 || writesPerSecond > MAX_NUMBER) {
+    call.fail(invalid("set either a positive writes_per_second or block"));
+  } else if (durationMs < -1 || durationMs > MAX_NUMBER) {
+    call.fail(invalid("duration_ms is out of range"));
+  } else if (!isActive(member, selector) && member.care.throttles.active.length >= MAX_THROTTLES) {
+    const text = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
+    call.fail(new RpcError(Code.ResourceExhausted, text));
+  } else if (member.state.alarms.isActive(AlarmType.NOSPACE)) {
+    const text =
+      "etcdserver: cannot store a throttle while the NOSPACE alarm is active, which already " +
+      'rejects all puts; free space first ("etcdctl reclaim")';
+    call.fail(new RpcError(Code.FailedPrecondition, text));
+  } else {
+    const expiresUnixMs =
+      durationMs < 0
+        ? Number.POSITIVE_INFINITY
+        : Math.floor(member.clock.wallMs()) + (durationMs || DEFAULT_THROTTLE_MS);
+    const value = latin1Bytes(encodeLimit({ writesPerSecond, expiresUnixMs }));
+    propose(member, call, RequestField.Put, encodePutRequest({ key: keyOf(selector), value }));
+  }
+}
+
+function remove(member: ThrottleMember, call: UnaryCall, selector: ClientSelector): void {
+  if (isActive(member, selector)) {
+    const request = encodeDeleteRangeRequest({ key: keyOf(selector) });
+    propose(member, call, RequestField.DeleteRange, request);
+    return;
+  }
+  const active = member.care.throttles.active.map((throttle) => selectorText(throttle.selector));
+  const hint = active.length === 0 ? "none is active" : `active: ${active.join("; ")}`;
+  const text = `etcdserver: no throttle has the selector ${selectorText(selector)} (${hint})`;
+  call.fail(new RpcError(Code.NotFound, text));
+}
+
+/** Proposes a change of a throttle's key, and responds with the resulting throttles. */
+function propose(member: ThrottleMember, call: UnaryCall, field: number, body: Uint8Array): void {
+  const who = member.auth.whoIs(call);
+  const fail = (error: RpcError): void => call.fail(error);
+  const settle = ({ error }: { error: RpcError | null }): void => {
+    if (error === null) sendThrottles(member, call);
+    else fail(error);
+  };
+  member.propose(field, body, 0, body.length, { settle, fail }, who);
+}
+
+function sendThrottles(member: ThrottleMember, call: UnaryCall): void {
+  const { throttles } = member.care;
+  // The member refreshes only after the whole batch of entries, which may still be in progress.
+  throttles.refresh();
+  const header = member.headerAt();
+  sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));
+}
+
+function isActive({ care }: ThrottleMember, selector: ClientSelector): boolean {
+  care.throttles.refresh();
+  const name = encodeSelector(selector);
+  return care.throttles.active.some((throttle) => encodeSelector(throttle.selector) === name);
+}
+
+function keyOf(selector: ClientSelector): Uint8Array {
+  return latin1Bytes(THROTTLE_PREFIX + encodeSelector(selector));
+}
+
+/** Validates a selector, and rewrites its address to the form that connections report. */
+function normalize(selector: ClientSelector | undefined): ClientSelector | RpcError {
+  const sizeBytes = selector === undefined ? 0 : encodeSelector(selector).length;
+  if (selector === undefined || sizeBytes === 0) {
+    return invalid("select clients by user, certificate name, address or agent");
+  }
+  if (sizeBytes > MAX_SELECTOR_BYTES) return invalid("the selector is too long");
+  // "@" is the address of clients on a Unix socket.
+  if (selector.address === "" || selector.address === "@") return selector;
+  const address = canonicalIp(selector.address);
+  if (address !== undefined) return { ...selector, address };
+  return invalid(`${JSON.stringify(selector.address)} is not an IP address without a port`);
+}
+
+/** Returns "10.0.0.7" or "[fd00::7]", or undefined if `text` is not an IP address. */
+function canonicalIp(text: string): string | undefined {
+  const ipv6 = /^\[?([\da-f]*:[\da-f:]*)\]?$/i.exec(text)?.[1];
+  if (ipv6 === undefined && !/^\d+(\.\d+){3}$/.test(text)) return undefined;
+  const url = `http://${ipv6 === undefined ? text : `[${ipv6}]`}`;
+  return URL.canParse(url) ? new URL(url).hostname : undefined;
+}
+
+function invalid(reason: string): RpcError {
+  return new RpcError(Code.InvalidArgument, `etcdserver: invalid throttle: ${reason}`);
+}

@@ -1,0 +1,33 @@
+/** A token bucket whose capacity is one second's worth of tokens. It starts full. */
+export class TokenBucket {
+  readonly #ratePerSecond: number;
+  #tokens: number;
+  #refilledMs: number;
+
+  /** All times are in milliseconds on a monotonic clock. A rate of 0 never yields a token. */
+  constructor(ratePerSecond: number, nowMs: number) {
+    this.#ratePerSecond = ratePerSecond;
+    this.#tokens = ratePerSecond;
+    this.#refilledMs = nowMs;
+  }
+
+  hasToken(nowMs: number): boolean {
+    return this.#refill(nowMs) >= 1;
+  }
+
+  isFull(nowMs: number): boolean {
+    return this.#refill(nowMs) === this.#ratePerSecond;
+  }
+
+  /** Consumes a token. Check `hasToken` first. */
+  take(): void {
+    this.#tokens--;
+  }
+
+  #refill(nowMs: number): number {
+    const added = ((nowMs - this.#refilledMs) / 1000) * this.#ratePerSecond;
+    this.#tokens = Math.min(this.#ratePerSecond, this.#tokens + added);
+    this.#refilledMs = nowMs;
+    return this.#tokens;
+  }
+}

@@ -1,0 +1,315 @@
+// `etcdctl reclaim` clears a NOSPACE alarm: snapshot, compact, defragment, disarm, test write.
+//
+// It uses only etcd's own RPCs, so it also works on clusters with etcd members. It stops at the
+// first error. Every step is idempotent, so the command can be run again afterwards.
+//
+// Compaction destroys history, which is the only copy of a recently deleted key. Therefore the
+// command requires an alarm, asks for confirmation, and picks the compaction revision before it
+// takes the snapshot, so that the snapshot contains everything that is discarded.
+
+import { existsSync } from "node:fs";
+import { humanSize } from "../../../../base/human-size.ts";
+import { largest } from "../../../../base/lists.ts";
+import { Cluster } from "../../../../client/cluster.ts";
+import { errorText } from "../../../../client/error-text.ts";
+import { Kv } from "../../../../client/kv.ts";
+import { Lease } from "../../../../client/lease.ts";
+import { Maintenance } from "../../../../client/maintenance.ts";
+import { Errors } from "../../../../wire/errors.ts";
+import {
+  AlarmAction,
+  type AlarmMember,
+  AlarmType,
+  type StatusResponse,
+} from "../../../../wire/generated/messages/rpc-maintenance.ts";
+import { RpcError } from "../../../../wire/status.ts";
+import type { Body } from "../../../flags/command.ts";
+import { confirm } from "../../confirm.ts";
+import type { CtlSession } from "../../ctl-session.ts";
+import { badArguments, Exit, ExitCode } from "../../exit.ts";
+import { drawTable, render } from "../../printers.ts";
+
+/** Above 90% of the quota the alarm would return almost immediately, so it is left active. */
+const MAX_QUOTA_RATIO = 0.9;
+/** A member that lags by more entries is unhealthy, and should be fixed first. */
+const MAX_LAG_ENTRIES = 5000;
+/** The lease of the test write expires by itself if the command is killed. */
+const TEST_LEASE_TTL_SECONDS = 10;
+
+interface ReclaimOptions {
+  readonly dryRun: boolean;
+  readonly yes: boolean;
+  readonly force: boolean;
+  /** Empty to skip the snapshot; undefined to generate a file name. */
+  readonly snapshotPath: string | undefined;
+  readonly keepRevisions: number;
+}
+
+interface MemberInfo {
+  readonly name: string;
+  readonly endpoint: string;
+  readonly role: "leader" | "follower" | "learner";
+  readonly maintenance: Maintenance;
+  /** Refreshed after the member is defragmented. */
+  status: StatusResponse;
+}
+
+interface Step {
+  readonly description: string;
+  run(): Promise<void>;
+}
+
+/** The output of `-w json`. */
+interface ReclaimResult {
+  readonly result: "no-alarm" | "dry-run" | "reclaimed";
+  readonly plan: readonly string[];
+  /** Summed over all members. */
+  readonly reclaimedBytes: number;
+}
+
+class Reclaim {
+  readonly #session: CtlSession;
+  readonly #options: ReclaimOptions;
+  #reclaimedBytes = 0;
+
+  constructor(session: CtlSession, options: ReclaimOptions) {
+    this.#session = session;
+    this.#options = options;
+  }
+
+  async run(): Promise<ReclaimResult> {
+    const { dryRun, yes, force } = this.#options;
+    const hasAlarm = (await this.#noSpaceAlarms()).length > 0;
+    if (!hasAlarm && !force) {
+      this.#print("No NOSPACE alarm is active, so there is nothing to do.");
+      this.#print("To discard history and defragment anyway, pass --force.");
+      return { result: "no-alarm", plan: [], reclaimedBytes: 0 };
+    }
+    const members = await this.#inspectMembers();
+    this.#print(memberTable(members));
+    const steps = this.#plan(members, healthyLeader(members), hasAlarm);
+    const plan = steps.map(({ description }) => description);
+    this.#print("Plan:");
+    for (const [at, description] of plan.entries()) this.#print(`  ${at + 1}. ${description}`);
+    this.#print("");
+    if (dryRun) {
+      this.#print("Dry run: nothing was changed.");
+      return { result: "dry-run", plan, reclaimedBytes: 0 };
+    }
+    if (!yes) await confirm(this.#session.console);
+    for (const [at, step] of steps.entries()) {
+      this.#print(`[${at + 1}/${steps.length}] ${step.description}`);
+      try {
+        await step.run();
+      } catch (error) {
+        if (error instanceof Exit && error.text === undefined) throw error;
+        throw new Exit(
+          ExitCode.Error,
+          `step ${at + 1} failed: ${errorText(error)}. It is safe to run the command again.`,
+        );
+      }
+    }
+    this.#print(`Reclaimed ${humanSize(this.#reclaimedBytes)}. The cluster accepts writes.`);
+    return { result: "reclaimed", plan, reclaimedBytes: this.#reclaimedBytes };
+  }
+
+  async #noSpaceAlarms(): Promise<AlarmMember[]> {
+    const session = this.#session;
+    const maintenance = new Maintenance(await session.caller());
+    const { alarms } = await maintenance.alarm({ action: AlarmAction.GET }, session.callOptions);
+    return alarms.filter(({ alarm }) => alarm === AlarmType.NOSPACE);
+  }
+
+  async #inspectMembers(): Promise<MemberInfo[]> {
+    const session = this.#session;
+    const cluster = new Cluster(await session.caller());
+    const { members } = await cluster.memberList({ linearizable: true }, session.callOptions);
+    const infos: MemberInfo[] = [];
+    for (const { id, name, isLearner, clientURLs } of members) {
+      const [endpoint] = clientURLs;
+      if (endpoint === undefined) throw notReady(`member ${id.toString(16)} has not started`);
+      try {
+        const maintenance = new Maintenance(await session.callerOf(endpoint));
+        const status = await maintenance.status(session.callOptions);
+        const role = isLearner ? "learner" : status.leader === id ? "leader" : "follower";
+        infos.push({ name, endpoint, role, maintenance, status });
+      } catch (error) {
+        throw notReady(`failed to get the status of ${name} at ${endpoint}: ${errorText(error)}`);
+      }
+    }
+    return infos;
+  }
+
+  #plan(members: readonly MemberInfo[], leader: MemberInfo, hasAlarm: boolean): Step[] {
+    const steps: Step[] = [];
+    const currentRevision = leader.status.header?.revision ?? 0;
+    const path = this.#options.snapshotPath ?? defaultSnapshotPath(currentRevision);
+    if (path !== "") {
+      if (existsSync(path)) throw notReady(`${path} already exists; choose another --snapshot`);
+      steps.push({
+        description: `Save a snapshot of ${leader.name} to ${path}`,
+        run: () => this.#saveSnapshot(leader, path),
+      });
+    }
+    const revision = currentRevision - this.#options.keepRevisions;
+    if (revision > 0) {
+      const loss = path === "" ? "are lost, because no snapshot is saved" : "leave the cluster";
+      steps.push({
+        description:
+          `Compact all history before revision ${revision} (current: ${currentRevision}). ` +
+          `Deleted keys and old values ${loss}`,
+        run: () => this.#compact(leader, revision),
+      });
+    }
+    // Learners reject Defragment. The leader goes last, because an etcd member blocks meanwhile.
+    const voters = [...members.filter(({ role }) => role === "follower"), leader];
+    for (const member of voters) {
+      steps.push({
+        description: `Defragment ${member.name} (${member.role})`,
+        run: () => this.#defragment(member),
+      });
+    }
+    if (hasAlarm) {
+      steps.push({ description: "Disarm the NOSPACE alarm", run: () => this.#disarm(voters) });
+    }
+    steps.push({ description: "Check that writes succeed", run: () => this.#testWrite() });
+    return steps;
+  }
+
+  async #saveSnapshot({ endpoint }: MemberInfo, path: string): Promise<void> {
+    const { save } = await import("../snapshot.ts");
+    const { sizeBytes } = await save(this.#session, endpoint, path, { overwrite: false });
+    this.#print(`      saved ${humanSize(sizeBytes)}`);
+  }
+
+  async #compact({ endpoint }: MemberInfo, revision: number): Promise<void> {
+    const kv = new Kv(await this.#session.callerOf(endpoint));
+    try {
+      await kv.compact({ revision, physical: true }, this.#session.patientOptions);
+    } catch (error) {
+      if (!(error instanceof RpcError) || error.message !== Errors.Compacted.message) throw error;
+      this.#print("      already compacted");
+    }
+  }
+
+  async #defragment(member: MemberInfo): Promise<void> {
+    const beforeBytes = member.status.dbSize;
+    // No timeout, because the member would continue and the operator would not see the result.
+    await member.maintenance.defragment(this.#session.patientOptions);
+    member.status = await member.maintenance.status(this.#session.callOptions);
+    const afterBytes = member.status.dbSize;
+    this.#reclaimedBytes += Math.max(0, beforeBytes - afterBytes);
+    this.#print(`      ${humanSize(beforeBytes)} → ${humanSize(afterBytes)}`);
+    if (member.status.leader === 0n) throw new Error(`${member.name} has lost its leader`);
+  }
+
+  async #disarm(members: readonly MemberInfo[]): Promise<void> {
+    for (const { name, status } of members) {
+      const { dbSize, dbSizeQuota } = status;
+      if (dbSizeQuota > 0 && dbSize > MAX_QUOTA_RATIO * dbSizeQuota) {
+        throw new Error(
+          `${name} still uses ${humanSize(dbSize)} of its ${humanSize(dbSizeQuota)} quota; ` +
+            'delete keys (see "etcdctl du"), or raise --quota-backend-bytes and restart',
+        );
+      }
+    }
+    const maintenance = new Maintenance(await this.#session.caller());
+    for (const { memberID, alarm } of await this.#noSpaceAlarms()) {
+      const request = { action: AlarmAction.DEACTIVATE, memberID, alarm };
+      await maintenance.alarm(request, this.#session.callOptions);
+    }
+  }
+
+  /** Grants a lease, which passes the same alarm and quota checks as a put but touches no key. */
+  async #testWrite(): Promise<void> {
+    const { callOptions } = this.#session;
+    const leases = new Lease(await this.#session.caller());
+    const { id } = await leases.leaseGrant({ ttl: TEST_LEASE_TTL_SECONDS }, callOptions);
+    await leases.leaseRevoke({ id }, callOptions);
+  }
+
+  /** Prints to standard error with `-w json`, which keeps standard output parseable. */
+  #print(line: string): void {
+    const session = this.#session;
+    if (session.style().format === "json") session.console.err(`${line}\n`);
+    else session.print(`${line}\n`);
+  }
+}
+
+/** Returns the leader. @throws Exit if the cluster has a problem that must be fixed first */
+function healthyLeader(members: readonly MemberInfo[]): MemberInfo {
+  const leader = members.find(({ role }) => role === "leader");
+  if (
+    leader === undefined ||
+    members.some(({ status }) => status.leader !== leader.status.leader)
+  ) {
+    throw notReady("the members do not agree on a leader");
+  }
+  const highestIndex = largest(members.map(({ status }) => status.raftAppliedIndex));
+  for (const { name, status } of members) {
+    const corrupt = status.errors.find((error) => error.includes("CORRUPT"));
+    if (corrupt !== undefined) throw notReady(`${name} reports ${corrupt}`);
+    const lag = highestIndex - status.raftAppliedIndex;
+    if (lag > MAX_LAG_ENTRIES) throw notReady(`${name} is ${lag} entries behind`);
+  }
+  return leader;
+}
+
+function notReady(reason: string): Exit {
+  return new Exit(ExitCode.Error, `cannot reclaim space: ${reason}. Nothing was changed.`);
+}
+
+/** Returns a name such as `reclaim-20261226T101500Z-r4711.db`. */
+function defaultSnapshotPath(revision: number): string {
+  return `reclaim-${new Date().toISOString().replace(/[-:]|\.\d+/g, "")}-r${revision}.db`;
+}
+
+function memberTable(members: readonly MemberInfo[]): string {
+  const rows = members.map(({ name, role, status: { dbSize, dbSizeInUse, dbSizeQuota } }) => {
+    const quota = dbSizeQuota === 0 ? "-" : humanSize(dbSizeQuota);
+    return [name, role, humanSize(dbSize), humanSize(dbSizeInUse), quota];
+  });
+  return drawTable(["NAME", "ROLE", "DB SIZE", "IN USE", "QUOTA"], rows);
+}
+
+export const reclaimCommand: Body<CtlSession> = {
+  long: `Frees database space after a NOSPACE alarm ("mvcc: database space exceeded"). It saves a snapshot,
+compacts the history, defragments one member at a time, and disarms the alarm.
+
+Compaction permanently discards deleted keys and old values, so do not run this command after an
+accidental delete. It does nothing without a NOSPACE alarm unless --force is given, shows its plan
+and asks for confirmation first, and never overwrites a file.
+
+It also works with etcd members.`,
+  example: `  # show the plan
+  etcdctl reclaim --dry-run
+
+  # keep the last 1000 revisions, and do not prompt
+  etcdctl reclaim --keep-revisions=1000 --snapshot=before.db --yes`,
+  prepare(flags) {
+    const dryRun = flags.boolean("dry-run", false, "show the plan and exit");
+    const yes = flags.boolean("yes", false, "do not ask for confirmation");
+    const force = flags.boolean("force", false, "run even if no NOSPACE alarm is active");
+    const snapshot = flags.string(
+      "snapshot",
+      "",
+      "new file for the snapshot, or '' to skip it (default reclaim-<time>-r<revision>.db)",
+    );
+    const keep = flags.unsigned("keep-revisions", 0n, "number of recent revisions to keep");
+    return async (session, args) => {
+      if (args.length > 0) throw badArguments("reclaim command accepts no arguments");
+      if (snapshot.value === "-") throw badArguments("--snapshot must name a file");
+      const silent = (): string[] => [];
+      // Reject an unsupported --write-out before anything is changed.
+      render({ simple: silent, table: silent, json: silent }, session.style());
+      const result = await new Reclaim(session, {
+        dryRun: dryRun.value,
+        yes: yes.value,
+        force: force.value,
+        snapshotPath: snapshot.changed ? snapshot.value : undefined,
+        keepRevisions: Number(keep.value),
+      }).run();
+      if (session.style().format === "json") session.print(`${JSON.stringify(result)}\n`);
+    };
+  },
+};

@@ -1,0 +1,68 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
+import {
+  decodeThrottleAddRequest,
+  encodeThrottleResponse,
+} from "../../../../wire/generated/messages/quorate.ts";
+import { Code, RpcError } from "../../../../wire/status.ts";
+
+const throttles = [
+  { selector: { user: "shop" }, writesPerSecond: 10, expiresInMs: 600_000, rejected: 3 },
+  { selector: { address: "10.0.0.7", agent: "it's $(evil)\x1b" }, expiresInMs: -1 },
+];
+const cluster: FakeSetup = {
+  answer: ({ path }) =>
+    path.includes("/Throttle") ? encodeThrottleResponse({ throttles }) : new Uint8Array(0),
+};
+
+test("throttle add expires after one hour unless told otherwise", async () => {
+  const requestOf = async (...words: string[]) => {
+    const { calls } = await run(["throttle", "add", ...words], cluster);
+    return decodeThrottleAddRequest(calls[0]!.message);
+  };
+  assert.deepEqual(await requestOf("cn=a=b", "address=::1", "--rate=5"), {
+    selector: { user: "", certificateName: "a=b", address: "::1", agent: "" },
+    writesPerSecond: 5,
+    block: false,
+    durationMs: 3_600_000,
+  });
+  assert.equal((await requestOf("user=a", "--block", "--for=10m")).durationMs, 600_000);
+  assert.equal((await requestOf("user=a", "--block", "--forever")).durationMs, -1);
+});
+
+test("throttle rejects ambiguous arguments before it sends anything", async () => {
+  for (const line of [
+    "add --block",
+    "add shop --block",
+    "add user= --block",
+    "add user=a user=b --block",
+    "add user=a",
+    "add user=a --rate=1 --block",
+    "add user=a --block --for=0",
+    "add user=a --block --for=1m --forever",
+    "remove",
+  ]) {
+    const { code, calls } = await run(["throttle", ...line.split(" ")], cluster);
+    assert.deepEqual([code, calls.length], [128, 0], line);
+  }
+});
+
+test("throttle list sums the rejections of all endpoints, and quotes selectors for the shell", async () => {
+  const { out } = await run(["throttle", "list", "--endpoints=a:1,b:2"], cluster);
+  assert.match(out, /CLIENT\W+WRITE LIMIT\W+EXPIRES IN\W+REJECTED/);
+  assert.match(out, /user=shop\W+10\/s\W+10 ?m(in)?\W+6\b/);
+  assert.ok(out.includes("address=10.0.0.7 agent='it'\\''s $(evil)?'"), out);
+  assert.match(out, /blocked\W+never/);
+  const json = await run(["throttle", "list", "-w", "json"], cluster);
+  assert.equal(JSON.parse(json.out).throttles.length, 2);
+});
+
+test("throttle remove fails if the server has no such throttle", async () => {
+  const answer = (): never => {
+    throw new RpcError(Code.NotFound, "etcdserver: no throttle has the selector cn=x");
+  };
+  const ran = await run(["throttle", "remove", "cn=x"], { answer });
+  assert.equal(ran.code, 1);
+  assert.match(plainErrors(ran), /no throttle has the selector cn=x/);
+});

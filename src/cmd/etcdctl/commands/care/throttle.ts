@@ -1,0 +1,157 @@
+// `etcdctl throttle add|list|remove`. The server validates and stores throttles, so the console and
+// these commands behave the same.
+
+import { spanText } from "../../../../base/duration-text.ts";
+import { Care } from "../../../../client/care.ts";
+import { errorText } from "../../../../client/error-text.ts";
+import {
+  DEFAULT_THROTTLE_MS,
+  encodeSelector,
+  selectorFrom,
+  selectorText,
+} from "../../../../server/care/throttle-keys.ts";
+import {
+  type ClientSelector,
+  encodeThrottleResponse,
+  type Throttle,
+  type ThrottleResponse,
+  ThrottleResponse_DESCRIPTOR,
+} from "../../../../wire/generated/messages/quorate.ts";
+import type { Body } from "../../../flags/command.ts";
+import type { CtlSession } from "../../ctl-session.ts";
+import { badArguments } from "../../exit.ts";
+import { drawTable, messageView, type View } from "../../printers.ts";
+import { asked, careOf, warnIfNotEnforced } from "./care.ts";
+
+const NS_PER_MS = 1e6;
+
+const SELECTOR_HELP = `A selector is user=NAME, cn=CERTIFICATE-NAME, address=IP or agent=USER-AGENT, with the value that
+"etcdctl writers" shows. If there are several, a client must match all of them.`;
+
+/** Parses arguments such as `user=shop address=10.0.0.7`. @throws Exit */
+function parseSelector(args: readonly string[]): ClientSelector {
+  const pairs = args.map((arg): [string, string] => {
+    const [name = "", ...value] = arg.split("=");
+    return [name, value.join("=")];
+  });
+  const selector = selectorFrom(pairs);
+  if (selector === undefined || args.length === 0) {
+    throw badArguments(
+      "select clients with user=NAME, cn=NAME, address=IP or agent=TEXT, each at most once",
+    );
+  }
+  return selector;
+}
+
+function throttlesView(response: ThrottleResponse): View {
+  const rows = response.throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => [
+    selectorText(selector!),
+    writesPerSecond === 0 ? "blocked" : `${writesPerSecond}/s`,
+    expiresInMs < 0 ? "never" : spanText(expiresInMs),
+    String(rejected),
+  ]);
+  const table = (): string[] => [
+    rows.length === 0
+      ? "No throttles are active.\n"
+      : drawTable(["CLIENT", "WRITE LIMIT", "EXPIRES IN", "REJECTED"], rows),
+  ];
+  return {
+    ...messageView(response, ThrottleResponse_DESCRIPTOR, encodeThrottleResponse),
+    simple: table,
+    table,
+  };
+}
+
+export const throttleAdd: Body<CtlSession> = {
+  long: `Limits the write rate of a client on all members. Writes above the rate fail with "etcdserver: too
+many requests". Each member admits the rate separately. Adding the same selector again replaces the
+throttle. Prints the active throttles.
+
+${SELECTOR_HELP}
+
+Puts, deletes, transactions that write, lease grants and revocations, locks, elections, compactions
+and changes to users and roles all count as writes. Reads, watches, logins and lease renewals do not.`,
+  example: `  # 10 writes per second, for one hour
+  etcdctl throttle add user=shop --rate 10
+
+  # no writes for 10 minutes
+  etcdctl throttle add cn=batch-job address=10.0.0.7 --block --for 10m`,
+  prepare(flags) {
+    const rate = flags.unsigned("rate", 0n, "writes per second that each member admits");
+    const block = flags.boolean("block", false, "reject all writes");
+    const duration = flags.durationNs(
+      "for",
+      DEFAULT_THROTTLE_MS * NS_PER_MS,
+      "time until the throttle expires",
+    );
+    const forever = flags.boolean("forever", false, "keep the throttle until it is removed");
+    return async (session, args) => {
+      const selector = parseSelector(args);
+      if (rate.value > 0n === block.value) throw badArguments("give either --rate or --block");
+      if (forever.value && duration.changed) throw badArguments("give either --for or --forever");
+      if (duration.value <= 0) throw badArguments("--for must be positive");
+      const request = {
+        selector,
+        writesPerSecond: Number(rate.value),
+        block: block.value,
+        durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
+      };
+      const care = await careOf(session);
+      session.show(
+        throttlesView(await asked(session, care.throttleAdd(request, session.callOptions))),
+      );
+      await warnIfNotEnforced(session, "throttles");
+    };
+  },
+};
+
+export const throttleRemove: Body<CtlSession> = {
+  long: `Removes the throttle that has exactly the given selector, as "etcdctl throttle list" shows it, and
+fails if there is none. Prints the throttles that remain.`,
+  example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
+  prepare: () => async (session, args) => {
+    const selector = parseSelector(args);
+    const care = await careOf(session);
+    session.show(
+      throttlesView(await asked(session, care.throttleRemove({ selector }, session.callOptions))),
+    );
+  },
+};
+
+export const throttleList: Body<CtlSession> = {
+  long: `Lists the active throttles of the cluster. REJECTED is the number of writes that the members in
+--endpoints have rejected.`,
+  prepare: () => async (session, args) => {
+    if (args.length > 0) throw badArguments("throttle list command accepts no arguments");
+    const { endpoints } = await session.config();
+    const results = await Promise.allSettled(
+      endpoints.map(async (endpoint, at) =>
+        asked(
+          session,
+          new Care(await session.callerOf(endpoint)).throttleList(session.callOptions),
+          at,
+        ),
+      ),
+    );
+    const responses = results.flatMap((one) => (one.status === "fulfilled" ? [one.value] : []));
+    for (const [at, one] of results.entries()) {
+      if (one.status === "fulfilled") continue;
+      if (responses.length === 0) throw one.reason;
+      session.console.err(`not counted: ${endpoints[at]}: ${errorText(one.reason)}\n`);
+    }
+    session.show(throttlesView(sumRejected(responses)));
+  },
+};
+
+/** Merges responses from different members, each of which counts only its own rejections. */
+function sumRejected(responses: readonly ThrottleResponse[]): ThrottleResponse {
+  const merged = new Map<string, Throttle>();
+  for (const throttle of responses.flatMap(({ throttles }) => throttles)) {
+    const name = encodeSelector(throttle.selector!);
+    merged.set(name, {
+      ...throttle,
+      rejected: throttle.rejected + (merged.get(name)?.rejected ?? 0),
+    });
+  }
+  return { header: responses[0]?.header, throttles: [...merged.values()] };
+}

@@ -1,0 +1,60 @@
+// Cluster-wide settings that are stored as ordinary keys under a reserved prefix.
+//
+// Keys need no new kind of log entry, so etcd members replicate them although they ignore their
+// meaning. Backups contain them, and roles protect them.
+
+import { latin1 } from "../../base/latin1.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import type { SpaceAccount } from "../../state/accounting/space-account.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
+
+/** The sum of these counters grows with every change of a key. */
+const CHANGE_COLUMNS = [Column.Creates, Column.Updates, Column.Deletes];
+
+/** Strings are Latin-1, one character per byte. */
+export interface Setting {
+  /** The key without the prefix. */
+  readonly name: string;
+  readonly value: string;
+  readonly modRevision: number;
+}
+
+export class SettingKeys {
+  readonly #mvcc: Mvcc;
+  readonly #prefix: string;
+  readonly #maxCount: number;
+  /** Replaced, together with its counters, when a snapshot is installed. */
+  #space: SpaceAccount | undefined;
+  #changeCount = -1;
+
+  /** `prefix` must end with a slash and be pinned in the store's `SpaceAccount`. */
+  constructor(mvcc: Mvcc, prefix: string, maxCount: number) {
+    this.#mvcc = mvcc;
+    this.#prefix = prefix;
+    this.#maxCount = maxCount;
+  }
+
+  /** Returns the first `maxCount` settings, or undefined if none changed since the last call. */
+  readIfChanged(): Setting[] | undefined {
+    const mvcc = this.#mvcc;
+    const changeCount = mvcc.space.tree.sumBelow(this.#prefix, CHANGE_COLUMNS) ?? 0;
+    if (changeCount === this.#changeCount && mvcc.space === this.#space) return undefined;
+    this.#changeCount = changeCount;
+    this.#space = mvcc.space;
+
+    const slots = new Uint32Array(this.#maxCount);
+    // "0" is the character after "/".
+    const rangeEnd = `${this.#prefix.slice(0, -1)}0`;
+    const count = mvcc.index.collectLive(this.#prefix, rangeEnd, slots, slots.length);
+    const settings: Setting[] = [];
+    for (const slot of slots.subarray(0, count)) {
+      if (!mvcc.findRecordOf(slot, mvcc.currentRevision)) continue;
+      const { foundBytes, foundStart, foundEnd } = mvcc.records;
+      const { key, value, modRevision } = decodeKeyValue(foundBytes, foundStart, foundEnd);
+      const name = latin1(key).slice(this.#prefix.length);
+      settings.push({ name, value: latin1(value), modRevision });
+    }
+    return settings;
+  }
+}

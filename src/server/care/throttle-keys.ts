@@ -1,0 +1,85 @@
+// Client selectors, and the keys in which throttles are stored. Both the name and the value of a
+// key are URL query strings:
+//
+//   quorate.io/throttles/user=shop&address=10.0.0.7  ->  rate=10&expires=1798280100000
+//
+// `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
+
+import type { ClientSelector } from "../../wire/generated/messages/quorate.ts";
+
+export const THROTTLE_PREFIX = "quorate.io/throttles/";
+/** Every write is matched against every throttle, so their number is limited. */
+export const MAX_THROTTLES = 100;
+/** Long enough to fix a client, and short enough that a forgotten throttle heals itself. */
+export const DEFAULT_THROTTLE_MS = 3_600_000;
+
+/** The fields of a selector, by their names in keys and on the command line. */
+const SELECTOR_FIELDS: ReadonlyMap<string, keyof ClientSelector> = new Map([
+  ["user", "user"],
+  ["cn", "certificateName"],
+  ["address", "address"],
+  ["agent", "agent"],
+]);
+
+export interface ThrottleLimit {
+  /** 0 blocks all writes. */
+  readonly writesPerSecond: number;
+  /** Infinity if the throttle never expires. */
+  readonly expiresUnixMs: number;
+}
+
+/** Builds a selector. Returns undefined if a name is unknown or repeated, or a value is empty. */
+export function selectorFrom(pairs: Iterable<[string, string]>): ClientSelector | undefined {
+  const selector = { user: "", certificateName: "", address: "", agent: "" };
+  for (const [name, value] of pairs) {
+    const field = SELECTOR_FIELDS.get(name);
+    if (field === undefined || value === "" || selector[field] !== "") return undefined;
+    selector[field] = value;
+  }
+  return selector;
+}
+
+function pairsOf(selector: ClientSelector): [string, string][] {
+  return [...SELECTOR_FIELDS]
+    .map(([name, field]): [string, string] => [name, selector[field]])
+    .filter(([, value]) => value !== "");
+}
+
+/**
+ * Formats a selector as arguments of `etcdctl throttle`. Clients choose their user agent, so values
+ * are quoted for the shell and stripped of control characters.
+ */
+export function selectorText(selector: ClientSelector): string {
+  const quote = (value: string): string =>
+    /^[\w.:/@+-]+$/.test(value)
+      ? value
+      : `'${value.replace(/\p{Cc}/gu, "?").replaceAll("'", "'\\''")}'`;
+  return pairsOf(selector)
+    .map(([name, value]) => `${name}=${quote(value)}`)
+    .join(" ");
+}
+
+/** Returns the key's name under `THROTTLE_PREFIX`. It is empty if the selector is empty. */
+export function encodeSelector(selector: ClientSelector): string {
+  return new URLSearchParams(pairsOf(selector)).toString();
+}
+
+/** Returns undefined unless `name` is the canonical encoding of a non-empty selector. */
+export function decodeSelector(name: string): ClientSelector | undefined {
+  const selector = selectorFrom(new URLSearchParams(name));
+  return name !== "" && selector && encodeSelector(selector) === name ? selector : undefined;
+}
+
+export function encodeLimit({ writesPerSecond, expiresUnixMs }: ThrottleLimit): string {
+  const expires = Number.isFinite(expiresUnixMs) ? `&expires=${expiresUnixMs}` : "";
+  return `rate=${writesPerSecond}${expires}`;
+}
+
+export function decodeLimit(value: string): ThrottleLimit | undefined {
+  const [, rate, expires] = /^rate=(\d{1,15})(?:&expires=(\d{1,15}))?$/.exec(value) ?? [];
+  if (rate === undefined) return undefined;
+  return {
+    writesPerSecond: Number(rate),
+    expiresUnixMs: expires === undefined ? Number.POSITIVE_INFINITY : Number(expires),
+  };
+}
