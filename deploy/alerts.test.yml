@@ -33,7 +33,7 @@ tests:
           - exp_labels: { job: etcd, severity: page }
             exp_annotations:
               summary: The cluster has no leader, so nobody can write.
-              page: docs/operate/lost-majority.md
+              page: docs/runbooks/no-leader.md
 
   # Members that are down, or started without a majority, report nothing about a leader.
   - name: most members are down
@@ -50,7 +50,7 @@ tests:
           - exp_labels: { job: etcd, severity: page }
             exp_annotations:
               summary: The cluster has no leader, so nobody can write.
-              page: docs/operate/lost-majority.md
+              page: docs/runbooks/no-leader.md
 
   - name: alarms
     interval: 1m
@@ -64,14 +64,14 @@ tests:
           - exp_labels: { job: etcd, severity: page }
             exp_annotations:
               summary: A member has other data than the rest, and writes are refused.
-              page: docs/operate/damaged-member.md
+              page: docs/runbooks/corrupted-member.md
       - alertname: EtcdNoSpace
         eval_time: 1m
         exp_alerts:
           - exp_labels: { job: etcd, severity: page }
             exp_annotations:
               summary: The quota is full, and writes are refused.
-              page: docs/operate/no-space.md
+              page: docs/runbooks/database-space.md
 
   - name: members that are down or behind
     interval: 1m
@@ -86,7 +86,7 @@ tests:
           - exp_labels: { job: etcd, severity: ticket }
             exp_annotations:
               summary: "Members that do not respond: 1."
-              page: docs/operate/lost-member.md
+              page: docs/runbooks/member-down.md
       - alertname: EtcdMemberBehind
         eval_time: 6m
         exp_alerts:
@@ -125,7 +125,7 @@ tests:
           - exp_labels: { job: etcd, kind: quota, subject: n1, severity: ticket }
             exp_annotations:
               summary: The quota of n1 will be full in 2d 0h 0m 0s.
-              page: docs/operate/no-space.md
+              page: docs/runbooks/database-space.md
       - alertname: EtcdLimitNear
         eval_time: 15m
         exp_alerts:
@@ -139,7 +139,7 @@ tests:
           - exp_labels: { job: etcd, kind: certificate, subject: "n1:/a.crt", severity: ticket }
             exp_annotations:
               summary: n1:/a.crt ends in 1h 0m 0s.
-              page: docs/operate/certificates.md
+              page: docs/runbooks/certificates.md
       - alertname: EtcdBackupOld
         eval_time: 1m
         exp_alerts:
@@ -175,7 +175,7 @@ tests:
           - exp_labels: { job: etcd, instance: n1, severity: ticket }
             exp_annotations:
               summary: Single requests hold up all others on n1.
-              page: docs/operate/wild-client.md
+              page: docs/runbooks/runaway-client.md
       - alertname: EtcdLeaderChanges
         eval_time: 20m
         exp_alerts:

@@ -12,19 +12,19 @@ groups:
         labels: { severity: page }
         annotations:
           summary: The cluster has no leader, so nobody can write.
-          page: docs/operate/lost-majority.md
+          page: docs/runbooks/no-leader.md
       - alert: EtcdMembersDiffer
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="CORRUPT"}) > 0
         labels: { severity: page }
         annotations:
           summary: A member has other data than the rest, and writes are refused.
-          page: docs/operate/damaged-member.md
+          page: docs/runbooks/corrupted-member.md
       - alert: EtcdNoSpace
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: { severity: page }
         annotations:
           summary: The quota is full, and writes are refused.
-          page: docs/operate/no-space.md
+          page: docs/runbooks/database-space.md
       - alert: EtcdLimitWithinADay
         expr: >
           quorate_limit_reached_seconds{kind!~"backup|prefix-quota"} < 86400
@@ -41,7 +41,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "Members that do not respond: {{ $value }}."
-          page: docs/operate/lost-member.md
+          page: docs/runbooks/member-down.md
       - alert: EtcdMemberBehind
         expr: quorate_follower_lag_entries > 10000
         for: 5m
@@ -55,7 +55,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: The quota of {{ $labels.subject }} will be full in {{ $value | humanizeDuration }}.
-          page: docs/operate/no-space.md
+          page: docs/runbooks/database-space.md
       - alert: EtcdLimitNear
         expr: quorate_limit_used_ratio{kind!="backup"} >= 0.9
         for: 10m
@@ -69,7 +69,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.subject }} ends in {{ $value | humanizeDuration }}."
-          page: docs/operate/certificates.md
+          page: docs/runbooks/certificates.md
       - alert: EtcdBackupOld
         expr: quorate_limit_reached_seconds{kind="backup"} == 0
         labels: { severity: ticket }
@@ -91,7 +91,7 @@ groups:
         labels: { severity: ticket }
         annotations:
           summary: Single requests hold up all others on {{ $labels.instance }}.
-          page: docs/operate/wild-client.md
+          page: docs/runbooks/runaway-client.md
       - alert: EtcdLeaderChanges
         expr: max by (job) (increase(etcd_server_leader_changes_seen_total[15m])) > 3
         labels: { severity: ticket }

@@ -16,6 +16,7 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import {
   copyFileSync,
+  cpSync,
   existsSync,
   linkSync,
   mkdirSync,
@@ -100,11 +101,13 @@ function makePrograms(processor, bundles, folder) {
   }
 }
 
-/** Puts the tools' bundle, and the addon with which they lock files, into a copy of Bun. */
+/** Compiles the tools' bundle, the file-locking addon and the runbooks into a copy of Bun. */
 function makeTools(processor, bundles, target) {
   const options = ["--compile", "--minify", "--bytecode", "--format=cjs", "--external=koffi"];
   copyFileSync(part(processor, "addon"), join(bundles, "koffi.node.bin"));
-  const files = ["--asset-naming=[name].[ext]", "./etcdctl.cjs", "./koffi.node.bin"];
+  writeFileSync(join(bundles, "runbooks.json.bin"), JSON.stringify(readRunbookFiles()));
+  const assets = ["./koffi.node.bin", "./runbooks.json.bin"];
+  const files = ["--asset-naming=[name].[ext]", "./etcdctl.cjs", ...assets];
   // Files in the working directory must not change what the program does.
   options.push("--no-compile-autoload-dotenv", "--no-compile-autoload-bunfig");
   options.push(`--compile-executable-path=${part(processor, "client")}`);
@@ -202,6 +205,9 @@ async function release(output, bundles, packages) {
     copyFileSync(join(root, "scripts/release/README.md"), join(path, "README.md"));
     copyFileSync(join(root, "CHANGELOG.md"), join(path, "CHANGELOG.md"));
     copyFileSync(join(root, "LICENSE"), join(path, "LICENSE"));
+    for (const manual of ["docs/operate", "docs/runbooks", "docs/COMPATIBILITY.md", "deploy"]) {
+      cpSync(join(root, manual), join(path, manual), { recursive: true });
+    }
     writeFileSync(join(path, "LICENSES.txt"), licenceTexts(all));
     archive(`${path}.tar.gz`, output, folder);
     debianPackage({
@@ -232,6 +238,7 @@ async function release(output, bundles, packages) {
 
 await prepare();
 const { ETCD_VERSION } = await import("../dist/src/base/etcd-version.js");
+const { readRunbookFiles } = await import("../dist/src/cmd/etcdctl/commands/runbook.js");
 const bundles = join(root, "dist", "standalone");
 const packages = await bundleStandalone(root, bundles);
 const [option, folder] = process.argv.slice(2);

@@ -1,7 +1,15 @@
 // Makes the package for Debian and Ubuntu. It is called etcd-server, as Debian's own, so that it
 // replaces that one as an upgrade: data, user, /etc/default/etcd and the service stay. A package of
 // another name would leave Debian's in the state "removed", and purging that deletes the data.
-import { linkSync, mkdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import {
+  cpSync,
+  linkSync,
+  mkdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  writeFileSync,
+} from "node:fs";
 import { join } from "node:path";
 import { gzipSync } from "node:zlib";
 
@@ -152,6 +160,9 @@ export function debianPackage({ run, version, etcdVersion, processor, files, out
   const documents = "usr/share/doc/etcd-server";
   for (const name of ["README.md", "CHANGELOG.md", "LICENSES.txt"]) {
     write(`${documents}/${name}`, readFileSync(join(files, name)));
+  }
+  for (const name of ["docs", "deploy"]) {
+    cpSync(join(files, name), join(folder, documents, name), { recursive: true });
   }
   write(`${documents}/copyright`, COPYRIGHT);
   write(`${documents}/changelog.gz`, gzipSync(changelog(full, date), { level: 9 }));

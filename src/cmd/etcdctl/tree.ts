@@ -515,6 +515,13 @@ export const care: readonly Command<CtlSession>[] = [
     load: async () => (await import("./commands/care/status.ts")).statusCommand,
   },
   {
+    name: "runbook",
+    arguments: "[name]",
+    short: "Prints a runbook, or lists all runbooks",
+    ...ours,
+    load: async () => (await import("./commands/runbook.ts")).runbookCommand,
+  },
+  {
     name: "du",
     arguments: "[prefix]",
     short: "Shows the size of each prefix, and why it grows",
