@@ -47,12 +47,15 @@ export interface ClientOptions {
 
 const DIAL_TIMEOUT_MS = 2_000;
 
+/** Reports whether a client with these TLS options, or none, encrypts its connection. */
+export function usesTls(endpoint: string, tls: ClientTls | undefined): boolean {
+  const mode = parseEndpoint(endpoint).tls;
+  return mode === "always" || (mode === "configured" && tls !== undefined);
+}
+
 function connectTo(endpoint: Endpoint, options: ClientOptions): Connection {
   if (options.connect !== undefined) return options.connect(endpoint);
-  const tls =
-    endpoint.tls === "never"
-      ? undefined
-      : (options.tls ?? (endpoint.tls === "always" ? {} : undefined));
+  const tls = usesTls(endpoint.text, options.tls) ? (options.tls ?? {}) : undefined;
   return new Channel({ ...options, ...endpoint, tls });
 }
 

@@ -69,7 +69,12 @@ export const CONTINUATION_FRAMES_MAX = 16;
 /** Decoded header list, SETTINGS_MAX_HEADER_LIST_SIZE: the token is the only large field. */
 export const HEADER_LIST_BYTES_MAX: number = 32 * 1024;
 
-/** Limits the resets per second that the peer caused, minus successful calls (CVE-2023-44487). */
+/**
+ * Stream resets are limited by a token bucket, against rapid reset attacks (CVE-2023-44487). The
+ * burst lets a client cancel everything that it may have open, as it does when a shared deadline
+ * passes. The bucket refills at the rate below, and by one token per response.
+ */
+export const RESET_BURST_MAX: number = CONNECTION_STREAMS_MAX;
 export const RESETS_PER_SECOND_MAX = 1000;
 /**
  * Limits the control frames per second without a response sent: floods of PING, SETTINGS, PRIORITY

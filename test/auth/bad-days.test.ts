@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { HELD_OVERHEAD_BYTES } from "../../src/api/watches/watch.ts";
 import { DEFAULT_AUTH } from "../../src/server/options.ts";
 import { PermissionType } from "../../src/wire/generated/messages/auth.ts";
 import {
@@ -291,9 +292,30 @@ test("what a stream sends while its user is checked is charged to it", () => {
   const stream = served.open(Watch.Watch, call);
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
   for (let count = 0; count < 10; count++) stream.onMessage(request, 0, request.length);
-  assert.equal(call.heldBytes, 9 * request.length);
+  const sizeBytes = request.length + HELD_OVERHEAD_BYTES;
+  assert.equal(call.heldBytes, 9 * sizeBytes);
   waiters[0]!.ready();
-  assert.equal(call.heldBytes, 8 * request.length, "the second one waits now");
+  assert.equal(call.heldBytes, 8 * sizeBytes, "the second one waits now");
   stream.onCancel();
   assert.equal(call.heldBytes, 0);
+});
+
+test("a burst of watch requests waits while the user of the stream is checked", () => {
+  const guarded = new GuardedMember();
+  const { served } = guarded;
+  const waiters: { ready(): void }[] = [];
+  Object.defineProperty(served.member, "isReadReady", { get: () => false });
+  served.member.awaitRead = (waiter) => void waiters.push(waiter);
+  let responses = 0;
+  const call = new FakeStream(() => void responses++, guarded.metadata("ann"));
+  const stream = served.open(Watch.Watch, call);
+  const create = encodeWatchRequest({ createRequest: { key: bytes("s") } });
+  const cancel = encodeWatchRequest({ cancelRequest: { watchId: 1 } });
+  for (const request of [create, ...Array(3000).fill(cancel), create]) {
+    stream.onMessage(request, 0, request.length);
+  }
+  waiters[0]!.ready();
+  assert.ok(served.world.runUntil(() => waiters.length === 2, 10_000));
+  waiters[1]!.ready();
+  assert.deepEqual([call.error, responses, call.heldBytes], [undefined, 2, 0]);
 });

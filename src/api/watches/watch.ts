@@ -6,6 +6,7 @@
 //   cancel   → canceled; unknown ids are ignored
 //   progress → the revision up to which all watchers have been sent everything (id -1)
 
+import { Fifo } from "../../base/fifo.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import type { Member } from "../../server/member.ts";
@@ -55,8 +56,14 @@ const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: wr
 
 /**
  * Limits the messages that wait while this member catches up to check a user it does not know yet.
+ * Clients create or cancel all their watchers in one burst, so this is far above that number; the
+ * memory budget limits the bytes.
  */
-const HELD_MAX = 1000;
+const HELD_MAX = 100_000;
+/** What a waiting message costs in addition to its bytes. */
+export const HELD_OVERHEAD_BYTES = 512;
+/** Waiting messages that are handled per event-loop iteration. */
+const REPLAYED_PER_TURN = 1000;
 
 /** A progress request for a stream with more watchers waits for the end of the turn. */
 const FEW_WATCHERS = 100;
@@ -84,8 +91,9 @@ class WatchCall implements StreamHandler, JudgedCall {
   /** True if a watcher of the current round of notifications wants them. */
   #isProgressWanted = false;
   /** Messages queued behind one that waits; undefined if none waits. */
-  #held: readonly HeldRequest[] | undefined;
+  #held: Fifo<HeldRequest> | undefined;
   #heldBytes = 0;
+  #isCatchingUp = false;
 
   constructor(member: WatchMember, call: StreamCall, judged: JudgedCalls) {
     this.#member = member;
@@ -108,7 +116,9 @@ class WatchCall implements StreamHandler, JudgedCall {
     else if (this.#held.length === HELD_MAX) this.fail(Errors.RequestTooManyRequests);
     else {
       const request = parseWatchRequest(bytes.slice(start, end));
-      this.#hold([...this.#held, { request, sizeBytes: end - start }]);
+      const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
+      this.#held.push({ request, sizeBytes });
+      this.#charge(sizeBytes);
     }
     const tookMs = this.#member.clock.monotonicMs() - beganMs;
     this.#member.watchScheduler.metrics.controlSeconds.observe(tookMs / 1000);
@@ -122,7 +132,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   onEnd(): void {}
 
   onCancel(): void {
-    this.#hold(undefined);
+    this.#held = undefined;
+    this.#charge(-this.#heldBytes);
     this.#timer?.cancel();
     this.#judged.delete(this);
     this.#member.watch.closeStream(this.stream);
@@ -148,30 +159,35 @@ class WatchCall implements StreamHandler, JudgedCall {
     // Copy the key, because the decoded request refers to the read buffer.
     request.key = request.key.slice();
     request.rangeEnd = request.rangeEnd.slice();
-    this.#hold([]);
+    this.#held ??= new Fifo();
+    this.#isCatchingUp = true;
     const ready = (): void => {
-      const held = this.#held ?? [];
-      this.#hold(undefined);
+      this.#isCatchingUp = false;
       if (this.stream.isClosed) return;
       this.#create(request, this.#refuse(request));
-      for (const [at, message] of held.entries()) {
-        if (this.#held !== undefined) {
-          this.#hold(held.slice(at));
-          return;
-        }
-        if (this.stream.isClosed) return;
-        this.#handle(message.request);
-      }
+      this.#replay();
     };
     this.#member.awaitRead({ ready, fail: ready });
   }
 
-  /** Queues messages, which are charged to the client. */
-  #hold(messages: readonly HeldRequest[] | undefined): void {
-    const bytes = (messages ?? []).reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
-    this.#call.charge?.(bytes - this.#heldBytes);
-    this.#heldBytes = bytes;
-    this.#held = messages;
+  /** Handles the waiting messages in order, until one of them has to wait again. */
+  #replay(): void {
+    for (let count = 0; this.#held !== undefined && !this.#isCatchingUp; count++) {
+      if (this.#held.length === 0) this.#held = undefined;
+      else if (count === REPLAYED_PER_TURN) {
+        this.#member.clock.endOfTurn(() => this.#replay());
+        return;
+      } else {
+        const { request, sizeBytes } = this.#held.shift();
+        this.#charge(-sizeBytes);
+        this.#handle(request);
+      }
+    }
+  }
+
+  #charge(bytes: number): void {
+    this.#heldBytes += bytes;
+    this.#call.charge?.(bytes);
   }
 
   /** Returns why the stream's user may not read the range of a new watcher, or null. */

@@ -5,15 +5,18 @@ import {
   type IncomingHttpHeaders,
   type ServerHttp2Session,
   type ServerHttp2Stream,
+  type Settings,
 } from "node:http2";
 import type { AddressInfo } from "node:net";
 import { after, test } from "node:test";
+import { TestServer } from "../../../test/net/test-server.ts";
 import { freePort } from "../../../test/ports.ts";
-import { until } from "../../../test/until.ts";
+import { atIntervals, until } from "../../../test/until.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { ErrorCode } from "../http2/frames.ts";
 import { tlsErrorText } from "../tls/tls-error-text.ts";
 import { Channel, type ChannelOptions, dialErrorText } from "./client.ts";
-import { timeoutHeader } from "./client-call.ts";
+import { type OpenCall, timeoutHeader } from "./client-call.ts";
 import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
 
 const closers: (() => void)[] = [];
@@ -29,9 +32,9 @@ interface Peer {
   sessions: ServerHttp2Session[];
 }
 
-async function serve(handle: Handler): Promise<Peer> {
+async function serve(handle: Handler, settings: Settings = {}): Promise<Peer> {
   const sessions: ServerHttp2Session[] = [];
-  const server = createServer();
+  const server = createServer({ settings });
   server.on("session", (session) => {
     sessions.push(session);
     session.on("error", () => {});
@@ -369,4 +372,78 @@ test("timeouts are written with at most eight digits", () => {
   assert.equal(timeoutHeader(5000), "5000m");
   assert.equal(timeoutHeader(99_999_999), "99999999m");
   assert.equal(timeoutHeader(100_000_000), undefined);
+});
+
+const NO_BYTES = new Uint8Array(0);
+
+/** Retries a call that the server has not processed, as `CallEngine` does. */
+async function callUntilProcessed(channel: Channel, path: string): Promise<void> {
+  const isProcessed = (error: unknown): boolean => !(error instanceof Unprocessed);
+  const attempt = () => channel.unary(path, NO_BYTES, {}).then(() => true, isProcessed);
+  await until(attempt, { ...atIntervals, waitMs: 20_000 });
+}
+
+test("headers larger than a frame are sent with CONTINUATION frames", async () => {
+  const tokens: unknown[] = [];
+  const channel = await ready((stream, headers) => {
+    tokens.push(headers["token"]);
+    answer([NO_BYTES])(stream, headers);
+  });
+  const sent = [16_200, 16_384, 40_000, 10].map((length) => "t".repeat(length));
+  await Promise.all(sent.map((token) => channel.unary("/x", NO_BYTES, { metadata: { token } })));
+  assert.deepEqual(tokens, sent);
+});
+
+test("a call whose headers exceed the server's limit fails without being sent", async () => {
+  const peer = await serve(answer([NO_BYTES]), { maxHeaderListSize: 1000 });
+  const channel = open(peer.port);
+  await reach(channel, "ready");
+  const metadata = { token: "t".repeat(800) };
+  const error = await failure(channel.unary("/x", NO_BYTES, { metadata }));
+  assert.match(error.message, /violates the maximum size \(1000 bytes\)/);
+  await channel.unary("/x", NO_BYTES, { metadata: { token: "t".repeat(400) } });
+  assert.equal(peer.sessions.length, 1);
+});
+
+test("long-lived streams that fill the server's stream limit do not block other calls", async () => {
+  const held: ServerHttp2Stream[] = [];
+  const handle: Handler = (stream, headers) => {
+    if (headers[":path"] === "/hold") held.push(stream);
+    else answer([NO_BYTES])(stream, headers);
+  };
+  const channel = open((await serve(handle, { maxConcurrentStreams: 2 })).port);
+  await reach(channel, "ready");
+  const streams = [channel.stream("/hold", {}), channel.stream("/hold", {})];
+  await callUntilProcessed(channel, "/x");
+  for (const stream of held) answer([Uint8Array.of(7)])(stream, {});
+  for (const stream of streams) assert.deepEqual([...(await stream.next())!], [7]);
+});
+
+test("a connection on which the server refuses every new stream is replaced", async () => {
+  const peer = await serve((stream, headers) => {
+    if (stream.session === peer.sessions[0]) stream.close(ErrorCode.RefusedStream);
+    else answer([NO_BYTES])(stream, headers);
+  });
+  const channel = open(peer.port);
+  await reach(channel, "ready");
+  await callUntilProcessed(channel, "/x");
+  assert.equal(peer.sessions.length, 2);
+});
+
+test("a flood of canceled calls does not end the other calls of the connection", async (t) => {
+  const target = new TestServer();
+  const channel = open(Number((await target.listen()).split(":").at(-1)));
+  t.after(() => {
+    channel.close();
+    return target.close();
+  });
+  await reach(channel, "ready");
+  const openCalls = new Set<OpenCall>();
+  channel.stream("/test.T/Bidi", { openCalls });
+  for (let count = 0; count < 80_000; count++) {
+    if (channel.state !== "ready") await until(() => channel.state === "ready");
+    channel.stream("/test.T/Hold", {}).cancel();
+  }
+  await callUntilProcessed(channel, "/test.T/Echo");
+  assert.equal(openCalls.size, 1);
 });

@@ -6,6 +6,8 @@
 //    │ close()      fails │    │ after a growing pause    │ lost, or GOAWAY
 //    └── closed           └────┴──────────────────────────┘
 //
+// An exhausted connection (see `ClientSession`) is replaced while its open calls continue.
+//
 // The connection is ready when the server has spoken HTTP/2, so a plain connection to a TLS port
 // (or the other way round) never counts. `onChange` is called after every change of the state.
 
@@ -50,6 +52,8 @@ export interface Connection {
   readonly lastError: string;
   /** Undefined unless ready. */
   readonly peer: Peer | undefined;
+  /** Grows while data moves on the connection: see `ClientSession.progress`. */
+  readonly progress?: number;
   connect(): void;
   onChange(listener: () => void): void;
   /** While a call waits, an attempt to connect keeps the process alive. */
@@ -121,6 +125,10 @@ export class Channel implements Connection {
     return this.#state === "ready" ? this.#socket : undefined;
   }
 
+  get progress(): number {
+    return this.#session?.progress ?? 0;
+  }
+
   onChange(listener: () => void): void {
     this.#listeners.push(listener);
   }
@@ -143,7 +151,7 @@ export class Channel implements Connection {
     return this.stream(path, options).exchange(message);
   }
 
-  /** @throws Unprocessed when the channel is not ready */
+  /** @throws Unprocessed when the channel is not ready; RpcError when the call cannot be sent */
   stream(path: string, options: CallOptions): Http2Call {
     const session = this.#session;
     if (this.#state !== "ready" || session?.isOpen !== true) {
@@ -151,10 +159,15 @@ export class Channel implements Connection {
     }
     const { metadata, timeoutMs = Number.POSITIVE_INFINITY } = options;
     if (timeoutMs <= 0) throw CONTEXT_DEADLINE_EXCEEDED;
-    const timeout = timeoutHeader(timeoutMs);
-    this.#watchLife(session);
+    const head = { path, metadata, timeout: timeoutHeader(timeoutMs) };
+    if (session.headerListBytes(head) > session.headerListBytesMax) {
+      // grpc-go's text, with the code that the server would have returned.
+      const limit = `the maximum size (${session.headerListBytesMax} bytes) set by server`;
+      throw new RpcError(Code.ResourceExhausted, `header list size to send violates ${limit}`);
+    }
+    this.#scheduleKeepalive();
     const lost = (): string => (this.#session === session ? "" : this.#lastError || "EOF");
-    return new Http2Call(session, { path, metadata, timeout }, this.#options, options, lost);
+    return new Http2Call(session, head, this.#options, options, lost);
   }
 
   renew(reason: string, graceMs: number): void {
@@ -216,6 +229,7 @@ export class Channel implements Connection {
         onReady: () => this.#onReady(session),
         // Calls that the server has accepted may finish; new ones use a new connection.
         onGoaway: () => this.#failed(session, "the server is going away", true),
+        onExhausted: () => this.#replace(session),
         onBroken: (reason) =>
           this.#failed(session, this.#state === "ready" ? reason : NO_PREFACE + reason),
       },
@@ -225,6 +239,14 @@ export class Channel implements Connection {
     this.#socket = socket;
     this.#deadline = setTimeout(() => this.#failed(session, "i/o timeout"), CONNECT_TIMEOUT_MS);
     this.#watchErrors(session, socket, address);
+  }
+
+  #replace(session: ClientSession): void {
+    if (this.#session !== session || this.#state !== "ready") return;
+    this.#session = undefined;
+    this.#leaving.add(session);
+    session.leave();
+    this.#attempt();
   }
 
   #onReady(session: ClientSession): void {
@@ -267,8 +289,6 @@ export class Channel implements Connection {
     clearTimeout(this.#deadline);
     this.#lastError = reason;
     this.#session = undefined;
-    clearTimeout(this.#keepalive);
-    this.#keepalive = undefined;
     if (isGraceful && session !== undefined) {
       this.#leaving.add(session);
       session.leave();
@@ -284,26 +304,35 @@ export class Channel implements Connection {
   }
 
   /** Sends pings while calls are open, so that a dead server is noticed. */
-  #watchLife(session: ClientSession): void {
+  #scheduleKeepalive(): void {
     const { keepaliveTimeMs = KEEPALIVE_TIME_MS } = this.#options;
     if (this.#keepalive !== undefined || keepaliveTimeMs <= 0) return;
     const everyMs = Math.max(KEEPALIVE_TIME_MIN_MS, keepaliveTimeMs);
     this.#keepalive = setTimeout(() => {
       this.#keepalive = undefined;
-      if (this.#session !== session || !session.hasStreams) return;
-      this.#ping(session);
+      for (const session of [this.#session, ...this.#leaving]) {
+        if (session?.hasStreams) this.#ping(session);
+      }
     }, everyMs);
     this.#keepalive.unref();
   }
 
   #ping(session: ClientSession): void {
+    let { progress } = session;
     const timer = setTimeout(() => {
-      this.#failed(session, "keepalive ping failed to receive ACK within timeout");
+      if (session.progress === progress) {
+        this.#failed(session, "keepalive ping failed to receive ACK within timeout");
+        session.destroy();
+      } else {
+        // The ping or its acknowledgment is queued behind data on a slow link.
+        progress = session.progress;
+        timer.refresh();
+      }
     }, this.#options.keepaliveTimeoutMs ?? KEEPALIVE_TIMEOUT_MS);
     timer.unref();
     session.ping(() => {
       clearTimeout(timer);
-      this.#watchLife(session);
+      this.#scheduleKeepalive();
     });
   }
 }

@@ -19,6 +19,7 @@ import {
   PREFACE_TIMEOUT_MS,
   QUEUED_BYTES_SOFT_MAX,
   REQUEST_STALL_MS,
+  RESET_BURST_MAX,
   RESETS_PER_SECOND_MAX,
   SETTINGS_ACK_TIMEOUT_MS,
   STREAM_BYTES,
@@ -64,11 +65,22 @@ async function flood(
 
 test("rapid reset (CVE-2023-44487) ends the connection", async () => {
   const client = new RawClient(address).hello();
-  const code = await flood(client, 100 * RESETS_PER_SECOND_MAX, (round) => {
+  const code = await flood(client, 2 * RESET_BURST_MAX, (round) => {
     const id = 2 * round + 1;
     return Buffer.concat([client.headers(id, grpcHeaders("/test.T/Hold")), client.reset(id, 8)]);
   });
   assert.equal(code, ErrorCode.EnhanceYourCalm);
+});
+
+test("a client may cancel thousands of open calls at the same time", async () => {
+  const client = new RawClient(address).hello();
+  const ids = Array.from({ length: 5 * RESETS_PER_SECOND_MAX }, (_, at) => 2 * at + 1);
+  for (const id of ids) client.send(client.headers(id, grpcHeaders("/test.T/Hold")));
+  for (const id of ids) client.send(client.reset(id, ErrorCode.Cancel));
+  const last = ids.at(-1)! + 2;
+  client.call(last, "/test.T/Echo", Buffer.from("x"));
+  assert.deepEqual((await client.answer(last)).body, message(Buffer.from("x")));
+  client.destroy();
 });
 
 test("a client may cancel many calls if others succeed", async () => {

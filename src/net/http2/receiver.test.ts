@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { CONTROL_FRAMES_PER_SECOND_MAX, RESETS_PER_SECOND_MAX } from "../limits.ts";
+import {
+  CONTROL_FRAMES_PER_SECOND_MAX,
+  RESET_BURST_MAX,
+  RESETS_PER_SECOND_MAX,
+} from "../limits.ts";
 import { FloodGuard } from "./receiver.ts";
 
 test("control frames are limited until a response is sent or a second has passed", () => {
@@ -18,13 +22,14 @@ test("control frames are limited until a response is sent or a second has passed
   fill(1);
 });
 
-test("each response compensates for one reset within the same second", () => {
+test("after a burst, resets are limited to one per response plus a fixed rate", () => {
   const guard = new FloodGuard();
   guard.onSecond(500);
-  for (let count = 0; count < RESETS_PER_SECOND_MAX; count++) assert.ok(guard.onReset(500));
+  for (let count = 0; count < RESET_BURST_MAX; count++) assert.ok(guard.onReset(500));
   assert.equal(guard.onReset(500), false);
   assert.ok(guard.onReset(502));
   assert.equal(guard.onReset(502), false);
   guard.onSecond(502);
-  assert.ok(guard.onReset(502));
+  for (let count = 1; count < RESETS_PER_SECOND_MAX; count++) assert.ok(guard.onReset(502));
+  assert.equal(guard.onReset(502), false);
 });

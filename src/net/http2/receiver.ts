@@ -22,6 +22,7 @@ import {
   HEADER_BLOCK_BYTES_MAX,
   HEADER_LIST_BYTES_MAX,
   type Limits,
+  RESET_BURST_MAX,
   RESETS_PER_SECOND_MAX,
   WINDOW_GROWTHS_PER_SECOND_MAX,
   WINDOW_UPDATE_BYTES_FAIR,
@@ -362,8 +363,10 @@ export class Http2Receiver {
     if (length !== 4) throw sizeError("RST_STREAM");
     if (this.#isIdle(streamId)) throw protocolError("RST_STREAM on an idle stream");
     const stream = this.#streams.find(streamId);
+    // Canceling is the normal way to end a watch, however long ago its last response was sent.
+    const wasServed = stream?.headSent === true;
     if (stream !== undefined) this.#streams.remove(stream);
-    this.#countReset();
+    if (!wasServed) this.#countReset();
   }
 
   #onPriority(streamId: number, bytes: Uint8Array, start: number, end: number): void {
@@ -440,8 +443,8 @@ export interface Http2Context {
 export class FloodGuard {
   #controlFrames = 0;
   #answersAtLastFrame = 0;
-  #resets = 0;
-  #answersAtSecond = 0;
+  #resetTokens = RESET_BURST_MAX;
+  #answersAtLastRefill = 0;
   #windowGrowths = 0;
 
   /** Counts a frame that costs the peer nothing. Returns false above the limit. */
@@ -455,8 +458,8 @@ export class FloodGuard {
 
   /** Counts a stream that the peer reset or broke. Returns false above the limit. */
   onReset(responseCount: number): boolean {
-    this.#resets++;
-    return this.#resets - (responseCount - this.#answersAtSecond) <= RESETS_PER_SECOND_MAX;
+    this.#refillResets(responseCount, 0);
+    return --this.#resetTokens >= 0;
   }
 
   /** Counts SETTINGS that let all streams continue. Returns false above the limit. */
@@ -467,8 +470,13 @@ export class FloodGuard {
   onSecond(responseCount: number): void {
     this.#windowGrowths = 0;
     this.#controlFrames = 0;
-    this.#resets = 0;
-    this.#answersAtSecond = responseCount;
+    this.#refillResets(responseCount, RESETS_PER_SECOND_MAX);
+  }
+
+  #refillResets(responseCount: number, extraTokens: number): void {
+    const earned = responseCount - this.#answersAtLastRefill + extraTokens;
+    this.#answersAtLastRefill = responseCount;
+    this.#resetTokens = Math.min(RESET_BURST_MAX, this.#resetTokens + earned);
   }
 }
 

@@ -16,7 +16,7 @@ import type { Logger } from "../../../base/log.ts";
 import { Gauge } from "../../../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../../../client/call-engine.ts";
 import { Cluster } from "../../../client/cluster.ts";
-import { dial } from "../../../client/dial.ts";
+import { dial, usesTls } from "../../../client/dial.ts";
 import { failureLogger } from "../../../client/failure-logger.ts";
 import { NodeClock } from "../../../io/node-clock.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
@@ -36,6 +36,7 @@ import { encodeMessage } from "../../../wire/protobuf/message-codec.ts";
 import {
   type Caller,
   type HttpHandler,
+  type HttpRequest,
   type HttpResponse,
   type Method,
   type MethodTable,
@@ -48,7 +49,7 @@ import { fetchText } from "../../fetch-text.ts";
 import { grpcMetricRows } from "../metric-rows.ts";
 import { processMetrics } from "../process-facts.ts";
 import { Leasing } from "./leasing.ts";
-import { hiderOf, type Translation, translationOf } from "./namespace.ts";
+import { hiderOf, rejectionOf, type Translation, translationOf } from "./namespace.ts";
 import { Registration } from "./registration.ts";
 import { JoinedRenewals } from "./renewals.ts";
 import { JoinedWatches, QUEUED_BYTES_MAX } from "./watches.ts";
@@ -161,21 +162,23 @@ export class GrpcProxy {
       [...METHODS.values()].map((one) => [one.path, this.#methodOf(one)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
-    const http = this.#pages([
+    const pages = this.#pages([
       ...processMetrics(),
       ...grpcMetricRows(grpcMetrics),
       ...this.#metricRows(),
     ]);
-    const { log, tls, limits, syncIntervalMs } = this.#options;
-    const common = { clock: this.#clock, log, http, tls, limits };
-    const open = async (url: string, table: MethodTable): Promise<void> => {
+    const { log, tls, limits, syncIntervalMs, pprof } = this.#options;
+    const common = { clock: this.#clock, log, tls, limits };
+    const open = async (url: string, table: MethodTable, other?: HttpHandler): Promise<void> => {
       const listeners = await bindAll([url]);
-      const server = new ClientServer({ ...common, methods: table, grpcMetrics });
+      const http: HttpHandler = (request) => pages(request) ?? other?.(request) ?? notFound();
+      const server = new ClientServer({ ...common, http, methods: table, grpcMetrics });
       this.#servers.push(server);
       server.serve(listeners);
     };
     const scheme = tls === undefined ? "http" : "https";
-    await open(`${scheme}://${address}`, methods);
+    // As in etcd, the metrics port has no profiles: it is often open without TLS.
+    await open(`${scheme}://${address}`, methods, pprof);
     if (metricsUrl !== "") await open(metricsUrl, new Map());
     void this.#registration?.run();
     void this.#leasing?.run();
@@ -237,6 +240,8 @@ export class GrpcProxy {
     if (path === Paths.Cluster.MemberList && this.#options.advertisedUrl !== "") {
       return this.#memberList();
     }
+    const rejection = rejectionOf(path, this.#options.namespace);
+    if (rejection !== undefined) throw rejection;
     const { request, response } = translationOf(path, this.#options.namespace);
     const asked = request(bytes);
     const key = path === Paths.KV.Range ? this.#cacheKey(call, asked) : "";
@@ -325,7 +330,8 @@ export class GrpcProxy {
   ): StreamHandler {
     const ended = new AbortController();
     const options = { ...callOptions, signal: ended.signal };
-    const stream = this.#members.stream({ path, encode: same, decode: copy }, options);
+    const rejection = rejectionOf(path, this.#options.namespace);
+    const stream = rejection === undefined ? this.#members.stream({ path, encode: same, decode: copy }, options) : Promise.reject(rejection);
     const pass = async (): Promise<void> => {
       const member = await stream;
       for (let one = await member.next(); one !== undefined; one = await member.next()) {
@@ -380,7 +386,12 @@ export class GrpcProxy {
     try {
       const { members } = await new Cluster(this.#members).memberList({}, { timeoutMs: CLOSE_MS });
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
-      const endpoints = started.flatMap(({ clientURLs }) => clientURLs);
+      const { membersTls, endpoints: configured } = this.#options;
+      // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
+      const requiresTls = configured.every((one) => usesTls(one, membersTls));
+      const endpoints = started
+        .flatMap(({ clientURLs }) => clientURLs)
+        .filter((url) => !requiresTls || usesTls(url, membersTls));
       if (endpoints.length === 0 || `${endpoints}` === `${this.#members.endpoints}`) return;
       this.#members.setEndpoints(endpoints);
       this.#options.log.info("set etcd endpoints by autoSync", { endpoints });
@@ -413,7 +424,7 @@ export class GrpcProxy {
     ];
   }
 
-  #pages(metrics: readonly Metric[]): HttpHandler {
+  #pages(metrics: readonly Metric[]): (request: HttpRequest) => ReturnType<HttpHandler> | undefined {
     return (request) => {
       switch (request.path) {
         case "/health":
@@ -424,7 +435,7 @@ export class GrpcProxy {
         case "/proxy/metrics":
           return plainText(200, [...renderMetrics(metrics, true)].join(""));
         default:
-          return this.#options.pprof?.(request) ?? notFound();
+          return undefined;
       }
     };
   }

@@ -4,6 +4,7 @@ import { prefixEnd } from "../../../client/key-range.ts";
 import { METHODS, Paths } from "../../../wire/generated/services.ts";
 import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../../../wire/protobuf/message-codec.ts";
+import { Code, RpcError } from "../../../wire/status.ts";
 
 /** Changes the messages of a method on their way. */
 export interface Translation {
@@ -11,12 +12,31 @@ export interface Translation {
   response(bytes: Uint8Array): Uint8Array;
 }
 
-/** The methods whose messages name keys. Names of locks stay as they are, as in etcd. */
+/**
+ * The methods whose messages contain keys. Locks and elections are stored under their names, so
+ * unlike etcd's proxy we prefix those too.
+ */
 const KEYED: ReadonlySet<string> = new Set([
   ...Object.values(Paths.KV),
+  ...Object.values(Paths.Lock),
+  ...Object.values(Paths.Election),
   Paths.Watch.Watch,
   Paths.Lease.LeaseTimeToLive,
 ]);
+
+/** etcd's other services, which pass through. A service that is added later is rejected. */
+const PASSED: ReadonlySet<string> = new Set(
+  [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) => Object.values<string>(service)),
+);
+
+/** Returns the error for a method that would reach outside the namespace, else undefined. */
+export function rejectionOf(path: string, prefix: string): RpcError | undefined {
+  if (prefix === "" || KEYED.has(path)) return undefined;
+  const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member`;
+  if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
+  // Our tools treat `Unimplemented` as "this is etcd", and fall back to its API.
+  return PASSED.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
+}
 
 const same = (bytes: Uint8Array): Uint8Array => bytes;
 const UNCHANGED: Translation = { request: same, response: same };
@@ -50,6 +70,8 @@ function through(
 }
 
 interface Keyed {
+  /** Of a lock or an election. */
+  name?: Uint8Array;
   key?: Uint8Array;
   rangeEnd?: Uint8Array;
 }
@@ -67,6 +89,7 @@ function visit(value: unknown, change: (message: Keyed) => void): void {
  */
 function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void {
   visit(message, (one) => {
+    if (one.name instanceof Uint8Array) one.name = Buffer.concat([prefix, one.name]);
     if (!(one.key instanceof Uint8Array) || (!isWatch && isEmptyRange(one))) return;
     one.key = Buffer.concat([prefix, one.key]);
     const end = one.rangeEnd;
@@ -83,6 +106,7 @@ function isEmptyRange({ key, rangeEnd }: Keyed): boolean {
 
 function removePrefix(message: object, prefix: Uint8Array): void {
   visit(message, (one) => {
+    if (one.name instanceof Uint8Array) one.name = one.name.subarray(prefix.length);
     if (one.key instanceof Uint8Array) one.key = one.key.subarray(prefix.length);
     // A lease may have keys outside of the namespace, too.
     const lease = one as { keys?: Uint8Array[] };

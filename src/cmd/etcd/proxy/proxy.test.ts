@@ -4,22 +4,26 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
+import { LinkProxy } from "../../../../test/cluster/link-proxy.ts";
 import { MemberProcess, OUR_ETCD } from "../../../../test/compat/member-process.ts";
 import { Authority } from "../../../../test/net/authority.ts";
 import { freePort, freePorts } from "../../../../test/ports.ts";
 import { atIntervals, until } from "../../../../test/until.ts";
 import { FakeStream } from "../../../../test/watch/fake-call.ts";
+import { plainText } from "../../../api/http/health-checks.ts";
 import { type Fields, silentLogger } from "../../../base/log.ts";
 import { bytes, text } from "../../../client/bytes.ts";
 import { Client } from "../../../client/client.ts";
 import { dial } from "../../../client/dial.ts";
+import { unaryMethod } from "../../../client/methods.ts";
 import type { Watcher } from "../../../client/watcher.ts";
 import {
   decodeWatchResponse,
   encodeWatchRequest,
   type WatchResponse,
 } from "../../../wire/generated/codecs/rpc-watch.ts";
-import { Paths } from "../../../wire/generated/services.ts";
+import type { KeyValue } from "../../../wire/generated/messages/kv.ts";
+import { METHODS, Paths } from "../../../wire/generated/services.ts";
 import { Code } from "../../../wire/status.ts";
 import { Gateway } from "./gateway.ts";
 import { GrpcProxy, type GrpcProxyOptions } from "./grpc-proxy.ts";
@@ -35,7 +39,10 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-async function proxyWith(options: Partial<GrpcProxyOptions>): Promise<[Client, string]> {
+async function proxyWith(
+  options: Partial<GrpcProxyOptions>,
+  metricsUrl = "",
+): Promise<[Client, string]> {
   const address = `127.0.0.1:${await freePort()}`;
   const proxy = new GrpcProxy({
     ...{ log: silentLogger, endpoints: [member.endpoint], membersTls: undefined, tls: undefined },
@@ -50,7 +57,7 @@ async function proxyWith(options: Partial<GrpcProxyOptions>): Promise<[Client, s
     ...{ isOrdered: false, logsMessages: false, pprof: undefined },
     ...options,
   });
-  await proxy.serve(address, "");
+  await proxy.serve(address, metricsUrl);
   const client = new Client({ endpoints: [address] });
   after(async () => {
     client.close();
@@ -460,4 +467,142 @@ test("renewals do not pile up while no member responds", async () => {
   const stream = await client.lease.leaseKeepAlive({ timeoutMs: 30_000 });
   for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });
   await assert.rejects(stream.next(), { message: /too many requests/ });
+});
+
+test("an oversized token fails only its own call", async () => {
+  const [client] = await proxyWith({});
+  const { id } = await client.lease.leaseGrant({ ttl: 60 });
+  const { id: waiter } = await client.lease.leaseGrant({ ttl: 60 });
+  const name = bytes("token-lock");
+  const { key } = await invoke(client, Paths.Lock.Lock, { name, lease: id });
+  // A write that is in flight on the shared connection until the lock is released.
+  const waiting = invoke(client, Paths.Lock.Lock, { name, lease: waiter });
+  for (const length of [20_000, 32_300, 32_380]) {
+    await client.kv.range({ key: name }, { token: "~".repeat(length) }).catch(() => {});
+  }
+  await invoke(client, Paths.Lock.Unlock, { key });
+  await waiting;
+});
+
+test("thousands of pipelined watch requests do not end the stream", async () => {
+  const [client] = await proxyWith({});
+  const stream = await client.watch.watch();
+  const count = 1500;
+  for (let n = 0; n <= count; n++) stream.send({ createRequest: { key: bytes("burst") } });
+  for (let watchId = 1; watchId <= count; watchId++) stream.send({ cancelRequest: { watchId } });
+  for (let canceled = 0; canceled < count; ) if ((await stream.next())!.canceled) canceled++;
+  await client.kv.put({ key: bytes("burst"), value: bytes("1") });
+  assert.equal((await stream.next())!.events.length, 1);
+  stream.cancel();
+});
+
+test("a proxied watch continues after its token has become invalid", async () => {
+  const guarded = await memberWithRoot("token");
+  await guarded.client.auth.authEnable();
+  const port = await freePort();
+  const link = await LinkProxy.listen(port, Number(guarded.endpoint.split(":").at(-1)));
+  const [, address] = await proxyWith({ endpoints: [`127.0.0.1:${port}`] });
+  const login = { username: "root", password: "words" };
+  const client = new Client({ endpoints: [address], ...login });
+  const direct = new Client({ endpoints: [guarded.endpoint], ...login });
+  after(() => {
+    for (const one of [client, direct, link]) one.close();
+  });
+  const watcher = client.watcher({ key: bytes("k") });
+  const change = watcher.next();
+  await watcher.created;
+  link.fail("cut");
+  // Changing the password invalidates the user's tokens.
+  await direct.auth.userChangePassword({ name: "root", password: "words" });
+  await direct.kv.put({ key: bytes("k"), value: bytes("1") });
+  link.heal();
+  assert.equal((await change)!.events.length, 1);
+});
+
+/** Calls a unary method for which `Client` has no service. */
+function invoke(client: Client, path: string, request: object): Promise<Record<string, unknown>> {
+  const method = METHODS.get(path)!;
+  const response = client.caller.unary(
+    unaryMethod(path, "write", method.request, method.response),
+    request as never,
+  );
+  return response as Promise<Record<string, unknown>>;
+}
+
+test("locks and elections stay inside the namespace", async () => {
+  const [client] = await proxyWith({ namespace: "locks/" });
+  const outside = { key: bytes("foreign/key") };
+  await member.client.kv.put({ ...outside, value: bytes("secret") });
+  await assert.rejects(invoke(client, Paths.Election.Leader, { name: bytes("foreign") }), {
+    message: /no leader/,
+  });
+  await invoke(client, Paths.Lock.Unlock, outside);
+  assert.equal((await member.client.kv.range(outside)).count, 1);
+
+  const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
+  const name = bytes("e");
+  const key = bytes(`e/${lease.toString(16)}`);
+  const { leader } = await invoke(client, Paths.Election.Campaign, { name, lease });
+  await invoke(client, Paths.Election.Proclaim, { leader, value: bytes("me") });
+  assert.equal(text((await client.kv.range({ key })).kvs[0]!.value), "me");
+  const { kv } = await invoke(client, Paths.Election.Leader, { name });
+  assert.equal(text((kv as KeyValue).key), text(key));
+  await invoke(client, Paths.Election.Resign, { leader });
+  assert.equal((await client.kv.range({ key })).count, 0);
+  const lock = await invoke(client, Paths.Lock.Lock, { name, lease });
+  assert.equal((await client.kv.range({ key })).count, 1);
+  await invoke(client, Paths.Lock.Unlock, { key: lock["key"] });
+  assert.equal((await client.kv.range({ key })).count, 0);
+});
+
+test("a namespace rejects snapshots and the admin API, which cover all keys", async () => {
+  const [client] = await proxyWith({ namespace: "tenant/" });
+  await assert.rejects(client.maintenance.snapshot().next(), { code: Code.PermissionDenied });
+  for (const path of Object.values(Paths.Care)) {
+    await assert.rejects(invoke(client, path, {}), { code: Code.Unimplemented }, path);
+  }
+  assert.notEqual((await client.maintenance.status()).version, "");
+});
+
+test("incomplete TLS flags are an error, not a plaintext proxy", async () => {
+  const { certFile, keyFile } = new Authority(root).issue("");
+  const listen = ["grpc-proxy", "start", "--listen-addr", `127.0.0.1:${await freePort()}`];
+  for (const [flags, message] of [
+    [["--trusted-ca-file", certFile], /KeyFile and CertFile are not presented/],
+    [["--key", keyFile], /KeyFile and CertFile must both be present/],
+    [["--cacert", join(root, "missing")], /ENOENT|no such file/],
+  ] as const) {
+    const { status, stderr } = spawnSync(OUR_ETCD, [...listen, ...flags], { timeout: 15_000 });
+    assert.match(`${stderr}`, message);
+    assert.equal(status, 1);
+  }
+});
+
+test("the metrics port does not serve profiles", async () => {
+  const metricsUrl = `http://127.0.0.1:${await freePort()}`;
+  const [, address] = await proxyWith({ pprof: () => plainText(200, "profile") }, metricsUrl);
+  assert.equal(await page(`${address}/debug/pprof/`), "profile");
+  assert.equal((await fetch(`${metricsUrl}/debug/pprof/`)).status, 404);
+});
+
+test("endpoint sync does not replace TLS endpoints with plaintext ones", async () => {
+  const [ports, tlsPort] = [await freePorts(), await freePort()];
+  const secure = `https://127.0.0.1:${tlsPort}`;
+  const plain = `http://127.0.0.1:${ports.client}`;
+  const urls = ["--listen-client-urls", "--advertise-client-urls"];
+  const flags = ["--auto-tls", ...urls.flatMap((flag) => [flag, `${plain},${secure}`])];
+  const both = await MemberProcess.start(OUR_ETCD, join(root, "both"), ports, flags);
+  after(() => both.stop());
+  let synced: unknown;
+  const info = (_: string, fields?: Fields): void => {
+    synced ??= fields?.["endpoints"];
+  };
+  await proxyWith({
+    endpoints: [`127.0.0.1:${tlsPort}`],
+    membersTls: { rejectUnauthorized: false },
+    syncIntervalMs: 50,
+    log: { ...silentLogger, info },
+  });
+  await until(() => synced !== undefined, atIntervals);
+  assert.deepEqual(synced, [secure]);
 });

@@ -34,8 +34,13 @@ const WATCH_ID_TAG = 2 << 3;
 /** The id in responses that concern no watcher, or all of them. */
 const NO_WATCHER = -1;
 const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
-/** Requests of a stream that wait, because no member creates the watcher of the first. */
-const HELD_MAX = 1000;
+/**
+ * Limits the requests of a stream that wait behind a create. Clients create or cancel all their
+ * watchers in one burst, so this is far above that number; the memory budget limits the bytes.
+ */
+const HELD_MAX = 100_000;
+/** What a waiting request costs in addition to its bytes. */
+const HELD_OVERHEAD_BYTES = 1024;
 /** How often to ask whether a watch has caught up. */
 const ASK_MS = 500;
 /** A client that reads slower than its members write gets no more until it has caught up. */
@@ -245,7 +250,7 @@ class ClientWatcher {
   readonly key: string;
   /** Resolves when the client has a response to its request. */
   readonly answered: Promise<void>;
-  #onAnswered: () => void = () => {};
+  onAnswered: () => void = () => {};
   #isCreated = false;
   id: number;
   /** The client has seen everything before this revision; 0 for one that begins now. */
@@ -262,7 +267,7 @@ class ClientWatcher {
     const bytes = encodeWatchCreateRequest(this.create);
     this.key = `${token} ${requireLeader} ${latin1(bytes)}`;
     this.answered = new Promise((resolve) => {
-      this.#onAnswered = resolve;
+      this.onAnswered = resolve;
     });
   }
 
@@ -273,19 +278,24 @@ class ClientWatcher {
     this.stream.header = header;
     this.stream.register(this);
     this.stream.send({ header, watchId: this.id, created: true });
-    this.#onAnswered();
+    this.onAnswered();
   }
 
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
     const created = !this.#isCreated;
     const watchId = created ? NO_WATCHER : this.id;
     if (cancelReason === Errors.NoLeader.message) this.stream.fail(Errors.NoLeader);
-    else {
+    else if (!created && compactRevision === 0) {
+      // The watch could not be resumed, usually because the client's token has expired. Only the
+      // client can get a new one. It reconnects and resumes after `Unavailable`, whereas etcd's
+      // client takes a canceled watcher for one that it has closed itself.
+      this.stream.fail(new RpcError(Code.Unavailable, `failed to resume watch: ${cancelReason}`));
+    } else {
       const rest = { compactRevision, cancelReason };
       this.stream.send({ header, watchId, created, canceled: true, ...rest });
       this.stream.forget(this);
     }
-    this.#onAnswered();
+    this.onAnswered();
   }
 
   /** Sends the events that the client has not seen before it joined. */
@@ -331,9 +341,12 @@ class ClientStream implements StreamHandler {
     // The request keeps views of the bytes, which belong to the connection.
     const request = parseWatchRequest(this.#request(bytes.slice(start, end)));
     if (++this.#held > HELD_MAX) this.fail(Errors.RequestTooManyRequests);
+    const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
+    this.call.charge?.(sizeBytes);
     this.#last = this.#last.then(async () => {
       if (!this.#isClosed) await this.#handle(request);
       this.#held--;
+      this.call.charge?.(-sizeBytes);
     });
   }
 
@@ -343,6 +356,7 @@ class ClientStream implements StreamHandler {
   onCancel(): void {
     this.#isClosed = true;
     this.#pending?.watch?.remove(this.#pending);
+    this.#pending?.onAnswered();
     for (const one of this.#watchers.values()) one.watch?.remove(one);
     this.#watchers.clear();
   }

@@ -32,7 +32,12 @@ async function join(handle: Handler, options: SessionOptions = {}): Promise<Clie
       session?.destroy();
       reject(new Error(reason));
     };
-    session = new ClientSession(socket, common, { onReady: resolve, onGoaway() {}, onBroken });
+    session = new ClientSession(socket, common, {
+      onReady: resolve,
+      onGoaway() {},
+      onExhausted() {},
+      onBroken,
+    });
   });
   closers.push(() => {
     session!.destroy();
@@ -182,7 +187,12 @@ test("a server that only supports HTTP/1.1 is reported with Go's text", async ()
   const socket = connect((server.address() as AddressInfo).port, "127.0.0.1");
   const common = { scheme: "http", authority: "a:1" } as const;
   const reason = await new Promise<string>((resolve) => {
-    new ClientSession(socket, common, { onReady() {}, onGoaway() {}, onBroken: resolve });
+    new ClientSession(socket, common, {
+      onReady() {},
+      onGoaway() {},
+      onExhausted() {},
+      onBroken: resolve,
+    });
   });
   assert.match(reason, /http2: frame too large, note that the frame header looked like an HTTP/);
 });

@@ -40,11 +40,30 @@ const CONNECTION_WINDOW_BYTES = 16 << 20;
 const HEADER_LIST_BYTES_MAX = 1 << 20;
 const CONTINUATION_FRAMES_MAX = 64;
 
+/**
+ * The connection is exhausted if requests are queued or refused and no response arrives for this
+ * long. Long-lived streams may never free a slot. Shorter than the timeout of a health check.
+ */
+const ADMISSION_TIMEOUT_MS = 500;
+/**
+ * The connection is exhausted when this many streams are open or were canceled unanswered. Servers
+ * close a connection that cancels too many (`RESET_BURST_MAX`), which would fail all other calls.
+ */
+const CANCELABLE_STREAMS_MAX = 50_000;
+/**
+ * An empty SETTINGS frame follows each this many bytes of requests. Kernel buffers hide how
+ * fast a slow link drains, and the acknowledgments reveal it. PING frames would serve as well, but
+ * gRPC servers punish frequent ones with GOAWAY.
+ */
+const PROBE_INTERVAL_BYTES = 32 * 1024;
+
 interface SessionListener {
   /** The server has sent its first SETTINGS. */
   onReady(): void;
   /** The server accepts no more streams here; those that are open may end. */
   onGoaway(): void;
+  /** New streams need a new connection, although the server is fine. Open streams continue. */
+  onExhausted(): void;
   /** The server broke the protocol. */
   onBroken(reason: string): void;
 }
@@ -71,8 +90,16 @@ export class ClientSession {
   readonly #head: ResponseHead = cleared({});
   readonly #streams = new Map<number, RequestStream>();
   /** Requests above the server's limit of open streams. */
-  readonly #waiting: RequestStream[] = [];
+  readonly #waiting = new Set<RequestStream>();
   #streamsMax = Number.POSITIVE_INFINITY;
+  #headerListBytesMax = Number.POSITIVE_INFINITY;
+  #admissionTimer: NodeJS.Timeout | undefined;
+  /** Streams canceled before their response began; each completed call compensates for one. */
+  #canceledCount = 0;
+  #headerBlockCount = 0;
+  #settingsAckCount = 0;
+  #receivedBytes = 0;
+  #unprobedBytes = 0;
   #peerWindowBytes = WINDOW_BYTES_DEFAULT;
   #nextId = 1;
   /** Bytes that have arrived on the connection without a new window for the server. */
@@ -105,7 +132,7 @@ export class ClientSession {
   }
 
   get hasStreams(): boolean {
-    return this.#streams.size > 0 || this.#waiting.length > 0;
+    return this.#streams.size > 0 || this.#waiting.size > 0;
   }
 
   /** False when the server is leaving or the connection is over. */
@@ -113,12 +140,33 @@ export class ClientSession {
     return !this.#isLeaving && !this.#isClosed;
   }
 
+  /**
+   * Grows while data moves in either direction, which explains why a ping or health check is stuck
+   * behind it. A trickle of small messages does not count, because it delays nothing.
+   */
+  get progress(): number {
+    const frames = Math.floor(this.#receivedBytes / FRAME_PAYLOAD_BYTES);
+    return this.#headerBlockCount + this.#settingsAckCount + frames;
+  }
+
+  /** The server's SETTINGS_MAX_HEADER_LIST_SIZE. It may close a connection that exceeds it. */
+  get headerListBytesMax(): number {
+    return this.#headerListBytesMax;
+  }
+
+  headerListBytes(head: RequestHead): number {
+    return this.#encoder.listBytes(head);
+  }
+
   open(head: RequestHead, sink: ResponseSink): RequestStream {
     const stream = new RequestStream(head, sink);
     // Only requests keep the process alive, not the connection by itself.
     if (!this.hasStreams) this.#socket.ref();
     if (this.#streams.size < this.#streamsMax) this.#begin(stream);
-    else this.#waiting.push(stream);
+    else {
+      this.#waiting.add(stream);
+      this.#watchAdmission(false);
+    }
     return stream;
   }
 
@@ -131,6 +179,7 @@ export class ClientSession {
       framed.set(message, MESSAGE_PREFIX_BYTES);
       stream.queue.push(framed);
       stream.isEnding = isLast;
+      if (stream.id === 0) return;
       this.#blocked.add(stream);
       this.#resume();
       return;
@@ -158,11 +207,11 @@ export class ClientSession {
   /** Cancels a stream whose caller does not need the response any more. */
   cancel(stream: RequestStream): void {
     if (stream.id === 0) {
-      const at = this.#waiting.indexOf(stream);
-      if (at >= 0) this.#waiting.splice(at, 1);
+      this.#waiting.delete(stream);
       this.#drop(stream);
       this.#rest();
     } else if (this.#streams.has(stream.id)) {
+      if (!stream.hasResponse) this.#canceledCount++;
       this.#writeNumber(FrameType.RstStream, stream.id, ErrorCode.Cancel);
       this.#close(stream.id, ErrorCode.Cancel);
     }
@@ -180,9 +229,10 @@ export class ClientSession {
     this.#writeControl(FrameType.Ping, 0, 0, payload);
   }
 
-  /** Closes the connection when its last stream has ended. */
+  /** Refuses the queued requests, and closes the connection when its last stream has ended. */
   leave(): void {
     this.#isLeaving = true;
+    this.#refuseWaiting();
     this.#rest();
   }
 
@@ -195,7 +245,7 @@ export class ClientSession {
     this.#socket.destroy();
     const lost = [...this.#streams.values(), ...this.#waiting];
     this.#streams.clear();
-    this.#waiting.length = 0;
+    this.#waiting.clear();
     for (const stream of lost) stream.sink.onClosed(undefined);
   }
 
@@ -229,9 +279,12 @@ export class ClientSession {
       case FrameType.Continuation:
         this.#onContinuation(flags, bytes, start, end);
         break;
-      case FrameType.RstStream:
-        this.#close(streamId, readUint32(bytes, start));
+      case FrameType.RstStream: {
+        const code = readUint32(bytes, start);
+        if (code === ErrorCode.RefusedStream) this.#watchAdmission(true);
+        this.#close(streamId, code);
         break;
+      }
       case FrameType.Settings:
         this.#onSettings(flags, bytes, start, end);
         break;
@@ -263,6 +316,7 @@ export class ClientSession {
 
   #onChunk(chunk: Buffer): void {
     if (this.#isClosed) return;
+    this.#receivedBytes += chunk.length;
     try {
       this.#frames.push(chunk);
     } catch (error) {
@@ -282,8 +336,38 @@ export class ClientSession {
       this.#blocked.add(stream);
       this.#resume();
     }
-    // Stream ids end after a billion requests; further requests need a new connection.
-    if (this.#nextId > STREAM_ID_MAX) this.#listener.onGoaway();
+    // Stream ids run out after a billion requests.
+    const isExhausted =
+      this.#nextId > STREAM_ID_MAX ||
+      this.#streams.size + this.#canceledCount >= CANCELABLE_STREAMS_MAX;
+    if (isExhausted) this.#listener.onExhausted();
+  }
+
+  #beginWaiting(): void {
+    for (const stream of this.#waiting) {
+      if (this.#streams.size >= this.#streamsMax) return;
+      this.#waiting.delete(stream);
+      this.#begin(stream);
+    }
+  }
+
+  #refuseWaiting(): void {
+    const refused = [...this.#waiting];
+    this.#waiting.clear();
+    for (const stream of refused) stream.sink.onClosed(ErrorCode.RefusedStream);
+  }
+
+  /** Reports the connection as exhausted unless a response arrives soon. */
+  #watchAdmission(wasRefused: boolean): void {
+    if (this.#admissionTimer !== undefined) return;
+    const before = this.#headerBlockCount;
+    this.#admissionTimer = setTimeout(() => {
+      this.#admissionTimer = undefined;
+      const isQueued = this.#waiting.size > 0;
+      if (this.#headerBlockCount === before && (wasRefused || isQueued)) {
+        this.#listener.onExhausted();
+      } else if (isQueued) this.#watchAdmission(false);
+    }, ADMISSION_TIMEOUT_MS).unref();
   }
 
   /** `sizeBytes` is that of the frame, with its padding. */
@@ -324,9 +408,11 @@ export class ClientSession {
     const head = cleared(this.#head);
     // Blocks of cancelled streams count, too: the table belongs to the connection.
     this.#decoder.decode(bytes, start, end, this);
+    this.#headerBlockCount++;
     const stream = this.#streams.get(streamId);
     // Responses from 100 to 199 are provisional: the real one follows.
     if (stream === undefined || head.status?.startsWith("1") === true) return;
+    stream.hasResponse = true;
     stream.sink.onHead(head);
     if (flags & Flag.EndStream) this.#finish(stream);
   }
@@ -335,6 +421,7 @@ export class ClientSession {
   #finish(stream: RequestStream): void {
     if (!this.#streams.has(stream.id)) return;
     if (!stream.hasEnded) this.#writeNumber(FrameType.RstStream, stream.id, 0);
+    else if (this.#canceledCount > 0) this.#canceledCount--;
     this.#close(stream.id, ErrorCode.NoError);
   }
 
@@ -343,9 +430,7 @@ export class ClientSession {
     if (stream === undefined) return;
     this.#streams.delete(streamId);
     this.#drop(stream);
-    while (this.#waiting.length > 0 && this.#streams.size < this.#streamsMax) {
-      this.#begin(this.#waiting.shift()!);
-    }
+    if (this.#waiting.size > 0) this.#beginWaiting();
     this.#rest();
     stream.sink.onClosed(code);
   }
@@ -358,12 +443,16 @@ export class ClientSession {
   }
 
   #onSettings(flags: number, bytes: Uint8Array, start: number, end: number): void {
-    if (flags & Flag.Ack) return;
+    if (flags & Flag.Ack) {
+      this.#settingsAckCount++;
+      return;
+    }
     for (let at = start; at + SETTING_BYTES <= end; at += SETTING_BYTES) {
       const id = (bytes[at]! << 8) | bytes[at + 1]!;
       const value = readUint32(bytes, at + 2);
       if (id === Setting.HeaderTableSize) this.#encoder.setPeerLimit(value);
       else if (id === Setting.MaxConcurrentStreams) this.#streamsMax = value;
+      else if (id === Setting.MaxHeaderListSize) this.#headerListBytesMax = value;
       else if (id === Setting.InitialWindowSize) {
         const change = value - this.#peerWindowBytes;
         this.#peerWindowBytes = value;
@@ -371,6 +460,7 @@ export class ClientSession {
       }
     }
     this.#writeControl(FrameType.Settings, Flag.Ack, 0, new Uint8Array(0));
+    this.#beginWaiting();
     this.#resume();
     if (this.#isReady) return;
     this.#isReady = true;
@@ -379,11 +469,12 @@ export class ClientSession {
   }
 
   #onGoaway(lastId: number): void {
+    // First, because closing a stream below would start a queued one, which the server ignores.
+    this.#refuseWaiting();
     // The server has not acted on later streams, so they are as if refused.
     for (const stream of [...this.#streams.values()]) {
       if (stream.id > lastId) this.#close(stream.id, ErrorCode.RefusedStream);
     }
-    for (const stream of this.#waiting.splice(0)) stream.sink.onClosed(ErrorCode.RefusedStream);
     this.#listener.onGoaway();
   }
 
@@ -395,14 +486,25 @@ export class ClientSession {
 
   #writeHead(stream: RequestStream): void {
     const output = this.#output;
-    output.ensure(FRAME_HEADER_BYTES + this.#encoder.bytesMax(stream.head));
+    output.ensure(FRAME_HEADER_BYTES + this.#encoder.listBytes(stream.head));
     const at = output.length;
     const { bytes } = output;
     const end = this.#encoder.write(bytes, at + FRAME_HEADER_BYTES, stream.head);
     const length = end - at - FRAME_HEADER_BYTES;
-    writeFrameHeader(bytes, at, length, FrameType.Headers, Flag.EndHeaders, stream.id);
-    output.length = end;
-    this.#touch();
+    if (length <= FRAME_PAYLOAD_BYTES) {
+      writeFrameHeader(bytes, at, length, FrameType.Headers, Flag.EndHeaders, stream.id);
+      output.length = end;
+      this.#touch();
+      return;
+    }
+    // RFC 9113, 6.10. Copy the block, because the frames overwrite it.
+    const block = Uint8Array.from(bytes.subarray(end - length, end));
+    for (let from = 0; from < length; from += FRAME_PAYLOAD_BYTES) {
+      const to = from + FRAME_PAYLOAD_BYTES;
+      const type = from === 0 ? FrameType.Headers : FrameType.Continuation;
+      const flags = to >= length ? Flag.EndHeaders : 0;
+      this.#writeControl(type, flags, stream.id, block.subarray(from, to));
+    }
   }
 
   /** Discards the queued data of a stream that has ended. */
@@ -442,7 +544,7 @@ export class ClientSession {
     }
     const roomBytes = Math.min(this.#windowBytes, stream.windowBytes, FRAME_PAYLOAD_BYTES);
     const length = Math.min(part.length - stream.sentBytes, roomBytes);
-    if (stream.id === 0 || length <= 0 || this.#output.isBacklogged) return false;
+    if (length <= 0 || this.#output.isBacklogged) return false;
     const start = stream.sentBytes;
     stream.sentBytes += length;
     if (stream.sentBytes === part.length) {
@@ -470,6 +572,11 @@ export class ClientSession {
     this.#windowBytes -= bytes;
     stream.windowBytes -= bytes;
     if (isLast) stream.hasEnded = true;
+    this.#unprobedBytes += bytes;
+    if (this.#unprobedBytes >= PROBE_INTERVAL_BYTES) {
+      this.#unprobedBytes = 0;
+      this.#writeControl(FrameType.Settings, 0, 0, new Uint8Array(0));
+    }
     this.#touch();
   }
 
@@ -530,6 +637,8 @@ export class RequestStream {
   windowBytes = 0;
   /** True when our side has ended. */
   hasEnded = false;
+  /** True when response headers have arrived. */
+  hasResponse = false;
   /** Bytes that have arrived and for which the server was given no new window. */
   owedBytes = 0;
   /** While true, the server gets no new window. */

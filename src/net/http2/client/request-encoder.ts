@@ -36,11 +36,19 @@ const NAMES: Readonly<Record<string, number>> = {
 };
 /** A larger field would displace all others, so it is sent as it is. */
 const ENTRY_BYTES_MAX = TABLE_BYTES_MAX / 4;
-/** Room for the kind of a field and the lengths of its strings, and for table size updates. */
-const FIELD_OVERHEAD_BYTES = 11;
 const USER_AGENT = "quorate";
 const TIMEOUT_NAME = "grpc-timeout";
-const TIMEOUT_BYTES_MAX = TIMEOUT_NAME.length + 9 + FIELD_OVERHEAD_BYTES;
+/** The size of the fields that every request has, without the values that vary. */
+const FIXED_LIST_BYTES = [
+  ":method POST",
+  ":scheme https",
+  ":path ",
+  ":authority ",
+  "te trailers",
+  "content-type application/grpc",
+  `user-agent ${USER_AGENT}`,
+  `${TIMEOUT_NAME} `,
+].reduce((sum, field) => sum + entryBytes(field), 0);
 
 interface Block {
   readonly metadata: Metadata | undefined;
@@ -75,11 +83,14 @@ export class RequestEncoder {
     this.#sizeBytes = 0;
   }
 
-  /** Returns an upper bound for the bytes of `write`. */
-  bytesMax({ path, metadata }: RequestHead): number {
-    let bytes = 128 + TIMEOUT_BYTES_MAX + path.length + this.#common.authority.length;
+  /**
+   * Returns an upper bound for the size of the header list (RFC 9113, 6.5.2). It also bounds the
+   * bytes of `write`, because encoding a field takes less than its 32 bytes of overhead.
+   */
+  listBytes({ path, metadata, timeout = "" }: RequestHead): number {
+    let bytes = FIXED_LIST_BYTES + path.length + this.#common.authority.length + timeout.length;
     for (const name in metadata) {
-      bytes += name.length + metadata[name]!.length + FIELD_OVERHEAD_BYTES;
+      bytes += name.length + metadata[name]!.length + ENTRY_OVERHEAD_BYTES;
     }
     return bytes;
   }
