@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { SystemClock } from "../../../io/system-clock.ts";
-import type { ClientTls } from "../../../net/grpc/client-tls.ts";
+import { type ClientTls, contextOf } from "../../../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../../../net/lazy-node.ts";
 import { commonNameOf } from "../../../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../../../net/tls/options.ts";
@@ -19,6 +19,10 @@ import type { GrpcProxyOptions } from "./grpc-proxy.ts";
 const LISTEN = "127.0.0.1:23790";
 const MEMBER = "127.0.0.1:2379";
 const SECOND_NS = 1e9;
+/** etcd's text. */
+const SKIP_VERIFY_WARNING =
+  "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd " +
+  "server TLS certificates. This option should be enabled only for testing purposes.";
 
 /** What a proxy needs of its process. */
 interface ProxyWorld {
@@ -51,11 +55,14 @@ const gatewayStart: Body<ProxyWorld> = {
       60 * SECOND_NS,
       "pause before a member is retried",
     );
-    // etcd needs it to check the members that DNS names; this gateway only forwards bytes.
-    flags.string("trusted-ca-file", "", "authorities of the members that DNS names");
+    const caFile = flags.string("trusted-ca-file", "", "no effect; clients verify the members");
     return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");
       const logger = log("info");
+      // etcd's gateway does not verify certificates either: it only opens a TCP connection.
+      if (caFile.value !== "") {
+        logger.warn("--trusted-ca-file has no effect, because the gateway does not terminate TLS");
+      }
       const endpoints = await findMembers();
       const gateway = new Gateway({ endpoints, retryDelayMs: delay.value / 1e6, log: logger });
       await gateway.listen(address.value);
@@ -66,7 +73,9 @@ const gatewayStart: Body<ProxyWorld> = {
 };
 
 /** Flags of the connections to the members. */
-function clientTls(flags: FlagSet): () => ClientTls | undefined {
+function clientTls(
+  flags: FlagSet,
+): (log: ProcessLogger, endpoints: readonly string[]) => ClientTls | undefined {
   const cert = flags.string("cert", "", "certificate for the members");
   const key = flags.string("key", "", "key of this certificate");
   const ca = flags.string("cacert", "", "authorities that sign the members' certificates");
@@ -75,12 +84,24 @@ function clientTls(flags: FlagSet): () => ClientTls | undefined {
     false,
     "accept any certificate (tests only)",
   );
-  return () => {
+  return (log, endpoints) => {
+    if ((cert.value === "") !== (key.value === "")) {
+      const files = `[key: ${key.value}, cert: ${cert.value}]`;
+      throw new Error(`KeyFile and CertFile must both be present${files}`);
+    }
     if (cert.value === "" && ca.value === "" && !skips.value) return undefined;
     if (cert.value !== "") refuseName(cert.value);
     const file = (path: string) => (path === "" ? undefined : () => readFileSync(path));
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
-    return { ...files, rejectUnauthorized: !skips.value };
+    const tls = { ...files, rejectUnauthorized: !skips.value };
+    // Unusable files fail the startup instead of every later connection.
+    contextOf(tls);
+    if (skips.value) log.warn(SKIP_VERIFY_WARNING);
+    const plaintext = endpoints.filter((endpoint) => endpoint.startsWith("http://"));
+    if (plaintext.length > 0) {
+      log.warn("TLS flags have no effect on http:// endpoints", { endpoints: plaintext });
+    }
+    return tls;
   };
 }
 
@@ -113,10 +134,27 @@ function portTls(flags: FlagSet): (log: ProcessLogger, address: string) => TlsOp
     if (isAutomatic.value && validity.value === 0n) {
       throw new Error("selfSignedCertValidity is invalid,it should be greater than 0");
     }
+    if (crlFile.value !== "" && trustedCaFile.value === "") {
+      log.warn("--client-crl-file has no effect, because --trusted-ca-file is not set");
+    }
     if (certFile.value !== "" || keyFile.value !== "") {
       return { certFile: certFile.value, keyFile: keyFile.value, ...rules };
     }
-    if (!isAutomatic.value) return undefined;
+    if (!isAutomatic.value) {
+      if (trustedCaFile.value !== "") {
+        throw new Error(
+          `cannot listen on TLS for ${address}: KeyFile and CertFile are not presented`,
+        );
+      }
+      if (
+        cipherSuites.value.length > 0 ||
+        maxVersion.value !== "" ||
+        minVersion.value === "TLS1.3"
+      ) {
+        log.warn("TLS versions and cipher suites have no effect without --cert-file or --auto-tls");
+      }
+      return undefined;
+    }
     const files = selfCertFiles({
       directory: join(directory.value, "fixtures", "proxy"),
       hosts: [address],
@@ -244,10 +282,11 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
       const registration = resolver(advertised.value);
       const logger = log(isDebug.value ? "debug" : "info");
       const { GrpcProxy } = await import("./grpc-proxy.ts");
+      const endpoints = await findMembers();
       const proxy = new GrpcProxy({
         log: logger,
-        endpoints: await findMembers(),
-        membersTls: membersTls(),
+        endpoints,
+        membersTls: membersTls(logger, endpoints),
         tls: ownTls(logger, address.value),
         advertisedUrl: advertised.value,
         ...registration,

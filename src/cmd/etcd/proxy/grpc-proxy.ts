@@ -331,7 +331,10 @@ export class GrpcProxy {
     const ended = new AbortController();
     const options = { ...callOptions, signal: ended.signal };
     const rejection = rejectionOf(path, this.#options.namespace);
-    const stream = rejection === undefined ? this.#members.stream({ path, encode: same, decode: copy }, options) : Promise.reject(rejection);
+    const stream =
+      rejection === undefined
+        ? this.#members.stream({ path, encode: same, decode: copy }, options)
+        : Promise.reject(rejection);
     const pass = async (): Promise<void> => {
       const member = await stream;
       for (let one = await member.next(); one !== undefined; one = await member.next()) {
@@ -424,7 +427,9 @@ export class GrpcProxy {
     ];
   }
 
-  #pages(metrics: readonly Metric[]): (request: HttpRequest) => ReturnType<HttpHandler> | undefined {
+  #pages(
+    metrics: readonly Metric[],
+  ): (request: HttpRequest) => ReturnType<HttpHandler> | undefined {
     return (request) => {
       switch (request.path) {
         case "/health":

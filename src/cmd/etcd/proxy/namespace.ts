@@ -26,7 +26,9 @@ const KEYED: ReadonlySet<string> = new Set([
 
 /** etcd's other services, which pass through. A service that is added later is rejected. */
 const PASSED: ReadonlySet<string> = new Set(
-  [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) => Object.values<string>(service)),
+  [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
+    Object.values<string>(service),
+  ),
 );
 
 /** Returns the error for a method that would reach outside the namespace, else undefined. */
