@@ -14,6 +14,7 @@ import { failWith, sendBytes } from "../../../api/send.ts";
 import { latin1 } from "../../../base/latin1.ts";
 import type { Logger } from "../../../base/log.ts";
 import { Gauge } from "../../../base/metrics.ts";
+import { within } from "../../../client/balancer.ts";
 import type { CallEngine, CallOptions } from "../../../client/call-engine.ts";
 import { Cluster } from "../../../client/cluster.ts";
 import { dial, usesTls } from "../../../client/dial.ts";
@@ -96,6 +97,8 @@ const CACHED_MAX = 2048;
 const CACHED_BYTES_MAX: number = 64 << 10;
 const HEALTH_TIMEOUT_MS = 1000;
 const CLOSE_MS = 5000;
+/** How long a shutdown waits for the revocation of the proxy's leases. */
+const REVOKE_MS = 2000;
 /** How often to look for requests whose clients have given up. */
 const SWEEP_MS = 500;
 /** How often each member is asked for a state that is not older than the last one. */
@@ -190,7 +193,9 @@ export class GrpcProxy {
 
   async close(): Promise<void> {
     for (const timer of this.#timers) clearInterval(timer);
-    await Promise.all([this.#registration?.close(), this.#leasing?.close()]);
+    const revoked = Promise.all([this.#registration?.close(), this.#leasing?.close()]);
+    // If no member is reachable, the leases expire by themselves.
+    await within(this.#clock, revoked, REVOKE_MS).catch(() => {});
     await Promise.all(this.#servers.map((server) => server.close(CLOSE_MS)));
     this.#members.close();
   }
