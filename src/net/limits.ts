@@ -50,8 +50,17 @@ export const defaultLimits: Limits = {
 
 /** etcd's default for the flag is "no limit"; this is far above what a client opens. */
 export const CONNECTION_STREAMS_MAX = 65_536;
-/** What an open stream costs at most, although a client opens it with some ten bytes. */
+/** Heap held by an open stream with the usual headers. A client opens one with about 10 bytes. */
 export const STREAM_BYTES = 4096;
+/** The part of `STREAM_BYTES` that covers headers. Anything above it is charged separately. */
+export const STREAM_HEADER_BYTES = 2048;
+/**
+ * Heap held by a decoded header in addition to its text: string headers, the field object and a
+ * property table entry. header-memory.test.ts compares these estimates with measurements.
+ */
+export const HEADER_OVERHEAD_BYTES = 160;
+/** A connection remembers its user agent for as long as it is open, so the text is truncated. */
+export const USER_AGENT_BYTES_MAX = 512;
 
 /**
  * Receive window of a stream: small requests never wait, large ones get more (request-memory.ts).

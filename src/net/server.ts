@@ -290,9 +290,7 @@ export class ClientServer {
       this.#keepWaiting(socket, () => this.#serve(socket.resume(), protocol, bytes));
     } else if (protocol === "http2") {
       const address = remoteAddressOf(socket);
-      const connection = new Http2Connection(this.#context, socket, address, (closed) =>
-        this.#connections.delete(closed),
-      );
+      const connection = new Http2Connection(this.#context, socket, address, this.#onHttp2Closed);
       this.#connections.add(connection);
       connection.receive(bytes);
     } else if (protocol === "http1" && traffic !== "grpc") {
@@ -301,6 +299,11 @@ export class ClientServer {
       socket.destroy();
     }
   }
+
+  /** Not a closure in `#serve`, which would pin the first socket read for the connection's life. */
+  readonly #onHttp2Closed = (connection: Http2Connection): void => {
+    this.#connections.delete(connection);
+  };
 
   #keepWaiting(socket: Socket, serve: () => void): void {
     this.#waiting.set(socket.pause(), serve);

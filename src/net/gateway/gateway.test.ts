@@ -727,10 +727,12 @@ test("WebSocket: a message that has arrived in part is charged, until it is read
   await until(() => held.usedBytes === 0, { ...atIntervals, what: "the end of other calls" });
   const [client] = await openSocket("/v3/lease/keepalive");
   client.send(clientFrame(1, " ".repeat(1000), false));
-  await until(() => held.usedBytes > 1000, { ...atIntervals, what: "a charge" });
+  // The open call itself is kept, not charged.
+  const chargedBytes = (): number => held.usedBytes - held.keptBytes;
+  await until(() => chargedBytes() > 1000, { ...atIntervals, what: "a charge" });
   client.send(clientFrame(0, '{"ID":7}'));
   await client.until((received) => framesOf(received).length === 1);
-  await until(() => held.usedBytes < 1000, { ...atIntervals, what: "no charge" });
+  await until(() => chargedBytes() < 1000, { ...atIntervals, what: "no charge" });
   client.socket.destroy();
 });
 

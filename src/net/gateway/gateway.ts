@@ -19,7 +19,7 @@ import { CallCount, type GrpcMetrics } from "../grpc/metrics.ts";
 import { deadlineExceeded, unknownMethod } from "../grpc/text.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import type { HttpExchange } from "../http1/exchange.ts";
-import type { Limits } from "../limits.ts";
+import { type Limits, STREAM_BYTES } from "../limits.ts";
 import { GatewayCall, type GatewayPeer, GatewayRequest, type RequestLimits } from "./call.ts";
 import {
   type GatewayOutput,
@@ -174,7 +174,11 @@ export class JsonGateway {
     if (timeout !== 0 && !call.isCancelled) {
       timer = this.#clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
     }
-    if (!call.isCancelled) this.#responses.calls.add(call);
+    if (!call.isCancelled) {
+      this.#responses.calls.add(call);
+      // A call's JSON reader and printer hold about as much as an HTTP/2 stream.
+      call.account.keep(STREAM_BYTES);
+    }
     return { call, incoming };
   }
 }

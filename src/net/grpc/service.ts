@@ -7,6 +7,7 @@ import { HeaderKind } from "../http2/header-kind.ts";
 import { type HeaderField, MEMO_UNSET } from "../http2/headers.ts";
 import type { RequestHead } from "../http2/request-head.ts";
 import { type Http2Stream, nothingMore, type StreamSink } from "../http2/stream.ts";
+import { USER_AGENT_BYTES_MAX } from "../limits.ts";
 import { GrpcCall, type GrpcCallContext, type Route } from "./call.ts";
 import type { GrpcMetrics } from "./metrics.ts";
 import {
@@ -93,7 +94,7 @@ export class GrpcService {
     }
     if (timeoutMs > 0) stream.owner.setDeadline(stream, stream.owner.nowMs() + timeoutMs);
     const { origin } = stream.owner;
-    if (origin.agent === "" && head.userAgent !== null) origin.agent = head.userAgent.value;
+    if (origin.agent === "" && head.userAgent !== null) origin.agent = agentOf(head.userAgent);
     const metadata = head.metadataCount === 0 ? noMetadata : metadataOf(head);
     const isGzip = encoding === Encoding.Gzip;
     const call = new GrpcCall(stream, route, this.#context, metadata, head.authority, isGzip);
@@ -122,6 +123,11 @@ function answer(stream: Http2Stream, httpStatus: number, error: RpcError): Strea
   ] as const;
   stream.sender.end(stream, { kind: "fields", fields });
   return nothingMore;
+}
+
+/** Returns a truncated copy. A substring would keep the whole value alive. */
+function agentOf({ value }: HeaderField): string {
+  return Buffer.from(value, "latin1").toString("latin1", 0, USER_AGENT_BYTES_MAX);
 }
 
 function timeoutOf(field: HeaderField): number {

@@ -125,7 +125,9 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   #read(untilMs: number): void {
     do {
       const part = this.#unread.subarray(0, PART_BYTES);
-      this.#unread = this.#unread.subarray(part.length);
+      // An empty view would pin the whole socket read.
+      this.#unread =
+        part.length < this.#unread.length ? this.#unread.subarray(part.length) : nothing;
       if (this.#isOver) this.#drop(part);
       else this.#guard(() => this.#reader.receive(part));
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
@@ -144,6 +146,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
    */
   #flow(): void {
     if (this.#isTaken) return;
+    this.#settle();
     const { isPaused, unreadBytes } = this.#reader;
     const isFull = !this.#isOver && (isPaused || unreadBytes > PIPELINED_BYTES_MAX);
     if (isFull || this.#unread.length > 0) this.socket.pause();
@@ -266,9 +269,11 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#flow();
   }
 
-  /** Charges what the client has not read, and requests that wait. */
+  /** Charges unsent output, unparsed input and the current request's headers. */
   #settle(): void {
-    const unreadBytes = this.#unread.length + this.#reader.unreadBytes;
+    // Headers are kept rather than charged because a watch holds them for as long as it runs.
+    this.#account.keep(this.#reader.headMemoryBytes);
+    const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
     const heldBytes = this.socket.writableLength + unreadBytes;
     this.#account.charge(heldBytes - this.#account.heldBytes);
   }
@@ -281,7 +286,10 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     socket.off("end", this.#onClose);
     this.#isOver = this.#isTaken = true;
     this.#exchange = null;
-    this.#account.close();
+    // The new owner of the socket still refers to the request, so its headers stay charged.
+    this.#account.charge(-this.#account.heldBytes);
+    this.#account.keep(this.#reader.headMemoryBytes);
+    socket.once("close", () => this.#account.close());
     this.#owner.onClosed(this);
     socket.pause();
     const head = Buffer.concat([this.#reader.takeRest(), this.#unread]);

@@ -9,6 +9,7 @@
 // with LF alone. The lines around a chunk must end with CR LF, because a proxy in front of us might
 // see another end (CVE-2025-22871).
 
+import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { UnreadBytes } from "../unread-bytes.ts";
 
 /** Limits the head: large enough for many tokens and cookies. */
@@ -62,6 +63,8 @@ export class HttpReader {
   #headers: Record<string, string | undefined> = Object.create(null);
   #headerCount = 0;
   #headBytes = 0;
+  /** Names are held twice: in their line, which the value pins, and in lower case. */
+  #nameBytes = 0;
   /** Missing bytes of the body, or of the present chunk. */
   #missingBytes = 0;
   #isChunked = false;
@@ -75,6 +78,16 @@ export class HttpReader {
   /** Bytes that were received and not read. */
   get unreadBytes(): number {
     return this.#input.available;
+  }
+
+  /** Memory pinned by the unread bytes, which may be a small part of their buffer. */
+  get bufferBytes(): number {
+    return this.#input.bytes.buffer.byteLength;
+  }
+
+  /** Heap held by the head of the current message. */
+  get headMemoryBytes(): number {
+    return this.#headBytes + this.#nameBytes + this.#headerCount * HEADER_OVERHEAD_BYTES;
   }
 
   get isPaused(): boolean {
@@ -109,7 +122,7 @@ export class HttpReader {
     this.#part = "head";
     this.#headers = Object.create(null);
     this.#firstLine = "";
-    this.#headBytes = this.#headerCount = 0;
+    this.#headBytes = this.#nameBytes = this.#headerCount = 0;
     this.#read();
   }
 
@@ -128,6 +141,7 @@ export class HttpReader {
   takeRest(): Buffer {
     const { bytes, at, end } = this.#input;
     this.#input.consume(end);
+    this.#input.release();
     this.#part = "over";
     return Buffer.from(bytes.subarray(at, end));
   }
@@ -193,6 +207,7 @@ export class HttpReader {
     if (!VALUE.test(value)) throw new HttpFault(400, "invalid header value");
     if (++this.#headerCount > HEADERS_MAX) throw this.#tooLong();
     const key = name.toLowerCase();
+    this.#nameBytes += key.length;
     const before = this.#headers[key];
     this.#headers[key] = before === undefined ? value : `${before}, ${value}`;
   }

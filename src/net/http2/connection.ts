@@ -20,7 +20,6 @@ import {
   type Limits,
   PREFACE_TIMEOUT_MS,
   SETTINGS_ACK_TIMEOUT_MS,
-  STREAM_BYTES,
   WRITE_STALL_MS,
 } from "../limits.ts";
 import { clientNameOf, networkOf } from "../remote-address.ts";
@@ -41,6 +40,12 @@ import { Http2Sender, type SenderOwner } from "./sender.ts";
 import type { Http2Stream } from "./stream.ts";
 
 type Phase = "open" | "draining" | "drained" | "lingering" | "closed";
+
+/**
+ * Growth that is charged right after the input that caused it. HPACK expands one byte into a whole
+ * header, so a connection could allocate tens of megabytes before the next tick.
+ */
+const UNCHARGED_BYTES_MAX = 1024 * 1024;
 
 const DRAIN_PING = new Uint8Array([0x64, 0x72, 0x61, 0x69, 0x6e, 0x69, 0x6e, 0x67]);
 const KEEPALIVE_PING = new Uint8Array(8);
@@ -135,6 +140,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
       failure = error;
     }
     this.#sender.uncork();
+    if (this.#streams.memoryBytes > this.#account.keptBytes + UNCHARGED_BYTES_MAX) {
+      this.#keepStreams();
+    }
     if (failure !== undefined) this.#fail(failure);
     // TLS delivers each record by itself, although one read of the socket may have had several.
     this.#sender.flushAfterInput(this.#streams.awaitedCount > 0, this.isSecure);
@@ -182,8 +190,9 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
 
   /** Ends what the client does not read or complete, because others need the memory. */
   giveUp(untilMs: number): void {
-    // Output in the socket goes only with the connection.
-    if (this.#pendingBytes * 2 > this.#account.heldBytes) this.destroy();
+    // Output in the socket and unfinished frames are only freed by closing the connection.
+    if (this.#streams.size === 0 || this.#pendingBytes * 2 > this.#account.heldBytes)
+      this.destroy();
     else {
       this.#streams.giveUp(untilMs);
       this.#keepStreams();
@@ -210,7 +219,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
   }
 
   onIdle(): void {
-    this.#account.keep(0);
+    this.#keepStreams();
     if (this.#phase === "drained") this.#linger();
   }
 
@@ -251,9 +260,13 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#sender.sendFrame(FrameType.GoAway, 0, 0, bytes);
   }
 
-  /** Charges the open streams: not one by one, because most live for less than a tick. */
+  /**
+   * Charges the open streams and unfinished frames. This is done in bulk because most of them live
+   * for less than a tick.
+   */
   #keepStreams(): void {
-    this.#account.keep(this.#streams.size * STREAM_BYTES);
+    const bufferedBytes = this.#reader.bufferedBytes + this.#receiver.bufferedBytes;
+    this.#account.keep(this.#streams.memoryBytes + bufferedBytes);
   }
 
   #sweep(nowMs: number): void {

@@ -30,6 +30,11 @@ export class FrameReader {
     this.#handler = handler;
   }
 
+  /** Memory reserved for a frame that has arrived only in part. */
+  get bufferedBytes(): number {
+    return this.#payload === null ? 0 : this.#payload.length;
+  }
+
   /**
    * Returns how much of the chunk was handled: all, unless `shouldPause` returned true.
    *
@@ -131,6 +136,10 @@ export class HeaderBlock {
     this.#continuationsMax = continuationsMax;
   }
 
+  get sizeBytes(): number {
+    return this.#bytes;
+  }
+
   begin(streamId: number, flags: number, bytes: Uint8Array, start: number, end: number): void {
     this.isOpen = true;
     this.streamId = streamId;
@@ -159,6 +168,7 @@ export class HeaderBlock {
     if (this.#bytes > this.#bytesMax) {
       throw new ConnectionError(ErrorCode.EnhanceYourCalm, "header block too large");
     }
-    this.#pieces.push(bytes.slice(start, end));
+    // Copy, because a view (which is what Buffer#slice returns) would pin the whole socket read.
+    this.#pieces.push(new Uint8Array(bytes.subarray(start, end)));
   }
 }

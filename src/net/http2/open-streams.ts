@@ -5,7 +5,7 @@ import type { Clock } from "../../io/io.ts";
 import { JobQueue, SLICE_MS } from "../../io/job-queue.ts";
 import type { Account } from "../../io/shared-budget.ts";
 import type { Origin } from "../../wire/rpc.ts";
-import { LINGER_MS } from "../limits.ts";
+import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
 import { RequestMemory } from "./request-memory.ts";
 import type { Http2Sender } from "./sender.ts";
@@ -32,6 +32,7 @@ export class OpenStreams implements StreamOwner {
   /** The stream of the last HEADERS: its DATA usually follows at once. */
   #newest: Http2Stream | null = null;
   #earliestDeadlineMs = Number.POSITIVE_INFINITY;
+  #extraHeaderBytes = 0;
   #nowMs = -1;
 
   constructor(owner: StreamsOwner, clock: Clock, account: Account, sender: Http2Sender) {
@@ -43,6 +44,11 @@ export class OpenStreams implements StreamOwner {
 
   get size(): number {
     return this.table.size;
+  }
+
+  /** Heap held by the open streams and their headers. */
+  get memoryBytes(): number {
+    return this.table.size * STREAM_BYTES + this.#extraHeaderBytes;
   }
 
   get remoteAddress(): string {
@@ -67,8 +73,12 @@ export class OpenStreams implements StreamOwner {
     this.#nowMs = nowMs;
   }
 
-  open(streamId: number): Http2Stream {
+  open(streamId: number, headerBytes: number): Http2Stream {
     const stream = new Http2Stream(streamId, this, this.#sender);
+    if (headerBytes > STREAM_HEADER_BYTES) {
+      stream.extraHeaderBytes = headerBytes - STREAM_HEADER_BYTES;
+      this.#extraHeaderBytes += stream.extraHeaderBytes;
+    }
     this.table.add(stream);
     this.#newest = stream;
     return stream;
@@ -151,6 +161,7 @@ export class OpenStreams implements StreamOwner {
     if (stream.remoteEnded) this.awaitedCount--;
     this.#sender.drop(stream);
     this.table.delete(stream.id);
+    this.#extraHeaderBytes -= stream.extraHeaderBytes;
     if (this.#newest === stream) this.#newest = null;
     stream.sink.onClosed();
     if (this.table.size === 0) this.#owner.onIdle();
@@ -159,10 +170,10 @@ export class OpenStreams implements StreamOwner {
   /** Resets the streams for which most is held, until half of it is free or the time is over. */
   giveUp(untilMs: number): void {
     const streams = this.table.all();
-    const leastBytes = this.account.heldBytes / streams.length / 2;
+    const leastBytes = (this.account.heldBytes + this.#extraHeaderBytes) / streams.length / 2;
     for (const stream of streams) {
       // All below this have less than half together.
-      if (stream.heldBytes < leastBytes) continue;
+      if (stream.heldBytes + stream.extraHeaderBytes < leastBytes) continue;
       this.resetStream(stream, ErrorCode.EnhanceYourCalm);
       if (this.#clock.monotonicMs() >= untilMs) return;
     }

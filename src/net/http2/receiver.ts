@@ -24,6 +24,7 @@ import {
   type Limits,
   RESET_BURST_MAX,
   RESETS_PER_SECOND_MAX,
+  STREAM_HEADER_BYTES,
   WINDOW_GROWTHS_PER_SECOND_MAX,
   WINDOW_UPDATE_BYTES_FAIR,
 } from "../limits.ts";
@@ -80,6 +81,11 @@ export class Http2Receiver {
     this.#sender = sender;
     this.#streams = streams;
     this.streamsMax = Math.min(context.limits.concurrentStreamsMax, CONNECTION_STREAMS_MAX);
+  }
+
+  /** Bytes of a header block that is waiting for CONTINUATION frames. */
+  get bufferedBytes(): number {
+    return this.#block.sizeBytes;
   }
 
   onSecond(nowMs: number): void {
@@ -234,10 +240,13 @@ export class Http2Receiver {
     head.reset();
     head.isTooLarge = !this.#decoder.decode(bytes, start, end, head);
     head.isEnd = (flags & Flag.EndStream) !== 0;
-    if (streamId > this.lastStreamId) {
-      this.#onRequest(streamId, head);
-      return;
-    }
+    if (streamId > this.lastStreamId) this.#onRequest(streamId, head);
+    else this.#onLaterHeaders(streamId, head);
+    if (head.memoryBytes > STREAM_HEADER_BYTES) head.release();
+  }
+
+  /** Handles HEADERS that do not open a stream. */
+  #onLaterHeaders(streamId: number, head: RequestHead): void {
     const stream = this.#streams.find(streamId);
     if (stream !== undefined) {
       this.#onTrailers(stream, head);
@@ -272,7 +281,7 @@ export class Http2Receiver {
         return;
       }
     }
-    const stream = this.#streams.open(streamId);
+    const stream = this.#streams.open(streamId, head.memoryBytes);
     stream.announcedBytes = announcedBytes;
     if (head.isEnd) this.#streams.endRemote(stream);
     const sink = this.#context.open(stream, head);

@@ -1,6 +1,7 @@
 // The header list of one request, as the checks of RFC 9113 (8.2, 8.3) need it. There is one object
 // per connection, refilled for every request: copy what you keep.
 
+import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { HeaderKind, kindOf, PSEUDO_KINDS } from "./header-kind.ts";
 import type { HeaderField } from "./headers.ts";
 import type { FieldSink } from "./hpack/decoder.ts";
@@ -17,6 +18,8 @@ export class RequestHead implements FieldSink {
   fieldCount = 0;
   /** How many of `fields` are of kind Metadata. */
   metadataCount = 0;
+  /** Heap held by a request that keeps all of these fields. */
+  memoryBytes = 0;
   method: HeaderField | null = null;
   path: HeaderField | null = null;
   authority: HeaderField | null = null;
@@ -35,6 +38,7 @@ export class RequestHead implements FieldSink {
   reset(): void {
     this.fieldCount = 0;
     this.metadataCount = 0;
+    this.memoryBytes = 0;
     this.method = null;
     this.path = null;
     this.authority = null;
@@ -49,7 +53,14 @@ export class RequestHead implements FieldSink {
     this.#isMalformed = false;
   }
 
+  /** Drops all references to fields. `reset` alone leaves them in `fields`, which is faster. */
+  release(): void {
+    this.reset();
+    this.fields.length = 0;
+  }
+
   onField(field: HeaderField): void {
+    this.memoryBytes += field.name.length + field.value.length + HEADER_OVERHEAD_BYTES;
     const kind = kindOf(field);
     const bit = 1 << kind;
     if (kind < PSEUDO_KINDS) {

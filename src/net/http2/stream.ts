@@ -65,6 +65,8 @@ export class Http2Stream implements TableEntry {
   remoteEnded = false;
   receiveWindowBytes: number = WINDOW_BYTES_DEFAULT;
   deadlineMs: number = Number.POSITIVE_INFINITY;
+  /** Heap held by the request headers beyond `STREAM_HEADER_BYTES`. */
+  extraHeaderBytes = 0;
 
   /**
    * The "content-length" field minus the bytes received, or -1 without that field. Written by the

@@ -68,6 +68,8 @@ export class HpackDecoder {
       listBytes += field.sizeBytes;
       if (listBytes <= this.#listBytesMax) sink.onField(field);
     }
+    // An idle connection must not pin its last socket read.
+    this.#bytes = scratch;
     return listBytes <= this.#listBytesMax;
   }
 
