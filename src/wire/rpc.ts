@@ -163,6 +163,8 @@ export interface HttpRequest {
   readonly query: URLSearchParams;
   readonly header: (name: string) => string | undefined;
   readonly remoteAddress: string;
+  /** The reader may be a web page using DNS rebinding, so leave out key names and the like. */
+  readonly mayBeRebound?: boolean;
 }
 
 export interface HttpResponse {

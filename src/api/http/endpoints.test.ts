@@ -13,7 +13,13 @@ import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 
 const { member: idle } = served();
 
-function ask(path: string, query = "", method = "GET", member: Member = idle): HttpResponse {
+function ask(
+  path: string,
+  query = "",
+  method = "GET",
+  member: Member = idle,
+  mayBeRebound = false,
+): HttpResponse {
   const handler = clientHttpHandler({
     ...{ clock: member.clock, hasGateway: true },
     metrics: careMetrics(member),
@@ -24,6 +30,7 @@ function ask(path: string, query = "", method = "GET", member: Member = idle): H
   const request: HttpRequest = {
     ...{ method, path, query: new URLSearchParams(query), header: () => undefined },
     remoteAddress: "127.0.0.1:1",
+    mayBeRebound,
   };
   return handler(request) as HttpResponse;
 }
@@ -55,7 +62,7 @@ async function metricsOf(member: Member): Promise<string> {
   return String((await ask("/metrics", "", "GET", member)).body);
 }
 
-test("with authentication, the metrics name no keys and no clients", async () => {
+test("with authentication or possible DNS rebinding, the metrics name no keys and no clients", async () => {
   const request = encodePutRequest({ key: Buffer.from("api/x"), value: Buffer.from("1") });
   const open = served();
   open.call(Paths.KV.Put, request);
@@ -63,6 +70,8 @@ test("with authentication, the metrics name no keys and no clients", async () =>
   const all = await metricsOf(open.member);
   assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
   assert.match(all, /^quorate_writer_requests_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
+  const rebound = await ask("/metrics", "", "GET", open.member, true);
+  assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
   const guarded = new GuardedMember();
   guarded.done("ann", Paths.KV.Put, request);
   const sums = await metricsOf(guarded.served.member);

@@ -36,7 +36,7 @@ export function clientHttpHandler(parts: {
 }): HttpHandler {
   const { clock, member } = parts;
   // With authentication, only administrators may read the names of keys and clients.
-  const page = new MetricsPage(clock, parts.metrics, () => !member.auth.isEnabled);
+  const serveMetrics = metricsEndpoint(clock, parts.metrics, () => !member.auth.isEnabled);
   return (request) => {
     const path = cleanPath(request.path);
     if (path !== request.path) return redirect(request, path);
@@ -44,7 +44,7 @@ export function clientHttpHandler(parts: {
       case "/version":
         return request.method === "GET" ? version(member) : methodNotAllowed("GET");
       case "/metrics":
-        return page.answer();
+        return serveMetrics(request);
       case "/v3":
         return parts.hasGateway ? redirect(request, "/v3/") : notFound();
       case "/debug/vars":
@@ -97,8 +97,9 @@ export function metricsHttpHandler(
   metrics: readonly Metric[],
   readsNames: () => boolean,
 ): HttpHandler {
-  const page = new MetricsPage(clock, metrics, readsNames);
-  return (request) => (request.path === "/metrics" ? page.answer() : health.handle(request));
+  const serveMetrics = metricsEndpoint(clock, metrics, readsNames);
+  return (request) =>
+    request.path === "/metrics" ? serveMetrics(request) : health.handle(request);
 }
 
 /**
@@ -124,6 +125,17 @@ function version(member: EndpointsMember): HttpResponse {
   const etcdcluster = member.members.clusterVersion ?? "not_decided";
   const storage = member.storageVersion ?? "unknown";
   return json(JSON.stringify({ etcdserver: ETCD_VERSION, etcdcluster, storage }));
+}
+
+/** Returns the handler of /metrics. Possible DNS rebinding gets sums instead of names. */
+function metricsEndpoint(
+  clock: Clock,
+  metrics: readonly Metric[],
+  readsNames: () => boolean,
+): (request: HttpRequest) => Promise<HttpResponse> {
+  const page = new MetricsPage(clock, metrics, readsNames);
+  const redacted = new MetricsPage(clock, metrics, () => false);
+  return (request) => (request.mayBeRebound === true ? redacted : page).answer();
 }
 
 /** Metrics rendered in one step: takes half a millisecond. */

@@ -413,10 +413,6 @@ export class Http1Exchange implements HttpExchange {
     return this.#connection.network;
   }
 
-  get localPort(): number | undefined {
-    return this.#connection.socket.localPort;
-  }
-
   get queuedBytes(): number {
     return this.#drain.queuedBytes;
   }

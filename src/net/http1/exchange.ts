@@ -30,8 +30,6 @@ export interface HttpExchange {
   readonly origin: Origin;
   /** See `networkOf`. */
   readonly network: string;
-  /** The port that the client has connected to. */
-  readonly localPort: number | undefined;
 
   body: BodySink;
   /** True when the head of the response has been sent. */

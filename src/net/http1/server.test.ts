@@ -38,13 +38,13 @@ async function connect(
     clock,
     log: silentLogger,
     access: { cors: [], hostWhitelist: ["*"], ...access },
-    handler: ({ path }) => {
+    handler: ({ path, mayBeRebound }) => {
       handled.push(path);
       const { count } = stallMeter.seconds;
       stallMeter.run(() => {});
       // A nested step is not counted.
       isMeasured = stallMeter.seconds.count === count;
-      return { status: 200, headers: [], body: `plain ${path}` };
+      return { status: 200, headers: [], body: `plain ${path}${mayBeRebound ? " redacted" : ""}` };
     },
     gateway: {
       handle(exchange) {
@@ -101,7 +101,7 @@ function pass(server: Http1Server, ms: number): void {
 
 const HOUR_MS = 3_600_000;
 const H2C = "Connection: Upgrade, HTTP2-Settings\r\nUpgrade: h2c\r\nHTTP2-Settings: AAEAAEAA\r\n";
-const WEBSOCKET = "Connection: Upgrade\r\nUpgrade: websocket\r\n";
+const WEBSOCKET = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Key: a\r\n";
 
 test("an offer of h2c is ignored: Java's HttpClient sends one with every request", async (t) => {
   const client = await connect(t);
@@ -139,6 +139,7 @@ test("a WebSocket with a foreign Host is refused like any request (DNS rebinding
 });
 
 // What a browser adds to a page's requests; whether they get in by default, and with a --cors list.
+const BROWSER = "User-Agent: Mozilla/5.0\r\n";
 const evil = "Origin: http://evil.example\r\n";
 const pages: readonly (readonly [string, boolean, boolean])[] = [
   ["", true, true],
@@ -162,7 +163,7 @@ for (const [at, [headers, byDefault, byList]] of pages.entries()) {
     for (const cors of [[], ["https://good.example:443"], ["*"]]) {
       const isAllowed = cors[0] === "*" || (cors.length === 0 ? byDefault : byList);
       const socket = await connect(t, { cors });
-      socket.send(`GET /v3/watch HTTP/1.1\r\nHost: x:1\r\n${headers}${WEBSOCKET}\r\n`);
+      socket.send(`GET /v3/watch HTTP/1.1\r\nHost: x:1\r\n${BROWSER}${headers}${WEBSOCKET}\r\n`);
       assert.match(await socket.untilClosed(), isAllowed ? /^HTTP\/1.1 101 / : /^HTTP\/1.1 403 /);
       const client = await connect(t, { cors });
       const head = "POST /v3/kv/put HTTP/1.1\r\nHost: x:1\r\nConnection: close\r\n";
@@ -176,28 +177,71 @@ for (const [at, [headers, byDefault, byList]] of pages.entries()) {
   });
 }
 
-test("a page whose name has come to point to this server is refused (DNS rebinding)", async (t) => {
+test("a page under a public name that the member does not know is rejected (DNS rebinding)", async (t) => {
+  // The port in Host is never the one that the server listens on, as behind a port mapping.
   const ask = async (
     host: string,
     access: Partial<AccessRules> = {},
-    pagePort?: string,
+    origin = `http://${host}:2379`,
   ): Promise<string> => {
     const client = await connect(t, access);
-    const port = accepted.at(-1)!.localPort;
-    client.send(`POST /v3/kv/range HTTP/1.1\r\nHost: ${host}:${port}\r\nConnection: close\r\n`);
-    const from = `http://${host}${pagePort ?? `:${port}`}`;
-    client.send(`Origin: ${from}\r\nContent-Length: 0\r\n\r\n`);
+    client.send(`POST /v3/kv/range HTTP/1.1\r\nHost: ${host}:2379\r\nConnection: close\r\n`);
+    client.send(`Origin: ${origin}\r\nContent-Length: 0\r\n\r\n`);
     return (await client.untilClosed()).split(" ", 2)[1]!;
   };
-  assert.equal(await ask("evil.example"), "403");
-  // The page itself came from another port, where the attacker still had the name.
-  assert.equal(await ask("evil.example", {}, ""), "403");
-  assert.equal(await ask("evil.example", {}, ":8080"), "403");
-  assert.equal(await ask("known.example", { hostWhitelist: ["known.example"] }), "200");
-  assert.equal(await ask("n1.example", { ownNames: ["n1.example"] }), "200");
-  for (const host of ["127.0.0.1", "localhost", "10.0.0.1", "[::1]", "[fd00::1]"]) {
-    assert.equal(await ask(host), "200", host);
+  for (const host of ["evil.example", "evil.example.", "etcd.svc.evil.example", "evilsvc.com"]) {
+    assert.equal(await ask(host), "403", host);
   }
+  // The page itself came from another port, where the attacker still had the name.
+  assert.equal(await ask("evil.example", {}, "http://evil.example"), "403");
+  assert.equal(await ask("evil.example", {}, "http://evil.example:8080"), "403");
+  assert.equal(await ask("known.example", { hostWhitelist: ["known.example"] }), "200");
+  assert.equal(await ask("known.example", { cors: ["http://known.example:2379"] }), "200");
+  assert.equal(await ask("n1.example", { ownNames: ["n1.example"] }), "200");
+  const proxied = "\r\nX-Forwarded-Proto: https";
+  assert.equal(await ask("ingress.example", {}, `https://ingress.example${proxied}`), "200");
+  assert.equal(await ask("evil.example", {}, `http://evil.example:2379${proxied}`), "403");
+  assert.equal(await ask("evil.example", {}, "https://evil.example:2379"), "403");
+  const addresses = ["127.0.0.1", "localhost", "10.0.0.1", "[::1]", "[fd00::1]"];
+  const names = [
+    "etcd",
+    "etcd.infra.svc",
+    "etcd-0.etcd.infra.svc.cluster.local",
+    "n1.ec2.internal",
+  ];
+  for (const host of [...addresses, ...names]) assert.equal(await ask(host), "200", host);
+});
+
+test("the Origin of a WebSocket counts only if a browser sent it", async (t) => {
+  const open = async (origin: string, headers: string): Promise<string> => {
+    const client = await connect(t);
+    const host = `etcd.example:${accepted.at(-1)!.localPort}`;
+    client.send(`GET /v3/watch HTTP/1.1\r\nHost: ${host}\r\nOrigin: ${origin}\r\n${headers}`);
+    client.send(`${WEBSOCKET}\r\n`);
+    return (await client.untilClosed()).split(" ", 2)[1]!;
+  };
+  for (const origin of ["http://etcd.example:2379", "http://made-up.example"]) {
+    assert.equal(await open(origin, ""), "101");
+    assert.equal(await open(origin, "User-Agent: Go-http-client/1.1\r\n"), "101");
+    assert.equal(await open(origin, BROWSER), "403");
+    assert.equal(await open(origin, "User-Agent: custom\r\nAccept-Language: en\r\n"), "403");
+  }
+});
+
+test("a GET that a rebound page may have sent is served, but marked for redaction", async (t) => {
+  const isRedacted = async (host: string, headers: string): Promise<boolean> => {
+    const client = await connect(t);
+    client.send(`GET /metrics HTTP/1.1\r\nHost: ${host}\r\nConnection: close\r\n${headers}\r\n`);
+    const response = await client.untilClosed();
+    assert.match(response, /^HTTP\/1.1 200 /);
+    return response.includes("redacted");
+  };
+  const language = "Accept-Language: en\r\n";
+  assert.equal(await isRedacted("evil.example", language), true);
+  assert.equal(await isRedacted("10.0.0.1", language), false);
+  assert.equal(await isRedacted("etcd.example", "User-Agent: Prometheus/3.0\r\n"), false);
+  // The fetch of Node.js.
+  assert.equal(await isRedacted("etcd.example", `${language}Sec-Fetch-Mode: cors\r\n`), false);
 });
 
 test("a WebSocket request behind another request waits for its turn", async (t) => {

@@ -45,7 +45,6 @@ class StreamExchange implements HttpExchange, StreamSink {
   readonly method: string;
   readonly url: string;
   readonly headers: HttpHeaders;
-  readonly localPort: undefined;
   body: BodySink = ignoreBody;
   hasBegun = false;
   readonly #stream: Http2Stream;

@@ -4,6 +4,7 @@
 // A page of metrics takes milliseconds, and thousands of requests may arrive together. So requests
 // to the plain endpoints share a slice of each turn, and networks take turns in it.
 
+import { isIP } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
@@ -60,7 +61,7 @@ export class WebRequests {
       return;
     }
     const answer = (): void => {
-      const request = plainRequest(exchange);
+      const request = plainRequest(exchange, access);
       stallMeter.about(request.path, request);
       this.#answer(request, exchange);
     };
@@ -128,7 +129,7 @@ function send({ status, headers, body }: HttpResponse, exchange: HttpExchange): 
   exchange.end();
 }
 
-function plainRequest(exchange: HttpExchange): HttpRequest {
+function plainRequest(exchange: HttpExchange, rules: AccessRules): HttpRequest {
   const { method, url, headers, origin } = exchange;
   const question = url.indexOf("?");
   return {
@@ -137,6 +138,7 @@ function plainRequest(exchange: HttpExchange): HttpRequest {
     query: new URLSearchParams(question < 0 ? "" : url.slice(question + 1)),
     header: (name) => headers[name.toLowerCase()],
     remoteAddress: origin.remoteAddress,
+    mayBeRebound: mayBeReboundRead(rules, exchange),
   };
 }
 
@@ -150,7 +152,8 @@ function plainRequest(exchange: HttpExchange): HttpRequest {
 //   Origin           the page's scheme, host and port; in all requests but simple GETs
 //   Sec-Fetch-Site   how the page's site is related to ours; only with TLS or on the same machine
 //
-// Other clients send neither, and are never refused here.
+// Other clients are never rejected here. They send neither header, except for WebSocket libraries,
+// which make up an Origin (see `pageOriginOf`).
 
 export interface AccessRules {
   /**
@@ -194,8 +197,8 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
     return false;
   }
   if (rules.cors === null) return true;
-  const { origin } = headers;
-  if (!mayAsk(rules.cors, exchange) || isRebound(rules, exchange)) {
+  const origin = pageOriginOf(exchange);
+  if (!mayAsk(rules.cors, exchange, origin) || isRebound(rules, exchange, origin)) {
     sendPlainError(exchange, 403, foreignPage(origin));
     return false;
   }
@@ -209,9 +212,27 @@ function admit(rules: AccessRules, exchange: HttpExchange): boolean {
   return true;
 }
 
+/**
+ * Returns the origin of the web page that sent a request, or undefined if no page did.
+ *
+ * WebSocket libraries such as Python's websocket-client send an Origin too. A page cannot add or
+ * remove headers in a WebSocket handshake, so the headers of every browser tell the two apart.
+ */
+function pageOriginOf({ headers, method }: HttpExchange): string | undefined {
+  const isHandshake = method === "GET" && headers["sec-websocket-key"] !== undefined;
+  const isBrowser =
+    headers["user-agent"]?.startsWith("Mozilla/") === true ||
+    headers["accept-language"] !== undefined;
+  return isHandshake && !isBrowser ? undefined : headers["origin"];
+}
+
 /** Reports whether the page that has sent a request may do so. True for clients without a page. */
-function mayAsk(cors: readonly string[], { headers, isSecure }: HttpExchange): boolean {
-  const { origin, host = "" } = headers;
+function mayAsk(
+  cors: readonly string[],
+  { headers, isSecure }: HttpExchange,
+  origin: string | undefined,
+): boolean {
+  const { host = "" } = headers;
   const site = headers["sec-fetch-site"];
   if (cors.includes("*")) return true;
   // A user who follows a link leaves the page, which cannot read the response.
@@ -226,22 +247,50 @@ function mayAsk(cors: readonly string[], { headers, isSecure }: HttpExchange): b
   return site === "same-site" || isThisMachine(pageHost) || pageHost === hostName(host);
 }
 
+// DNS rebinding: an attacker serves a page from a name that they control, then points the name at
+// the member. The browser treats the member as the page's own origin, so the request looks exactly
+// like one from /console. Only the name differs. Ports prove nothing, because any port mapping
+// changes them. A page is therefore accepted only under a name that an attacker cannot control.
+
+/** Names that public DNS cannot resolve: single labels, Kubernetes names and private-use zones. */
+const PRIVATE_NAME = /^[^.]*$|\.(?:svc|cluster\.local|internal|home\.arpa)\.?$/;
+
+/** Reports whether an attacker could have pointed the request's Host at this member. */
+function isRebindableHost(rules: AccessRules, { headers, isSecure }: HttpExchange): boolean {
+  // The browser would have rejected the member's certificate for the attacker's name.
+  if (isSecure) return false;
+  const name = hostName(headers["host"] ?? "");
+  if (isIP(name) !== 0 || isThisMachine(name) || PRIVATE_NAME.test(name)) return false;
+  return rules.ownNames?.includes(name) !== true && !rules.hostWhitelist.includes(name);
+}
+
+/** Reports whether a page is calling its own host under a name that may have been rebound. */
+function isRebound(
+  rules: AccessRules,
+  exchange: HttpExchange,
+  origin: string | undefined,
+): boolean {
+  if (origin === undefined || isListed(rules.cors ?? [], origin)) return false;
+  const { headers } = exchange;
+  // A proxy terminated TLS, so the browser has verified a certificate for the name.
+  const isViaTls =
+    headers["sec-fetch-site"] === "same-origin" || headers["x-forwarded-proto"] === "https";
+  if (isViaTls && origin.startsWith("https://")) return false;
+  const isOwnHost = pageHostOf(origin) === hostName(headers["host"] ?? "");
+  return isOwnHost && isRebindableHost(rules, exchange);
+}
+
 /**
- * Reports whether a page may have got its own name to point to this server (DNS rebinding): it asks
- * its own host, at the member's port. So does /console, under the names that clients use, and a
- * proxy that serves pages as well has another port. Those names and the ones that --host-whitelist
- * lists are trusted, addresses cannot be rebound, and with TLS the certificate has another name.
+ * Reports whether a rebound page may have sent a request without Origin, that is, a simple GET.
+ * Browsers always send Accept-Language, and never send Sec-Fetch-Mode to such a host. A probe or an
+ * operator's browser can look the same, so the handler redacts its response instead of rejecting.
  */
-function isRebound(rules: AccessRules, exchange: HttpExchange): boolean {
-  const { headers, isSecure, localPort } = exchange;
-  const { origin, host = "" } = headers;
-  const name = hostName(host);
-  const isOwn = rules.ownNames?.includes(name) === true;
-  const isTrusted = isSecure || isOwn || isThisMachine(name) || rules.hostWhitelist.includes(name);
-  if (isTrusted || origin === undefined || isListed(rules.cors ?? [], origin)) return false;
-  if (pageHostOf(origin) !== name) return false;
-  const isAddress = /^[\d.]+$/.test(name) || name.includes(":");
-  return !isAddress && Number(host.slice(name.length + 1) || 80) === localPort;
+function mayBeReboundRead(rules: AccessRules, exchange: HttpExchange): boolean {
+  const { headers } = exchange;
+  if (headers["accept-language"] === undefined || headers["sec-fetch-mode"] !== undefined) {
+    return false;
+  }
+  return isRebindableHost(rules, exchange);
 }
 
 function pageHostOf(origin: string): string {
