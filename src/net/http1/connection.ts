@@ -33,6 +33,8 @@ import {
 
 /** What is read in one step: a packet may have thousands of JSON values. */
 const PART_BYTES = 4 * 1024;
+/** A smaller read is charged by the next sweep, which saves work for ordinary requests. */
+const LARGE_READ_BYTES = 1024;
 /** Limits the requests that wait for the response to an earlier one. */
 const PIPELINED_BYTES_MAX = 64 * 1024;
 /**
@@ -123,6 +125,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   }
 
   #read(untilMs: number): void {
+    const isLarge = this.#unread.buffer.byteLength >= LARGE_READ_BYTES;
     do {
       const part = this.#unread.subarray(0, PART_BYTES);
       // An empty view would pin the whole socket read.
@@ -131,6 +134,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
       if (this.#isOver) this.#drop(part);
       else this.#guard(() => this.#reader.receive(part));
     } while (this.#unread.length > 0 && this.#owner.clock.monotonicMs() < untilMs);
+    if (isLarge) this.#settle();
     if (this.#unread.length > 0) this.#postpone();
     else this.#flow();
   }
@@ -146,7 +150,6 @@ export class Http1Connection implements HttpReaderHooks, Holder {
    */
   #flow(): void {
     if (this.#isTaken) return;
-    this.#settle();
     const { isPaused, unreadBytes } = this.#reader;
     const isFull = !this.#isOver && (isPaused || unreadBytes > PIPELINED_BYTES_MAX);
     if (isFull || this.#unread.length > 0) this.socket.pause();
@@ -271,6 +274,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
 
   /** Charges unsent output, unparsed input and the current request's headers. */
   #settle(): void {
+    if (this.#isTaken) return;
     // Headers are kept rather than charged because a watch holds them for as long as it runs.
     this.#account.keep(this.#reader.headMemoryBytes);
     const unreadBytes = this.#unread.length + this.#reader.bufferBytes;
@@ -300,6 +304,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
   readonly #next = (): void => {
     if (this.#isOver) return;
     this.#guard(() => this.#reader.next());
+    this.#settle();
     this.#flow();
   };
 
