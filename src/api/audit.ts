@@ -4,17 +4,22 @@
 //   {"time":"2026-12-01T10:00:00.000Z","user":"ann","certificate":"ann","address":"10.0.0.7:40112",
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
+// Lines have a bounded size. A request that may have run is logged completely, in several lines
+// with "part" and "parts" if necessary, so that padding cannot hide an operation. A rejected request
+// gets one short line, with "truncated" if something is missing, so that clients without
+// permissions cannot fill the disk or push other lines out of the queue.
+//
 // All methods are wrapped when the log is on, and none when it is off: it costs nothing then.
 
 import { assert } from "../base/assert.ts";
 import { isoTime } from "../io/system-clock.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
-import type { FieldDescriptor, MessageDescriptor } from "../wire/protobuf/descriptor.ts";
-import { EMPTY_BYTES, ProtoError, Reader } from "../wire/protobuf/reader.ts";
+import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 import type { Caller, Method, MethodTable, RefusedConnection, StreamCall } from "../wire/rpc.ts";
-import { Code, RpcError } from "../wire/status.ts";
+import { Code, type RpcError } from "../wire/status.ts";
 import { codeName } from "../wire/status-text.ts";
+import { type FormatLimits, formatRequest } from "./audit-request.ts";
 import {
   type Ended,
   isCreation,
@@ -24,6 +29,28 @@ import {
   type StreamObserver,
   watcherChange,
 } from "./observed-calls.ts";
+
+/** For requests that succeeded. The server has already limited their number of operations. */
+const COMPLETE: FormatLimits = {
+  textBytes: 1024,
+  partCharacters: 64 * 1024,
+  txnElements: Number.POSITIVE_INFINITY,
+};
+/** For requests with an unknown outcome. The limit is the one that the Txn handler applies. */
+const FAILED: FormatLimits = { ...COMPLETE, txnElements: 40_000 };
+/** For rejected requests and unauthenticated clients. Only the first part is logged. */
+const BRIEF: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
+/** The server does not decode an unauthenticated request, so the log decodes only small ones. */
+const ANONYMOUS_BYTES_MAX = 16 * 1024;
+/** Error messages may quote the request. */
+const ERROR_CHARACTERS_MAX = 512;
+
+/** Errors which guarantee that the request had no effect. */
+const REJECTED: ReadonlySet<Code> = new Set([
+  Code.Unauthenticated,
+  Code.PermissionDenied,
+  Code.InvalidArgument,
+]);
 
 /** Takes lines without waiting for a disk. */
 export interface AuditSink {
@@ -46,12 +73,17 @@ export class Audit {
     this.#sink.add(`{"time":"${this.#now()}",${caller},"method":"connect",${result}}\n`);
   }
 
-  /** Writes a line about a request; `about` is the result of `describe`. */
-  write(about: string, { error, isUnanswered }: Ended): void {
+  /** Logs a request and its result. `extra` has further JSON members, each after a comma. */
+  write(request: AuditedRequest, { error, isUnanswered }: Ended, extra = ""): void {
     let result = `"code":"${codeName(error?.code ?? Code.OK)}"`;
-    if (error !== null) result += `,"error":${JSON.stringify(error.message)}`;
+    if (error !== null) {
+      result += `,"error":${JSON.stringify(error.message.slice(0, ERROR_CHARACTERS_MAX))}`;
+    }
     if (isUnanswered) result += `,"unanswered":true`;
-    this.#sink.add(`{"time":"${this.#now()}",${about},${result}}\n`);
+    const time = this.#now();
+    for (const about of request.describe(error)) {
+      this.#sink.add(`{"time":"${time}",${about}${extra},${result}}\n`);
+    }
   }
 
   /** Returns a number that the lines of one stream share. */
@@ -64,32 +96,54 @@ export class Audit {
   }
 }
 
-/** Describes the calls of one method. */
-class Subject {
+/** Captures a request for the log. Without bytes, it stands for the call as a whole. */
+type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
+
+/** A request in progress. It is formatted when it ends, because the detail depends on the result. */
+class AuditedRequest {
   readonly #auth: Authentication;
   readonly #path: string;
-  readonly #descriptor: MessageDescriptor;
+  readonly #call: Caller;
+  /** The encoded request, or its JSON if it has been formatted already. */
+  readonly #request: Uint8Array | readonly string[];
+  readonly #user: string;
+  readonly #neededUser: boolean;
 
-  constructor(auth: Authentication, path: string, descriptor: MessageDescriptor) {
+  constructor(
+    auth: Authentication,
+    path: string,
+    call: Caller,
+    request: Uint8Array | readonly string[],
+  ) {
     this.#auth = auth;
     this.#path = path;
-    this.#descriptor = descriptor;
+    this.#call = call;
+    this.#request = request;
+    this.#user = auth.whoIs(call).username;
+    this.#neededUser = auth.isEnabled;
   }
 
-  /** Returns the part of a line that says who requests what. */
-  describe(
-    call: Caller,
-    bytes: Uint8Array = EMPTY_BYTES,
-    start = 0,
-    end: number = bytes.length,
-  ): string {
-    const who = this.#auth.identify(call);
-    const user = who instanceof RpcError ? "" : who.username;
-    const { commonName } = call.origin;
-    const caller = callerText(user, commonName, call.remoteAddress);
-    const request = requestText(this.#descriptor, bytes, start, end);
+  /** Returns the JSON members that say who requested what, once for each line. */
+  describe(error: RpcError | null): string[] {
+    const call = this.#call;
+    // A lagging member admits a call after it has caught up and learned the token.
+    const user = this.#user || this.#auth.whoIs(call).username;
+    const caller = callerText(user, call.origin.commonName, call.remoteAddress);
     const via = call.transport === "gateway" ? `,"via":"gateway"` : "";
-    return `${caller}${via},"method":"${this.#path}","request":${request}`;
+    const prefix = `${caller}${via},"method":"${this.#path}","request":`;
+
+    const isAnonymous = user === "" && this.#neededUser && this.#auth.isEnabled;
+    const isBrief = isAnonymous || (error !== null && REJECTED.has(error.code));
+    const limits = isBrief ? BRIEF : error === null ? COMPLETE : FAILED;
+    const request = this.#request;
+    let parts: readonly string[] | undefined;
+    if (!(request instanceof Uint8Array)) parts = request;
+    else if (!isAnonymous || request.length <= ANONYMOUS_BYTES_MAX) {
+      parts = formatRequest(this.#path, request, limits);
+    }
+    if (parts?.length === 1) return [prefix + parts[0]];
+    if (parts === undefined || isBrief) return [`${prefix}${parts?.[0] ?? "{}"},"truncated":true`];
+    return parts.map((part, at) => `${prefix}${part},"part":${at + 1},"parts":${parts.length}`);
   }
 }
 
@@ -115,22 +169,28 @@ const succeeded: Ended = { error: null, isUnanswered: false };
 export function withAudit(methods: MethodTable, audit: Audit, auth: Authentication): MethodTable {
   return new Map(
     [...methods].map(([path, method]) => {
-      const described = METHODS.get(path);
-      assert(described !== undefined, "method without a description", path);
-      const subject = new Subject(auth, path, described.request);
-      return [path, audited(method, audit, subject, path)] as const;
+      assert(METHODS.has(path), "method without a description", path);
+      const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
+        const view = bytes.subarray(start, end);
+        // The view is only valid during the call. Stream messages are formatted now instead of
+        // copied, because their JSON is small and a client can queue many padded ones.
+        const isStream = method.kind === "bidi-stream";
+        const request = isStream ? formatRequest(path, view, COMPLETE)! : new Uint8Array(view);
+        return new AuditedRequest(auth, path, call, request);
+      };
+      return [path, audited(method, audit, capture, path)] as const;
     }),
   );
 }
 
-function audited(method: Method, audit: Audit, subject: Subject, path: string): Method {
+function audited(method: Method, audit: Audit, capture: Capture, path: string): Method {
   switch (method.kind) {
     case "unary":
       return {
         kind: "unary",
         handle(call, bytes, start, end) {
-          const about = subject.describe(call, bytes, start, end);
-          const onEnded = (ended: Ended): void => audit.write(about, ended);
+          const request = capture(call, bytes, start, end);
+          const onEnded = (ended: Ended): void => audit.write(request, ended);
           method.handle(new ObservedUnaryCall(call, onEnded), bytes, start, end);
         },
       };
@@ -138,11 +198,11 @@ function audited(method: Method, audit: Audit, subject: Subject, path: string): 
       return {
         kind: "server-stream",
         handle(call, bytes, start, end) {
-          const stream = `"stream":${audit.nextStream()}`;
-          const about = `${subject.describe(call, bytes, start, end)},${stream}`;
-          audit.write(`${about},"phase":"begin"`, succeeded);
+          const stream = `,"stream":${audit.nextStream()}`;
+          const request = capture(call, bytes, start, end);
+          audit.write(request, succeeded, `${stream},"phase":"begin"`);
           const wrapped = new ObservedStreamCall(call, (ended) =>
-            audit.write(`${about},"phase":"end"`, ended),
+            audit.write(request, ended, `${stream},"phase":"end"`),
           );
           const handler = method.handle(wrapped, bytes, start, end);
           return {
@@ -158,7 +218,7 @@ function audited(method: Method, audit: Audit, subject: Subject, path: string): 
         kind: "bidi-stream",
         open(call) {
           const Audited = path === Paths.Watch.Watch ? AuditedWatch : AuditedExchange;
-          return observeStream(method.open, call, new Audited(call, audit, subject));
+          return observeStream(method.open, call, new Audited(call, audit, capture));
         },
       };
   }
@@ -168,30 +228,30 @@ function audited(method: Method, audit: Audit, subject: Subject, path: string): 
 class AuditedExchange implements StreamObserver {
   readonly #call: StreamCall;
   readonly #audit: Audit;
-  readonly #subject: Subject;
+  readonly #capture: Capture;
   /** The requests that are not answered yet. The method limits their number. */
-  readonly #waiting: string[] = [];
+  readonly #waiting: AuditedRequest[] = [];
 
-  constructor(call: StreamCall, audit: Audit, subject: Subject) {
+  constructor(call: StreamCall, audit: Audit, capture: Capture) {
     this.#call = call;
     this.#audit = audit;
-    this.#subject = subject;
+    this.#capture = capture;
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {
-    this.#waiting.push(this.#subject.describe(this.#call, bytes, start, end));
+    this.#waiting.push(this.#capture(this.#call, bytes, start, end));
   }
 
   onResponse(): void {
-    const about = this.#waiting.shift();
-    if (about !== undefined) this.#audit.write(about, succeeded);
+    const request = this.#waiting.shift();
+    if (request !== undefined) this.#audit.write(request, succeeded);
   }
 
   onEnded(ended: Ended): void {
-    const about = this.#waiting.shift();
-    if (about !== undefined) this.#audit.write(about, ended);
+    const request = this.#waiting.shift();
+    if (request !== undefined) this.#audit.write(request, ended);
     else if (ended.error !== null && ended.error.code !== Code.Canceled) {
-      this.#audit.write(this.#subject.describe(this.#call), ended);
+      this.#audit.write(this.#capture(this.#call), ended);
     }
     this.#waiting.length = 0;
   }
@@ -200,139 +260,40 @@ class AuditedExchange implements StreamObserver {
 class AuditedWatch implements StreamObserver {
   readonly #call: StreamCall;
   readonly #audit: Audit;
-  readonly #subject: Subject;
+  readonly #capture: Capture;
   readonly #stream: string;
   /**
    * Watchers that are requested and not created yet, in their order. The method limits their
    * number.
    */
-  readonly #creating: string[] = [];
+  readonly #creating: AuditedRequest[] = [];
 
-  constructor(call: StreamCall, audit: Audit, subject: Subject) {
+  constructor(call: StreamCall, audit: Audit, capture: Capture) {
     this.#call = call;
     this.#audit = audit;
-    this.#subject = subject;
-    this.#stream = `"stream":${audit.nextStream()}`;
+    this.#capture = capture;
+    this.#stream = `,"stream":${audit.nextStream()}`;
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {
     if (!isCreation(bytes, start, end)) return;
-    this.#creating.push(this.#subject.describe(this.#call, bytes, start, end));
+    this.#creating.push(this.#capture(this.#call, bytes, start, end));
   }
 
   onResponse(bytes: Uint8Array, start: number, end: number): void {
     const change = watcherChange(bytes, start, end);
     if (change === undefined) return;
     const ended = { error: change.error, isUnanswered: false };
-    const watcher = `"watch_id":${change.watchId}`;
+    const watcher = `${this.#stream},"watch_id":${change.watchId}`;
     if (change.isCreated) {
-      const about = `${this.#creating.shift()},${this.#stream}`;
-      this.#audit.write(change.isEnded ? about : `${about},${watcher},"phase":"begin"`, ended);
+      const extra = change.isEnded ? this.#stream : `${watcher},"phase":"begin"`;
+      this.#audit.write(this.#creating.shift() ?? this.#capture(this.#call), ended, extra);
     } else if (change.isEnded) {
-      this.#audit.write(`${this.#about()},${watcher},"phase":"end"`, ended);
+      this.#audit.write(this.#capture(this.#call), ended, `${watcher},"phase":"end"`);
     }
   }
 
   onEnded(ended: Ended): void {
-    this.#audit.write(`${this.#about()},"phase":"end"`, ended);
+    this.#audit.write(this.#capture(this.#call), ended, `${this.#stream},"phase":"end"`);
   }
-
-  #about(): string {
-    return `${this.#subject.describe(this.#call)},${this.#stream}`;
-  }
-}
-
-// Prints what a request is about for the audit log: keys, users, roles, leases, members. Only the
-// fields in a list are printed, so that no value, password or token gets into the log, whatever
-// fields etcd adds one day.
-//
-//   Put   {"key":"a"}          Txn   {"success":[{"request_put":{"key":"a"}}]}
-
-/** Names of the fields that are printed. Messages inside a request are always entered. */
-const SHOWN: ReadonlySet<string> = new Set([
-  ...["key", "range_end", "prefix", "revision", "lease", "ID"],
-  ...["name", "user", "role", "permType"],
-  ...["memberID", "targetID", "peerURLs", "isLearner", "action", "alarm"],
-  ...["watch_id", "start_revision", "service"],
-]);
-
-/** Limits how much of a key is printed: a key may be as large as a request. */
-const KEY_BYTES_MAX = 1024;
-/** Limits the printed fields: a transaction may have 128 operations on each of many levels. */
-const FIELDS_MAX = 512;
-
-const utf8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-
-type Printed = Record<string, unknown>;
-
-/** Returns JSON; "{}" if the request has none of the fields, or cannot be read. */
-function requestText(
-  descriptor: MessageDescriptor,
-  bytes: Uint8Array,
-  start: number,
-  end: number,
-): string {
-  const budget = { fields: FIELDS_MAX };
-  let printed: Printed;
-  try {
-    printed = printMessage(descriptor, new Reader(bytes, start, end), budget);
-  } catch (error) {
-    if (!(error instanceof ProtoError)) throw error;
-    return "{}";
-  }
-  if (budget.fields === 0) printed["isCut"] = true;
-  return JSON.stringify(printed);
-}
-
-function printMessage(descriptor: MessageDescriptor, r: Reader, budget: { fields: number }) {
-  const printed: Printed = {};
-  while (r.at < r.end && budget.fields > 0) {
-    const tag = r.tag();
-    const field = descriptor.fields.find(({ number }) => number === tag >>> 3);
-    const isShown = field !== undefined && (field.type === "message" || SHOWN.has(field.name));
-    if (!isShown || wireTypeOf(field) !== (tag & 7)) {
-      r.skip(tag);
-      continue;
-    }
-    budget.fields--;
-    if (field.type === "message") {
-      const outer = r.enter();
-      put(printed, field, printMessage(field.message!(), r, budget));
-      // The rest is not read once the budget is spent.
-      r.at = r.end;
-      r.leave(outer);
-    } else if (field.type === "bytes") printKey(printed, field.name, r.view());
-    else put(printed, field, scalar(field, r));
-  }
-  return printed;
-}
-
-function put(printed: Printed, { name, repeated }: FieldDescriptor, value: unknown): void {
-  if (!repeated) printed[name] = value;
-  else if (printed[name] === undefined) printed[name] = [value];
-  else (printed[name] as unknown[]).push(value);
-}
-
-/** Prints a key as text, or as base64 under another name, so that no two keys look equal. */
-function printKey(printed: Printed, name: string, key: Uint8Array): void {
-  const shown = key.length > KEY_BYTES_MAX ? key.subarray(0, KEY_BYTES_MAX) : key;
-  if (shown !== key) printed[`${name}_bytes`] = key.length;
-  try {
-    printed[name] = utf8.decode(shown);
-  } catch {
-    printed[`${name}_base64`] = Buffer.from(shown).toString("base64");
-  }
-}
-
-function scalar({ type, enum: names }: FieldDescriptor, r: Reader): unknown {
-  if (type === "string") return r.string().slice(0, KEY_BYTES_MAX);
-  if (type === "bool") return r.bool();
-  if (type === "uint64") return r.bigUint64().toString();
-  if (type === "int64") return r.bigInt64().toString();
-  const number = r.int32();
-  return names?.nameOf.get(number) ?? number;
-}
-
-function wireTypeOf({ type }: FieldDescriptor): number {
-  return type === "message" || type === "bytes" || type === "string" ? 2 : 0;
 }

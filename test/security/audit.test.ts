@@ -100,7 +100,7 @@ test("requests leave lines with caller, keys and result, without values or passw
   assert.match(String(time), /^\d{4}-\d\d-\d\dT[\d:.]+Z$/);
   assert.match(String(address), /^127\.0\.0\.1:\d+$/);
   assert.deepEqual(json, {
-    ...{ user: "", certificate: "", via: "gateway", method: "/etcdserverpb.KV/Put" },
+    ...{ user: "", certificate: "root", via: "gateway", method: "/etcdserverpb.KV/Put" },
     ...{ request: { key: "json" }, code: "OK" },
   });
   const grant = { name: "as", perm: { permType: "WRITE", key: "a", range_end: "b" } };

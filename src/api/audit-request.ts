@@ -1,0 +1,151 @@
+// Formats requests for the audit log: keys, users, roles, leases and members.
+//
+//   Put   {"key":"a"}          Txn   {"success":[{"request_put":{"key":"a"}}]}
+//
+// The log prints the decoded message and never parses the wire format itself. Protobuf allows a
+// field to repeat, and a second parser that disagrees about which copy counts lets a client log one
+// key while it deletes another. Only allowlisted fields are printed, so values, passwords and tokens
+// stay out of the log even if etcd adds fields.
+
+import { isUtf8 } from "node:buffer";
+import { decodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
+import { METHODS, Paths } from "../wire/generated/services.ts";
+import { isLargeTxn, parseWatchRequest } from "../wire/many-elements.ts";
+import type { FieldDescriptor, MessageDescriptor } from "../wire/protobuf/descriptor.ts";
+import { decodeMessage } from "../wire/protobuf/message-codec.ts";
+import { ProtoError } from "../wire/protobuf/reader.ts";
+
+/** Scalar fields that are printed. Nested messages are always entered. */
+const LOGGED_FIELDS: ReadonlySet<string> = new Set([
+  ...["key", "range_end", "prefix", "revision", "lease", "ID"],
+  ...["name", "user", "role", "permType", "no_password"],
+  ...["memberID", "targetID", "peerURLs", "isLearner", "action", "alarm", "version"],
+  ...["watch_id", "start_revision", "service"],
+  ...["certificate_name", "address", "agent", "writes_per_second", "block", "duration_ms"],
+]);
+
+export interface FormatLimits {
+  /** Longer keys and strings are truncated, and their size is logged as `<name>_bytes`. */
+  readonly textBytes: number;
+  /** The lists of a request whose JSON is longer are split into several parts. */
+  readonly partCharacters: number;
+  /** A transaction with more compares and operations is not decoded. */
+  readonly txnElements: number;
+}
+
+type Json = Record<string, unknown>;
+
+/**
+ * Returns the request of the method at `path` as one or more JSON objects. Returns `{}` for a
+ * malformed request, and undefined for a transaction above `limits.txnElements`.
+ */
+export function formatRequest(
+  path: string,
+  bytes: Uint8Array,
+  limits: FormatLimits,
+): readonly string[] | undefined {
+  const descriptor = METHODS.get(path)!.request;
+  let message: unknown;
+  try {
+    if (path === Paths.Watch.Watch) message = parseWatchRequest(bytes);
+    else if (path !== Paths.KV.Txn) message = decodeMessage(descriptor, bytes);
+    else if (isLargeTxn(bytes, 0, bytes.length, limits.txnElements)) return undefined;
+    else message = decodeTxnRequest(bytes);
+  } catch (error) {
+    if (!(error instanceof ProtoError)) throw error;
+    return ["{}"];
+  }
+  const json = toJson(descriptor, message as Json, limits.textBytes);
+  const text = JSON.stringify(json);
+  return text.length <= limits.partCharacters ? [text] : split(json, limits.partCharacters);
+}
+
+function toJson({ declared }: MessageDescriptor, message: Json, textBytes: number): Json {
+  const json: Json = {};
+  for (const field of declared) {
+    const { name, type } = field;
+    const value = message[field.property];
+    if (value === undefined || (type !== "message" && !LOGGED_FIELDS.has(name))) continue;
+    if (field.repeated) {
+      const list = value as unknown[];
+      if (list.length > 0) json[name] = list.map((one) => valueToJson(field, one, textBytes));
+    } else if (type === "bytes" || type === "string") {
+      addText(json, name, value as Uint8Array | string, textBytes);
+    } else if (value || type === "enum") {
+      json[name] = valueToJson(field, value, textBytes);
+    }
+  }
+  return json;
+}
+
+function valueToJson(field: FieldDescriptor, value: unknown, textBytes: number): unknown {
+  switch (field.type) {
+    case "message":
+      return toJson(field.message!(), value as Json, textBytes);
+    case "enum":
+      return field.enum!.nameOf.get(value as number) ?? value;
+    case "string":
+      return (value as string).slice(0, textBytes);
+    case "int64":
+    case "uint64":
+      return String(value);
+    default:
+      return value;
+  }
+}
+
+/**
+ * Adds a key or string. Binary data is logged as `<name>_base64`, so that no two keys look alike.
+ * That includes control characters, which JSON would expand to six characters each.
+ */
+function addText(json: Json, name: string, value: Uint8Array | string, textBytes: number): void {
+  if (value.length === 0) return;
+  const whole =
+    typeof value === "string"
+      ? Buffer.from(value)
+      : Buffer.from(value.buffer, value.byteOffset, value.length);
+  const bytes = whole.subarray(0, textBytes);
+  if (whole.length > textBytes) json[`${name}_bytes`] = whole.length;
+  // A single NUL is the usual range_end for "all keys from here on".
+  const isText = isUtf8(bytes) && (bytes.length === 1 || bytes.every((byte) => byte >= 0x20));
+  if (isText) json[name] = bytes.toString();
+  else json[`${name}_base64`] = bytes.toString("base64");
+}
+
+/** Distributes the elements of a request's lists over parts that each repeat its other fields. */
+function split(json: Json, partCharacters: number): string[] {
+  const scalars = Object.entries(json).filter(([, value]) => !Array.isArray(value));
+  const elements: [list: string, element: unknown][] = [];
+  flatten(json, undefined, elements);
+  const parts: string[] = [];
+  let part: Json = Object.fromEntries(scalars);
+  let characters = 0;
+  for (const [list, element] of elements) {
+    const { length } = JSON.stringify(element);
+    if (characters > 0 && characters + length > partCharacters) {
+      parts.push(JSON.stringify(part));
+      part = Object.fromEntries(scalars);
+      characters = 0;
+    }
+    part[list] ??= [];
+    (part[list] as unknown[]).push(element);
+    characters += length + 1;
+  }
+  return [...parts, JSON.stringify(part)];
+}
+
+/**
+ * Collects the elements of all lists. A nested transaction may not fit into one part, so its
+ * operations are listed under the outermost `branch` that contains it.
+ */
+function flatten(json: Json, branch: string | undefined, elements: [string, unknown][]): void {
+  for (const [name, list] of Object.entries(json)) {
+    if (!Array.isArray(list)) continue;
+    const target = name === "compare" ? name : (branch ?? name);
+    for (const element of list) {
+      const nested = (element as Json)["request_txn"] as Json | undefined;
+      if (nested === undefined) elements.push([target, element]);
+      else flatten(nested, target, elements);
+    }
+  }
+}

@@ -1,0 +1,126 @@
+// The audit log against clients that choose their bytes. test/security/audit.test.ts covers
+// ordinary requests over real connections.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { bytes, GuardedMember } from "../../test/auth/guarded-member.ts";
+import { FakeUnary } from "../../test/watch/fake-call.ts";
+import { Errors } from "../wire/errors.ts";
+import { encodeThrottleAddRequest } from "../wire/generated/messages/quorate.ts";
+import {
+  encodeAuthenticateRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../wire/generated/messages/rpc-auth.ts";
+import { encodeDeleteRangeRequest, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
+import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../wire/generated/services.ts";
+import { Audit, withAudit } from "./audit.ts";
+
+const guarded = new GuardedMember();
+const { member, methods, world } = guarded.served;
+let logged: string[] = [];
+const audit = new Audit({ add: (line) => void logged.push(line) }, () => 0);
+const audited = withAudit(methods, audit, member.auth);
+
+/** Calls a method and returns its audit lines, which are also left in `logged`. */
+function linesOf(user: string, path: string, request: Uint8Array) {
+  logged = [];
+  const call = new FakeUnary(guarded.metadata(user));
+  const method = audited.get(path);
+  assert.ok(method?.kind === "unary");
+  const buffer = Buffer.from(request);
+  method.handle(call, buffer, 0, buffer.length);
+  // The transport reuses its buffer.
+  buffer.fill(0);
+  assert.ok(world.runUntil(() => call.isDone, 60_000));
+  return logged.map((line) => JSON.parse(line));
+}
+
+function repeat(count: number, message: Uint8Array): Uint8Array[] {
+  return new Array(count).fill(message);
+}
+
+test("the log names the copy of a repeated field that the server used", () => {
+  guarded.put("ann", "a-salaries");
+  const deletion = (key: string): Uint8Array => encodeDeleteRangeRequest({ key: bytes(key) });
+  const request = Buffer.concat([...repeat(5000, deletion("a-decoy")), deletion("a-salaries")]);
+  const [line] = linesOf("ann", Paths.KV.DeleteRange, request);
+  assert.deepEqual([line.request, line.code], [{ key: "a-salaries" }, "OK"]);
+
+  const decoy = encodeAuthUserGrantRoleRequest({ user: "root", role: "root" });
+  guarded.addUser("eve", "password", undefined, "root");
+  const real = encodeAuthUserGrantRoleRequest({ user: "eve", role: "ann" });
+  const grant = Buffer.concat([...repeat(5000, decoy), real]);
+  const [granted] = linesOf("root", Paths.Auth.UserGrantRole, grant);
+  assert.deepEqual([granted.request, granted.code], [{ user: "eve", role: "ann" }, "OK"]);
+});
+
+test("an operation with two members of its oneof is logged as the one that ran", () => {
+  // success { request_range { key: "a" } request_delete_range { key: "aa" } }
+  const request = Buffer.from("120b0a030a01611a040a026161", "hex");
+  const [line] = linesOf("ann", Paths.KV.Txn, request);
+  assert.deepEqual(line.request, { success: [{ request_delete_range: { key: "aa" } }] });
+});
+
+test("a transaction of the default maximum size is logged completely on one line", () => {
+  const keys = Array.from({ length: 128 }, (_, at) => bytes(`a/${at}`));
+  const request = encodeTxnRequest({
+    compare: keys.map((key) => ({ key })),
+    success: keys.map((key) => ({ requestPut: { key } })),
+    failure: keys.map((key) => ({ requestRange: { key } })),
+  });
+  const [line, ...more] = linesOf("ann", Paths.KV.Txn, request);
+  const { compare, success, failure } = line.request;
+  assert.deepEqual([compare.length, success.length, failure.length, more], [128, 128, 128, []]);
+});
+
+test("padding cannot push an operation out of the log, and lines stay bounded", () => {
+  const padding = new Array(60).fill({ requestRange: { key: bytes(`a${"\x01".repeat(2000)}`) } });
+  const deletion = { requestDeleteRange: { key: bytes("a-hidden") } };
+  const nested = [padding, padding, padding, [deletion]].map((success) => ({
+    requestTxn: { success },
+  }));
+  const lines = linesOf("ann", Paths.KV.Txn, encodeTxnRequest({ success: nested }));
+  const operations = lines.flatMap(({ request }) => request.success);
+  assert.equal(operations.length, 181);
+  assert.deepEqual(operations.at(-1), { request_delete_range: { key: "a-hidden" } });
+  assert.deepEqual(
+    lines.map(({ part, parts, code }) => [part, parts, code]),
+    lines.map((_, at) => [at + 1, lines.length, "OK"]),
+  );
+  assert.ok(logged.every((line) => line.length < 66 * 1024));
+});
+
+test("a rejected request leaves one short line, however large it is", () => {
+  const key = new Uint8Array(1024).fill(1);
+  const requests = [
+    [Paths.KV.Txn, encodeTxnRequest({ compare: new Array(50).fill({ key }) })],
+    [Paths.KV.Txn, encodeTxnRequest({ compare: new Array(250).fill({ key }) })],
+    [Paths.KV.Txn, encodeTxnRequest({ compare: new Array(100_000).fill({}) })],
+    [Paths.Auth.Authenticate, encodeAuthenticateRequest({ name: "\x01".repeat(5000) })],
+  ] as const;
+  for (const user of ["", "ann"]) {
+    for (const [path, request] of requests) {
+      const [line, ...more] = linesOf(user, path, request);
+      assert.notEqual(line.code, "OK");
+      assert.equal(line.truncated, path === Paths.KV.Txn ? true : undefined);
+      assert.deepEqual(more, []);
+      assert.ok(logged[0]!.length < 2560, `${logged[0]!.length} characters`);
+    }
+  }
+  const put = encodePutRequest({ key: bytes("secret"), value: new Uint8Array(100_000) });
+  const [denied] = linesOf("ann", Paths.KV.Put, put);
+  assert.deepEqual([denied.request, denied.code], [{ key: "secret" }, "PermissionDenied"]);
+});
+
+test("the user is logged even if this member learns of the token only after the call began", (t) => {
+  t.mock.method(member.auth, "identify", () => Errors.InvalidAuthToken, { times: 1 });
+  const [line] = linesOf("ann", Paths.KV.Put, encodePutRequest({ key: bytes("a") }));
+  assert.deepEqual([line.user, line.code], ["ann", "OK"]);
+});
+
+test("a throttle is logged with its client and its rate", () => {
+  const request = { selector: { address: "10.0.0.7" }, writesPerSecond: 5 };
+  const [line] = linesOf("root", Paths.Care.ThrottleAdd, encodeThrottleAddRequest(request));
+  assert.deepEqual(line.request, { selector: { address: "10.0.0.7" }, writes_per_second: "5" });
+});
