@@ -7,6 +7,7 @@ import { WriteKind } from "../../server/care/writers.ts";
 import type { Member } from "../../server/member.ts";
 import { LeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
+import type { Outcome } from "../../state/outcome.ts";
 import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import {
   decodeLeaseGrantRequest,
@@ -34,6 +35,7 @@ import type { RpcError } from "../../wire/status.ts";
 import { proposeFor } from "../propose-for.ts";
 import { runForCall } from "../run-for-call.ts";
 import { type Encoder, ProposalWaiter, send, sendTwo, withoutFields } from "../send.ts";
+import { EmptyLeaseLimit, type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 
 /** What this needs of a member. */
@@ -52,6 +54,7 @@ type LeaseMember = Pick<
   | "leaseClock"
   | "leaseForwarding"
   | "log"
+  | "memory"
   | "mvcc"
   | "nextLeaseId"
   | "nowMs"
@@ -81,10 +84,11 @@ const timeToLiveResponse: Encoder<LeaseTimeToLiveResponseInit> = {
 const NO_LEASE_TTL = -1;
 
 export function leaseMethods(member: LeaseMember): [string, Method][] {
+  const emptyLeases = new EmptyLeaseLimit(member);
   return [
     [
       Paths.Lease.LeaseGrant,
-      unary((call, bytes, start, end) => grant(member, call, bytes, start, end)),
+      unary((call, bytes, start, end) => grant(member, emptyLeases, call, bytes, start, end)),
     ],
     [
       Paths.Lease.LeaseRevoke,
@@ -111,8 +115,30 @@ export function leaseMethods(member: LeaseMember): [string, Method][] {
   ];
 }
 
+class GrantWaiter extends ProposalWaiter {
+  readonly #grant: Grant;
+
+  constructor(member: LeaseMember, call: UnaryCall, grant: Grant) {
+    super(call, ({ revision, leaseId, leaseTtl }) => {
+      send(call, grantResponse, { header: member.headerAt(revision), id: leaseId, ttl: leaseTtl });
+    });
+    this.#grant = grant;
+  }
+
+  override settle(outcome: Outcome): void {
+    this.#grant.isPending = false;
+    super.settle(outcome);
+  }
+
+  override fail(error: RpcError): void {
+    this.#grant.isPending = false;
+    super.fail(error);
+  }
+}
+
 function grant(
   member: LeaseMember,
+  emptyLeases: EmptyLeaseLimit,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -126,14 +152,18 @@ function grant(
     member.refuse(call, refusal);
     return;
   }
-  const response = new ProposalWaiter(call, ({ revision, leaseId, leaseTtl }) => {
-    send(call, grantResponse, { header: member.headerAt(revision), id: leaseId, ttl: leaseTtl });
-  });
   const { id, ttl } = decodeLeaseGrantRequest(bytes, start, end);
+  const admitted = emptyLeases.admit(call, id !== 0n ? id : member.nextLeaseId());
+  if (admitted === undefined) {
+    writers.refused(call.origin);
+    call.fail(tooManyEmptyLeases);
+    return;
+  }
+  const response = new GrantWaiter(member, call, admitted);
   if (id !== 0n) {
     member.propose(RequestField.LeaseGrant, bytes, start, end, response);
   } else {
-    const body = encodeLeaseGrantRequest({ id: member.nextLeaseId(), ttl });
+    const body = encodeLeaseGrantRequest({ id: admitted.id, ttl });
     member.propose(RequestField.LeaseGrant, body, 0, body.length, response);
   }
 }

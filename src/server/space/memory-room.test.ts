@@ -185,3 +185,11 @@ test("a start warns when the keys will need more memory than there is", () => {
   forecast.check(0.8);
   assert.equal(log.lines.length, 1);
 });
+
+test("empty leases get a share of the smaller of the memory and the heap limit", () => {
+  const bench = new Bench();
+  bench.measure({ limitBytes: GIB / 4 });
+  assert.equal(bench.room.emptyLeasesMax, 29_491);
+  bench.measure({ limitBytes: 64 * GIB, heapLimitBytes: 4 * GIB });
+  assert.equal(bench.room.emptyLeasesMax, 629_145);
+});

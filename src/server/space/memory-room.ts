@@ -41,6 +41,10 @@ const RESERVED_BYTES: number = 64 << 20;
 /** The share of the memory for older revisions when it is nearly full, and what one takes. */
 const HISTORY_SHARE = 0.025;
 const HISTORY_RECORD_BYTES = 20;
+/** Leases without keys may take this share of memory before their grants are limited. */
+const EMPTY_LEASE_SHARE = 0.15;
+/** Heap held by a lease without keys, including its expiry timer on the leader. */
+export const EMPTY_LEASE_BYTES = 1024;
 /** How fast clients that write new keys at full speed fill the memory. */
 const FILLED_BYTES_PER_MS = 20_000;
 const PERIOD_MS_MIN = 500;
@@ -107,6 +111,8 @@ export class MemoryRoom {
   isShort = false;
   /** How many older revisions of keys self-care should keep. */
   historyRecordsMax: number = Number.POSITIVE_INFINITY;
+  /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
+  emptyLeasesMax: number = Number.POSITIVE_INFINITY;
   /** From this many on, all puts are refused while memory is short. */
   #refusedRecords = 0;
   /** The number of older revisions at the last tick at which memory was short. */
@@ -204,6 +210,8 @@ export class MemoryRoom {
     if (this.#isWarned && !wasWarned) log.warn("memory is nearly full", fields);
     const allowed = Math.floor((HISTORY_SHARE * use.limitBytes) / HISTORY_RECORD_BYTES);
     this.historyRecordsMax = this.#isWarned ? allowed : Number.POSITIVE_INFINITY;
+    const leaseBytes = EMPTY_LEASE_SHARE * Math.min(usableOf(use.limitBytes), use.heapLimitBytes);
+    this.emptyLeasesMax = Math.floor(leaseBytes / EMPTY_LEASE_BYTES);
     const wasShort = this.isShort;
     this.isShort = isAbove(REFUSED_SHARE, wasShort);
     if (this.isShort && !wasShort) {

@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { GuardedMember } from "../../../test/auth/guarded-member.ts";
+import { heldBytes } from "../../../test/net/work-meter.ts";
+import { FakeUnary } from "../../../test/watch/fake-call.ts";
+import { served } from "../../../test/watch/served-member.ts";
+import { EMPTY_LEASE_BYTES } from "../../server/space/memory-room.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseRevokeRequest,
+} from "../../wire/generated/messages/rpc-lease.ts";
+import { Paths } from "../../wire/generated/services.ts";
+import { EMPTY_LEASE_ALLOWANCE, tooManyEmptyLeases } from "./empty-lease-limit.ts";
+
+const { LeaseGrant, LeaseRevoke } = Paths.Lease;
+const grantOf = (id: number): Uint8Array => encodeLeaseGrantRequest({ id: BigInt(id), ttl: 9e9 });
+
+test("a user who hoards empty leases is rejected, and other users are not", () => {
+  const guarded = new GuardedMember();
+  const { member, world } = guarded.served;
+  guarded.addUser("mallory", "password", undefined, "root");
+  guarded.logIn("mallory", "password");
+  member.memory.emptyLeasesMax = 10;
+  for (let id = 1; id <= 10; id++) guarded.done("mallory", LeaseGrant, grantOf(id));
+
+  // Grants that are still in flight count too.
+  const calls = Array.from({ length: 1000 }, (_, at) =>
+    guarded.served.call(LeaseGrant, grantOf(100 + at), new FakeUnary(guarded.metadata("mallory"))),
+  );
+  assert.ok(world.runUntil(() => calls.every(({ isDone }) => isDone), 60_000));
+  assert.equal(member.state.leases.count, 10 + EMPTY_LEASE_ALLOWANCE);
+  assert.equal(guarded.refusal("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+
+  for (let id = 2000; id < 2010 + EMPTY_LEASE_ALLOWANCE; id++) {
+    guarded.done("ann", LeaseGrant, grantOf(id));
+    assert.equal(guarded.put("ann", `a${id}`, { lease: BigInt(id) }), "");
+  }
+
+  guarded.done("mallory", LeaseRevoke, encodeLeaseRevokeRequest({ id: 100n }));
+  guarded.done("mallory", LeaseGrant, grantOf(0));
+  assert.equal(guarded.refusal("mallory", LeaseGrant, grantOf(0)), tooManyEmptyLeases.message);
+});
+
+test("the estimated size of an empty lease matches the measured heap", () => {
+  const { member } = served();
+  const count = 10_000;
+  const beforeBytes = heldBytes();
+  for (let id = 1; id <= count; id++) member.state.leases.grant(BigInt(id), 9e9);
+  const leaseBytes = (heldBytes() - beforeBytes) / count;
+  assert.equal(member.state.leases.emptyCount, count);
+  const isClose = leaseBytes <= EMPTY_LEASE_BYTES && leaseBytes >= EMPTY_LEASE_BYTES / 4;
+  assert.ok(isClose, `measured ${leaseBytes} bytes`);
+});

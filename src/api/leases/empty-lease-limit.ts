@@ -1,0 +1,61 @@
+// Admission control for leases without keys.
+//
+// Granting a lease needs no permission, and a lease may live for centuries. A user without any role
+// could therefore fill the member's memory, after which everyone's new keys would be rejected. So
+// once empty leases exceed their share of memory, each caller may only have a small allowance of
+// further ones. Leases that get a key or end no longer count, so ordinary clients never notice.
+//
+// Leases have no owner in the replicated state. Each member tracks only the grants that it served,
+// and only while it is above the threshold.
+
+import { hostOf } from "../../server/care/writers.ts";
+import type { Member } from "../../server/member.ts";
+import type { Caller } from "../../wire/rpc.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+
+/** Covers a client that grants leases concurrently before it attaches their keys. */
+export const EMPTY_LEASE_ALLOWANCE = 256;
+
+export const tooManyEmptyLeases: RpcError = new RpcError(
+  Code.ResourceExhausted,
+  "etcdserver: too many leases without keys: attach keys to this client's leases or revoke them",
+);
+
+export interface Grant {
+  readonly id: bigint;
+  isPending: boolean;
+}
+
+type EmptyLeaseMember = Pick<Member, "auth" | "memory" | "state">;
+
+export class EmptyLeaseLimit {
+  readonly #member: EmptyLeaseMember;
+  /** Recent grants by user, or by host if authentication is disabled. */
+  readonly #grants = new Map<string, Grant[]>();
+
+  constructor(member: EmptyLeaseMember) {
+    this.#member = member;
+  }
+
+  /**
+   * Admits the grant of lease `id`. Returns undefined if the caller has used up its allowance.
+   * Otherwise the caller must clear `isPending` when the proposal has succeeded or failed.
+   */
+  admit(call: Caller, id: bigint): Grant | undefined {
+    const { auth, memory, state } = this.#member;
+    const grant = { id, isPending: true };
+    if (state.leases.emptyCount < memory.emptyLeasesMax) {
+      if (this.#grants.size > 0) this.#grants.clear();
+      return grant;
+    }
+    const caller = auth.whoIs(call).username || hostOf(call.remoteAddress);
+    let grants = this.#grants.get(caller) ?? [];
+    if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
+      grants = grants.filter((one) => one.isPending || state.leases.find(one.id)?.slots.size === 0);
+    }
+    this.#grants.set(caller, grants);
+    if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;
+    grants.push(grant);
+    return grant;
+  }
+}
