@@ -4,8 +4,8 @@
 //
 // The log prints the decoded message and never parses the wire format itself. Protobuf allows a
 // field to repeat, and a second parser that disagrees about which copy counts lets a client log one
-// key while it deletes another. Only allowlisted fields are printed, so values, passwords and tokens
-// stay out of the log even if etcd adds fields.
+// key while it deletes another. Only allowlisted fields are printed, so values, passwords and
+// tokens stay out of the log even if etcd adds fields.
 
 import { isUtf8 } from "node:buffer";
 import { decodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";

@@ -5,8 +5,8 @@
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
 //
 // Lines have a bounded size. A request that may have run is logged completely, in several lines
-// with "part" and "parts" if necessary, so that padding cannot hide an operation. A rejected request
-// gets one short line, with "truncated" if something is missing, so that clients without
+// with "part" and "parts" if necessary, so that padding cannot hide an operation. A rejected
+// request gets one short line, with "truncated" if something is missing, so that clients without
 // permissions cannot fill the disk or push other lines out of the queue.
 //
 // All methods are wrapped when the log is on, and none when it is off: it costs nothing then.
@@ -99,7 +99,7 @@ export class Audit {
 /** Captures a request for the log. Without bytes, it stands for the call as a whole. */
 type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
 
-/** A request in progress. It is formatted when it ends, because the detail depends on the result. */
+/** A request in progress. It is formatted at its end, because the detail depends on the result. */
 class AuditedRequest {
   readonly #auth: Authentication;
   readonly #path: string;
