@@ -34,7 +34,7 @@ import type { RpcError } from "../wire/status.ts";
 import { Applier } from "./applier.ts";
 import { Authentication } from "./auth/authentication.ts";
 import type { PasswordHasher } from "./auth/passwords.ts";
-import type { TryRestore, WhenReachable } from "./care/backups.ts";
+import type { TestRestore, WhenReachable } from "./care/backups.ts";
 import { Care } from "./care/care.ts";
 import { Health } from "./care/health.ts";
 import type { ProgramFigures } from "./care/limits.ts";
@@ -79,8 +79,8 @@ export interface MemberParts {
   readonly onFatal: (error: Error) => void;
   /** Called after a batch of responses: the connections can write them now. */
   readonly onAnswered: () => void;
-  /** Restores a backup on trial. If left out, this is done on this thread. */
-  readonly tryRestore?: TryRestore;
+  /** Verifies a backup. If left out, that is done on this thread. */
+  readonly testRestore?: TestRestore;
   /** If left out, the directory of backups always responds. */
   readonly whenReachable?: WhenReachable;
   /** If left out, logins with a password fail. */
@@ -201,6 +201,7 @@ export class Member {
       memoryRoom: this.memory,
       watch: this.watch,
       systemUser: () => this.auth.self,
+      agreement: () => this.duties.agreement,
     });
     this.auth = new Authentication({ ...kit, hasher });
     this.leaseClock = newLeaseClock(kit, this.auth);

@@ -23,7 +23,7 @@ export const DEFAULT_AUTH: AuthOptions = {
 export interface BackupOptions {
   readonly directory: string;
   readonly intervalMs: number;
-  /** How many backups of this member to keep. */
+  /** How many backups of this member to keep; 0 keeps all. */
   readonly keepCount: number;
 }
 

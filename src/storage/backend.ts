@@ -236,6 +236,14 @@ export class Backend {
     this.#queue.commit(done);
   }
 
+  /**
+   * Calls `task` when the open batch is next closed for a commit, which is always between two log
+   * entries. The in-memory state then equals what the commit makes durable.
+   */
+  atNextCut(task: () => void): void {
+    this.#queue.atNextCut(task);
+  }
+
   /** True when the disk is behind and callers should not add more changes. */
   get isOverloaded(): boolean {
     return this.#queue.isOverloaded;

@@ -54,6 +54,7 @@ export class CommitQueue {
   /** Callbacks for when the batch in commit is durable, and for when the open one is. */
   #waitingInCommit: (() => void)[] = [];
   #waiting: (() => void)[] = [];
+  readonly #atNextCut: (() => void)[] = [];
   /** Called when the open batch is cut. */
   #afterOverload: (() => void) | undefined;
   /** True when the open batch is to be committed as soon as that is possible. */
@@ -202,6 +203,11 @@ export class CommitQueue {
     this.#cut();
   }
 
+  /** See `Backend.atNextCut`. */
+  atNextCut(task: () => void): void {
+    this.#atNextCut.push(task);
+  }
+
   /** Uses a copy of the file that was made before any change. */
   startWith(store: Store): void {
     this.#store = store;
@@ -276,6 +282,7 @@ export class CommitQueue {
     if (this.#state === "failed") return;
     this.#isCutWanted = false;
     this.#stopTimer();
+    release(this.#atNextCut.splice(0));
     const waiting = this.#waiting;
     this.#waiting = [];
     if (this.#isCommitNeeded()) {
@@ -382,6 +389,7 @@ export class CommitQueue {
     this.#isCutWanted = false;
     this.#stopTimer();
     done();
+    release(this.#atNextCut.splice(0));
     const waiting = this.#waiting;
     this.#waiting = [];
     release(waiting);

@@ -529,12 +529,24 @@ function backupMetrics(backups: Backups): Metric[] {
   return [
     ...gauges({
       quorate_backup_age_seconds: [
-        "Age of the newest backup that passed its trial restore; NaN for none.",
+        "Age of the newest verified backup; NaN if there is none.",
         () => backups.ageSeconds,
       ],
+      quorate_backup_revision: [
+        "Revision of the newest verified backup.",
+        () => backups.latest?.revision ?? Number.NaN,
+      ],
+      quorate_backup_keys: [
+        "Number of keys in the newest verified backup.",
+        () => backups.latest?.keyCount ?? Number.NaN,
+      ],
       quorate_backup_size_bytes: [
-        "Size of the newest backup that passed its trial restore.",
-        () => backups.lastGoodBytes,
+        "Size of the newest verified backup; NaN until one is taken after startup.",
+        () => backups.latestBytes,
+      ],
+      quorate_backup_failing: [
+        "1 if the most recent backup attempt failed or is stuck, otherwise 0.",
+        () => Number(backups.lastFailure !== null),
       ],
     }),
     ...counters({

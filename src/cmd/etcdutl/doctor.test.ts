@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { MemoryConsole } from "../../../test/fake-world.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
+import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
@@ -10,6 +11,7 @@ import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { boot } from "../../server/start/boot.ts";
+import { summarize } from "../../state/mvcc/content-summary.ts";
 import { runEtcdutl } from "./root.ts";
 
 interface Ran {
@@ -72,7 +74,7 @@ test("doctor finds a changed byte in the log and reports its position", async ()
   const { code, out } = await doctor(disk, "/data");
   assert.equal(code, 1);
   assert.ok(out.includes(`BAD  ${segment}`), out);
-  assert.match(out, /\/data: something is wrong\n$/);
+  assert.match(out, /\/data: FAILED: 1 error\n$/);
 });
 
 test("doctor finds a changed byte in a database page", async () => {
@@ -106,6 +108,53 @@ test("doctor reports a log and a database that do not match", async () => {
   const { code, out } = await doctor(young, "/data");
   assert.equal(code, 1);
   assert.match(out, /the log is older than the database/);
+});
+
+test("doctor accepts a member that was restored with --bump-revision", async () => {
+  const cluster = new SmallCluster(1, 1);
+  const machine = cluster.world.machine(1n);
+  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
+  const restored = await doctor(machine.disk, "/data");
+  assert.equal(restored.code, 0, restored.out);
+  assert.match(restored.out, /revision 1000000021, .* 9 keys/);
+
+  const member = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.put(member, "new", "value");
+  assert.ok(cluster.awaitResponses());
+  cluster.world.runFor(10_000);
+  cluster.stop(1);
+  const { code, out } = await doctor(machine.disk, "/data", "-w", "json");
+  assert.equal(code, 0, out);
+  assert.deepEqual(JSON.parse(out).database.content, summarize(member.mvcc));
+});
+
+test("doctor accepts a member with a separate WAL directory", async () => {
+  const cluster = SmallCluster.started(1, 1, { walDir: "/wal" });
+  cluster.stop(1);
+  const { disk } = cluster.world.machine(1n);
+  assert.match((await doctor(disk, "/data")).out, /if the member has a --wal-dir, pass it/);
+  const { code, out } = await doctor(disk, "/data", "--wal-dir=/wal");
+  assert.equal(code, 0, out);
+});
+
+test("doctor accepts a member that was killed while it installed a snapshot", async () => {
+  const cluster = SmallCluster.started(1, 3, { snapshotCount: 20, snapshotCatchupEntries: 5 });
+  const at = cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
+  cluster.stop(at);
+  cluster.putMany(cluster.leader!, 100);
+  assert.ok(cluster.awaitResponses());
+  cluster.world.runFor(20_000);
+  const { backend } = cluster.start(at);
+  let isInstalling = false;
+  backend.replaceBy = () => {
+    isInstalling = true;
+  };
+  assert.ok(cluster.until(() => isInstalling));
+  cluster.kill(at);
+  const { code, out } = await doctor(cluster.world.machine(BigInt(at)).disk, "/data");
+  assert.equal(code, 0, out);
+  assert.match(out, /stopped while it was installing this snapshot/);
 });
 
 test("doctor reports missing files", async () => {

@@ -13,13 +13,18 @@ import { type BootOptions, boot } from "../../server/start/boot.ts";
 import { loggedMembers } from "../../server/start/logged-members.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
-import { KeyIndex } from "../../state/mvcc/key-index.ts";
-import { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { FileRecords, Restore } from "../../state/mvcc/restore.ts";
+import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import { FileRecords } from "../../state/mvcc/restore.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
-import { memberPaths } from "../../storage/data-dir.ts";
+import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Bucket, isOurs, MetaKey, readRevision, readUint64 } from "../../storage/schema.ts";
-import { listSnapshots, readSnapshot, SnapError } from "../../storage/snapshot/snapshots.ts";
+import {
+  databaseName,
+  listSnapshots,
+  readSnapshot,
+  SnapError,
+} from "../../storage/snapshot/snapshots.ts";
 import type { Store } from "../../storage/store.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
@@ -34,9 +39,8 @@ import type { UtlSession } from "./utl-session.ts";
 const DIRECTORIES_MAX = 10;
 
 /** The member's flags are unknown; these make no difference to whether it can start. */
-const TRIAL_OPTIONS: Omit<BootOptions, "dataDir"> = {
+const TRIAL_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
-  walDir: undefined,
   initialCluster: new Map(),
   initialClusterToken: "",
   tickMs: 100,
@@ -70,7 +74,9 @@ function foundLine({ level, where, what, advice }: Found): string {
 }
 
 function databaseText(look: DatabaseLook): string {
-  const { sizeBytes, freeBytes, revision, compactRevision, keys, records, tombstones } = look;
+  const { sizeBytes, freeBytes, compactRevision, records, tombstones } = look;
+  const revision = look.content?.revision ?? look.revision;
+  const keys = look.content?.keyCount ?? look.keys;
   return (
     `database: ${humanSize(sizeBytes)}, ${humanSize(freeBytes)} free; revision ${revision}, ` +
     `compacted ${compactRevision}; ${keys} keys, ${records} records, ${tombstones} tombstones; ` +
@@ -80,7 +86,9 @@ function databaseText(look: DatabaseLook): string {
 
 function view({ path, report, database }: Examination): View {
   const directories = database?.directories.slice(0, DIRECTORIES_MAX) ?? [];
-  const verdict = report.isBad ? "something is wrong" : "healthy";
+  const errors = report.found.filter(({ level }) => level === "bad").length;
+  const verdict =
+    errors === 0 ? "healthy" : `FAILED: ${errors} ${errors === 1 ? "error" : "errors"}`;
   return {
     simple: () => [
       ...(database === undefined ? [] : [databaseText(database)]),
@@ -129,47 +137,60 @@ async function examineFile(
 }
 
 /** Opens the directory as a member does when it starts, but keeps all changes in memory. */
-function tryStart({ world }: UtlSession, dataDir: string, report: Report): void {
+function tryStart(
+  { world }: UtlSession,
+  { dataDir, walDir }: DataDirOptions,
+  report: Report,
+): void {
   const disk = new MemoryDisk();
   disk.draft(world.disk, dataDir);
+  if (walDir !== undefined) disk.draft(world.disk, walDir);
   const parts = {
     world: { clock: world.clock, disk, random: new NodeRandom() },
     log: silentLogger,
-    options: { ...TRIAL_OPTIONS, dataDir },
+    options: { ...TRIAL_OPTIONS, dataDir, walDir },
     onFatal(error: Error): void {
       throw error;
     },
   };
   try {
     Job.finish(boot(parts));
-    report.ok("a start on trial");
+    report.ok("dry-run start");
   } catch (error) {
     report.damaged(dataDir, error instanceof DamagedError ? error.what : (error as Error).message);
   }
 }
 
-async function examine(session: UtlSession, path: string): Promise<Examination> {
+async function examine(
+  session: UtlSession,
+  path: string,
+  walDir: string | undefined,
+): Promise<Examination> {
   const { disk } = session.world;
   if (!disk.isDirectory(path)) {
     const report = new Report("use another backup");
     return { path, report, database: await examineFile(session, path, report) };
   }
-  const options = { dataDir: path, walDir: undefined };
+  const options = { dataDir: path, walDir };
   const report = new Report(adviceFor(disk, options));
-  const { database: databasePath, member } = memberPaths(options);
+  const { database: databasePath, member, snap } = memberPaths(options);
   if (!disk.exists(member)) {
     report.bad(path, "it is no data directory: there is no member/ in it", "give another path");
     return { path, report, database: undefined };
   }
-  const log = examineLog(disk, path, report);
+  const log = examineLog(disk, options, report);
   const database = await examineFile(session, databasePath, report);
   if (log !== undefined && database !== undefined) {
-    compareLogAndDatabase(log, { ...database, path: databasePath }, report);
+    const received = `${snap}/${databaseName(log.firstIndex - 1)}`;
+    if (database.appliedIndex < log.firstIndex - 1 && disk.exists(received)) {
+      const text = "the member stopped while it was installing this snapshot from the leader";
+      report.note(received, text, "nothing: the next startup completes the installation");
+    } else compareLogAndDatabase(log, { ...database, path: databasePath }, report);
     const store = await session.openToRead(databasePath);
     examineMembers(disk, path, log, store, report);
     store.retire();
   }
-  if (log !== undefined && !report.isBad) tryStart(session, path, report);
+  if (log !== undefined && !report.isBad) tryStart(session, options, report);
   return { path, report, database };
 }
 
@@ -178,13 +199,16 @@ export const body: Body<UtlSession> = {
 from them, sizes and history. Prints each fault, its place and what to do. It changes nothing, and the
 member must be stopped. The exit code is 1 if there is a fault.`,
   validate: (args) => (args.length === 1 ? undefined : `accepts 1 arg(s), received ${args.length}`),
-  prepare: () => async (session, args) => {
-    session.checkFormat();
-    const path = args[0]!;
-    session.checkExists(path);
-    const examination = await examine(session, path);
-    session.show(view(examination));
-    if (examination.report.isBad) throw new Exit(1);
+  prepare(flags) {
+    const walDir = flags.string("wal-dir", "", "the member's --wal-dir, if it has one");
+    return async (session, args) => {
+      session.checkFormat();
+      const path = args[0]!;
+      session.checkExists(path);
+      const examination = await examine(session, path, walDir.value || undefined);
+      session.show(view(examination));
+      if (examination.report.isBad) throw new Exit(1);
+    };
   },
 };
 
@@ -192,7 +216,6 @@ member must be stopped. The exit code is 1 if there is a fault.`,
 // would build from them, and where the bytes are. Sizes are counted record by record in plain maps,
 // independently of the statistics that a running member keeps, and the two are compared.
 
-const STEP = 10_000;
 /** Report a file if more than this share of it is free space, or history. */
 const FREE_SHARE_NOTED = 0.4;
 const HISTORY_SHARE_NOTED = 0.5;
@@ -213,6 +236,8 @@ interface DatabaseLook {
   readonly term: number;
   readonly revision: number;
   readonly compactRevision: number;
+  /** What a member would load from the file; undefined if its pages are corrupted. */
+  readonly content: ContentSummary | undefined;
   readonly keys: number;
   readonly records: number;
   readonly tombstones: number;
@@ -232,9 +257,12 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
   const meta = store.db.view.bucket(Bucket.meta);
   const number = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
   const scan = new RecordScan(path, report);
+  let content: ContentSummary | undefined;
   if (problems.length === 0) {
     new FileRecords(store).scanRecords(1, 0, scan.visit);
-    compareWithAccount(store, path, scan, report);
+    const { mvcc } = loadFile(store, drawHashKey(new NodeRandom()));
+    compareWithAccount(mvcc, path, scan, report);
+    content = summarize(mvcc);
   }
   const finished = meta?.get(MetaKey.finishedCompactRev);
   const scheduled = meta?.get(MetaKey.scheduledCompactRev);
@@ -255,7 +283,10 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
   });
   const { sizeBytes, freeBytes } = store.db;
   const look = {
-    ...{ sizeBytes, freeBytes, compactRevision },
+    sizeBytes,
+    freeBytes,
+    compactRevision,
+    content,
     appliedIndex: number(MetaKey.consistentIndex),
     term: number(MetaKey.term),
     ...scan.result(),
@@ -282,17 +313,10 @@ function noteSizes(path: string, look: DatabaseLook, report: Report): void {
   }
 }
 
-/** Builds the index and its statistics like a member and compares them with the scan. */
-function compareWithAccount(store: Store, path: string, scan: RecordScan, report: Report): void {
-  const index = new KeyIndex(drawHashKey(new NodeRandom()));
-  const leases = { isAnyAttached: false, attach() {}, detach() {} };
-  const records = new FileRecords(store);
-  const mvcc = new Mvcc({ records, leases, index, onChanges() {} });
-  const restore = new Restore(mvcc, silentLogger);
-  while (!restore.step(STEP));
-  Job.finish(restore.finishing(leases, () => true));
+/** Compares the index and its statistics, as a member would build them, with the scan. */
+function compareWithAccount(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
   const { keys, liveBytes, historyBytes } = scan.result();
-  const { space } = mvcc;
+  const { index, space } = mvcc;
   const pairs = [
     ["keys", index.liveCount, keys],
     ["live bytes", space.total(Column.LiveBytes), liveBytes],
@@ -334,7 +358,8 @@ class RecordScan {
     const view = this.#view;
     viewKeyValue(bytes, start, end, view);
     const key = latin1(bytes, view.keyStart, view.keyEnd);
-    this.#check(main, sub, tombstone, key);
+    // `snapshot restore --bump-revision` writes an empty record, in etcd as well.
+    this.#check(main, sub, tombstone || end === start, key);
     this.#records++;
     if (tombstone) this.#tombstones++;
     this.#counts.set(key, (this.#counts.get(key) ?? 0) + 1);
@@ -371,12 +396,12 @@ class RecordScan {
     };
   }
 
-  #check(main: number, sub: number, tombstone: boolean, key: string): void {
+  #check(main: number, sub: number, lacksRevision: boolean, key: string): void {
     const report = this.#report;
     const at = `revision ${main}.${sub}`;
     const isOrdered = main > this.#lastMain || (main === this.#lastMain && sub > this.#lastSub);
     if (!isOrdered && this.#records > 0) report.damaged(this.#path, `${at} is out of order`);
-    if (!tombstone && this.#view.modRevision !== main) {
+    if (!lacksRevision && this.#view.modRevision !== main) {
       const text = `${at} of key ${key} says it is of revision ${this.#view.modRevision}`;
       report.damaged(this.#path, text);
     }
@@ -416,15 +441,19 @@ interface LogLook {
   readonly entries: readonly WalEntry[];
 }
 
-function examineLog(disk: Disk, dataDir: string, report: Report): LogLook | undefined {
-  const { wal } = memberPaths({ dataDir, walDir: undefined });
+function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLook | undefined {
+  const { wal } = memberPaths(options);
   if (!disk.exists(wal)) {
-    report.damaged(wal, "there is no write-ahead log", "put it back");
+    report.damaged(
+      wal,
+      "there is no write-ahead log",
+      "if the member has a --wal-dir, pass it to doctor too; otherwise put it back",
+    );
     return undefined;
   }
   try {
     const recorded = validSnapshots(disk, wal);
-    examineSnapFiles(disk, dataDir, recorded, report);
+    examineSnapFiles(disk, options.dataDir, recorded, report);
     const from = recorded.at(-1);
     if (from === undefined) {
       report.damaged(wal, "it holds no valid snapshot record, not even that of its beginning");

@@ -1,19 +1,15 @@
 // Computes the checksum of `etcdctl endpoint hashkv` from a file, which is only read. An unfinished
 // compaction counts as finished, as on a server.
 
-import { Job } from "../../base/job.ts";
-import { silentLogger } from "../../base/log.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
+import { loadFile } from "../../state/mvcc/content-summary.ts";
 import {
   hashError,
   type KeyValueHash,
   KeyValueHashJob,
   StoredHashes,
 } from "../../state/mvcc/hash.ts";
-import { KeyIndex } from "../../state/mvcc/key-index.ts";
-import { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { FileRecords, Restore } from "../../state/mvcc/restore.ts";
 import { BackupError } from "../../storage/snapshot/backup.ts";
 import { DatabaseDamagedError, type Store } from "../../storage/store.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -26,18 +22,11 @@ import { PANIC_EXIT, type UtlSession } from "./utl-session.ts";
 const STEP = 10_000;
 const COMPACTION_BATCH = 1000;
 
-const noLeases = { isAnyAttached: false, attach: () => {}, detach: () => {} };
-
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
-  const records = new FileRecords(store);
-  const index = new KeyIndex(drawHashKey(new NodeRandom()));
-  const mvcc = new Mvcc({ records, leases: noLeases, index, onChanges: () => {} });
-  const restore = new Restore(mvcc, silentLogger);
-  while (!restore.step(STEP));
-  Job.finish(restore.finishing(noLeases, () => true));
+  const { mvcc, unfinished } = loadFile(store, drawHashKey(new NodeRandom()));
   const compaction = new Compaction(mvcc, new StoredHashes(), COMPACTION_BATCH);
-  for (const unfinished of restore.unfinished) {
-    if (unfinished.revision > 0) compaction.resume(unfinished);
+  for (const counted of unfinished) {
+    if (counted.revision > 0) compaction.resume(counted);
   }
   const error = hashError(mvcc, revision);
   if (error !== null) return error;

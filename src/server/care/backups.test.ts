@@ -1,277 +1,368 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
+import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
+import { urlOf } from "../../../test/simulation/sim-network.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
-import { type Fields, silentLogger } from "../../base/log.ts";
-import type { Clock, Disk } from "../../io/io.ts";
+import { silentLogger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { MemberRecord } from "../../state/members.ts";
+import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
+import { RpcError } from "../../wire/status.ts";
 import type { Member } from "../member.ts";
-import { Backups, backupName, readBackupName } from "./backups.ts";
-import { tryRestoreHere } from "./care.ts";
+import { BackupSource } from "./backup-source.ts";
+import { Backups, testRestoreInProcess } from "./backups.ts";
 
-const HOUR_MS = 3600_000;
-const YEAR_MS = 365 * 24 * HOUR_MS;
+const MINUTE_MS = 60_000;
+/** Short, because simulating an idle member for hours takes seconds. */
+const INTERVAL_MS = 10 * MINUTE_MS;
+const YEAR_MS = 365 * 24 * 60 * MINUTE_MS;
+const backup = { directory: "/backups", intervalMs: INTERVAL_MS, keepCount: 3 };
 
-class Bench {
-  readonly cluster: SmallCluster;
-  readonly member: Member;
-  readonly disk: Disk;
-  readonly lines: string[] = [];
-  /** What the trial restore of the next backups returns. */
-  verdict: string | null | undefined;
-  /** True while the directory of backups does not respond; what waits for it. */
-  isHanging = false;
-  readonly waiting: (() => void)[] = [];
-  /** How far the machine's wall clock is ahead. */
-  aheadMs = 0;
+/** A single member with one key, and backups whose dependencies a test can manipulate. */
+class Harness {
+  readonly cluster: SmallCluster = SmallCluster.started(1, 1);
+  readonly member: Member = this.cluster.member(1);
+  readonly disk: SimDisk = this.cluster.world.machine(1n).disk;
+  readonly errorLogs: unknown[] = [];
+  /** Changes the result of test restores. */
+  tamper = (restored: ContentSummary): ContentSummary | Error => restored;
+  /** While set, the backup directory does not respond, and callers queue here. */
+  hanging: (() => void)[] | undefined;
+  clockAheadMs = 0;
 
-  constructor(seed: number) {
-    this.cluster = new SmallCluster(seed, 1);
-    this.member = this.cluster.start(1);
-    assert.ok(this.cluster.awaitReady());
-    this.disk = this.cluster.world.machine(1n).disk;
-    this.write("first");
+  constructor() {
+    this.write();
   }
 
-  write(value: string): void {
-    this.cluster.put(this.member, "key", value);
+  write(keyCount = 1): void {
+    this.cluster.putMany(this.member, keyCount);
     assert.ok(this.cluster.awaitResponses());
   }
 
-  backups(clusterId = 0xcn, keepCount = 3): Backups {
+  start({ clusterId = 0xcn, keepCount = 3 } = {}): Backups {
     const { member, disk } = this;
-    const tell = (message: string, fields: Fields = {}): void => {
-      this.lines.push(`${message} ${fields["error"] ?? ""}`.trim());
-    };
     const clock: Clock = {
       monotonicMs: () => member.clock.monotonicMs(),
-      wallMs: () => member.clock.wallMs() + this.aheadMs,
+      wallMs: () => member.clock.wallMs() + this.clockAheadMs,
       after: (delayMs, task) => member.clock.after(delayMs, task),
       endOfTurn: (task) => member.clock.endOfTurn(task),
     };
-    return new Backups({
-      ...{ clock, disk, backend: member.backend, clusterId, memberId: 0xan },
-      log: { ...silentLogger, info: tell, warn: tell, error: tell },
-      revision: () => member.revision,
-      options: { directory: "/backups", intervalMs: HOUR_MS, keepCount },
-      tryRestore: (path, done) => {
-        done(this.verdict === undefined ? tryRestoreHere(disk, path) : this.verdict);
+    const backups = new Backups({
+      clock,
+      disk,
+      clusterId,
+      memberId: 0xan,
+      log: { ...silentLogger, error: (_, fields) => void this.errorLogs.push(fields?.["error"]) },
+      options: { ...backup, keepCount },
+      source: new BackupSource({
+        clock,
+        memberId: member.id,
+        state: member.state,
+        backend: member.backend,
+        raft: { lead: member.id },
+        confirmRead: (waiter) => member.confirmRead(waiter),
+        agreement: () => member.duties.agreement,
+      }),
+      testRestore: (path, done) => {
+        const restored = testRestoreInProcess(disk, path);
+        done(restored instanceof Error ? restored : this.tamper(restored));
       },
-      whenReachable: (_, done) => {
-        if (this.isHanging) this.waiting.push(done);
-        else done();
-      },
+      whenReachable: (_, done) =>
+        this.hanging === undefined ? done() : void this.hanging.push(done),
     });
+    backups.start();
+    return backups;
   }
 
-  run(backups: Backups): string | null {
-    let result: string | null | undefined;
-    backups.run((failure) => {
-      result = failure;
-    });
-    assert.ok(this.cluster.until(() => result !== undefined));
-    return result!;
+  /** Waits for the attempt after the first `count`, and returns why it failed, or null. */
+  attempt(backups: Backups, count = attemptsOf(backups)): string | null {
+    assert.ok(this.cluster.world.runUntil(() => attemptsOf(backups) > count, 2 * INTERVAL_MS));
+    return backups.lastFailure;
+  }
+
+  runFor(durationMs: number): void {
+    this.cluster.world.runFor(durationMs);
   }
 
   names(): string[] {
-    return this.disk.list("/backups").filter((name) => name !== "quorate-cluster");
+    return this.disk.list("/backups").sort();
   }
 }
 
-test("the first backup is made at once, then one per interval, and old ones are removed", () => {
-  const bench = new Bench(1);
-  const backups = bench.backups();
+function attemptsOf({ results }: Backups): number {
+  return results.with("good").value + results.with("failed").value;
+}
+
+/** Reads back the newest backup of a member that runs with `backup`. */
+function restoreLatest(cluster: SmallCluster, at: number): ContentSummary | Error {
+  const { name } = cluster.member(at).care.backups!.latest!;
+  return testRestoreInProcess(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
+}
+
+test("the first backup is taken at startup, then one per interval, and old ones are deleted", () => {
+  const harness = new Harness();
+  const backups = harness.start();
   assert.ok(Number.isNaN(backups.ageSeconds));
-  backups.start();
-  for (let hour = 0; hour < 5; hour++) {
-    bench.cluster.world.runFor(HOUR_MS / 2);
-    bench.write(`of hour ${hour}`);
-    assert.ok(backups.ageSeconds <= 1801, `${backups.ageSeconds}`);
-    bench.cluster.world.runFor(HOUR_MS / 2);
+  for (let round = 0; round < 5; round++) {
+    harness.runFor(INTERVAL_MS / 2);
+    harness.write();
+    assert.ok(backups.ageSeconds <= 301, `${backups.ageSeconds}`);
+    harness.runFor(INTERVAL_MS / 2);
   }
-  bench.cluster.world.runFor(HOUR_MS / 4);
-  const revisions = bench.names().map((name) => /-r(\d+)\.db$/.exec(name)?.[1]);
-  assert.equal(revisions.length, 3, "the oldest are gone");
-  assert.deepEqual(revisions, [...revisions].sort());
+  harness.runFor(MINUTE_MS);
   assert.equal(backups.results.with("good").value, 6);
-  for (const name of bench.names()) {
-    assert.match(name, /^c-a-\d{8}T\d{6}Z-r\d+\.db$/);
-    assert.equal(tryRestoreHere(bench.disk, `/backups/${name}`), null);
+  assert.deepEqual(
+    harness.names().map((name) => name.replace(/^c-a-\d{8}T\d{6}Z-/, "")),
+    ["r5-k1.db", "r6-k1.db", "r7-k1.db"],
+  );
+  const restored = testRestoreInProcess(harness.disk, `/backups/${backups.latest!.name}`);
+  assert.deepEqual(restored, summarize(harness.member.mvcc));
+});
+
+for (const isLearner of [false, true]) {
+  test(`a new ${isLearner ? "learner" : "voter"} takes no backup until it has caught up`, () => {
+    const cluster = SmallCluster.started(1, 3, { snapshotCount: 10, snapshotCatchupEntries: 5 });
+    const leader = cluster.leader!;
+    cluster.putMany(leader, 20);
+    // The leader accepts a new member only after its peers have been connected for five seconds.
+    cluster.world.runFor(6000);
+    let members: readonly MemberRecord[] | undefined;
+    leader.duties.membership.add([urlOf(4n)], isLearner, (result) => {
+      members = result instanceof RpcError ? assert.fail(result.message) : result;
+    });
+    assert.ok(cluster.until(() => members !== undefined));
+    const memberId = members!.find(({ peerUrls }) => peerUrls[0] === urlOf(4n))!.id;
+    const joined = { memberId, clusterId: leader.clusterId, members: members! };
+    const backups = cluster.start(4, { joined, backup }).care.backups!;
+    assert.ok(cluster.until(() => attemptsOf(backups) > 0));
+    assert.equal(backups.latest?.keyCount, 20, backups.lastFailure ?? "");
+    assert.deepEqual(restoreLatest(cluster, 4), summarize(leader.mvcc));
+  });
+}
+
+test("a member without a quorum reports that, and takes the backup when the quorum returns", () => {
+  const cluster = new SmallCluster(1, 3);
+  const backups = cluster.start(1, { backup }).care.backups!;
+  cluster.world.runFor(6 * MINUTE_MS);
+  assert.match(backups.lastFailure ?? "", /has not caught up with a leader within 5/);
+  assert.equal(backups.latest, undefined);
+  cluster.start(2);
+  assert.ok(cluster.until(() => backups.latest !== undefined));
+  assert.equal(backups.lastFailure, null);
+});
+
+test("a member that has diverged from its peers takes no backup, and they do", () => {
+  // Without the periodic check, no alarm is raised: the backup must notice by itself.
+  const options = { backup: { ...backup, intervalMs: 5000 }, agreementCheckMs: 0 };
+  const cluster = SmallCluster.started(1, 3, options);
+  cluster.putMany(cluster.leader!, 5);
+  cluster.world.runFor(7000);
+  const [diverged, healthy] = [1, 2].map((at) => cluster.member(at).care.backups!);
+  const { latest } = diverged!;
+  cluster.member(1).mvcc.fingerprint.deleted(0);
+  cluster.world.runFor(20_000);
+  assert.match(diverged!.lastFailure ?? "", /does not match a majority of its peers/);
+  assert.equal(diverged!.latest, latest);
+  assert.equal(healthy!.lastFailure, null);
+});
+
+test("backups under constant write load match the member exactly", () => {
+  const options = { backup: { ...backup, intervalMs: 20 }, backendBatchIntervalMs: 5 };
+  const cluster = SmallCluster.started(1, 3, options);
+  let count = 0;
+  const write = (): void => cluster.put(cluster.leader!, `key${count++ % 50}`, `${count}`, write);
+  for (let writer = 0; writer < 4; writer++) write();
+  const all = cluster.running.map(({ care }) => care.backups!);
+  assert.ok(cluster.until(() => all.every((backups) => attemptsOf(backups) >= 15)));
+  for (const { results, latest } of all) {
+    assert.equal(results.with("failed").value, 0);
+    assert.equal(latest!.keyCount, 50);
   }
 });
 
-test("after a restart the next backup is made when it is due", () => {
-  const bench = new Bench(2);
-  assert.equal(bench.run(bench.backups()), null);
-  bench.cluster.world.runFor(HOUR_MS / 4);
-  const again = bench.backups();
-  again.start();
-  assert.ok(again.ageSeconds >= 900 && again.ageSeconds < 905, `${again.ageSeconds}`);
-  bench.cluster.world.runFor(HOUR_MS / 2);
-  assert.equal(bench.names().length, 1);
-  bench.cluster.world.runFor(HOUR_MS / 2);
-  assert.equal(bench.names().length, 2);
+test("a new cluster is backed up again whenever its key count doubles, but only at first", () => {
+  const cluster = SmallCluster.started(1, 1, { backup: { ...backup, keepCount: 7 } });
+  const member = cluster.member(1);
+  const keysInBackupAfter = (keyCount: number): number => {
+    cluster.putMany(member, keyCount);
+    cluster.world.runFor(15_000);
+    return member.care.backups!.latest!.keyCount;
+  };
+  assert.deepEqual([0, 20, 39, 40].map(keysInBackupAfter), [0, 20, 20, 40]);
+  cluster.world.runFor(INTERVAL_MS);
+  assert.equal(keysInBackupAfter(200), 40);
 });
 
-test("after the clock was ahead, new backups are kept and the wrongly dated ones go first", () => {
-  const bench = new Bench(8);
-  bench.aheadMs = YEAR_MS;
-  const backups = bench.backups(0xcn, 2);
-  backups.start();
-  bench.cluster.world.runFor(1.5 * HOUR_MS);
-  const ahead = bench.names();
+test("a member that was restored with a bumped revision takes good backups", () => {
+  const cluster = new SmallCluster(1, 1, { backup });
+  const machine = cluster.world.machine(1n);
+  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
+  const backups = cluster.start(1).care.backups!;
+  assert.ok(cluster.until(() => attemptsOf(backups) > 0));
+  assert.match(backups.latest?.name ?? backups.lastFailure!, /-r1000000021-k9\.db$/);
+});
+
+test("after a restart, the last backup is known and the next is taken when it is due", () => {
+  const harness = new Harness();
+  const first = harness.start();
+  assert.equal(harness.attempt(first), null);
+  first.stop();
+  harness.runFor(INTERVAL_MS / 4);
+  const second = harness.start();
+  assert.ok(second.ageSeconds >= 150 && second.ageSeconds < 155, `${second.ageSeconds}`);
+  assert.deepEqual([second.latest?.revision, second.latest?.keyCount], [2, 1]);
+  harness.runFor(INTERVAL_MS / 2);
+  assert.equal(harness.names().length, 1);
+  harness.runFor(INTERVAL_MS / 2);
+  assert.equal(harness.names().length, 2);
+});
+
+test("after the clock was ahead, the wrongly dated backups are deleted first", () => {
+  const harness = new Harness();
+  harness.clockAheadMs = YEAR_MS;
+  const backups = harness.start({ keepCount: 2 });
+  harness.runFor(1.5 * INTERVAL_MS);
+  const ahead = harness.names();
   assert.equal(ahead.length, 2);
-  bench.aheadMs = 0;
-  const newest = (): string => {
-    bench.write("new");
-    bench.cluster.world.runFor(HOUR_MS);
-    const added = bench.names().filter((name) => name.endsWith(`-r${bench.member.revision}.db`));
-    assert.equal(added.length, 1, `the new backup is there: ${bench.names()}`);
-    assert.ok(backups.ageSeconds > 1000 && backups.ageSeconds < 3600, `${backups.ageSeconds}`);
-    return added[0]!;
+  harness.clockAheadMs = 0;
+  const next = (): string => {
+    harness.write();
+    harness.runFor(INTERVAL_MS);
+    assert.ok(backups.ageSeconds > 200 && backups.ageSeconds < 600, `${backups.ageSeconds}`);
+    return backups.latest!.name;
   };
-  const first = newest();
-  assert.deepEqual(bench.names().sort(), [first, ahead[1]].sort());
-  const second = newest();
-  assert.deepEqual(bench.names().sort(), [first, second].sort());
+  const first = next();
+  assert.deepEqual(harness.names(), [first, ahead[1]]);
+  const second = next();
+  assert.deepEqual(harness.names(), [first, second]);
 });
 
-test("after the clock was ahead and a restart, the next backup does not wait for that time", () => {
-  const bench = new Bench(9);
-  bench.aheadMs = YEAR_MS;
-  assert.equal(bench.run(bench.backups()), null);
-  bench.aheadMs = 0;
-  const again = bench.backups();
-  again.start();
-  assert.ok(Number.isNaN(again.ageSeconds), "nobody knows how old that backup is");
-  bench.cluster.world.runFor(HOUR_MS / 2);
-  assert.equal(bench.names().length, 2);
-  assert.ok(again.ageSeconds > 1000 && again.ageSeconds < 3600, `${again.ageSeconds}`);
+test("after a restart, a backup that is dated in the future does not delay the next one", () => {
+  const harness = new Harness();
+  harness.clockAheadMs = YEAR_MS;
+  const first = harness.start();
+  assert.equal(harness.attempt(first), null);
+  first.stop();
+  harness.clockAheadMs = 0;
+  const second = harness.start();
+  assert.ok(Number.isNaN(second.ageSeconds));
+  harness.runFor(MINUTE_MS);
+  assert.equal(harness.names().length, 2);
 });
 
-test("the directory of another cluster is not touched", () => {
-  const bench = new Bench(3);
-  assert.equal(bench.run(bench.backups()), null);
-  const before = bench.names();
-  const failure = bench.run(bench.backups(0xdn));
-  assert.match(failure ?? "", /is that of cluster c, this is another/);
-  assert.deepEqual(bench.names(), before);
+test("a cluster with a new ID, as after a restore, keeps the backups of the old one", () => {
+  const harness = new Harness();
+  const old = harness.start();
+  assert.equal(harness.attempt(old), null);
+  old.stop();
+  const restored = harness.start({ clusterId: 0xdn, keepCount: 1 });
+  assert.deepEqual([harness.attempt(restored), harness.attempt(restored)], [null, null]);
+  assert.deepEqual(harness.names(), [old.latest!.name, restored.latest!.name]);
 });
 
-test("a backup that cannot be restored is removed, and the good ones are kept", () => {
-  const bench = new Bench(4);
-  const backups = bench.backups();
-  assert.equal(bench.run(backups), null);
-  const before = bench.names();
-  bench.verdict = "page 7 is damaged";
-  assert.equal(bench.run(backups), "the trial restore failed: page 7 is damaged");
-  assert.deepEqual(bench.names(), before);
-  assert.equal(backups.results.with("failed").value, 1);
-  assert.ok(bench.lines.includes("backup failed the trial restore failed: page 7 is damaged"));
-});
-
-test("a full disk: the failure is reported, the partial file removed, and a retry works", () => {
-  const bench = new Bench(5);
-  const backups = bench.backups();
-  const open = bench.disk.open.bind(bench.disk);
-  bench.disk.open = (path, options) => {
-    const file = open(path, options);
-    if (path.endsWith(".part")) {
-      file.write = (_bytes, _position, done) => done(new Error("ENOSPC: no space left on device"));
-    }
-    return file;
-  };
-  assert.match(bench.run(backups) ?? "", /no space left/);
-  assert.deepEqual(bench.names(), []);
-  assert.ok(Number.isNaN(backups.ageSeconds));
-  bench.disk.open = open;
-  assert.equal(bench.run(backups), null);
-  assert.equal(bench.names().length, 1);
-});
-
-test("no backup is begun without room for it and its trial restore", () => {
-  const bench = new Bench(7);
-  const backups = bench.backups();
-  bench.cluster.world.machine(1n).disk.roomBytes = 64 << 20;
-  assert.match(bench.run(backups) ?? "", /no room for a backup and its trial restore: it takes /);
-  assert.deepEqual(bench.names(), []);
-  bench.cluster.world.machine(1n).disk.roomBytes = 65 << 20;
-  assert.equal(bench.run(backups), null);
-});
-
-test("the partial file of a crash is removed before the next backup", () => {
-  const bench = new Bench(6);
-  bench.disk.makeDirectory("/backups");
-  bench.disk.open("/backups/c-a-20200101T000000Z-r9.db.part", { mode: "create" }).close();
-  assert.equal(bench.run(bench.backups()), null);
-  assert.equal(bench.names().length, 1);
-});
-
-test("a backup's name contains its member and its time", () => {
-  const unixMs = Date.UTC(2026, 10, 28, 3, 15, 7);
-  const name = backupName("cdf8-8e9e-", unixMs, 4711);
-  assert.equal(name, "cdf8-8e9e-20261128T031507Z-r4711.db");
-  assert.deepEqual(readBackupName(name, "cdf8-8e9e-"), { name, unixMs, revision: 4711 });
-  for (const other of ["cdf8-8e9e-other.db", `${name}.part`, name.replace("2026", "20x6")]) {
-    assert.equal(readBackupName(other, "cdf8-8e9e-"), undefined, other);
+test("a backup that fails verification is reported and deleted, and the good ones are kept", () => {
+  const harness = new Harness();
+  const backups = harness.start({ keepCount: 1 });
+  assert.equal(harness.attempt(backups), null);
+  const good = harness.names();
+  harness.tamper = () => new Error("page 7 is corrupted");
+  assert.equal(harness.attempt(backups), "the test restore failed: page 7 is corrupted");
+  assert.deepEqual(harness.errorLogs, ["the test restore failed: page 7 is corrupted"]);
+  for (const field of ["revision", "keyCount", "checksum"] as const) {
+    harness.tamper = (restored) => ({ ...restored, [field]: restored[field] + 1 });
+    assert.match(
+      harness.attempt(backups) ?? "",
+      /^the backup has .*, but the member had revision 2, 1 keys/,
+    );
   }
+  assert.deepEqual(harness.names(), good);
+  assert.equal(backups.results.with("failed").value, 4);
 });
 
-test("while the directory does not respond, nothing touches it", () => {
-  const bench = new Bench(9);
-  bench.isHanging = true;
-  const backups = bench.backups();
-  backups.start();
-  bench.cluster.world.runFor(2 * HOUR_MS);
-  assert.ok(!bench.disk.exists("/backups"));
-  bench.isHanging = false;
-  for (const done of bench.waiting.splice(0)) done();
-  bench.cluster.world.runFor(HOUR_MS / 2);
-  assert.equal(bench.names().length, 1);
+for (const operation of ["write", "close"] as const) {
+  test(`a failed ${operation} is reported, the partial file is deleted, and a retry works`, () => {
+    const harness = new Harness();
+    const open = harness.disk.open.bind(harness.disk);
+    const full = new Error("no space left on device");
+    harness.disk.open = (path, options) => {
+      const file = open(path, options);
+      if (!path.endsWith(".part")) return file;
+      const close = file.close.bind(file);
+      if (operation === "write") file.write = (_bytes, _position, done) => done(full);
+      else {
+        file.close = () => {
+          close();
+          throw full;
+        };
+      }
+      return file;
+    };
+    const backups = harness.start();
+    assert.equal(harness.attempt(backups), full.message);
+    assert.deepEqual(harness.names(), []);
+    assert.ok(Number.isNaN(backups.ageSeconds));
+    harness.disk.open = open;
+    harness.runFor(MINUTE_MS);
+    assert.deepEqual([backups.lastFailure, harness.names().length], [null, 1]);
+  });
+}
+
+test("no backup starts without space for it and its test restore", () => {
+  const harness = new Harness();
+  harness.disk.roomBytes = 64 << 20;
+  const backups = harness.start();
+  assert.match(harness.attempt(backups, 0) ?? "", /for a backup and its test restore/);
+  assert.deepEqual(harness.names(), []);
+  harness.disk.roomBytes = 65 << 20;
+  assert.equal(harness.attempt(backups), null);
 });
 
-test("a member without access to the directory goes on, and makes its backup when it has it", () => {
-  const bench = new Bench(10);
-  const backups = bench.backups();
-  const { disk } = bench;
+test("partial files from a crash are deleted, but not files that the operator has added", () => {
+  const harness = new Harness();
+  harness.disk.makeDirectory("/backups");
+  const name = "c-a-20200101T000000Z-r9-k1.db";
+  for (const suffix of [".part", ".part.restore", ".gz"]) {
+    harness.disk.open(`/backups/${name}${suffix}`, { mode: "create" }).close();
+  }
+  const backups = harness.start();
+  assert.equal(harness.attempt(backups), null);
+  assert.deepEqual(harness.names(), [`${name}.gz`, backups.latest!.name]);
+});
+
+test("a directory that hangs is reported and not touched, and the backup resumes with it", () => {
+  const harness = new Harness();
+  const queue: (() => void)[] = [];
+  harness.hanging = queue;
+  const backups = harness.start();
+  assert.match(harness.attempt(backups) ?? "", /^\/backups has not responded within/);
+  assert.ok(!harness.disk.exists("/backups"));
+  harness.hanging = undefined;
+  for (const done of queue) done();
+  assert.equal(harness.attempt(backups), null);
+});
+
+test("an inaccessible directory fails the backup, not the member", () => {
+  const harness = new Harness();
+  const { disk } = harness;
   const list = disk.list.bind(disk);
-  const refuse = (): never => {
+  disk.makeDirectory("/backups");
+  disk.list = () => {
     throw new Error("open /backups: permission denied");
   };
-  disk.makeDirectory("/backups");
-  disk.list = refuse;
-  backups.start();
-  bench.cluster.world.runFor(HOUR_MS / 4);
-  assert.ok(bench.lines.includes("backup failed open /backups: permission denied"));
+  const backups = harness.start();
+  assert.equal(harness.attempt(backups, 0), "open /backups: permission denied");
   disk.list = list;
-  bench.cluster.world.runFor(HOUR_MS / 4);
-  assert.equal(bench.names().length, 1);
+  assert.equal(harness.attempt(backups), null);
 });
 
-test("a file that cannot be closed is no backup, and the member goes on", () => {
-  const bench = new Bench(11);
-  const open = bench.disk.open.bind(bench.disk);
-  bench.disk.open = (path, options) => {
-    const file = open(path, options);
-    if (!path.endsWith(".part")) return file;
-    const close = file.close.bind(file);
-    file.close = () => {
-      close();
-      throw new Error("EDQUOT: disk quota exceeded");
-    };
-    return file;
-  };
-  assert.match(bench.run(bench.backups()) ?? "", /quota exceeded/);
-  assert.deepEqual(bench.names(), []);
-});
-
-test("an unreadable page fails the backup, and the member goes on", () => {
-  const bench = new Bench(1);
-  const { world } = bench.cluster;
-  const backups = bench.backups();
-  world.runFor(10_000);
-  // The first read is that of the directory's mark.
-  world.machine(1n).disk.failAt("read", 2, "EIO");
-  assert.match(bench.run(backups) ?? "", /EIO.*snap\/db/);
-  assert.deepEqual(bench.names(), []);
-  bench.write("second");
-  assert.equal(bench.run(backups), null);
+test("an unreadable page fails the backup, not the member", () => {
+  const harness = new Harness();
+  harness.runFor(10_000);
+  harness.disk.failAt("read", 1, "EIO");
+  const backups = harness.start();
+  assert.match(harness.attempt(backups, 0) ?? "", /EIO.*snap\/db/);
+  assert.deepEqual(harness.names(), []);
+  harness.write();
+  assert.equal(harness.attempt(backups), null);
 });

@@ -1,336 +1,407 @@
-// Automatic backups of a member: a copy of the database followed by its SHA-256, in the format of
-// `etcdctl snapshot save`. A backup gets its final name only after a trial restore, so every file
-// with such a name can be restored.
+// Automatic backups, in the format of `etcdctl snapshot save`: the database and its SHA-256.
 //
-//   due ─► directory is ours? ─► image ─► …db.part ─► synced ─► trial restore ─► …db ─► purge
-//               │                            │                      │
-//               └──────── failed: the part is removed, the failure logged and counted, then a retry
+// A well-formed file is not necessarily a good backup. A member that has just joined has a valid
+// but empty database, and a diverged member has a valid but wrong one. So an attempt has these
+// steps, and the file gets its final name (backup-files.ts) only if all of them succeed:
 //
-//   <cluster>-<member>-<UTC>-r<revision>.db          members of one cluster may share a directory
-//   quorate-cluster                                  names the cluster that owns the directory
+//   1. Wait until the member has caught up with the cluster.
+//   2. Pin a snapshot, and record the member's revision, key count and checksum at that entry.
+//   3. Compare the member's checksum with its peers'.
+//   4. Write and sync a temporary file.
+//   5. Restore the file as a test, and compare what it contains with the values from step 2.
+//
+// Old backups are deleted only after a success. A step that hangs, for example on NFS, cannot be
+// canceled. It is reported as a failure after a timeout, and the attempt continues if it recovers.
 
 import { createHash } from "node:crypto";
+import { spanText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
+import { type Clock, type Disk, type File, removeQuietly, type Timer } from "../../io/io.ts";
 import {
-  type Clock,
-  type Disk,
-  type File,
-  readSmall,
-  removeQuietly,
-  type Timer,
-  writeSmall,
-} from "../../io/io.ts";
-import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
-import type { Backend } from "../../storage/backend.ts";
+  type ContentSummary,
+  loadFile,
+  summarize,
+  summaryText,
+} from "../../state/mvcc/content-summary.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
 import type { BackupOptions } from "../options.ts";
+import {
+  type BackupFile,
+  backupName,
+  expiredBackups,
+  oldestFirst,
+  parseBackupName,
+} from "./backup-files.ts";
+import type { BackupSource } from "./backup-source.ts";
 
-export type TryRestore = (path: string, done: (failure: string | null) => void) => void;
+/** Restores the backup at `path` to `<path>.restore`, checks the result, and removes it again. */
+export type TestRestore = (path: string, done: (result: ContentSummary | Error) => void) => void;
 
 /**
- * Calls `done` when the file system of a path responds. One behind a network may hang, and any
- * other call would then block the member as well.
+ * Calls `done` when the file system of a path responds. A network file system may hang, and a
+ * synchronous call would then block the member.
  */
 export type WhenReachable = (path: string, done: () => void) => void;
 
-interface BackupParts {
+interface BackupsDeps {
   readonly clock: Clock;
   readonly disk: Disk;
   readonly log: Logger;
-  readonly backend: Backend;
   readonly clusterId: bigint;
   readonly memberId: bigint;
-  readonly revision: () => number;
   readonly options: BackupOptions;
-  /** Restores the file to a temporary place and checks the result. */
-  readonly tryRestore: TryRestore;
+  readonly source: BackupSource;
+  readonly testRestore: TestRestore;
   readonly whenReachable: WhenReachable;
 }
 
-const MARKER = "quorate-cluster";
-const PIECE_BYTES = 1 << 20;
-/** Delay before retrying a failed backup; shorter if the backup interval is shorter. */
-const RETRY_MS = 10 * 60_000;
+const CHUNK_BYTES = 1 << 20;
+/** How often to check whether an early backup is due. */
+const POLL_MS = 10_000;
+/** Exponential backoff after a failure. It never exceeds the backup interval. */
+const MIN_RETRY_MS = 30_000;
+const MAX_RETRY_MS = 10 * 60_000;
+/** Timeouts after which a step is reported as a failure. */
+const DIRECTORY_TIMEOUT_MS = 60_000;
+const CATCH_UP_TIMEOUT_MS = 5 * 60_000;
+const COPY_TIMEOUT_MS = 60 * 60_000;
 
 export class Backups {
+  /** Attempts by result: "good" or "failed". */
   readonly results: Family<Counter> = new Family(["result"], () => new Counter());
-  lastGoodBytes = 0;
-  /** Why the last attempt failed; null if it did not. */
+  /** The newest verified backup, which may be from before a restart. */
+  latest: BackupFile | undefined;
+  /** Its size; NaN if it is from before a restart. */
+  latestBytes: number = Number.NaN;
+  /** Why the most recent attempt failed or is stuck; null after a success. */
   lastFailure: string | null = null;
-  readonly #parts: BackupParts;
+  readonly #deps: BackupsDeps;
   readonly #prefix: string;
-  /**
-   * When the newest good backup was made, on the monotonic clock, because the wall clock may be
-   * corrected; undefined if that is unknown.
-   */
-  #lastGoodMs: number | undefined;
+  /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
+  #latestMs = Number.NaN;
+  #dueMs = 0;
+  #retryMs = MIN_RETRY_MS;
+  /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
+  #early = { untilMs: 0, keyCount: 0 };
+  /** The next poll, or the timeout of the current step while an attempt is running. */
   #timer: Timer | undefined;
-  #isRunning = false;
   #isStopped = false;
 
-  constructor(parts: BackupParts) {
-    this.#parts = parts;
-    // Prometheus sees the first failure as an increase only if it has seen the zero before.
+  constructor(deps: BackupsDeps) {
+    this.#deps = deps;
+    // Prometheus sees the first failure as an increase only if it has scraped the zero before.
     for (const result of ["good", "failed"]) this.results.with(result);
-    this.#prefix = `${parts.clusterId.toString(16)}-${parts.memberId.toString(16)}-`;
+    this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
   }
 
-  /** Starts the schedule. The first backup is made at once, unless a recent one exists. */
+  /** Age of `latest`; NaN if there is none. */
+  get ageSeconds(): number {
+    return (this.#deps.clock.monotonicMs() - this.#latestMs) / 1000;
+  }
+
+  /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
   start(): void {
-    const { options, whenReachable } = this.#parts;
-    whenReachable(options.directory, () => this.#resume());
-  }
-
-  #resume(): void {
-    const { clock, options } = this.#parts;
-    const wallMs = clock.wallMs();
-    const madeMs = this.#own(wallMs).at(-1)?.unixMs ?? Number.POSITIVE_INFINITY;
-    const ageMs = madeMs > wallMs ? Number.POSITIVE_INFINITY : wallMs - madeMs;
-    if (Number.isFinite(ageMs)) this.#lastGoodMs = clock.monotonicMs() - ageMs;
-    this.#schedule(Math.max(0, options.intervalMs - ageMs));
+    const { clock, options } = this.#deps;
+    this.#awaitDirectory(() => {
+      const wallMs = clock.wallMs();
+      const files = this.#list(wallMs);
+      const newest = files.at(-1);
+      if (newest !== undefined && newest.unixMs <= wallMs) {
+        this.latest = newest;
+        this.#latestMs = clock.monotonicMs() - (wallMs - newest.unixMs);
+        this.#dueMs = this.#latestMs + options.intervalMs;
+        this.#planEarlyBackup(files);
+        this.lastFailure = null;
+      }
+      this.#poll();
+    });
   }
 
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();
+    this.#deps.source.stop();
   }
 
-  /** Age of the newest good backup in seconds; NaN if there is none or its age is unknown. */
-  get ageSeconds(): number {
-    if (this.#lastGoodMs === undefined) return Number.NaN;
-    return (this.#parts.clock.monotonicMs() - this.#lastGoodMs) / 1000;
+  #poll(): void {
+    const { clock, source } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const isEarlyDue =
+      this.lastFailure === null &&
+      nowMs < this.#early.untilMs &&
+      source.keyCount >= this.#early.keyCount;
+    if (nowMs >= this.#dueMs || isEarlyDue) this.#begin();
+    else this.#schedule();
   }
 
-  /** Makes a backup now. Calls `done` with the reason if it fails, else with null. */
-  run(done: (failure: string | null) => void): void {
-    if (this.#isRunning) {
-      done("another backup is under way");
-      return;
-    }
-    this.#isRunning = true;
-    const beganMs = this.#parts.clock.monotonicMs();
-    const revision = this.#parts.revision();
-    const unixMs = this.#parts.clock.wallMs();
-    const name = backupName(this.#prefix, unixMs, revision);
-    this.#make(name, (failure, sizeBytes) => {
-      this.#isRunning = false;
-      const tookMs = this.#parts.clock.monotonicMs() - beganMs;
-      this.#end(name, failure, { unixMs, beganMs, sizeBytes, tookMs });
-      done(failure);
-    });
-  }
-
-  #schedule(delayMs: number): void {
-    if (this.#isStopped) return;
-    const { clock, options } = this.#parts;
-    this.#timer = clock.after(delayMs, () => {
-      this.run((failure) => {
-        const { intervalMs } = options;
-        this.#schedule(failure === null ? intervalMs : Math.min(RETRY_MS, intervalMs));
-      });
-    });
-  }
-
-  #end(
-    name: string,
-    failure: string | null,
-    about: { unixMs: number; beganMs: number; sizeBytes: number; tookMs: number },
-  ): void {
-    const { log, options } = this.#parts;
-    const path = `${options.directory}/${name}`;
-    const took = `${Math.round(about.tookMs)}ms`;
-    this.results.with(failure === null ? "good" : "failed").add();
-    this.lastFailure = failure;
-    if (failure !== null) {
-      log.error("backup failed", { path, error: failure, took });
-      return;
-    }
-    this.#lastGoodMs = about.beganMs;
-    this.lastGoodBytes = about.sizeBytes;
-    log.info("saved a backup, and restored it as a test", {
-      path,
-      size: humanSize(about.sizeBytes),
-      took,
-    });
-    this.#removeOld(about.unixMs);
-  }
-
-  #make(name: string, done: (failure: string | null, sizeBytes: number) => void): void {
-    const { disk, backend, options, tryRestore, whenReachable } = this.#parts;
-    const path = `${options.directory}/${name}`;
-    const part = `${path}.part`;
-    const fail = (reason: string): void => {
-      removeQuietly(disk, part);
-      done(reason, 0);
-    };
-    const publish = (bad: string | null, sizeBytes: number): void => {
-      const reason = bad ?? attempt(() => this.#publish(part, path));
-      if (reason === null) done(null, sizeBytes);
-      else fail(bad === null ? reason : `the trial restore failed: ${bad}`);
-    };
-    const write = (image: BackendSnapshot): void => {
-      writeImage(disk, image, part, (failure, sizeBytes) => {
-        if (failure !== null) fail(failure);
-        else
-          tryRestore(part, (bad) =>
-            whenReachable(options.directory, () => publish(bad, sizeBytes)),
-          );
-      });
-    };
-    whenReachable(options.directory, () => {
-      const problem = attempt(() => this.#prepare());
-      if (problem === null) backend.snapshot(write);
-      else fail(problem);
-    });
-  }
-
-  #publish(part: string, path: string): void {
-    const { disk, options } = this.#parts;
-    disk.rename(part, path);
-    disk.syncDirectory(options.directory);
+  #schedule(): void {
+    const leftMs = this.#dueMs - this.#deps.clock.monotonicMs();
+    this.#setTimer(Math.max(1, Math.min(POLL_MS, Math.ceil(leftMs))), () => this.#poll());
   }
 
   /**
-   * Prepares the directory for a backup. @throws Error if the directory belongs to another cluster,
-   * is not writable or lacks space
+   * The first backup of a new cluster is empty or nearly so, and a day is too long to wait for the
+   * next. So another one is taken whenever the key count has doubled, until a backup with keys is
+   * one interval old. Doubling bounds the extra work, and the deadline keeps a runaway client from
+   * rotating the older backups of an established cluster away.
    */
-  #prepare(): void {
-    const { disk, options, clusterId, backend } = this.#parts;
+  #planEarlyBackup(files: readonly BackupFile[]): void {
+    const { clock, options } = this.#deps;
+    const oldest = files.find(({ keyCount }) => keyCount > 0);
+    const ageMs = oldest === undefined ? 0 : Math.abs(clock.wallMs() - oldest.unixMs);
+    this.#early = {
+      untilMs: clock.monotonicMs() - ageMs + options.intervalMs,
+      keyCount: files.reduce((max, { keyCount }) => Math.max(max, 2 * keyCount), 1),
+    };
+  }
+
+  #begin(): void {
+    const { source } = this.#deps;
+    this.#reportIfStuck(CATCH_UP_TIMEOUT_MS, "this member has not caught up with a leader");
+    source.awaitCaughtUp(() => {
+      this.#awaitDirectory(() => {
+        const error = attempt(() => this.#prepareDirectory());
+        if (error !== null) {
+          this.#fail(error);
+          return;
+        }
+        this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
+        source.snapshot((snapshot, expected) => this.#save(snapshot, expected));
+      });
+    });
+  }
+
+  /** @throws Error if the directory is not accessible or lacks space */
+  #prepareDirectory(): void {
+    const { disk, options, source } = this.#deps;
     const { directory } = options;
     if (!disk.exists(directory)) disk.makeDirectory(directory);
-    const marker = `${directory}/${MARKER}`;
-    const own = `${clusterId.toString(16)}\n`;
-    if (!disk.exists(marker)) {
-      writeSmall(disk, marker, own);
-      disk.syncDirectory(directory);
-    }
-    const found = readSmall(disk, marker);
-    if (found !== own) {
-      throw new Error(
-        `the backup directory ${directory} is that of cluster ${found.trim() || "(unreadable)"}, ` +
-          "this is another: give each cluster its own --backup-dir",
-      );
-    }
-    // Remove partial files that a crash has left.
+    // Left by a crash. Other files with our prefix, such as `….db.gz`, belong to the operator.
     for (const name of disk.list(directory)) {
-      if (name.startsWith(this.#prefix) && !name.endsWith(".db")) {
+      if (name.startsWith(this.#prefix) && /\.db\.part(\.restore)?$/.test(name)) {
         disk.remove(`${directory}/${name}`);
       }
     }
-    const what = "a backup and its trial restore";
-    checkDiskRoom(disk, directory, what, 2 * backend.sizeBytes, KEPT_FOR_LOG_BYTES);
+    const what = "a backup and its test restore";
+    checkDiskRoom(disk, directory, what, 2 * source.sizeBytes, KEPT_FOR_LOG_BYTES);
   }
 
-  /**
-   * Returns this member's backups, oldest first. `wallMs` is the time now or that of the newest
-   * backup. A backup with a later date was made while the clock was ahead, so it is in fact older
-   * than the others. Without access to the directory there are none: the next backup tells why it
-   * fails, and the member goes on.
-   */
-  #own(wallMs: number): BackupFile[] {
-    const { disk, options } = this.#parts;
-    let names: readonly string[] = [];
-    attempt(() => {
-      names = disk.list(options.directory);
-    });
-    const rankOf = ({ unixMs }: BackupFile): number => (unixMs > wallMs ? 0 : 1);
-    return names
-      .map((name) => readBackupName(name, this.#prefix))
-      .filter((file) => file !== undefined)
-      .sort((a, b) => rankOf(a) - rankOf(b) || a.unixMs - b.unixMs || a.revision - b.revision);
-  }
-
-  /** Removes old backups after one was made at `wallMs`, but never that one. */
-  #removeOld(wallMs: number): void {
-    const { disk, log, options } = this.#parts;
-    for (const { name } of this.#own(wallMs).slice(0, -options.keepCount)) {
-      const path = `${options.directory}/${name}`;
-      const failure = attempt(() => disk.remove(path));
-      if (failure !== null) log.warn("cannot remove an old backup", { path, error: failure });
-    }
-  }
-}
-
-/** Writes the image and its hash and syncs them. The caller renames or removes the file. */
-function writeImage(
-  disk: Disk,
-  image: BackendSnapshot,
-  path: string,
-  done: (failure: string | null, sizeBytes: number) => void,
-): void {
-  let file: File | undefined;
-  const end = (failure: string | null, sizeBytes = 0): void => {
-    image.close();
-    // A file system behind a network may report only now that it is full.
-    const unclosed = attempt(() => file?.close());
-    done(failure ?? unclosed, sizeBytes);
-  };
-  const problem = attempt(() => {
-    file = disk.open(path, { mode: "create" });
-  });
-  if (problem !== null || file === undefined) {
-    end(problem);
-    return;
-  }
-  const target = file;
-  const hash = createHash("sha256");
-  const next = (at: number): void => {
-    const isImage = at < image.sizeBytes;
-    const piece = isImage
-      ? new Uint8Array(Math.min(PIECE_BYTES, image.sizeBytes - at))
-      : Uint8Array.from(hash.digest());
-    if (isImage) {
-      const unreadable = attempt(() => image.read(at, piece));
-      if (unreadable !== null) {
-        end(unreadable);
+  #save(snapshot: BackendSnapshot, expected: ContentSummary): void {
+    const { clock, disk, log, options, source, testRestore } = this.#deps;
+    const startedMs = clock.monotonicMs();
+    const about = {
+      unixMs: clock.wallMs(),
+      revision: expected.revision,
+      keyCount: expected.keyCount,
+    };
+    const file = { ...about, name: backupName(this.#prefix, about) };
+    const path = `${options.directory}/${file.name}`;
+    const part = `${path}.part`;
+    const discard = (error: Error): void => {
+      removeQuietly(disk, part);
+      this.#fail(error);
+    };
+    const publish = (restored: ContentSummary | Error, sizeBytes: number, peers: number): void => {
+      const error =
+        checkRestored(restored, expected) ??
+        attempt(() => {
+          disk.rename(part, path);
+          disk.syncDirectory(options.directory);
+        });
+      if (error !== null) {
+        discard(error);
         return;
       }
-      hash.update(piece);
-    }
-    target.write(piece, at, (error) => {
-      if (error !== null) end(error.message);
-      else if (isImage) fetch(at + piece.length);
-      else target.sync((failed) => end(failed?.message ?? null, at + piece.length));
+      log.info("saved and verified a backup", {
+        path,
+        revision: file.revision,
+        keys: file.keyCount,
+        size: humanSize(sizeBytes),
+        "compared-peers": peers,
+        took: `${Math.round(clock.monotonicMs() - startedMs)}ms`,
+      });
+      this.#succeed(file, sizeBytes, startedMs);
+    };
+    source.compareWithCluster((peers) => {
+      if (peers instanceof Error) {
+        snapshot.close();
+        this.#fail(peers);
+        return;
+      }
+      writeSnapshot(disk, snapshot, part, (written) => {
+        if (written instanceof Error) discard(written);
+        else if (!this.#isStopped) {
+          testRestore(part, (restored) => {
+            this.#awaitDirectory(() => publish(restored, written, peers));
+          });
+        }
+      });
     });
-  };
-  const fetch = (at: number): void => image.prefetch(at, PIECE_BYTES, () => next(at));
-  fetch(0);
+  }
+
+  #succeed(file: BackupFile, sizeBytes: number, startedMs: number): void {
+    const { clock, disk, log, options } = this.#deps;
+    this.results.with("good").add();
+    this.latest = file;
+    this.latestBytes = sizeBytes;
+    this.#latestMs = startedMs;
+    this.lastFailure = null;
+    // Relative to the new backup's own time, so that it sorts last even if the clock has jumped.
+    const files = this.#list(file.unixMs);
+    for (const { name } of expiredBackups(files, options.keepCount)) {
+      const path = `${options.directory}/${name}`;
+      const error = name === file.name ? null : attempt(() => disk.remove(path));
+      if (error !== null)
+        log.warn("failed to delete an old backup", { path, error: error.message });
+    }
+    this.#planEarlyBackup(files);
+    this.#retryMs = MIN_RETRY_MS;
+    this.#dueMs = clock.monotonicMs() + options.intervalMs;
+    this.#schedule();
+  }
+
+  #fail(error: Error): void {
+    const { clock, options } = this.#deps;
+    this.#report(error.message);
+    this.#dueMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
+    this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
+    this.#schedule();
+  }
+
+  #report(failure: string): void {
+    const { log, options } = this.#deps;
+    this.results.with("failed").add();
+    this.lastFailure = failure;
+    log.error("backup failed", { directory: options.directory, error: failure });
+  }
+
+  #reportIfStuck(timeoutMs: number, what: string): void {
+    this.#setTimer(timeoutMs, () => this.#report(`${what} within ${spanText(timeoutMs)}`));
+  }
+
+  #awaitDirectory(then: () => void): void {
+    const { options, whenReachable } = this.#deps;
+    this.#reportIfStuck(DIRECTORY_TIMEOUT_MS, `${options.directory} has not responded`);
+    whenReachable(options.directory, () => {
+      if (!this.#isStopped) then();
+    });
+  }
+
+  #setTimer(delayMs: number, task: () => void): void {
+    this.#timer?.cancel();
+    if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
+  }
+
+  /** Returns this member's backups, oldest first; none if the directory is unreadable. */
+  #list(wallMs: number): BackupFile[] {
+    const { disk, options } = this.#deps;
+    try {
+      const names = disk.list(options.directory);
+      return oldestFirst(
+        names.flatMap((name) => parseBackupName(this.#prefix, name) ?? []),
+        wallMs,
+      );
+    } catch {
+      return [];
+    }
+  }
 }
 
-function attempt(task: () => void): string | null {
+function checkRestored(restored: ContentSummary | Error, expected: ContentSummary): Error | null {
+  if (restored instanceof Error) return new Error(`the test restore failed: ${restored.message}`);
+  const [found, wanted] = [summaryText(restored), summaryText(expected)];
+  return found === wanted
+    ? null
+    : new Error(`the backup has ${found}, but the member had ${wanted}`);
+}
+
+/** Writes and syncs a snapshot and its hash, and closes the snapshot. Yields the size in bytes. */
+function writeSnapshot(
+  disk: Disk,
+  snapshot: BackendSnapshot,
+  path: string,
+  done: (result: number | Error) => void,
+): void {
+  let file: File;
+  try {
+    file = disk.open(path, { mode: "create" });
+  } catch (error) {
+    snapshot.close();
+    done(error as Error);
+    return;
+  }
+  const finish = (result: number | Error): void => {
+    snapshot.close();
+    // A network file system may report that it is full only when the file is closed.
+    const closeError = attempt(() => file.close());
+    done(result instanceof Error ? result : (closeError ?? result));
+  };
+  const hash = createHash("sha256");
+  const writeHash = (at: number): void => {
+    const digest = Uint8Array.from(hash.digest());
+    file.write(digest, at, (error) => {
+      if (error !== null) finish(error);
+      else file.sync((syncError) => finish(syncError ?? at + digest.length));
+    });
+  };
+  const copyFrom = (at: number): void => {
+    snapshot.prefetch(at, CHUNK_BYTES, () => {
+      const chunk = new Uint8Array(Math.min(CHUNK_BYTES, snapshot.sizeBytes - at));
+      const readError = attempt(() => snapshot.read(at, chunk));
+      if (readError !== null) {
+        finish(readError);
+        return;
+      }
+      hash.update(chunk);
+      const end = at + chunk.length;
+      file.write(chunk, at, (error) => {
+        if (error !== null) finish(error);
+        else if (end < snapshot.sizeBytes) copyFrom(end);
+        else writeHash(end);
+      });
+    });
+  };
+  copyFrom(0);
+}
+
+/**
+ * A test restore on the calling thread, for the simulator and embedded members. It blocks until it
+ * is done, so the server runs `etcdutl` in a child process instead (cmd/etcd/test-restore.ts).
+ */
+export function testRestoreInProcess(disk: Disk, path: string): ContentSummary | Error {
+  const target = `${path}.restore`;
+  try {
+    const source = disk.open(path, { mode: "read" });
+    try {
+      copyBackup(disk, source, target, { skipHashCheck: false });
+    } finally {
+      source.close();
+    }
+    const store = openDatabase(disk.open(target, { mode: "read" }));
+    try {
+      const [problem] = store.problems();
+      if (problem !== undefined) return new Error(problem);
+      return summarize(loadFile(store, { low: 0, high: 0 }).mvcc);
+    } finally {
+      store.retire();
+    }
+  } catch (error) {
+    return error as Error;
+  } finally {
+    removeQuietly(disk, target);
+  }
+}
+
+/** Returns what `task` throws, or null. */
+function attempt(task: () => void): Error | null {
   try {
     task();
     return null;
   } catch (error) {
-    return (error as Error).message;
+    return error as Error;
   }
-}
-
-// Names of the backups that a member makes automatically:
-//
-//   <cluster>-<member>-<UTC>-r<revision>.db      cdf8…-8e9e…-20261128T031500Z-r4711.db
-
-/** Returns the name of a backup. `prefix` contains both ids and ends with a dash. */
-export function backupName(prefix: string, unixMs: number, revision: number): string {
-  return `${prefix}${isoTime(unixMs).replace(/[-:]|\.\d+/g, "")}-r${revision}.db`;
-}
-
-interface BackupFile {
-  readonly name: string;
-  /** The date in the name. */
-  readonly unixMs: number;
-  readonly revision: number;
-}
-
-/** Reads the name of a file; undefined if it is not a backup with this prefix. */
-export function readBackupName(name: string, prefix: string): BackupFile | undefined {
-  if (!name.startsWith(prefix)) return undefined;
-  const [, year, month, day, hour, minute, second, revision] =
-    /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)\.db$/.exec(name.slice(prefix.length)) ?? [];
-  if (revision === undefined) return undefined;
-  const unixMs = unixMsOfIso(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
-  return Number.isNaN(unixMs) ? undefined : { name, unixMs, revision: Number(revision) };
 }

@@ -16,7 +16,6 @@ import type { Who } from "../../state/auth/rights.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
@@ -24,7 +23,8 @@ import type { Proposals } from "../requests/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { MemoryRoom } from "../space/memory-room.ts";
 import type { StoreRoom } from "../space/store-room.ts";
-import { Backups, type TryRestore, type WhenReachable } from "./backups.ts";
+import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
+import { Backups, type TestRestore, testRestoreInProcess, type WhenReachable } from "./backups.ts";
 import { History, type Note } from "./history.ts";
 import type { ProgramFigures } from "./limits.ts";
 import { FIRST_WATERMARK, type Figures, HISTORY_WINDOW_MS, HistoryWindow } from "./policy.ts";
@@ -59,7 +59,7 @@ const SURVEY_MS_MAX = 300_000;
 /** Keys to survey per step: half a millisecond when their rows are not in the cache. */
 const SURVEY_STEP_KEYS = 5000;
 
-interface CareParts {
+interface CareParts extends BackupSourceDeps {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: State;
@@ -75,7 +75,7 @@ interface CareParts {
   readonly options: MemberOptions;
   readonly disk: Disk;
   readonly clusterId: bigint;
-  readonly tryRestore?: TryRestore;
+  readonly testRestore?: TestRestore;
   readonly whenReachable?: WhenReachable;
   readonly metrics: ServerMetrics;
   readonly wal: Pick<Wal, "metrics">;
@@ -318,40 +318,15 @@ export class Care {
 }
 
 function newBackups(parts: CareParts): Backups | undefined {
-  const { state, disk, options } = parts;
+  const { disk, options } = parts;
   if (options.backup === undefined) return undefined;
   return new Backups({
     ...parts,
-    revision: () => state.mvcc.currentRevision,
     options: options.backup,
-    tryRestore: parts.tryRestore ?? ((path, done) => done(tryRestoreHere(disk, path))),
+    source: new BackupSource(parts),
+    testRestore: parts.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
     whenReachable: parts.whenReachable ?? ((_, done) => done()),
   });
-}
-
-// Restores a backup on this thread and checks all of its pages, for the simulator and for small
-// databases. It blocks the thread for the whole time, so the program does the same in a separate
-// process (cmd/etcd/start.ts).
-
-/** Returns why the backup cannot be restored, or null. */
-export function tryRestoreHere(disk: Disk, path: string): string | null {
-  const trial = `${path}.trial`;
-  try {
-    const source = disk.open(path, { mode: "read" });
-    try {
-      copyBackup(disk, source, trial, { skipHashCheck: false });
-    } finally {
-      source.close();
-    }
-    const store = openDatabase(disk.open(trial, { mode: "read" }));
-    const [problem] = store.problems();
-    store.retire();
-    return problem ?? null;
-  } catch (error) {
-    return (error as Error).message;
-  } finally {
-    disk.remove(trial);
-  }
 }
 
 // Remembers the oldest revision that clients have read within the history window. A client that

@@ -30,9 +30,16 @@ export function checkConfig(
     checkAddresses(config, log) ??
     checkBootstrap(config, values) ??
     checkTimes(config) ??
+    checkBackup(config) ??
     checkModes(config, log) ??
     checkTls(config.tls)
   );
+}
+
+/** An interval of 0 does not mean "off": it would replace all existing backups within seconds. */
+function checkBackup({ backup }: EtcdConfig): string | undefined {
+  if (backup === undefined || backup.intervalMs >= 1000) return undefined;
+  return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
 }
 
 function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {

@@ -846,11 +846,13 @@ const CARE_FLAGS = {
       "backup-interval",
       duration,
       DAY_NS,
-      "Time between two automatic backups.",
-      (ms) => Math.max(ms, 1000),
+      "Time between automatic backups, at least 1s.",
     ),
-    keepCount: flag("backup-keep", uint, 7, "How many automatic backups to keep.", (count) =>
-      Math.max(count, 1),
+    keepCount: flag(
+      "backup-keep",
+      uint,
+      7,
+      "Number of automatic backups to keep (0 is unlimited).",
     ),
   },
 };

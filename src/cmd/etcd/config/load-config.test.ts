@@ -790,3 +790,11 @@ test("the interface of the default route is found in the routing table", () => {
   assert.equal(defaultInterface(table), "eth0");
   assert.equal(defaultInterface("Iface\tDestination\n"), undefined);
 });
+
+test("a backup setting of 0 never deletes backups", async () => {
+  const keepAll = await load(valid("--backup-dir=/backups", "--backup-keep=0"));
+  assert.equal(keepAll.loaded?.config.backup?.keepCount, 0);
+  const noInterval = await load(valid("--backup-dir=/backups", "--backup-interval=0"));
+  assert.equal(noInterval.loaded, undefined);
+  assert.match(JSON.stringify(noInterval.lines), /--backup-interval must be at least 1s/);
+});

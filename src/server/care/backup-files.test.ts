@@ -1,0 +1,34 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { backupName, expiredBackups, parseBackupName } from "./backup-files.ts";
+
+test("a backup's name contains its member, time, revision and key count", () => {
+  const file = { unixMs: Date.UTC(2026, 10, 28, 3, 15, 7), revision: 4711, keyCount: 20 };
+  const name = backupName("cdf8-8e9e-", file);
+  assert.equal(name, "cdf8-8e9e-20261128T031507Z-r4711-k20.db");
+  assert.deepEqual(parseBackupName("cdf8-8e9e-", name), { name, ...file });
+  const others = ["cdf8-8e9e-other.db", `${name}.part`, name.replace("2026", "20x6"), `a${name}`];
+  for (const other of others) assert.equal(parseBackupName("cdf8-8e9e-", other), undefined, other);
+});
+
+/** Takes backups as "revision/keys", oldest first, and returns those to delete. */
+function expired(keepCount: number, ...names: string[]): string[] {
+  const files = names.map((name, unixMs) => {
+    const [revision = 0, keyCount = 0] = name.split("/").map(Number);
+    return { name, unixMs, revision, keyCount };
+  });
+  return expiredBackups(files, keepCount).map(({ name }) => name);
+}
+
+test("retention keeps the newest backups, or all of them for a count of 0", () => {
+  assert.deepEqual(expired(2, "1/0", "5/4", "9/4", "9/4"), ["1/0", "5/4"]);
+  assert.deepEqual(expired(0, "1/0", "5/4", "9/4"), []);
+});
+
+test("retention keeps the last backup from before all keys were deleted", () => {
+  assert.deepEqual(expired(2, "5/4", "9/8", "10/0", "10/0", "10/0"), ["5/4", "10/0"]);
+});
+
+test("retention keeps the last backup from before the cluster was recreated", () => {
+  assert.deepEqual(expired(2, "800/40", "900/40", "2/1", "3/1", "4/1"), ["800/40", "2/1"]);
+});

@@ -1,0 +1,61 @@
+// Names and retention of automatic backups.
+//
+//   <cluster ID>-<member ID>-<UTC time>-r<revision>-k<key count>.db
+//
+// The IDs let members and clusters share a directory, because each member manages only the files
+// with its own prefix. The revision and key count make an empty backup obvious in any listing.
+
+import { isoTime, unixMsOfIso } from "../../io/system-clock.ts";
+
+export interface BackupFile {
+  readonly name: string;
+  /** When the backup was taken. Names have a resolution of one second. */
+  readonly unixMs: number;
+  readonly revision: number;
+  readonly keyCount: number;
+}
+
+const NAME = /^(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z-r(\d+)-k(\d+)\.db$/;
+
+/** `prefix` contains both IDs and ends with a dash. */
+export function backupName(prefix: string, file: Omit<BackupFile, "name">): string {
+  const time = isoTime(file.unixMs).replace(/[-:]|\.\d+/g, "");
+  return `${prefix}${time}-r${file.revision}-k${file.keyCount}.db`;
+}
+
+/** Returns undefined unless `name` is a backup with this prefix. */
+export function parseBackupName(prefix: string, name: string): BackupFile | undefined {
+  const match = name.startsWith(prefix) ? NAME.exec(name.slice(prefix.length)) : null;
+  if (match === null) return undefined;
+  const [, year, month, day, hour, minute, second, revision, keyCount] = match;
+  const unixMs = unixMsOfIso(`${year}-${month}-${day}T${hour}:${minute}:${second}Z`);
+  if (Number.isNaN(unixMs)) return undefined;
+  return { name, unixMs, revision: Number(revision), keyCount: Number(keyCount) };
+}
+
+/**
+ * Sorts backups from oldest to newest. One that is dated after `wallMs` was taken while the clock
+ * was ahead, so it counts as older than the rest.
+ */
+export function oldestFirst(files: readonly BackupFile[], wallMs: number): BackupFile[] {
+  const rank = ({ unixMs }: BackupFile): number => (unixMs > wallMs ? 0 : 1);
+  return [...files].sort(
+    (a, b) => rank(a) - rank(b) || a.unixMs - b.unixMs || a.revision - b.revision,
+  );
+}
+
+/**
+ * Returns the backups to delete, given all of a member's backups, oldest first. `keepCount` 0 keeps
+ * all of them.
+ *
+ * A faithful backup of a cluster that has lost its data is not a good backup. So two more files are
+ * kept regardless of their age: the newest one that has any keys, in case all keys were deleted,
+ * and the one with the highest revision, in case the cluster was recreated or rolled back.
+ */
+export function expiredBackups(files: readonly BackupFile[], keepCount: number): BackupFile[] {
+  if (keepCount === 0) return [];
+  const highestRevision = files.reduce((max, { revision }) => Math.max(max, revision), 0);
+  const newestWithKeys = files.findLast(({ keyCount }) => keyCount > 0);
+  const furthest = files.findLast(({ revision }) => revision === highestRevision);
+  return files.slice(0, -keepCount).filter((file) => file !== newestWithKeys && file !== furthest);
+}

@@ -1,0 +1,50 @@
+// Identifies the content of a store in three numbers, to compare a database file with a member.
+
+import { Job } from "../../base/job.ts";
+import type { HashKey } from "../../base/keyed-hash.ts";
+import { silentLogger } from "../../base/log.ts";
+import type { Store } from "../../storage/store.ts";
+import { KeyIndex } from "./key-index.ts";
+import { Mvcc } from "./mvcc.ts";
+import { FileRecords, Restore } from "./restore.ts";
+
+const RECORDS_PER_STEP = 10_000;
+const NO_LEASES = { isAnyAttached: false, attach(): void {}, detach(): void {} };
+
+export interface ContentSummary {
+  readonly revision: number;
+  /** Live keys, without the empty key that `snapshot restore --bump-revision` leaves behind. */
+  readonly keyCount: number;
+  /** The unsigned 32-bit checksum of all live keys. */
+  readonly checksum: number;
+}
+
+export function summarize(mvcc: Mvcc): ContentSummary {
+  return {
+    revision: mvcc.currentRevision,
+    keyCount: mvcc.index.countLive("\0", undefined),
+    checksum: mvcc.fingerprint.value,
+  };
+}
+
+/** Formats a summary as "revision 21, 20 keys, checksum 0badcafe". */
+export function summaryText({ revision, keyCount, checksum }: ContentSummary): string {
+  return `revision ${revision}, ${keyCount} keys, checksum ${checksum.toString(16).padStart(8, "0")}`;
+}
+
+/**
+ * Builds a read-only store from a database file, as a member does at startup. It blocks until all
+ * records are read, so it is meant for offline tools.
+ */
+export function loadFile(
+  store: Store,
+  hashKey: HashKey,
+): { readonly mvcc: Mvcc; readonly unfinished: Restore["unfinished"] } {
+  const records = new FileRecords(store);
+  const index = new KeyIndex(hashKey);
+  const mvcc = new Mvcc({ records, leases: NO_LEASES, index, onChanges() {} });
+  const restore = new Restore(mvcc, silentLogger);
+  while (!restore.step(RECORDS_PER_STEP));
+  Job.finish(restore.finishing(NO_LEASES, () => true));
+  return { mvcc, unfinished: restore.unfinished };
+}
