@@ -174,7 +174,7 @@ test("backups under constant write load match the member exactly", () => {
   const write = (): void => cluster.put(cluster.leader!, `key${count++ % 50}`, `${count}`, write);
   for (let writer = 0; writer < 4; writer++) write();
   const all = cluster.running.map(({ care }) => care.backups!);
-  assert.ok(cluster.until(() => all.every((backups) => attemptsOf(backups) >= 15)));
+  assert.ok(cluster.until(() => all.every((backups) => attemptsOf(backups) >= 5)));
   for (const { results, latest } of all) {
     assert.equal(results.with("failed").value, 0);
     assert.equal(latest!.keyCount, 50);

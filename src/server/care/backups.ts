@@ -216,7 +216,7 @@ export class Backups {
         discard(error);
         return;
       }
-      log.info("saved and verified a backup", {
+      log.info("saved a backup and verified it", {
         path,
         revision: file.revision,
         keys: file.keyCount,
