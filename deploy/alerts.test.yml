@@ -1,154 +1,264 @@
-# Each kind of trouble fires its alert, and a healthy cluster none: `promtool test rules` runs this.
+# Each condition fires its alert, and a healthy cluster fires none. Run with `promtool test rules`.
 rule_files: [alerts.yml]
 evaluation_interval: 1m
 tests:
   - name: a healthy cluster
     interval: 1m
     input_series:
-      - { series: 'up{job="etcd", instance="n1"}', values: 1x120 }
-      - { series: 'etcd_server_has_leader{job="etcd", instance="n1"}', values: 1x120 }
-      - { series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}', values: 1x120 }
-      - { series: 'quorate_follower_lag_entries{job="etcd", member="n2"}', values: 12x120 }
-      - { series: 'quorate_main_thread_longest_step_seconds{job="etcd"}', values: 0.01x120 }
-      - { series: 'quorate_limit_used_ratio{job="etcd", kind="disk", subject="n1:/"}', values: 0.5x120 }
-      - series: 'quorate_limit_reached_seconds{job="etcd", kind="certificate", subject="n1:/a.crt"}'
+      - series: 'up{job="etcd", instance="n1"}'
+        values: 1x120
+      - series: 'etcd_server_has_leader{job="etcd", instance="n1"}'
+        values: 1x120
+      - series: 'etcd_server_is_leader{job="etcd", instance="n1"}'
+        values: 1x120
+      - series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}'
+        values: 1x120
+      - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n2"}'
+        values: 12x120
+      - series: 'quorate_main_thread_longest_step_seconds{job="etcd", instance="n1"}'
+        values: 0.01x120
+      - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
+        values: 0.5x120
+      - series: 'quorate_resource_exhaustion_seconds{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
         values: 2000000x120
+      - series: 'quorate_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="/a.crt"}'
+        values: 9000000x120
+      - series: 'quorate_memory_pressure{job="etcd", instance="n1"}'
+        values: 0x120
+      - series: 'quorate_backup_failing{job="etcd", instance="n1"}'
+        values: 0x120
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="0.002"}'
         values: 0+600x120
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="+Inf"}'
         values: 0+600x120
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Put", grpc_code="OK"}'
+        values: 0+600x120
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Put", grpc_code="PermissionDenied"}'
+        values: 0+600x120
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="Unavailable"}'
+        values: 0+1x120
     promql_expr_test:
       - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2h, exp_samples: [] }
 
-  - name: no leader
-    interval: 10s
+  - name: one member loses its leader, then all do
+    interval: 1m
     input_series:
-      - { series: 'etcd_server_has_leader{job="etcd", instance="n1"}', values: 1x6 0x30 }
-      - { series: 'etcd_server_has_leader{job="etcd", instance="n2"}', values: 0x36 }
+      - series: 'etcd_server_has_leader{job="etcd", instance="n1"}'
+        values: 1x5 0x10
+      - series: 'etcd_server_has_leader{job="etcd", instance="n2"}'
+        values: 0x15
     alert_rule_test:
-      - { alertname: EtcdNoLeader, eval_time: 1m }
-      - alertname: EtcdNoLeader
+      - { alertname: EtcdNoLeader, eval_time: 4m }
+      - alertname: EtcdMemberWithoutLeader
         eval_time: 4m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: page }
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
             exp_annotations:
-              summary: The cluster has no leader, so nobody can write.
-              page: docs/runbooks/no-leader.md
-
-  # Members that are down, or started without a majority, report nothing about a leader.
-  - name: most members are down
-    interval: 10s
-    input_series:
-      - { series: 'up{job="etcd", instance="n1"}', values: 1x18 0x18 }
-      - { series: 'up{job="etcd", instance="n2"}', values: 0x36 }
-      - { series: 'up{job="etcd", instance="n3"}', values: 1x36 }
-    alert_rule_test:
-      - { alertname: EtcdNoLeader, eval_time: 3m }
+              summary: n2 has no leader although other members do. It may be partitioned.
+              runbook_url: docs/runbooks/member-down.md
       - alertname: EtcdNoLeader
-        eval_time: 5m
+        eval_time: 8m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: page }
+          - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: The cluster has no leader, so nobody can write.
-              page: docs/runbooks/no-leader.md
+              summary: No member that Prometheus can scrape has a leader.
+              runbook_url: docs/runbooks/no-leader.md
+      - { alertname: EtcdMemberWithoutLeader, eval_time: 12m }
+
+  - name: one member goes down, then a second
+    interval: 1m
+    input_series:
+      - series: 'up{job="etcd", instance="n1"}'
+        values: 1x5 0x10
+      - series: 'up{job="etcd", instance="n2"}'
+        values: 0x15
+      - series: 'up{job="etcd", instance="n3"}'
+        values: 1x15
+    alert_rule_test:
+      - { alertname: EtcdNoQuorum, eval_time: 4m }
+      - alertname: EtcdMembersDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: warning }
+            exp_annotations:
+              summary: Prometheus cannot scrape 1 of the members.
+              runbook_url: docs/runbooks/member-down.md
+      - alertname: EtcdNoQuorum
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: Prometheus cannot scrape a majority of the members, so quorum may be lost.
+              runbook_url: docs/runbooks/quorum-loss.md
+
+  - name: two leaders in one scrape are an election, and for longer a split brain
+    interval: 1m
+    input_series:
+      - series: 'etcd_server_is_leader{job="etcd", instance="n1"}'
+        values: 1x15
+      - series: 'etcd_server_is_leader{job="etcd", instance="n2"}'
+        values: 0 1 0 0 1x10
+    alert_rule_test:
+      - { alertname: EtcdSplitBrain, eval_time: 1m }
+      - alertname: EtcdSplitBrain
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: 2 members are leaders at the same time.
+              runbook_url: docs/runbooks/split-brain.md
 
   - name: alarms
     interval: 1m
     input_series:
-      - { series: 'etcd_debugging_server_alarms{job="etcd", alarm_type="CORRUPT"}', values: 1x5 }
-      - { series: 'etcd_debugging_server_alarms{job="etcd", alarm_type="NOSPACE"}', values: 1x5 }
+      - series: 'etcd_debugging_server_alarms{job="etcd", instance="n1", alarm_type="CORRUPT"}'
+        values: 1x5
+      - series: 'etcd_debugging_server_alarms{job="etcd", instance="n1", alarm_type="NOSPACE"}'
+        values: 1x5
     alert_rule_test:
-      - alertname: EtcdMembersDiffer
+      - alertname: EtcdMemberDiverged
         eval_time: 1m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: page }
+          - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: A member has other data than the rest, and writes are refused.
-              page: docs/runbooks/corrupted-member.md
+              summary: A member has diverged from the others, and writes are rejected.
+              runbook_url: docs/runbooks/corrupted-member.md
       - alertname: EtcdNoSpace
         eval_time: 1m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: page }
+          - exp_labels: { job: etcd, severity: critical }
             exp_annotations:
-              summary: The quota is full, and writes are refused.
-              page: docs/runbooks/database-space.md
+              summary: The backend quota is exhausted, and writes are rejected.
+              runbook_url: docs/runbooks/database-space.md
 
-  - name: members that are down or behind
+  - name: resources
     interval: 1m
     input_series:
-      - { series: 'up{job="etcd", instance="n1"}', values: 1x10 }
-      - { series: 'up{job="etcd", instance="n2"}', values: 0x10 }
-      - { series: 'quorate_follower_lag_entries{job="etcd", member="n3"}', values: 20000x10 }
-    alert_rule_test:
-      - alertname: EtcdMembersDown
-        eval_time: 5m
-        exp_alerts:
-          - exp_labels: { job: etcd, severity: ticket }
-            exp_annotations:
-              summary: "Members that do not respond: 1."
-              page: docs/runbooks/member-down.md
-      - alertname: EtcdMemberBehind
-        eval_time: 6m
-        exp_alerts:
-          - exp_labels: { job: etcd, member: n3, severity: ticket }
-            exp_annotations:
-              summary: n3 is 20000 log entries behind the leader.
-              page: docs/operate/monitoring.md
-
-  - name: limits that are reached soon
-    interval: 1m
-    input_series:
-      - series: 'quorate_limit_reached_seconds{job="etcd", kind="quota", subject="n1"}'
-        values: 172800x120
-      - series: 'quorate_limit_reached_seconds{job="etcd", kind="certificate", subject="n1:/a.crt"}'
-        values: 3600x120
-      # Half of the quota of n2 is free: an import may end before.
-      - series: 'quorate_limit_reached_seconds{job="etcd", kind="quota", subject="n2"}'
-        values: 36000x15
-      - series: 'quorate_limit_used_ratio{job="etcd", kind="quota", subject="n2"}'
-        values: 0.4x15
-      - series: 'quorate_limit_reached_seconds{job="etcd", kind="backup", subject="n1"}'
-        values: 0x120
-      - series: 'quorate_limit_used_ratio{job="etcd", kind="disk", subject="n1:/"}'
+      - series: 'quorate_resource_exhaustion_seconds{job="etcd", instance="n1", kind="backend-quota", runbook="database-space"}'
+        values: 36000x120
+      - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="backend-quota", runbook="database-space"}'
+        values: 0.4x30 0.6x90
+      - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
         values: 0.95x120
     alert_rule_test:
-      - alertname: EtcdLimitWithinADay
-        eval_time: 15m
+      - { alertname: EtcdResourceExhaustionImminent, eval_time: 25m }
+      - alertname: EtcdResourceExhaustionImminent
+        eval_time: 45m
         exp_alerts:
-          - exp_labels: { job: etcd, kind: certificate, subject: "n1:/a.crt", severity: page }
+          - exp_labels: { job: etcd, instance: n1, kind: backend-quota, runbook: database-space, severity: critical }
             exp_annotations:
-              summary: The certificate of n1:/a.crt ends in 1h 0m 0s.
-              page: docs/operate/README.md
-      - alertname: EtcdSpaceEndsSoon
+              summary: backend-quota on n1 is projected to run out in 10h 0m 0s.
+              runbook_url: docs/runbooks/database-space.md
+      - alertname: EtcdResourceExhaustionProjected
         eval_time: 70m
         exp_alerts:
-          - exp_labels: { job: etcd, kind: quota, subject: n1, severity: ticket }
+          - exp_labels: { job: etcd, instance: n1, kind: backend-quota, runbook: database-space, severity: warning }
             exp_annotations:
-              summary: The quota of n1 will be full in 2d 0h 0m 0s.
-              page: docs/runbooks/database-space.md
-      - alertname: EtcdLimitNear
+              summary: backend-quota on n1 is projected to run out in 10h 0m 0s.
+              runbook_url: docs/runbooks/database-space.md
+      - alertname: EtcdResourceUsageHigh
         eval_time: 15m
         exp_alerts:
-          - exp_labels: { job: etcd, kind: disk, subject: "n1:/", severity: ticket }
+          - exp_labels: { job: etcd, instance: n1, kind: disk, runbook: disk-space, scope: /data, severity: warning }
             exp_annotations:
-              summary: 95% of the disk of n1:/ is used.
-              page: docs/operate/README.md
-      - alertname: EtcdCertificateEndsSoon
-        eval_time: 1m
-        exp_alerts:
-          - exp_labels: { job: etcd, kind: certificate, subject: "n1:/a.crt", severity: ticket }
-            exp_annotations:
-              summary: n1:/a.crt ends in 1h 0m 0s.
-              page: docs/runbooks/certificates.md
-      - alertname: EtcdBackupOld
-        eval_time: 1m
-        exp_alerts:
-          - exp_labels: { job: etcd, kind: backup, subject: n1, severity: ticket }
-            exp_annotations:
-              summary: n1 has made no good backup when two were due, or the first failed.
-              page: docs/operate/backup.md
+              summary: disk /data on n1 is at 95% of its limit.
+              runbook_url: docs/runbooks/disk-space.md
 
-  - name: slowness
+  - name: memory and backups
+    interval: 1m
+    input_series:
+      - series: 'quorate_memory_pressure{job="etcd", instance="n1"}'
+        values: 1x15 2x5
+      - series: 'quorate_backup_failing{job="etcd", instance="n1"}'
+        values: 1x5
+    alert_rule_test:
+      - alertname: EtcdMemoryHigh
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: n1 is close to rejecting new keys and leases for lack of memory.
+              runbook_url: docs/runbooks/memory.md
+      - alertname: EtcdMemoryExhausted
+        eval_time: 18m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: critical }
+            exp_annotations:
+              summary: n1 is low on memory and is rejecting new keys and leases.
+              runbook_url: docs/runbooks/memory.md
+      - alertname: EtcdBackupFailing
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: The last backup of n1 failed or is overdue.
+              runbook_url: docs/runbooks/backup-failed.md
+
+  - name: certificates
+    interval: 1m
+    input_series:
+      - series: 'quorate_certificate_expiry_timestamp_seconds{job="etcd", instance="n1", file="/a.crt"}'
+        values: 93600x125 0x10
+      - series: 'quorate_client_certificate_expiry_timestamp_seconds{job="etcd", instance="n1"}'
+        values: 93600x125
+    alert_rule_test:
+      - { alertname: EtcdCertificateExpiryImminent, eval_time: 2h }
+      - alertname: EtcdCertificateExpiring
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, file: /a.crt, severity: warning }
+            exp_annotations:
+              summary: A certificate in /a.crt on n1 expires in 1d 0h 0m 0s.
+              runbook_url: docs/runbooks/certificates.md
+      - alertname: EtcdClientCertificateExpiring
+        eval_time: 2h
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
+            exp_annotations:
+              summary: 'The certificate of a client of n1 expires in 1d 0h 0m 0s. "etcdctl status" names the client.'
+              runbook_url: docs/runbooks/certificates.md
+      - alertname: EtcdCertificateExpiryImminent
+        eval_time: 130m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, file: /a.crt, severity: critical }
+            exp_annotations:
+              summary: A certificate in /a.crt on n1 has expired or is missing.
+              runbook_url: docs/runbooks/certificates.md
+
+  - name: every write is throttled while many more reads succeed
+    interval: 1m
+    input_series:
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="OK"}'
+        values: 0+60000x30
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Txn", grpc_code="ResourceExhausted"}'
+        values: 0+600x30
+    alert_rule_test:
+      - alertname: EtcdMostRequestsFailing
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: etcd, type: write, severity: critical }
+            exp_annotations:
+              summary: 100% of writes are failing.
+              runbook_url: docs/runbooks/failed-requests.md
+
+  - name: some reads time out
+    interval: 1m
+    input_series:
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="OK"}'
+        values: 0+900x30
+      - series: 'grpc_server_handled_total{job="etcd", instance="n1", grpc_method="Range", grpc_code="DeadlineExceeded"}'
+        values: 0+100x30
+    alert_rule_test:
+      - { alertname: EtcdMostRequestsFailing, eval_time: 20m }
+      - alertname: EtcdRequestsFailing
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: { job: etcd, type: read, severity: warning }
+            exp_annotations:
+              summary: 10% of reads are failing.
+              runbook_url: docs/runbooks/failed-requests.md
+
+  - name: latency
     interval: 1m
     input_series:
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="0.128"}'
@@ -161,25 +271,34 @@ tests:
         values: 0.5x30
       - series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}'
         values: 0+1x30
+      - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n3"}'
+        values: 20000x30
     alert_rule_test:
-      - alertname: EtcdDiskSlow
+      - alertname: EtcdSlowDisk
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { instance: n1, severity: ticket }
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
             exp_annotations:
-              summary: One write in a hundred takes 254.7ms on n1.
-              page: docs/operate/monitoring.md
-      - alertname: EtcdRequestsSlow
+              summary: The p99 WAL fsync latency on n1 is 254.7ms.
+              runbook_url: docs/runbooks/slow-disk.md
+      - alertname: EtcdEventLoopStalls
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: etcd, instance: n1, severity: ticket }
+          - exp_labels: { job: etcd, instance: n1, severity: warning }
             exp_annotations:
-              summary: Single requests hold up all others on n1.
-              page: docs/runbooks/runaway-client.md
-      - alertname: EtcdLeaderChanges
+              summary: The event loop of n1 is stalling for 500ms.
+              runbook_url: docs/runbooks/runaway-client.md
+      - alertname: EtcdFrequentLeaderChanges
         eval_time: 20m
         exp_alerts:
-          - exp_labels: { job: etcd, severity: ticket }
+          - exp_labels: { job: etcd, severity: warning }
             exp_annotations:
-              summary: The leader changed 15 times within a quarter of an hour.
-              page: docs/operate/monitoring.md
+              summary: The leader has changed 15 times recently.
+              runbook_url: docs/runbooks/no-leader.md
+      - alertname: EtcdMemberLagging
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n1, member: n3, severity: warning }
+            exp_annotations:
+              summary: n3 is 20000 Raft entries behind the leader.
+              runbook_url: docs/runbooks/slow-disk.md

@@ -21,6 +21,8 @@ export interface FakeSetup {
   readonly stdin?: string | Uint8Array;
   readonly environment?: Readonly<Record<string, string>>;
   readonly isUp?: boolean;
+  /** Overrides `answer` and `isUp` for an endpoint. */
+  readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "answer" | "isUp">;
   readonly interrupted?: () => Promise<void>;
   readonly isInputTerminal?: boolean;
   readonly isErrorTerminal?: boolean;
@@ -45,9 +47,10 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
   const connections: FakeConnection[] = [];
   const options: ClientOptions[] = [];
   let sleptMs = 0;
-  const connect = (): FakeConnection => {
-    const connection = new FakeConnection(setup.answer ?? (() => new Uint8Array(0)), {
-      isUp: setup.isUp ?? true,
+  const connect = ({ text }: { readonly text: string }): FakeConnection => {
+    const { answer, isUp } = { ...setup, ...setup.byEndpoint?.(text) };
+    const connection = new FakeConnection(answer ?? (() => new Uint8Array(0)), {
+      isUp: isUp ?? true,
       ...(setup.stream === undefined ? {} : { stream: setup.stream }),
     });
     connections.push(connection);

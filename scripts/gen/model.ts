@@ -59,6 +59,7 @@ const SCALARS = new Set<string>(["int64", "uint64", "int32", "uint32", "bool", "
  */
 const ID_FIELDS: ReadonlySet<string> = new Set([
   ..."ID id member_id member_ID memberID cluster_id ClusterID node_id NodeID targetID".split(" "),
+  ..."leader_id reporter_id".split(" "),
   ..."lease leader from to vote voters learners voters_outgoing learners_next".split(" "),
 ]);
 

@@ -4,7 +4,7 @@
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
-import type { Reader } from "../server/care/health.ts";
+import type { Audience } from "../server/care/health.ts";
 import { copyBytesOf } from "../server/care/policy.ts";
 import {
   findPatterns,
@@ -22,8 +22,8 @@ import {
   decodeUsageRequest,
   decodeWritersRequest,
   encodeActionsResponse,
-  encodeCareStatusResponse,
   encodeForecastResponse,
+  encodeHealthReport,
   encodeHistoryResponse,
   encodeQuotasResponse,
   encodeUsageResponse,
@@ -262,14 +262,14 @@ function sendQuotas(member: CareMember, call: UnaryCall): void {
   );
 }
 
-function readerOf({ auth }: CareMember, call: UnaryCall): Reader {
+function audienceOf({ auth }: CareMember, call: UnaryCall): Audience {
   if (auth.refuseNonAdminCall(call) === null) return "admin";
-  return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "stranger";
+  return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "unauthenticated";
 }
 
 function sendStatus(member: CareMember, call: UnaryCall, isJoining: boolean): void {
-  member.health.look(isJoining ? "stranger" : readerOf(member, call), (status) => {
-    sendBytes(call, encodeCareStatusResponse({ header: member.headerAt(), ...status }));
+  member.health.report(isJoining ? "unauthenticated" : audienceOf(member, call), (report) => {
+    sendBytes(call, encodeHealthReport({ ...report, header: member.headerAt() }));
   });
 }
 

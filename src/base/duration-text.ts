@@ -27,15 +27,14 @@ export function durationText(ms: number): string {
   return formatDuration(ms * 1e6);
 }
 
-/** Formats a time span for people: "23 days", "4 days 3 h", "12 min". */
+/** Formats a time span with at most two units, like kubectl: "23d", "4d 3h", "12m", "4s". */
 export function spanText(ms: number): string {
   const minutes = Math.floor(ms / 60_000);
   const hours = Math.floor(minutes / 60);
   const days = Math.floor(hours / 24);
-  const rest = (count: number, unit: string): string => (count === 0 ? "" : ` ${count} ${unit}`);
-  if (days >= 365) return "more than a year";
-  if (days >= 10) return `${days} days`;
-  if (days > 0) return `${days} ${days === 1 ? "day" : "days"}${rest(hours % 24, "h")}`;
-  if (hours > 0) return `${hours} h${rest(minutes % 60, "min")}`;
-  return minutes > 0 ? `${minutes} min` : `${Math.max(0, Math.floor(ms / 1000))} s`;
+  const rest = (count: number, unit: string): string => (count === 0 ? "" : ` ${count}${unit}`);
+  if (days >= 10) return `${days}d`;
+  if (days > 0) return `${days}d${rest(hours % 24, "h")}`;
+  if (hours > 0) return `${hours}h${rest(minutes % 60, "m")}`;
+  return minutes > 0 ? `${minutes}m` : `${Math.max(0, Math.floor(ms / 1000))}s`;
 }

@@ -15,16 +15,6 @@ test("time spans have one or two units", () => {
   const [min, h, day] = [60_000, 3_600_000, 86_400_000];
   assert.deepEqual(
     [0, min - 1, min, h, h + 5 * min, day, 4 * day + 3 * h, 23 * day + h, 800 * day].map(spanText),
-    [
-      "0 s",
-      "59 s",
-      "1 min",
-      "1 h",
-      "1 h 5 min",
-      "1 day",
-      "4 days 3 h",
-      "23 days",
-      "more than a year",
-    ],
+    ["0s", "59s", "1m", "1h", "1h 5m", "1d", "4d 3h", "23d", "800d"],
   );
 });

@@ -4,18 +4,17 @@
 
 import {
   type ActionsResponse,
-  type CareStatusResponse,
   decodeActionsResponse,
-  decodeCareStatusResponse,
   decodeForecastResponse,
+  decodeHealthReport,
   decodeHistoryResponse,
   decodeQuotasResponse,
   decodeThrottleResponse,
   decodeUsageResponse,
   decodeWritersResponse,
   encodeActionsRequest,
-  encodeCareStatusRequest,
   encodeForecastRequest,
+  encodeHealthReportRequest,
   encodeHistoryRequest,
   encodeQuotasRequest,
   encodeThrottleAddRequest,
@@ -24,6 +23,7 @@ import {
   encodeUsageRequest,
   encodeWritersRequest,
   type ForecastResponse,
+  type HealthReport,
   type HistoryRequestInit,
   type HistoryResponse,
   type QuotasResponse,
@@ -70,11 +70,11 @@ const quotas: UnaryMethod<object, QuotasResponse> = {
   decode: decodeQuotasResponse,
 };
 
-const status: UnaryMethod<object, CareStatusResponse> = {
+const status: UnaryMethod<object, HealthReport> = {
   path: CarePaths.Status,
   effect: "read",
-  encode: encodeCareStatusRequest,
-  decode: decodeCareStatusResponse,
+  encode: encodeHealthReportRequest,
+  decode: decodeHealthReport,
 };
 
 const history: UnaryMethod<HistoryRequestInit, HistoryResponse> = {
@@ -127,8 +127,8 @@ export class Care {
     return this.#caller.unary(forecast, {}, options);
   }
 
-  /** Tells whether the cluster is well, as far as this member knows. */
-  status(options?: CallOptions): Promise<CareStatusResponse> {
+  /** Returns the health of the cluster as this member sees it. */
+  status(options?: CallOptions): Promise<HealthReport> {
     return this.#caller.unary(status, {}, options);
   }
 

@@ -42,7 +42,7 @@ import {
 } from "./limits.ts";
 import { bindAll, endpointsOf, type ListenAddress, type Listener } from "./listener.ts";
 import { networkOf, remoteAddressOf } from "./remote-address.ts";
-import { TlsAcceptor } from "./tls/acceptor.ts";
+import { TlsAcceptor, type TlsAcceptorOptions } from "./tls/acceptor.ts";
 import { HandshakeQueue } from "./tls/handshake-queue.ts";
 import type { TlsOptions } from "./tls/options.ts";
 
@@ -66,6 +66,8 @@ export interface ClientServerOptions {
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that a TLS handshake has refused. */
   readonly onRefused?: ((refused: RefusedConnection) => void) | undefined;
+  /** Called for each connection whose client certificate has been verified. */
+  readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */
   readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
   /** Until `admitAll`, connections wait unless their first bytes match this. */
@@ -146,6 +148,7 @@ export class ClientServer {
             checksCaller: options.checksCaller === true,
             handshakes: options.handshakes ?? new HandshakeQueue(clock),
             onSecure: (socket) => this.#onSecure(socket),
+            onClientCertificate: options.onClientCertificate,
             onRejected: (refused) => {
               this.failedHandshakes.add();
               options.onRefused?.(refused);

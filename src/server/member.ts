@@ -37,7 +37,7 @@ import type { PasswordHasher } from "./auth/passwords.ts";
 import type { TestRestore, WhenReachable } from "./care/backups.ts";
 import { Care } from "./care/care.ts";
 import { Health } from "./care/health.ts";
-import type { ProgramFigures } from "./care/limits.ts";
+import type { ProcessStats } from "./care/resources.ts";
 import { NO_NETWORK } from "./cluster/ask-peer.ts";
 import { Leadership } from "./cluster/leadership.ts";
 import { LearnerPromotion } from "./cluster/learner-promotion.ts";
@@ -45,7 +45,7 @@ import { Membership, ReconfigCheck } from "./cluster/membership.ts";
 import { PeerRequests } from "./cluster/peer-requests.ts";
 import { Peers, type PeersParts } from "./cluster/peers.ts";
 import { Publisher } from "./cluster/publisher.ts";
-import { type About, Agreement } from "./integrity/agreement.ts";
+import { Agreement } from "./integrity/agreement.ts";
 import { CorruptionCheck } from "./integrity/corruption-check.ts";
 import type { Mark } from "./integrity/marks.ts";
 import { LeaseClock } from "./leases/clock.ts";
@@ -86,7 +86,7 @@ export interface MemberParts {
   /** If left out, logins with a password fail. */
   readonly hasher?: PasswordHasher;
   /** If left out, limits of the process and its machine are unknown. */
-  readonly program?: () => ProgramFigures;
+  readonly program?: () => ProcessStats;
   /** If left out, memory has no limit. */
   readonly memory?: ProcessMemory;
   /** Called once, when the member can serve requests. */
@@ -783,7 +783,7 @@ interface ClusterDutiesParts {
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   /** The state to which a backup has restored this member, if one has. */
   readonly restored: Mark | undefined;
-  readonly health: Pick<Health, "about">;
+  readonly health: Pick<Health, "encodedLocalReport">;
   /** Tells the loop that raft has work. */
   readonly wake: () => void;
 }
@@ -818,8 +818,8 @@ class ClusterDuties {
     const { corruption } = this;
     const everyMs = options.agreementCheckMs ?? AGREEMENT_CHECK_MS;
     const consensus = { lead: () => raft.lead, lastIndex: () => raft.lastIndex };
-    const about = (): About => given.health.about();
-    this.agreement = new Agreement({ ...parts, ...consensus, corruption, everyMs, about });
+    const healthReport = (): string => given.health.encodedLocalReport();
+    this.agreement = new Agreement({ ...parts, ...consensus, corruption, everyMs, healthReport });
     const { agreement } = this;
     this.#requests = new PeerRequests({ ...parts, promotion, agreement, applied: this.#applied });
   }

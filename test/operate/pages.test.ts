@@ -51,7 +51,8 @@ test("upgrade and downgrade", async (t) => {
 const ABSENT = [
   "etcd_debugging_server_alarms",
   "quorate_certificate_expiry_timestamp_seconds",
-  "quorate_limit_reached_seconds",
+  "quorate_client_certificate_expiry_timestamp_seconds",
+  "quorate_resource_exhaustion_seconds",
   "quorate_self_care_actions_total",
 ];
 
@@ -82,7 +83,6 @@ test("what monitoring asks, and the metrics that alerts and pages name", async (
     assert.ok(page.includes(`\`${name}\``), `the manual does not explain ${name}`);
   }
   for (const [, alert] of rules.matchAll(/alert: (\w+)/g)) assert.ok(page.includes(alert!), alert);
-  for (const [, file] of rules.matchAll(/page: (\S+)/g)) read(file!);
 });
 
 test("every page is listed", () => {

@@ -19,18 +19,18 @@ import { atIntervals, until } from "../until.ts";
 const root = mkdtempSync(join(tmpdir(), "quorate-no-majority-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
-const TROUBLE = 11;
+const CRITICAL = 2;
 const SECRET = Buffer.from("secret");
 
 /** Returns the screen of `etcdctl status` as soon as it reports that there is no leader. */
-async function troubleAt(endpoint: string, ...flags: readonly string[]): Promise<string> {
+async function criticalAt(endpoint: string, ...flags: readonly string[]): Promise<string> {
   const words = ["status", `--endpoints=${endpoint}`, ...flags];
   let screen = "";
   const isTold = (): Promise<boolean> =>
     new Promise((resolve) => {
       execFile(programPath("etcdctl"), words, { env: BARE_ENVIRONMENT }, (error, out) => {
         screen = out;
-        resolve(error?.code === TROUBLE);
+        resolve(error?.code === CRITICAL);
       });
     });
   await until(isTold, atIntervals);
@@ -43,7 +43,10 @@ test("a member that starts without a majority tells only its status, and other c
   const endpoints = [cluster.endpoints[0]!];
   const url = `http://${endpoints[0]}`;
   cluster.members[0]!.start(["--enable-pprof"]);
-  assert.match(await troubleAt(endpoints[0]!), /1 of 2 voting members respond; missing: m2\n/);
+  assert.match(
+    await criticalAt(endpoints[0]!),
+    /^CRITICAL: quorum is lost.*m1 can reach 1 of 2 voting members/s,
+  );
 
   const client = new Client({ endpoints });
   const early = new Client({ endpoints, greeting: Buffer.from(STATUS_GREETING) });
@@ -100,18 +103,19 @@ test("with TLS and passwords, a member without a leader tells its status without
   assert.match(await ask("auth/authenticate", login), /"token"/);
 
   const flags = [`--cacert=${trustedFile}`, `--cert=${certFile}`, `--key=${keyFile}`];
-  const nameless = /^ +systemctl start etcd {2}# on member m2$/m;
+  const withAddress = /From m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
+  const redacted = /From m1: connection refused/;
   await other.stop("SIGKILL");
-  assert.match(await troubleAt(last.endpoint, ...flags), /# on 127.0.0.1, member m2/);
-  assert.match(await troubleAt(last.endpoint, ...flags, "--user=root:words"), /missing: m2/);
-  assert.doesNotMatch(await ask("care/status", {}), /127\.0\.0\.1|fingerprint/);
+  assert.match(await criticalAt(last.endpoint, ...flags), withAddress);
+  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), /m2 is unreachable/);
+  assert.doesNotMatch(await ask("care/status", {}), /127\.0\.0\.1|checksum/);
   assert.match(await ask("kv/range", read), /user name is empty/);
 
   await last.stop();
   cluster.restart(last);
-  assert.match(await troubleAt(last.endpoint, ...flags), nameless);
-  assert.match(await troubleAt(last.endpoint, ...flags, "--user=root:words"), nameless);
-  assert.match(await ask("care/status", {}), /"verdict":"trouble"/);
+  assert.match(await criticalAt(last.endpoint, ...flags), redacted);
+  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), redacted);
+  assert.match(await ask("care/status", {}), /"status":"CRITICAL"/);
   assert.match(await ask("kv/range", read), /has not joined/);
   await assert.rejects(ask("care/status", {}, {}));
 });

@@ -3,32 +3,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import { forceNewCluster } from "../../src/server/start/force-new-cluster.ts";
 import { contentOf, replaceFile } from "./content-of.ts";
-import { backupOf, restoreMember } from "./restoring.ts";
+import { backupOf, force, restoreMember } from "./restoring.ts";
 import { urlOf } from "./sim-network.ts";
 import { SmallCluster } from "./small-cluster.ts";
-
-/** Changes the member's files as the flag does before a start. */
-async function force(cluster: SmallCluster, at: number): Promise<void> {
-  const { clock, disk } = cluster.world.machine(BigInt(at)).start();
-  let isDone = false;
-  const options = {
-    ...{ dataDir: "/data", walDir: undefined, maxSnapshots: 5, maxWals: 5, maxLearners: 1 },
-    ...{ backendBatchIntervalMs: 100, bootstrapDefragThresholdBytes: 0, backendBatchLimit: 10_000 },
-  };
-  const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
-    isDone = true;
-  });
-  forced.catch(() => {}); // The last line throws it.
-  while (!isDone) {
-    cluster.world.runFor(1);
-    // Let the pending promises run.
-    await new Promise((resolve) => setImmediate(resolve));
-  }
-  await forced;
-}
 
 /** Checks that the member has the acknowledged write and is the only one of its new cluster. */
 async function assertGoesOnAlone(cluster: SmallCluster, at: number): Promise<void> {

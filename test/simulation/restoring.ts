@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../src/base/log.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { initialMembers } from "../../src/server/start/boot.ts";
+import { forceNewCluster } from "../../src/server/start/force-new-cluster.ts";
 import { clusterIdOf } from "../../src/server/start/identity.ts";
 import { encodeMember } from "../../src/state/members.ts";
 import { restoreDataDir } from "../../src/storage/snapshot/restore.ts";
@@ -79,4 +80,24 @@ export function restoreMember(
   assert.ok(world.runUntil(() => outcome !== undefined, LIMIT_MS));
   assert.equal(outcome, null);
   machine.kill();
+}
+
+/** Changes the member's files as --force-new-cluster does before a start. */
+export async function force(cluster: SmallCluster, at: number): Promise<void> {
+  const { clock, disk } = cluster.world.machine(BigInt(at)).start();
+  let isDone = false;
+  const options = {
+    ...{ dataDir: "/data", walDir: undefined, maxSnapshots: 5, maxWals: 5, maxLearners: 1 },
+    ...{ backendBatchIntervalMs: 100, bootstrapDefragThresholdBytes: 0, backendBatchLimit: 10_000 },
+  };
+  const forced = forceNewCluster({ clock, disk, log: silentLogger, options }).finally(() => {
+    isDone = true;
+  });
+  forced.catch(() => {}); // The last line throws it.
+  while (!isDone) {
+    cluster.world.runFor(1);
+    // Let the pending promises run.
+    await new Promise((resolve) => setImmediate(resolve));
+  }
+  await forced;
 }

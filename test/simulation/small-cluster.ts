@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
-import type { ProgramFigures } from "../../src/server/care/limits.ts";
+import type { ProcessStats } from "../../src/server/care/resources.ts";
 import { Member } from "../../src/server/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
+import type { ProcessMemory } from "../../src/server/space/memory-room.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { validSnapshots } from "../../src/storage/wal/read-log.ts";
 import { decodeKeyValue } from "../../src/wire/generated/messages/kv.ts";
@@ -35,8 +36,10 @@ export class SmallCluster {
   #asked = 0;
   #answered = 0;
   log: Logger = silentLogger;
-  /** What the program of each member tells, given its wall clock. */
-  program: ((wallMs: number) => ProgramFigures) | undefined;
+  /** Returns the process statistics of a member, given its wall clock and number. */
+  program: ((wallMs: number, at: number) => ProcessStats) | undefined;
+  /** Returns the memory of a member's process. If unset, memory has no limit. */
+  memory: ((at: number) => ProcessMemory) | undefined;
   /** Called when the process of a member would end. */
   onFatal: (at: number, error: Error) => void = (_, error) => assert.fail(error);
 
@@ -98,7 +101,8 @@ export class SmallCluster {
     const world = machine.start();
     const { program } = this;
     const member: Member = new Member({
-      ...(program === undefined ? {} : { program: () => program(world.clock.wallMs()) }),
+      ...(program === undefined ? {} : { program: () => program(world.clock.wallMs(), at) }),
+      ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       world,
       log: this.log,
       options: this.optionsOf(at, options),

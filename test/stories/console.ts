@@ -350,11 +350,11 @@ async function memberAway(browser: Browser): Promise<void> {
   const place = [OUR_ETCD, join(folder, "away"), await freePorts()] as const;
   const member = await MemberProcess.start(...place);
   const page = await openPage(browser, member.endpoint);
-  await page.getByText(/^From m1/).waitFor();
+  await page.getByText(/^Connected to m1/).waitFor();
   await member.stop();
   await page.getByText(/^No response from this member/).waitFor();
   const again = await MemberProcess.start(...place);
-  await page.getByText(/^From m1/).waitFor();
+  await page.getByText(/^Connected to m1/).waitFor();
   assert.ok(complaints.splice(0).every((text) => text.includes("ERR_CONNECTION")));
   await page.close();
   await again.stop();
@@ -381,10 +381,10 @@ async function outOfSpace(browser: Browser): Promise<void> {
   await assert.rejects(flood, { message: /database space exceeded/ });
   const page = await openPage(browser, member.endpoint);
   await page
-    .getByText(/etcdctl.* reclaim/)
+    .getByText(/etcdctl reclaim/)
     .first()
     .waitFor();
-  await page.getByText("Quota of the store").waitFor();
+  await page.getByText(/^CRITICAL: the backend quota is exhausted/).waitFor();
   await takePicture(page, "no-space");
   await show(page, at("/logs/0"));
   await page.getByText("Show all").waitFor();

@@ -6,11 +6,12 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, Gauge } from "../../base/metrics.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/care/backups.ts";
-import type { Limit } from "../../server/care/limits.ts";
+import { RESOURCE_ADVICE } from "../../server/care/problems.ts";
 import { usageOf } from "../../server/care/usage.ts";
 import type { Member } from "../../server/member.ts";
 import { COLUMNS, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
+import type { Resource } from "../../wire/generated/messages/quorate.ts";
 import { alarmName } from "../alarm-name.ts";
 import type { Guard } from "../guard.ts";
 import type { HealthChecks } from "../http/health-checks.ts";
@@ -33,7 +34,7 @@ export function memberMetrics(parts: MetricParts): Metric[] {
     ...watchMetrics(member),
     ...leaseMetrics(member),
     ...careMetrics(member),
-    ...limitMetrics(member),
+    ...statusMetrics(member),
     ...jobMetrics(member),
     ...laterMetrics(),
   ];
@@ -470,27 +471,40 @@ export function careMetrics(member: Member): Metric[] {
   ];
 }
 
-/** The figures of `etcdctl status`, for alerts and dashboards. */
-function limitMetrics(member: Member): Metric[] {
-  const { health, members } = member;
-  const samples = (readsNames: boolean, read: (limit: Limit) => number): Sample[] =>
-    health.limits(readsNames).flatMap((limit) => {
-      const value = read(limit);
+const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
+
+/** The measurements behind `etcdctl status`, for alerts and dashboards. */
+function statusMetrics(member: Member): Metric[] {
+  const { health, members, memory } = member;
+  /** Resources for which `read` returns a negative value are omitted. */
+  const samples = (readsNames: boolean, read: (resource: Resource) => number): Sample[] =>
+    health.resources(readsNames).flatMap((resource) => {
+      const value = read(resource);
       const labels = [
-        ["kind", limit.kind],
-        ["subject", printable(limit.subject)],
+        ["kind", resource.kind],
+        ["runbook", RESOURCE_ADVICE[resource.kind]!.runbook],
+        ["scope", printable(resource.scope)],
+        // A prefix can have a quota on both its bytes and its key count.
+        ["unit", resource.unit],
       ] as const;
       return value < 0 ? [] : [{ labels, value }];
     });
   return gauges({
-    quorate_limit_used_ratio: [
-      "How much of each limit is used, from 0 to 1.",
-      (readsNames) =>
-        samples(readsNames, ({ used, total }) => (total > 0 && used >= 0 ? used / total : -1)),
+    quorate_resource_usage_ratio: [
+      "Usage of a resource as a fraction of its limit.",
+      (readsNames) => samples(readsNames, ({ used, limit }) => (limit > 0 ? used / limit : -1)),
     ],
-    quorate_limit_reached_seconds: [
-      "Time until a limit is reached; only of those that are in sight.",
-      (readsNames) => samples(readsNames, ({ reachedInMs }) => reachedInMs / 1000),
+    quorate_resource_exhaustion_seconds: [
+      "Projected seconds until a resource is exhausted. Absent if that is more than a year away.",
+      (readsNames) => samples(readsNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
+    ],
+    quorate_memory_pressure: [
+      "0 if normal, 1 if memory is nearly exhausted, 2 if new keys and leases are being rejected.",
+      () => MEMORY_PRESSURE[memory.stats()?.pressure ?? "normal"],
+    ],
+    quorate_backup_failing: [
+      "1 if the last automatic backup failed or a backup is overdue.",
+      () => Number(health.backup()?.failing ?? false),
     ],
     quorate_follower_lag_entries: [
       "Log entries that another member does not have yet, as the leader knows.",
@@ -543,10 +557,6 @@ function backupMetrics(backups: Backups): Metric[] {
       quorate_backup_size_bytes: [
         "Size of the newest verified backup; NaN until one is taken after startup.",
         () => backups.latestBytes,
-      ],
-      quorate_backup_failing: [
-        "1 if the most recent backup attempt failed or is stuck, otherwise 0.",
-        () => Number(backups.lastFailure !== null),
       ],
     }),
     ...counters({

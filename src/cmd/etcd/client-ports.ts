@@ -7,6 +7,8 @@
 //                     if it finds no majority in some seconds, its status tells why
 //   serve()           the member has joined the cluster: clients are served
 
+import type { X509Certificate } from "node:crypto";
+import type { TLSSocket } from "node:tls";
 import { Api } from "../../api/api.ts";
 import { Audit, withAudit } from "../../api/audit.ts";
 import { type Guard, notJoined } from "../../api/guard.ts";
@@ -31,7 +33,8 @@ import type { PeerTlsOptions } from "../../net/peer/peer-tls.ts";
 import { ClientServer, type ClientServerOptions } from "../../net/server.ts";
 import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
-import type { ProgramFigures } from "../../server/care/limits.ts";
+import { NO_REQUESTS } from "../../server/care/request-window.ts";
+import type { ProcessStats } from "../../server/care/resources.ts";
 import type { Member } from "../../server/member.ts";
 import { GRPC_OVERHEAD_BYTES } from "../../server/options.ts";
 import {
@@ -59,6 +62,8 @@ import {
 } from "./metric-rows.ts";
 import { DiskWatch, processFacts, processMetrics } from "./process-facts.ts";
 import { runtimeName } from "./product-version.ts";
+import { countRequests } from "./request-counts.ts";
+import { detectSupervisor } from "./supervisor.ts";
 import type { Tracing } from "./tracing.ts";
 
 /** File descriptors reserved for files, not connections. Same as etcd's reservedInternalFDNum. */
@@ -112,12 +117,15 @@ export class ClientPorts {
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
   #guard: Guard | undefined;
+  #grpcMetrics: GrpcMetrics | undefined;
+  readonly #supervisor: string;
 
   constructor(parts: ClientPortsParts) {
     const { ports, security, auditFile, clock } = parts;
     this.#parts = parts;
     const { dataDir, walDir, backup } = parts.loaded.config;
     this.#disks = new DiskWatch([dataDir, walDir, backup?.directory ?? ""]);
+    this.#supervisor = detectSupervisor(parts.loaded.config.tls.certFile);
     this.#probes = startingHttpHandler(clock, this.#metrics);
     this.held = new SharedBudget(clock, defaultLimits.heldBytesMax);
     this.held.onFull = (network) => {
@@ -151,6 +159,7 @@ export class ClientPorts {
     const api = new Api(member, loaded.log, { perConnection, perUser });
     const facts = { runtimeVersion: runtimeName(), featureGates: gatesOf(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
+    this.#grpcMetrics = grpcMetrics;
     pushAll(this.#metrics, [
       ...memberMetrics({ member, health: api.health, guard: api.guard, facts }),
       ...memoryRows(member.mvcc, this.held),
@@ -199,19 +208,19 @@ export class ClientPorts {
     this.#logTraffic();
   }
 
-  /** Returns what the member cannot know of its process and machine. */
-  programFigures(): ProgramFigures {
-    const ends = this.#parts.security.expiry.ends();
+  /** Measures the process and its host for the health report. */
+  processStats(): ProcessStats {
     const cpu = process.cpuUsage();
     return {
       cpuMs: (cpu.user + cpu.system) / 1000,
       longestStepMs: 1000 * stallMeter.longestSeconds,
-      memoryBytes: process.memoryUsage.rss(),
+      rssBytes: process.memoryUsage.rss(),
       connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
       connectionsMax: this.#limits().connectionsMax,
       disks: this.#disks.look(),
-      // A file may serve several ports.
-      certificates: [...new Map(ends.map((end) => [end.file, end])).values()],
+      certificates: this.#parts.security.expiry.inUse(),
+      requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
+      supervisor: this.#supervisor,
     };
   }
 
@@ -265,6 +274,8 @@ export class ClientPorts {
     const common = {
       ...{ tls, handshakes, clock, log: loaded.log, limits: this.#limits() },
       held: this.held,
+      onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
+        security.expiry.trackClient(socket, certificate),
       onRefused: (refused: RefusedConnection) => this.#audit?.connectionRefused(refused),
     };
     const server = new ClientServer({ ...common, ...options });

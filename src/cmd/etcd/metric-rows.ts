@@ -13,7 +13,7 @@ import type { StallMeter } from "../../io/stall-meter.ts";
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
 import type { ResponseScheduler } from "../../net/http2/response-scheduler.ts";
 import type { PeerMetrics } from "../../net/peer/peer-metrics.ts";
-import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
+import type { CertificateExpiry, ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
@@ -251,8 +251,16 @@ export function tlsRows(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Unix time at which a certificate file expires.",
-        () => expiry.ends().map(sampleOf),
+        "Unix time at which the first certificate in use from a file expires. 0 if it has none.",
+        () => expiry.files().map(sampleOf),
+      ],
+      quorate_client_certificate_expiry_timestamp_seconds: [
+        "Unix time at which the first certificate of a connected client expires.",
+        () =>
+          expiry
+            .clients()
+            .slice(0, 1)
+            .map(({ expiresUnixMs }) => ({ labels: [], value: expiresUnixMs / 1000 })),
       ],
       quorate_tls_handshakes: [
         "Connections that wait for their TLS handshake, on all ports.",
@@ -268,12 +276,12 @@ export function tlsRows(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric
   ];
 }
 
-function sampleOf({ port, file, endMs }: ReturnType<ExpiryWatch["ends"]>[number]): Sample {
+function sampleOf({ port, source, expiresUnixMs }: CertificateExpiry): Sample {
   return {
     labels: [
       ["port", port],
-      ["file", file],
+      ["file", source],
     ],
-    value: endMs / 1000,
+    value: expiresUnixMs / 1000 || 0,
   };
 }

@@ -8,7 +8,7 @@ import type { ProcessFacts } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/metrics/exposition.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { machineMemoryBytes } from "../../net/limits.ts";
-import type { ProgramFigures } from "../../server/care/limits.ts";
+import type { ProcessStats } from "../../server/care/resources.ts";
 import type { ProcessMemory } from "../../server/space/memory-room.ts";
 import { hideSecrets } from "../flags/hide-secrets.ts";
 
@@ -166,7 +166,7 @@ function networkBytes(column: number): number {
  */
 export class DiskWatch {
   readonly #directories: readonly string[];
-  #known: ProgramFigures["disks"] = [];
+  #known: ProcessStats["disks"] = [];
   #isAsking = false;
 
   constructor(directories: readonly string[]) {
@@ -175,7 +175,7 @@ export class DiskWatch {
   }
 
   /** Returns what was found last, each file system once, and asks again. */
-  look(): ProgramFigures["disks"] {
+  look(): ProcessStats["disks"] {
     if (!this.#isAsking) {
       this.#isAsking = true;
       void fillingOf(this.#directories).then((disks) => {
@@ -187,8 +187,8 @@ export class DiskWatch {
   }
 }
 
-async function fillingOf(directories: readonly string[]): Promise<ProgramFigures["disks"]> {
-  const disks = new Map<number, ProgramFigures["disks"][number]>();
+async function fillingOf(directories: readonly string[]): Promise<ProcessStats["disks"]> {
+  const disks = new Map<number, ProcessStats["disks"][number]>();
   for (const path of directories) {
     try {
       const { dev } = await stat(path);

@@ -136,7 +136,7 @@ export class Running {
       testRestore,
       whenReachable: (path, done) => stat(path, () => done()),
       hasher: new BcryptHasher(),
-      program: () => this.#clients.programFigures(),
+      program: () => this.#clients.processStats(),
       memory: {
         ...processMemory,
         leaveToClients: (bytes) => this.#clients.held.leave(bytes),

@@ -113,7 +113,7 @@ export class CtlSession {
         const isOurs = failure.method.startsWith("/quoratepb.");
         if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
-      const opened = await this.world.open({ ...config, onFailure });
+      const opened = await this.world.open({ onFailure, ...config });
       this.#callers.push(opened);
       await opened.authenticate();
       return opened;

@@ -227,6 +227,21 @@ export function drawTable(heads: readonly string[], rows: readonly (readonly str
   return text + rule("└", "┴", "┘");
 }
 
+/**
+ * Formats left-aligned columns under an uppercase header row, like `kubectl get`. This is the
+ * default output of the commands that etcd does not have.
+ */
+export function alignedTable(
+  heads: readonly string[],
+  rows: readonly (readonly string[])[],
+): string {
+  const lines = [heads.map((head) => head.toUpperCase()), ...rows];
+  const widths = heads.map((_, i) => largest(lines.map((line) => displayWidth(line[i]!))));
+  const pad = (cell: string, i: number): string =>
+    cell + " ".repeat(widths[i]! - displayWidth(cell));
+  return lines.map((line) => `${line.map(pad).join("  ").trimEnd()}\n`).join("");
+}
+
 // Shows changes of users and roles: one sentence in the simple format, else the response itself.
 
 export function changeView<M extends { header: ResponseHeader | undefined }>(

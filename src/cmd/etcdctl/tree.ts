@@ -510,7 +510,7 @@ const ours = { group: "care", suggestionDistance: 1, needsFullName: true };
 export const care: readonly Command<CtlSession>[] = [
   {
     name: "status",
-    short: "Tells whether the cluster is well, and what to do",
+    short: "Checks the health of the cluster and suggests fixes",
     ...ours,
     load: async () => (await import("./commands/care/status.ts")).statusCommand,
   },

@@ -23,6 +23,8 @@ export interface Body<Context> {
    * usage.
    */
   readonly validate?: (args: readonly string[], flags: FlagSet) => string | undefined;
+  /** The exit code after a usage error, for commands that give 1 another meaning. Default: 1. */
+  readonly usageExitCode?: number;
   /** Possible arguments, for completion. Default: files. */
   readonly values?: readonly string[];
   /** Defines the flags. Returns the function that runs the command. */

@@ -71,7 +71,7 @@ async function run<Context>(
   problem ??= body.validate?.(all.args, all);
   if (problem !== undefined) {
     streams.err(`Error: ${problem}\n${usageText(path, prepared)}\n`);
-    return 1;
+    return body.usageExitCode ?? 1;
   }
   await prepared.run(context(path, all), all.args);
   return 0;

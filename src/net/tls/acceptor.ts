@@ -36,7 +36,7 @@ import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts"
 import { chainErrorText, tlsErrorText, unverified } from "./tls-error-text.ts";
 import { WatchedContext, WatchedFiles } from "./watched-files.ts";
 
-interface TlsAcceptorOptions {
+export interface TlsAcceptorOptions {
   readonly clock: Clock;
   readonly log: Logger;
   readonly tls: TlsOptions;
@@ -49,6 +49,10 @@ interface TlsAcceptorOptions {
   /** Shared by all ports of a process. */
   readonly handshakes: HandshakeQueue;
   onSecure(socket: TLSSocket): void;
+  /** Called when a client's certificate has been verified. */
+  readonly onClientCertificate?:
+    | ((socket: TLSSocket, certificate: X509Certificate) => void)
+    | undefined;
   /** Called after a refused connection has been logged. */
   onRejected(refused: RefusedConnection): void;
 }
@@ -199,6 +203,7 @@ export class TlsAcceptor {
     }
     const fault = this.#chainFault(socket, certificate) ?? this.certificateFault(certificate);
     socket.authorized = fault === null;
+    if (fault === null) this.#options.onClientCertificate?.(socket, certificate);
     if (fault !== null) this.#reject(socket, attempt, fault, certificate);
     else if (this.#options.checksCaller) await this.#checkCaller(socket, attempt, certificate);
     else this.#options.onSecure(socket);

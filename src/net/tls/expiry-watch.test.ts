@@ -1,5 +1,8 @@
 import assert from "node:assert/strict";
+import { X509Certificate } from "node:crypto";
+import { once } from "node:events";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -37,21 +40,69 @@ test("a warning is logged from 30 days ahead, once a day, until the file is repl
   writeFileSync(member.certFile, renewed.cert);
   clock.pass(50 * DAY_MS);
   assert.equal(warnings.length, 2);
-  const [end] = watch.ends();
-  assert.deepEqual([end!.port, end!.file], ["client", member.certFile]);
-  assert.ok(Math.abs(end!.endMs - Date.now() - 100 * DAY_MS) < DAY_MS);
+  const [end] = watch.files();
+  assert.deepEqual([end!.port, end!.source], ["client", member.certFile]);
+  assert.ok(Math.abs(end!.expiresUnixMs - Date.now() - 100 * DAY_MS) < DAY_MS);
   clock.pass(50 * DAY_MS);
   assert.equal(warnings.at(-1), "a TLS certificate has expired undefined");
   watch.close();
 });
 
-test("the first expiry in a certificate chain counts, and the last one among authorities", () => {
-  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+function daysLeft(watch: ExpiryWatch): string[] {
+  return watch.inUse().map(({ kind, subject, expiresUnixMs }) => {
+    return `${kind} ${subject} ${Math.round((expiresUnixMs - Date.now()) / DAY_MS)}`;
+  });
+}
+
+/** Returns an old CA, its successor, and a bundle of both. */
+function rotation(): [Authority, Authority, string] {
   const [old, next] = [new Authority(root, "old", undefined, 40), new Authority(root, "next")];
   const bundle = join(root, "bundle.crt");
   writeFileSync(bundle, old.cert + next.cert);
-  watch.add("peer", { certFile: bundle, keyFile: "", trustedCaFile: bundle });
-  const days = watch.ends().map(({ endMs }) => Math.round((endMs - Date.now()) / DAY_MS));
-  assert.deepEqual(days, [40, 300]);
-  watch.close();
+  return [old, next, bundle];
+}
+
+test("the first expiry in a certificate chain counts", (t) => {
+  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => watch.close());
+  const intermediate = new Authority(root, "intermediate", new Authority(root, "root"), 40);
+  const member = intermediate.issue("member");
+  writeFileSync(member.certFile, member.cert + intermediate.cert);
+  watch.add("peer", member);
+  assert.deepEqual(daysLeft(watch), ["member CN=intermediate 40"]);
+});
+
+test("during a CA rotation, the old CA counts until the member's certificate is reissued", (t) => {
+  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => watch.close());
+  const [old, next, trustedCaFile] = rotation();
+  const member = old.issue("member");
+  watch.add("peer", { ...member, trustedCaFile });
+  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=old 40"]);
+  writeFileSync(member.certFile, next.issue("member").cert);
+  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
+});
+
+test("a client's certificate and its CA count until its last connection closes", async (t) => {
+  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  t.after(() => watch.close());
+  const [old, next, trustedCaFile] = rotation();
+  watch.add("client", { ...next.issue("member"), trustedCaFile });
+  const { cert } = old.issue("app", { days: 2 });
+  const sockets = [new Socket(), new Socket()];
+  for (const socket of sockets) watch.trackClient(socket, new X509Certificate(cert));
+  for (const socket of sockets) {
+    assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=old 40", "client CN=app 2"]);
+    await once(socket.destroy(), "close");
+  }
+  assert.deepEqual(daysLeft(watch), ["member CN=member 100", "ca CN=next 300"]);
+});
+
+test("of many clients, those that expire first are reported", () => {
+  const watch = new ExpiryWatch(new SteppedClock(Date.now()), silentLogger);
+  const authority = new Authority(root, "clients");
+  for (const days of [9, 5, 7, 8, 3, 6]) {
+    watch.trackClient(new Socket(), new X509Certificate(authority.issue("app", { days }).cert));
+  }
+  assert.deepEqual(daysLeft(watch), ["client CN=app 3", "client CN=app 5", "client CN=app 6"]);
 });

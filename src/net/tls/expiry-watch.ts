@@ -1,9 +1,16 @@
-// Watches when the certificates of this member expire: a metric for each file, and a warning 30
-// days ahead. An expired certificate is the most frequent reason why a healthy cluster suddenly
-// stops.
+// Tracks the expiry of the certificates that this member depends on: its own, the trusted CAs that
+// are in use, and those of connected clients. The result feeds the health report, the metrics and a
+// daily log warning.
+//
+// During a CA rotation the trusted bundle holds both the old and the new CA. Neither the earliest
+// nor the latest expiry in the bundle is right: the old CA matters exactly as long as a certificate
+// that it signed is in use. So a CA counts if it signed one of the member's own certificates or a
+// connected client's.
 
 import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
+import type { Socket } from "node:net";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { CERTIFICATES } from "./certificate-checks.ts";
@@ -11,25 +18,47 @@ import type { TlsOptions } from "./options.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
-const WARNING_DAYS = 30;
+/** Bounds the size of a health report when many clients share an expiry date. */
+const REPORTED_CLIENTS_MAX = 3;
 
-interface CertificateEnd {
+export interface CertificateExpiry {
+  readonly kind: "member" | "ca" | "client";
+  /** "client" or "peer". */
   readonly port: string;
-  readonly file: string;
-  /** In milliseconds since the Unix epoch; NaN for a file without certificates. */
-  readonly endMs: number;
+  /** The file, or the IP address of a client. */
+  readonly source: string;
+  /** For example "O=example, CN=etcd-ca". */
+  readonly subject: string;
+  /** NaN if the file contains no certificate. */
+  readonly expiresUnixMs: number;
 }
 
-interface Watched {
-  readonly port: string;
-  readonly file: string;
-  readonly endMs: WatchedFiles<number>;
+interface PemFile {
+  readonly path: string;
+  readonly certificates: WatchedFiles<X509Certificate[]>;
+}
+
+interface PortFiles {
+  readonly own: readonly PemFile[];
+  readonly trusted: PemFile | undefined;
+}
+
+interface ConnectedClient {
+  readonly certificate: X509Certificate;
+  readonly expiry: CertificateExpiry;
+  /** The CA that had signed it when it connected. */
+  readonly issuer: X509Certificate | undefined;
+  connectionCount: number;
 }
 
 export class ExpiryWatch {
   readonly #clock: Clock;
   readonly #log: Logger;
-  readonly #watched: Watched[] = [];
+  readonly #ports = new Map<string, PortFiles>();
+  /** By fingerprint. Entries are removed on disconnect, so the connection limit bounds the size. */
+  readonly #clients = new Map<string, ConnectedClient>();
+  /** Avoids verifying a signature again until the bundle or the certificate is reloaded. */
+  readonly #issuers = new WeakMap<object, WeakMap<object, X509Certificate | undefined>>();
   #timer: Timer | null = null;
 
   constructor(clock: Clock, log: Logger) {
@@ -37,61 +66,134 @@ export class ExpiryWatch {
     this.#log = log;
   }
 
-  /**
-   * Adds the certificates of a port. Warns of those that expire soon, at once and then once a day.
-   */
-  add(port: string, tls: TlsOptions): void {
+  /** Watches the files of a port. Logs those that expire soon, immediately and then once a day. */
+  add(port: "client" | "peer", tls: TlsOptions): void {
     const { certFile, clientCertFile = "", trustedCaFile = "" } = tls;
-    this.#watch(port, certFile, Math.min);
-    this.#watch(port, clientCertFile, Math.min);
-    // While an authority is being replaced, the file has the old and the new one: the later end
-    // counts.
-    this.#watch(port, trustedCaFile, Math.max);
-    this.#timer ??= this.#clock.after(DAY_MS, () => this.#onDay());
+    this.#ports.set(port, {
+      own: [certFile, clientCertFile].filter((path) => path !== "").map(watchFile),
+      trusted: trustedCaFile === "" ? undefined : watchFile(trustedCaFile),
+    });
+    for (const expiry of this.files()) if (expiry.port === port) this.#warn(expiry);
+    this.#timer ??= this.#clock.after(DAY_MS, () => this.#warnDaily());
   }
 
-  /** Returns when each certificate expires. Files that have changed are read again. */
-  ends(): CertificateEnd[] {
-    return this.#watched.map(({ port, file, endMs }) => ({ port, file, endMs: endMs.current() }));
+  /** Tracks a client's verified certificate until its connection closes. */
+  trackClient(socket: Socket, certificate: X509Certificate): void {
+    if (socket.destroyed) return;
+    const key = certificate.fingerprint256;
+    const client = this.#clients.get(key) ?? {
+      certificate,
+      expiry: describe("client", "client", socket.remoteAddress ?? "", certificate),
+      issuer: this.#issuerOf(
+        certificate,
+        this.#ports.get("client")?.trusted?.certificates.current(),
+      ),
+      connectionCount: 0,
+    };
+    this.#clients.set(key, client);
+    client.connectionCount++;
+    socket.once("close", () => {
+      if (--client.connectionCount === 0) this.#clients.delete(key);
+    });
+  }
+
+  /** Returns, for each file of each port, the certificate in use that expires first. */
+  files(): CertificateExpiry[] {
+    return [...this.#ports].flatMap(([port, { own, trusted }]) => {
+      const chains = own.map(({ certificates }) => certificates.current());
+      const expiries = own.map(({ path }, at) =>
+        describe("member", port, path, byExpiry(chains[at]!)[0]),
+      );
+      if (trusted === undefined) return expiries;
+      const bundle = trusted.certificates.current();
+      const signed = [...chains.flat(), ...(port === "client" ? this.#clientPerIssuer() : [])];
+      const inUse = signed.flatMap((certificate) => this.#issuerOf(certificate, bundle) ?? []);
+      // If no CA is known to be in use, the bundle is good for as long as any CA in it is valid.
+      const first = byExpiry(inUse)[0] ?? byExpiry(bundle).at(-1);
+      return [...expiries, describe("ca", port, trusted.path, first)];
+    });
+  }
+
+  /** Returns the certificates of connected clients that expire first, in that order. */
+  clients(): CertificateExpiry[] {
+    const first: CertificateExpiry[] = [];
+    for (const { expiry } of this.#clients.values()) {
+      const last = first[REPORTED_CLIENTS_MAX - 1];
+      if (last !== undefined && last.expiresUnixMs <= expiry.expiresUnixMs) continue;
+      first[Math.min(first.length, REPORTED_CLIENTS_MAX - 1)] = expiry;
+      first.sort((a, b) => a.expiresUnixMs - b.expiresUnixMs);
+    }
+    return first;
+  }
+
+  /** Returns `files` and `clients`. A certificate that serves both ports is listed once. */
+  inUse(): CertificateExpiry[] {
+    const keyOf = ({ kind, source, expiresUnixMs }: CertificateExpiry): string =>
+      `${kind} ${source} ${expiresUnixMs}`;
+    return [...new Map(this.files().map((one) => [keyOf(one), one])).values(), ...this.clients()];
   }
 
   close(): void {
     this.#timer?.cancel();
   }
 
-  #watch(port: string, file: string, pick: (a: number, b: number) => number): void {
-    if (file === "") return;
-    const endMs = new WatchedFiles(
-      [file],
-      () => endOf(readFileSync(file, "latin1"), pick),
-      () => {},
-    );
-    this.#watched.push({ port, file, endMs });
-    this.#warn({ port, file, endMs: endMs.current() });
+  /** Returns one client certificate for each CA, because there may be thousands of clients. */
+  #clientPerIssuer(): Iterable<X509Certificate> {
+    const samples = new Map<X509Certificate | undefined, X509Certificate>();
+    for (const { issuer, certificate } of this.#clients.values()) samples.set(issuer, certificate);
+    return samples.values();
   }
 
-  #onDay(): void {
-    for (const end of this.ends()) this.#warn(end);
-    this.#timer = this.#clock.after(DAY_MS, () => this.#onDay());
+  /**
+   * Returns the CA that signed a certificate: the last to expire, if it was renewed with its key.
+   */
+  #issuerOf(
+    certificate: X509Certificate,
+    bundle: readonly X509Certificate[] = [],
+  ): X509Certificate | undefined {
+    const cache = this.#issuers.get(bundle) ?? new WeakMap<object, X509Certificate | undefined>();
+    this.#issuers.set(bundle, cache);
+    if (!cache.has(certificate)) {
+      const issuers = bundle.filter(
+        (ca) => certificate.checkIssued(ca) && certificate.verify(ca.publicKey),
+      );
+      cache.set(certificate, byExpiry(issuers).at(-1));
+    }
+    return cache.get(certificate);
   }
 
-  #warn({ port, file, endMs }: CertificateEnd): void {
-    const days = Math.floor((endMs - this.#clock.wallMs()) / DAY_MS);
-    if (!(days < WARNING_DAYS)) return;
-    const fields = { port, file, "not-after": new Date(endMs).toISOString() };
+  #warnDaily(): void {
+    for (const expiry of this.files()) this.#warn(expiry);
+    this.#timer = this.#clock.after(DAY_MS, () => this.#warnDaily());
+  }
+
+  #warn({ port, source, expiresUnixMs }: CertificateExpiry): void {
+    const leftMs = expiresUnixMs - this.#clock.wallMs();
+    if (!(leftMs < 1000 * THRESHOLDS.certificateWarningSeconds)) return;
+    const fields = { port, file: source, "not-after": new Date(expiresUnixMs).toISOString() };
+    const days = Math.floor(leftMs / DAY_MS);
     if (days < 0) this.#log.warn("a TLS certificate has expired", fields);
     else this.#log.warn("a TLS certificate expires soon", { ...fields, "days-left": days });
   }
 }
 
-/**
- * Returns when the certificates in a file expire. `pick` chooses among them (`Math.min` or
- * `Math.max`).
- */
-function endOf(text: string, pick: (a: number, b: number) => number): number {
-  const found = text.match(CERTIFICATES) ?? [];
-  if (found.length === 0) return Number.NaN;
-  return found
-    .map((pem) => Date.parse(new X509Certificate(pem).validTo))
-    .reduce((a, b) => pick(a, b));
+function watchFile(path: string): PemFile {
+  const read = (): X509Certificate[] =>
+    (readFileSync(path, "latin1").match(CERTIFICATES) ?? []).map((pem) => new X509Certificate(pem));
+  return { path, certificates: new WatchedFiles([path], read, () => {}) };
+}
+
+function byExpiry(certificates: readonly X509Certificate[]): X509Certificate[] {
+  return certificates.toSorted((a, b) => Date.parse(a.validTo) - Date.parse(b.validTo));
+}
+
+function describe(
+  kind: CertificateExpiry["kind"],
+  port: string,
+  source: string,
+  certificate: X509Certificate | undefined,
+): CertificateExpiry {
+  // Node returns undefined for an empty subject, although its types say otherwise.
+  const subject = certificate?.subject?.replaceAll("\n", ", ") ?? "";
+  return { kind, port, source, subject, expiresUnixMs: Date.parse(certificate?.validTo ?? "") };
 }

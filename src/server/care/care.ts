@@ -26,9 +26,10 @@ import type { StoreRoom } from "../space/store-room.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
 import { Backups, type TestRestore, testRestoreInProcess, type WhenReachable } from "./backups.ts";
 import { History, type Note } from "./history.ts";
-import type { ProgramFigures } from "./limits.ts";
 import { FIRST_WATERMARK, type Figures, HISTORY_WINDOW_MS, HistoryWindow } from "./policy.ts";
 import { PrefixQuotas } from "./prefix-quotas.ts";
+import { RequestWindow } from "./request-window.ts";
+import type { ProcessStats } from "./resources.ts";
 import {
   answerNeeds,
   askNeeds,
@@ -79,7 +80,7 @@ interface CareParts extends BackupSourceDeps {
   readonly whenReachable?: WhenReachable;
   readonly metrics: ServerMetrics;
   readonly wal: Pick<Wal, "metrics">;
-  readonly program?: () => ProgramFigures;
+  readonly program?: () => ProcessStats;
 }
 
 export class Care {
@@ -88,6 +89,7 @@ export class Care {
   readonly #writeRate = new WriteRate(2000);
   readonly #writtenLately = new WriteRate(60_000);
   readonly history: History = new History();
+  readonly requests: RequestWindow = new RequestWindow();
   readonly self: SelfCare;
   readonly quotas: PrefixQuotas;
   readonly throttles: Throttles;
@@ -284,7 +286,8 @@ export class Care {
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.now();
     const figures = program?.();
-    const { memoryBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = figures ?? {};
+    if (figures !== undefined) this.requests.sample(atMs, figures.requests);
+    const { rssBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = figures ?? {};
     const writes = [...metrics.requestSeconds.family.children()].filter(
       ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
     );
@@ -295,7 +298,7 @@ export class Care {
       ...{ db_size_bytes: fileBytes, db_in_use_bytes: inUseBytes },
       ...{ live_bytes: liveBytes, history_bytes: historyBytes },
       index_bytes: state.mvcc.memoryBytes,
-      ...{ rss_bytes: memoryBytes, cpu_percent: cpuMs },
+      ...{ rss_bytes: rssBytes, cpu_percent: cpuMs },
       disk_used_bytes: figures?.disks[0]?.usedBytes ?? -1,
       longest_step_us: 1000 * longestStepMs,
       leader_changes: metrics.leaderChangesSeen.value,

@@ -1,144 +1,210 @@
-// Tells whether the cluster is well: how many more members may fail, which limit is reached next,
-// and what to do about each trouble. Any member answers, also without a quorum.
+// Builds the health report of the cluster as this member sees it. It works without a quorum.
 //
-//   members ─ agreement.ts asks them every ten seconds, and for each status ─┐
-//   own limits (limits.ts), alarms, quotas of prefixes ──────────────────────┴─► judge ─► status
+//   each member's MemberReport ─┐
+//   probe results, checksums ───┼─► ClusterObservation ─► problems.ts ─► HealthReport
+//   alarms, prefix quotas ──────┘
 //
-// A member that does not respond is shown as it was when it last did.
+// This file only gathers facts, and problems.ts interprets them. To report a new condition, add the
+// fact to `MemberReport` (proto/quorate.proto) and `localReport`, a rule to problems.ts, and a
+// scenario to test/status.
+//
+// Members exchange their reports in the consistency check (integrity/agreement.ts), every 10 s and
+// on demand. The reports are encoded as protobuf so that a member of another version, with more or
+// fewer fields, can still be decoded during a rolling upgrade.
 
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
-import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
-import { quorumOf } from "../../raft/quorum.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import type { CareStatusResponseInit } from "../../wire/generated/messages/quorate.ts";
+import {
+  type BackupHealth,
+  type Certificate,
+  decodeMemberReport,
+  encodeMemberReport,
+  type HealthReport,
+  type MemberHealth,
+  type MemberReport,
+  type Resource,
+} from "../../wire/generated/messages/quorate.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { displayName } from "../../wire/health-report.ts";
 import { askVersions } from "../cluster/version-monitor.ts";
-import type { About, Agreement, Heard } from "../integrity/agreement.ts";
+import type { Agreement, Heard } from "../integrity/agreement.ts";
 import { compareMarks, type Mark } from "../integrity/marks.ts";
 import type { MemberOptions } from "../options.ts";
 import type { MemoryRoom } from "../space/memory-room.ts";
 import type { Care } from "./care.ts";
-import { type Limit, limitsOf, type ProgramFigures, prefixLimit, type Whole } from "./limits.ts";
 import { copyBytesOf } from "./policy.ts";
-import {
-  judge,
-  LEADER_CHANGES_MINUTES,
-  type MemberHealth,
-  nameOf,
-  type Slowness,
-  summaryOf,
-  type Trouble,
-  verdictOf,
-} from "./troubles.ts";
+import { evaluateCluster, printable } from "./problems.ts";
+import { NO_REQUESTS } from "./request-window.ts";
+import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
-/** How long to wait for another member. A healthy one responds within milliseconds. */
-const ASK_TIMEOUT_MS = 1000;
-/** Requests within this time share what the members have said. */
-const FRESH_MS = 1000;
-/** Within this time they get the same status: a thousand at once would take half a second. */
-const SHARED_MS = 100;
-/** A backup is old when the next one has failed, too. A large one takes some time. */
-const BACKUPS_MISSED = 2;
-const BACKUP_TIME_MS: number = 60 * 60_000;
-
-const SLOW_MINUTES = 10;
-/** Values come every ten seconds. What is usual is unknown for the first five minutes. */
-const SLOW_VALUES_MIN = 30;
-/** A minute of writes tells nothing about the next days. */
+/** A healthy member responds within milliseconds. */
+const PROBE_TIMEOUT_MS = 1000;
+/** Requests within this time reuse the last round of probes. */
+const PROBE_CACHE_MS = 1000;
+/** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
+const REPORT_CACHE_MS = 100;
+/** A backup is overdue after two intervals, plus the time that a large one may take. */
+const BACKUP_OVERDUE_INTERVALS = 2;
+const BACKUP_DURATION_MAX_MS: number = 60 * 60_000;
+/** Latencies are the median over this window, so that a single spike is not reported. */
+const LATENCY_WINDOW_MINUTES = 10;
+/** Five minutes of samples. */
+const LATENCY_SAMPLES_MIN = 30;
+/** Growth over a shorter time says nothing about the next few days. */
 const FORECAST_WINDOW_MIN_MS: number = 10 * 60_000;
 
-interface HealthParts {
+interface HealthDeps {
   readonly clock: Clock;
   readonly log: Logger;
-  readonly network: Pick<Network, "ask">;
+  readonly network: Pick<Network, "ask" | "activeSinceMs">;
   readonly options: MemberOptions;
   readonly memberId: bigint;
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
-  readonly care: Pick<Care, "backups" | "history" | "now" | "quotas" | "self" | "uptimeMs">;
-  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "own">;
-  readonly memory: Pick<MemoryRoom, "filling">;
-  readonly program: (() => ProgramFigures) | undefined;
-}
-
-export interface Status extends Omit<Whole<CareStatusResponseInit>, "header"> {
-  readonly members: readonly MemberHealth[];
-  readonly limits: readonly Limit[];
-  readonly troubles: readonly Trouble[];
+  readonly care: Pick<
+    Care,
+    "backups" | "history" | "now" | "quotas" | "requests" | "self" | "uptimeMs"
+  >;
+  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "own" | "probeErrors">;
+  readonly memory: Pick<MemoryRoom, "stats">;
+  readonly program: (() => ProcessStats) | undefined;
 }
 
 /**
- * Who gets a status. Only an administrator sees the names of prefixes. A stranger sees no addresses
- * and no fingerprints either, which leaves figures like those of /metrics.
+ * Who receives a report. Only an administrator sees key prefixes and the identity of clients. An
+ * unauthenticated caller sees no addresses or checksums either, which leaves what /metrics exposes.
  */
-export type Reader = "admin" | "user" | "stranger";
-
-const HIDDEN = { peerUrls: [], clientUrls: [], fingerprint: "" } as const;
+export type Audience = "admin" | "user" | "unauthenticated";
 
 export class Health {
-  readonly #parts: HealthParts;
-  #waiting: (() => void)[] = [];
+  readonly #deps: HealthDeps;
+  /** Callers that are waiting for the current round of probes. */
+  readonly #waiting: (() => void)[] = [];
+  /** The versions of members that run Go etcd and therefore send no report. */
   readonly #goVersions = new Map<bigint, string>();
-  /** When the members were asked last. */
-  #askedMs = Number.NEGATIVE_INFINITY;
-  /** The last status for each kind of reader. */
-  readonly #told = new Map<Reader, { readonly atMs: number; readonly status: Status }>();
+  #probeStartedMs = Number.NEGATIVE_INFINITY;
+  readonly #cache = new Map<Audience, { readonly atMs: number; readonly report: HealthReport }>();
 
-  constructor(parts: HealthParts) {
-    this.#parts = parts;
+  constructor(deps: HealthDeps) {
+    this.#deps = deps;
   }
 
-  /** Asks all members for their state. */
-  look(reader: Reader, done: (status: Status) => void): void {
-    const { clock, agreement } = this.#parts;
+  /** Probes all members and calls `done` with the report, whose header is left unset. */
+  report(audience: Audience, done: (report: HealthReport) => void): void {
+    const { clock, agreement } = this.#deps;
     const nowMs = clock.monotonicMs();
-    const tell = (): void => done(this.#shared(reader));
-    if (this.#waiting.length === 0 && nowMs - this.#askedMs < FRESH_MS) {
-      tell();
+    const respond = (): void => done(this.#cachedReport(audience));
+    if (this.#waiting.length === 0 && nowMs - this.#probeStartedMs < PROBE_CACHE_MS) {
+      respond();
       return;
     }
-    this.#waiting.push(tell);
+    this.#waiting.push(respond);
     if (this.#waiting.length > 1) return;
-    this.#askedMs = nowMs;
-    this.#told.clear();
-    agreement().askOthers(ASK_TIMEOUT_MS, () => {
-      this.#askGoMembers(() => {
+    this.#probeStartedMs = nowMs;
+    this.#cache.clear();
+    agreement().askOthers(PROBE_TIMEOUT_MS, () => {
+      this.#fetchGoVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
-        JobQueue.of(clock).own.run(
-          job,
-          { what: "responses with the status", peer: null },
-          () => {},
-        );
+        JobQueue.of(clock).own.run(job, { what: "health reports", peer: null }, () => {});
       });
     });
   }
 
-  #shared(reader: Reader): Status {
-    const atMs = this.#parts.clock.monotonicMs();
-    let told = this.#told.get(reader);
-    if (told === undefined || atMs - told.atMs >= SHARED_MS) {
-      told = { atMs, status: this.#status(reader) };
-      this.#told.set(reader, told);
-    }
-    return told.status;
+  /** Returns what this member reports about itself. */
+  localReport(): MemberReport {
+    const { raft, backend, care, clock, program } = this.#deps;
+    const stats = program?.();
+    return {
+      version: PRODUCT_VERSION,
+      etcdVersion: ETCD_VERSION,
+      supervisor: stats?.supervisor ?? "",
+      leaderId: raft.lead,
+      appliedIndex: backend.appliedIndex,
+      dbSize: backend.sizeBytes,
+      dbSizeInUse: backend.sizeInUseBytes,
+      resources: this.#resources(stats),
+      certificates: (stats?.certificates ?? []).map((one) => certificateOf(one, clock.wallMs())),
+      requests: care.requests.recent(stats?.requests ?? NO_REQUESTS),
+      walFsyncP99Ms: this.#medianMs("log_p99_us"),
+      longestStallMs: this.#medianMs("longest_step_us"),
+      backup: this.backup(),
+    };
   }
 
-  /** Go members tell their version only when they are asked for it. */
-  #askGoMembers(done: () => void): void {
-    const { state } = this.#parts;
+  /** Returns `localReport` in the form in which it is sent to other members. */
+  encodedLocalReport(): string {
+    return Buffer.from(encodeMemberReport(this.localReport())).toString("base64");
+  }
+
+  /** Returns the resources of this member. Prefix quotas reveal key names, so they are optional. */
+  resources(includePrefixQuotas: boolean): Resource[] {
+    const own = this.#resources(this.#deps.program?.());
+    return includePrefixQuotas ? [...own, ...this.#prefixQuotas()] : own;
+  }
+
+  /** Returns undefined if automatic backups are off. */
+  backup(): BackupHealth | undefined {
+    const { care, options } = this.#deps;
+    if (care.backups === undefined || options.backup === undefined) return undefined;
+    const { ageSeconds, lastFailure } = care.backups;
+    const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
+    const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + BACKUP_DURATION_MAX_MS;
+    const isOverdue = (ageMs < 0 ? care.uptimeMs : ageMs) > overdueMs;
+    return { ageMs, lastError: lastFailure ?? "", failing: lastFailure !== null || isOverdue };
+  }
+
+  #cachedReport(audience: Audience): HealthReport {
+    const atMs = this.#deps.clock.monotonicMs();
+    let cached = this.#cache.get(audience);
+    if (cached === undefined || atMs - cached.atMs >= REPORT_CACHE_MS) {
+      cached = { atMs, report: this.#buildReport(audience) };
+      this.#cache.set(audience, cached);
+    }
+    return cached.report;
+  }
+
+  #buildReport(audience: Audience): HealthReport {
+    const { state, care, clock, raft, memberId } = this.#deps;
+    const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
+    const unixMs = Math.round(clock.wallMs());
+    const changes = care.history.recent("leader_changes", THRESHOLDS.leaderChangesWindowMinutes);
+    // Redact the facts before they are evaluated, so that no message can leak them.
+    const evaluation = evaluateCluster({
+      reporterId: memberId,
+      leaderId: raft.lead,
+      unixMs,
+      uptimeMs: care.uptimeMs,
+      members: this.#members().map((member) => redact(member, audience)),
+      prefixQuotas,
+      alarms: state.alarms.list(AlarmType.NONE),
+      leaderChanges: changes.reduce((sum, count) => sum + count, 0),
+    });
+    return {
+      ...evaluation,
+      header: undefined,
+      reporterId: memberId,
+      leaderId: raft.lead,
+      unixMs,
+      prefixQuotas,
+      endpoints: [],
+      selfCare: care.self.mode,
+    };
+  }
+
+  #fetchGoVersions(done: () => void): void {
+    const { state } = this.#deps;
     const { clusterVersion } = state.members;
-    const isGo = ({ id }: MemberRecord): boolean => this.#heardFrom(id)?.response === "unaware";
-    const members = state.members.all().filter(isGo);
-    const question = { ...this.#parts, members, clusterVersion, timeoutMs: ASK_TIMEOUT_MS };
-    askVersions(question, (all) => {
+    const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unaware");
+    askVersions({ ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS }, (all) => {
       for (const { id, versions } of all) {
         if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
       }
@@ -146,181 +212,172 @@ export class Health {
     });
   }
 
-  about(): About {
-    const { raft, backend } = this.#parts;
-    return {
-      version: ETCD_VERSION,
-      productVersion: PRODUCT_VERSION,
-      role: raft.isLearner ? "learner" : raft.isLeader ? "leader" : "follower",
-      appliedIndex: backend.appliedIndex,
-      dbSize: backend.sizeBytes,
-      dbSizeInUse: backend.sizeInUseBytes,
-      limits: this.#ownLimits(),
-      slowness: this.#slowness(),
-    };
+  /** Returns a member's response to the latest round of probes, or undefined if it failed. */
+  #responseOf(id: bigint): Heard["response"] | undefined {
+    const heard = this.#deps.agreement().heard.get(id);
+    return heard !== undefined && heard.atMs >= this.#probeStartedMs ? heard.response : undefined;
   }
 
-  /** Returns what was usual in the last minutes: one slow moment is no trouble. */
-  #slowness(): Slowness {
-    const { history } = this.#parts.care;
-    const usual = (name: "log_p99_us" | "longest_step_us"): number => {
-      const values = history.recent(name, SLOW_MINUTES).sort((a, b) => a - b);
-      return values.length < SLOW_VALUES_MIN ? 0 : values[values.length >> 1]! / 1000;
-    };
-    return { logWriteMs: usual("log_p99_us"), stepMs: usual("longest_step_us") };
-  }
-
-  /** Returns the limits of this member, and those of prefixes if the caller may read names. */
-  limits(readsNames: boolean): Limit[] {
-    return [...this.#ownLimits(), ...(readsNames ? this.#prefixLimits() : [])];
-  }
-
-  #ownLimits(): Limit[] {
-    const { care, clock, options, program, memberId, state, memory } = this.#parts;
-    const { backups } = care;
-    const { backup } = options;
-    return limitsOf({
-      name: nameOf({ id: memberId, name: options.name }),
-      wallMs: clock.wallMs(),
-      program: program?.(),
-      memory: memory.filling(),
-      // What the keys need grows steadily; the rest of the process has garbage.
-      memoryBytesPerMs: care.history.trend("index_bytes"),
-      diskBytesPerMs: care.history.trend("disk_used_bytes"),
-      quotaBytes: state.quota.quotaBytes,
-      ...this.#needed(),
-      uptimeMs: care.uptimeMs,
-      backup:
-        backups === undefined || backup === undefined
-          ? undefined
-          : {
-              ageMs: backups.ageSeconds * 1000,
-              ageMaxMs: BACKUPS_MISSED * backup.intervalMs + BACKUP_TIME_MS,
-              failure: backups.lastFailure,
-            },
-    });
-  }
-
-  /** Returns what the store needs: with its history, unless that is compacted. */
-  #needed(): { neededBytes: number; neededBytesPerMs: number } {
-    const { care, state, options } = this.#parts;
-    const { mvcc } = state;
-    const now = care.now();
-    const rates = care.history.rates(now);
-    const isCaredFor = care.self.mode === "on" && options.autoCompaction === undefined;
-    const isCompacted = isCaredFor || mvcc.compactRevision > 0;
-    const bytesPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
-    const { liveBytes } = now;
-    const recordCount = mvcc.index.liveCount;
-    return {
-      neededBytes: isCaredFor
-        ? Math.min(now.inUseBytes, copyBytesOf({ liveBytes, historyBytes: 0, recordCount }))
-        : now.inUseBytes,
-      neededBytesPerMs: rates.windowMs < FORECAST_WINDOW_MIN_MS ? 0 : bytesPerMs,
-    };
-  }
-
-  #status(reader: Reader): Status {
-    const { state, care, clock, raft } = this.#parts;
-    const own = this.about();
-    const members = this.#members(own).map((member) =>
-      reader === "stranger" ? { ...member, ...HIDDEN } : member,
-    );
-    const limits = [...own.limits, ...(reader === "admin" ? this.#prefixLimits() : [])];
-    for (const { id } of members) {
-      const response = this.#heardFrom(id)?.response;
-      if (typeof response === "object") pushAll(limits, response.about?.limits ?? []);
-    }
-    const rank = ({ reachedInMs }: Limit): number =>
-      reachedInMs < 0 ? Number.POSITIVE_INFINITY : reachedInMs;
-    limits.sort((a, b) => (rank(a) === rank(b) ? 0 : rank(a) - rank(b)));
-    const voters = members.filter(({ isLearner }) => !isLearner);
-    const upCount = voters.filter(({ reachable }) => reachable).length;
-    const spare = upCount - quorumOf(voters.length);
-    const mayFail = raft.lead === 0n ? -1 : Math.max(0, spare);
-    const alarms = state.alarms.list(AlarmType.NONE);
-    const leaderChanges = care.history.recent("leader_changes", LEADER_CHANGES_MINUTES);
-    const troubles = judge({
-      ...{ members, limits, alarms, mayFail },
-      leaderChanges: leaderChanges.reduce((sum, count) => sum + count, 0),
-    });
-    const verdict = verdictOf(troubles);
-    return {
-      ...{ verdict, summary: summaryOf({ verdict, troubles, members, limits, mayFail }) },
-      ...{ unixMs: clock.wallMs(), mayFail, members, limits, troubles },
-      selfCare: care.self.mode,
-    };
-  }
-
-  /** Returns the last response of a member, if it responded when all were asked last. */
-  #heardFrom(id: bigint): Heard | undefined {
-    const heard = this.#parts.agreement().heard.get(id);
-    return heard !== undefined && heard.atMs >= this.#askedMs ? heard : undefined;
-  }
-
-  #members(own: About): MemberHealth[] {
-    const { state, memberId, clock, agreement, raft } = this.#parts;
-    const records = state.members.all().sort((a, b) => (nameOf(a) < nameOf(b) ? -1 : 1));
-    const { heard } = agreement();
-    const marks = new Map<bigint, readonly Mark[]>();
-    for (const { id } of records) {
-      const response = this.#heardFrom(id)?.response;
-      if (typeof response === "object") marks.set(id, response.marks);
-    }
-    const indexes = [...marks.values()].flat().map(({ index }) => index);
-    marks.set(memberId, agreement().own(indexes));
-    const compared = compareMarks(marks);
-    const furthest = Math.max(raft.commit, own.appliedIndex);
+  #members(): MemberHealth[] {
+    const { state, memberId, clock, agreement, raft, network } = this.#deps;
+    const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
+    const { heard, probeErrors } = agreement();
+    const comparisons = this.#compareChecksums(records);
+    const local = this.localReport();
+    const newestIndex = Math.max(raft.commit, local.appliedIndex);
     return records.map((record): MemberHealth => {
-      const { id, name, isLearner, peerUrls, clientUrls } = record;
+      const { id, isLearner } = record;
+      const isLocal = id === memberId;
       const last = heard.get(id);
-      const isOwn = id === memberId;
-      const reachable = isOwn || this.#heardFrom(id) !== undefined;
-      const response = last?.response;
-      const about = isOwn ? own : typeof response === "object" ? response.about : undefined;
-      const seenMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
+      const reachable = isLocal || this.#responseOf(id) !== undefined;
+      const report = isLocal ? local : decodeReport(last);
+      const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
+      const lag = report === undefined ? this.#matchLag(id) : newestIndex - report.appliedIndex;
+      const compared = comparisons.get(id);
       return {
-        ...{ id, name: name && nameOf(record), isLearner, peerUrls, clientUrls, reachable },
-        role: reachable ? (about?.role ?? this.#roleOf(record)) : "",
-        seenMsAgo: isOwn ? 0 : seenMs,
-        version: about?.version ?? this.#goVersions.get(id) ?? "",
-        quorateVersion: about?.productVersion ?? "",
-        appliedIndex: about?.appliedIndex ?? 0,
-        lag: about === undefined ? this.#lagOf(id) : Math.max(0, furthest - about.appliedIndex),
-        dbSize: about?.dbSize ?? 0,
-        dbSizeInUse: about?.dbSizeInUse ?? 0,
-        slowness: reachable ? about?.slowness : undefined,
-        ...(compared.get(id) ?? { revision: 0, fingerprint: "", comparedIndex: 0, differs: false }),
+        id,
+        name: printable(record.name),
+        peerUrls: record.peerUrls.map(printable),
+        clientUrls: record.clientUrls.map(printable),
+        role: isLearner ? "learner" : id === raft.lead ? "leader" : "follower",
+        status: "",
+        reachable,
+        probeError: reachable ? "" : printable(probeErrors.get(id) ?? ""),
+        raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
+        lastContactMs: reachable ? 0 : silentMs,
+        etcdVersion: printable(report?.etcdVersion ?? this.#goVersions.get(id) ?? ""),
+        raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
+        revision: compared?.revision ?? 0,
+        checksum: compared?.fingerprint ?? "",
+        comparedIndex: compared?.comparedIndex ?? 0,
+        diverged: compared?.differs ?? false,
+        report,
       };
     });
   }
 
-  /** The role of a Go member, which tells none. */
-  #roleOf({ id, isLearner }: MemberRecord): string {
-    if (isLearner) return "learner";
-    return id === this.#parts.raft.lead ? "leader" : "follower";
+  #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareMarks> {
+    const marks = new Map<bigint, readonly Mark[]>();
+    for (const { id } of records) {
+      const response = this.#responseOf(id);
+      if (typeof response === "object") marks.set(id, response.marks);
+    }
+    const indexes = [...marks.values()].flat().map(({ index }) => index);
+    marks.set(this.#deps.memberId, this.#deps.agreement().own(indexes));
+    return compareMarks(marks);
   }
 
-  /** Only a leader knows what a Go member has. */
-  #lagOf(id: bigint): number {
-    const { commit, progress } = this.#parts.raft.status();
+  /** Returns the lag of a member that sends no report. Only the leader knows it. */
+  #matchLag(id: bigint): number | undefined {
+    const { commit, progress } = this.#deps.raft.status();
     const match = progress.get(id)?.match;
-    return match === undefined ? -1 : Math.max(0, commit - match);
+    return match === undefined ? undefined : commit - match;
   }
 
-  #prefixLimits(): Limit[] {
-    return this.#parts.care.quotas.states.flatMap(({ prefix, quota, room }): Limit[] => {
-      if (typeof quota === "string") return [];
-      const subject = Buffer.from(prefix, "latin1").toString();
-      const now = { atMs: this.#parts.clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };
-      const earlier = room.earlier ?? now;
-      const windowMs = now.atMs - earlier.atMs;
-      const perMs = (name: "bytes" | "keys"): number =>
-        windowMs < FORECAST_WINDOW_MIN_MS ? 0 : (now[name] - earlier[name]) / windowMs;
-      return [
-        prefixLimit(subject, "bytes", now.bytes, quota.bytesMax, perMs("bytes")),
-        prefixLimit(subject, "count", now.keys, quota.keysMax, perMs("keys")),
-      ].filter(({ total }) => Number.isFinite(total));
+  /** Returns 0 if there are too few samples. */
+  #medianMs(series: "log_p99_us" | "longest_step_us"): number {
+    const values = this.#deps.care.history.recent(series, LATENCY_WINDOW_MINUTES);
+    if (values.length < LATENCY_SAMPLES_MIN) return 0;
+    return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);
+  }
+
+  #resources(stats: ProcessStats | undefined): Resource[] {
+    const { history } = this.#deps.care;
+    const resources = [this.#backendQuota()];
+    if (stats === undefined) return resources;
+    for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
+      // Only the data directory's file system has a history.
+      const growthPerMs = at === 0 ? history.trend("disk_used_bytes") : 0;
+      resources.push(evaluateResource({ kind: "disk", scope: path, used, limit, growthPerMs }));
+    }
+    const memory = this.#deps.memory.stats();
+    if (memory !== undefined) {
+      // The key index grows steadily, whereas RSS rises and falls with garbage collection.
+      resources.push(evaluateMemory(stats.rssBytes, memory, history.trend("index_bytes")));
+    }
+    const { connections: used, connectionsMax: limit } = stats;
+    resources.push(evaluateResource({ kind: "connections", unit: "count", used, limit }));
+    return resources;
+  }
+
+  /**
+   * With auto-maintenance, history is reclaimed before the quota fills, so only live data counts.
+   */
+  #backendQuota(): Resource {
+    const { care, state, options } = this.#deps;
+    const now = care.now();
+    const rates = care.history.rates(now);
+    const isMaintained = care.self.mode === "on" && options.autoCompaction === undefined;
+    const isCompacted = isMaintained || state.mvcc.compactRevision > 0;
+    const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
+    const recordCount = state.mvcc.index.liveCount;
+    const compactedBytes = copyBytesOf({ liveBytes: now.liveBytes, historyBytes: 0, recordCount });
+    return evaluateResource({
+      kind: "backend-quota",
+      used: isMaintained ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
+      limit: state.quota.quotaBytes,
+      growthPerMs: rates.windowMs < FORECAST_WINDOW_MIN_MS ? 0 : growthPerMs,
     });
   }
+
+  #prefixQuotas(): Resource[] {
+    const { care, clock } = this.#deps;
+    return care.quotas.states.flatMap(({ prefix, quota, room }): Resource[] => {
+      if (typeof quota === "string") return [];
+      const scope = printable(Buffer.from(prefix, "latin1").toString());
+      const now = { atMs: clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };
+      const earlier = room.earlier ?? now;
+      const windowMs = now.atMs - earlier.atMs;
+      const evaluate = (level: "bytes" | "keys", limit: number): Resource[] => {
+        if (!Number.isFinite(limit)) return [];
+        const used = now[level];
+        const growthPerMs =
+          windowMs < FORECAST_WINDOW_MIN_MS ? 0 : (used - earlier[level]) / windowMs;
+        const unit = level === "bytes" ? "bytes" : "count";
+        return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
+      };
+      return [...evaluate("bytes", quota.bytesMax), ...evaluate("keys", quota.keysMax)];
+    });
+  }
+}
+
+function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
+  const expiresUnixMs = inUse.expiresUnixMs || 0;
+  const leftSeconds = (expiresUnixMs - nowMs) / 1000;
+  let severity = leftSeconds < THRESHOLDS.certificateWarningSeconds ? "WARNING" : "";
+  // One client's certificate does not endanger the cluster.
+  if (inUse.kind !== "client" && leftSeconds < THRESHOLDS.certificateCriticalSeconds) {
+    severity = "CRITICAL";
+  }
+  const { kind, subject, source } = inUse;
+  return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
+}
+
+/**
+ * Returns undefined for a Go member, and for a malformed report, which must not crash this member.
+ */
+function decodeReport(heard: Heard | undefined): MemberReport | undefined {
+  if (typeof heard?.response !== "object" || heard.response.report === undefined) return undefined;
+  try {
+    return decodeMemberReport(Buffer.from(heard.response.report, "base64"));
+  } catch {
+    return undefined;
+  }
+}
+
+/** The parts of a probe error that contain no host name or address. */
+const ANONYMOUS_ERROR =
+  /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
+
+function redact(member: MemberHealth, audience: Audience): MemberHealth {
+  if (audience === "admin") return member;
+  const report = member.report && {
+    ...member.report,
+    certificates: member.report.certificates.map((one) =>
+      one.kind === "client" ? { ...one, subject: "", source: "" } : one,
+    ),
+  };
+  if (audience === "user") return { ...member, report };
+  const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";
+  return { ...member, report, probeError, peerUrls: [], clientUrls: [], checksum: "" };
 }

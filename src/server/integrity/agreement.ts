@@ -19,8 +19,6 @@ import { quorumOf } from "../../raft/quorum.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { Limit } from "../care/limits.ts";
-import type { Slowness } from "../care/troubles.ts";
 import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
 import { FORMAT, isEqual, type Mark, Marks } from "./marks.ts";
@@ -57,20 +55,8 @@ interface AgreementParts {
   readonly everyMs: number;
   /** Compares HashKV, and raises the CORRUPT alarm. */
   readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "checkSettled" | "raise">;
-  /** Returns what this member tells the others of itself. */
-  readonly about: () => About;
-}
-
-/** What a member tells the others of itself. */
-export interface About {
-  readonly version: string;
-  readonly productVersion: string;
-  readonly role: string;
-  readonly appliedIndex: number;
-  readonly dbSize: number;
-  readonly dbSizeInUse: number;
-  readonly limits: readonly Limit[];
-  readonly slowness: Slowness;
+  /** Returns this member's encoded health report, which is opaque here (care/health.ts). */
+  readonly healthReport: () => string;
 }
 
 /** The response of a member. */
@@ -79,7 +65,7 @@ interface Marked {
   readonly cluster: string;
   readonly restored?: Mark | undefined;
   readonly marks: readonly Mark[];
-  readonly about?: About;
+  readonly report?: string;
 }
 
 /** The last response of a member. */
@@ -98,6 +84,10 @@ export class Agreement {
   readonly marks: Marks = new Marks();
   /** What the other members said last, by their ids. */
   readonly heard: Map<bigint, Heard> = new Map();
+  /**
+   * Why the last request to each member failed. Only meaningful while the member is unreachable.
+   */
+  readonly probeErrors: Map<bigint, string> = new Map();
   readonly #parts: AgreementParts;
   #timer: Timer | undefined;
   /** When HashKV is compared with Go members again. */
@@ -133,7 +123,7 @@ export class Agreement {
     const { restored, clusterId } = this.#parts;
     const marked: Marked = {
       ...{ cluster: idText(clusterId), restored, marks: this.own([index]) },
-      about: this.#parts.about(),
+      report: this.#parts.healthReport(),
     };
     return jsonResponse(200, JSON.stringify({ format: FORMAT, ...marked }));
   }
@@ -209,6 +199,7 @@ export class Agreement {
     const askOne = (member: MemberRecord, onResponse: (asked: Asked) => void): void =>
       askPeer({ network, urls: member.peerUrls, request, read, onFailure }, (result) => {
         const response = result instanceof Error ? "unreachable" : (result.marked ?? "unaware");
+        if (result instanceof Error) this.probeErrors.set(member.id, result.message);
         if (response !== "unreachable") {
           this.heard.set(member.id, { atMs: clock.monotonicMs(), response });
         }

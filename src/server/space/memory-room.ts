@@ -73,6 +73,15 @@ interface MemoryUse {
   readonly heapLimitBytes: number;
 }
 
+export interface MemoryStats {
+  /** The limit of the cgroup, or the memory of the host if that is less. */
+  readonly limitBytes: number;
+  /** How much more the process can allocate before new keys are rejected. */
+  readonly headroomBytes: number;
+  /** "high" is above the warning watermark. "exhausted" means that new keys are being rejected. */
+  readonly pressure: "normal" | "high" | "exhausted";
+}
+
 export const memoryShort: RpcError = new RpcError(
   Code.ResourceExhausted,
   "etcdserver: too little memory for new keys and leases: delete and compact some, or give the member more memory",
@@ -139,16 +148,16 @@ export class MemoryRoom {
     return use && { ...use, usedBytes: Math.max(0, use.usedBytes - spareBytes) };
   }
 
-  /** Returns how much is used, and from which size on new keys are refused. */
-  filling(): { readonly usedBytes: number; readonly totalBytes: number } | undefined {
-    const measured = this.measure();
-    if (measured === undefined) return undefined;
-    const { usedBytes, limitBytes, heapUsedBytes, heapLimitBytes } = measured;
-    const ofProcess = { usedBytes, totalBytes: REFUSED_SHARE * usableOf(limitBytes) };
-    const ofHeap = { usedBytes: heapUsedBytes, totalBytes: REFUSED_SHARE * heapLimitBytes };
-    const isHeapFuller =
-      ofHeap.usedBytes * ofProcess.totalBytes > ofProcess.usedBytes * ofHeap.totalBytes;
-    return isHeapFuller ? ofHeap : ofProcess;
+  /** Returns undefined if memory is not measured. */
+  stats(): MemoryStats | undefined {
+    const use = this.measure();
+    if (use === undefined) return undefined;
+    const headroomBytes = Math.min(
+      REFUSED_SHARE * usableOf(use.limitBytes) - use.usedBytes,
+      REFUSED_SHARE * use.heapLimitBytes - use.heapUsedBytes,
+    );
+    const pressure = this.isShort ? "exhausted" : this.#isWarned ? "high" : "normal";
+    return { limitBytes: use.limitBytes, headroomBytes, pressure };
   }
 
   /** Called on every tick. */

@@ -7,10 +7,10 @@ import {
 import {
   ActionsRequest_DESCRIPTOR,
   ActionsResponse_DESCRIPTOR,
-  CareStatusRequest_DESCRIPTOR,
-  CareStatusResponse_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
   ForecastResponse_DESCRIPTOR,
+  HealthReport_DESCRIPTOR,
+  HealthReportRequest_DESCRIPTOR,
   HistoryRequest_DESCRIPTOR,
   HistoryResponse_DESCRIPTOR,
   QuotasRequest_DESCRIPTOR,
@@ -244,8 +244,8 @@ const ALL: readonly ServiceMethod[] = [
     service: "quoratepb.Care",
     name: "Status",
     kind: "unary",
-    request: CareStatusRequest_DESCRIPTOR,
-    response: CareStatusResponse_DESCRIPTOR,
+    request: HealthReportRequest_DESCRIPTOR,
+    response: HealthReport_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Care/History",

@@ -52,7 +52,9 @@ function App() {
   }, [view]);
   // A login needs a leader.
   const isLockedOut =
-    wantsLogin.value !== false && status.failure === undefined && status.data?.may_fail === -1;
+    wantsLogin.value !== false &&
+    status.failure === undefined &&
+    status.data?.fault_tolerance === -1;
   return (
     <>
       <header class="top">
@@ -84,11 +86,11 @@ function App() {
   );
 }
 
-/** Tells whether the cluster is well, how old the data are, and who is logged in. */
+/** Shows the health status, the age of the data, and who is logged in. */
 function Connection({ status }: { readonly status: Status | undefined }) {
   const { atMs, isLost } = contact.value;
   const age = spanText(now.value - atMs);
-  const own = status?.members?.find(({ id }) => id === status.header.member_id);
+  const own = status?.members?.find(({ id }) => id === status.reporter_id);
   return (
     <div class="connection">
       {isLost ? (
@@ -98,9 +100,9 @@ function Connection({ status }: { readonly status: Status | undefined }) {
       ) : (
         atMs > 0 && (
           <a href="#/" title={status?.summary}>
-            {status !== undefined && <span class={`mark ${status.verdict}`} />}
-            From {own?.name || "this member"}, {age} ago
-            {status?.may_fail === -1 && "; no quorum"}
+            {status !== undefined && <span class={`mark ${status.status.toLowerCase()}`} />}
+            Connected to {own?.name || "this member"}, updated {age} ago
+            {status?.fault_tolerance === -1 && "; no quorum"}
           </a>
         )
       )}
@@ -141,7 +143,7 @@ function LoginForm() {
       <p class="note">
         {wantsLogin.value === "expired"
           ? "What you see below is not renewed until you log in again."
-          : "This cluster has users. The login ends when you close this page."}
+          : "Authentication is enabled. The login ends when you close this page."}
       </p>
       <label>
         User

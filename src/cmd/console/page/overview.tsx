@@ -1,57 +1,72 @@
-// Whether the cluster is well, and what to do if it is not.
+// The cluster's health report, this member's activity, and its auto-maintenance log. The server
+// evaluates all thresholds, so this page agrees with `etcdctl status`.
 
 import { signal } from "@preact/signals";
 import { spanText } from "../../../base/duration-text.ts";
+import { countOf } from "../../../base/english.ts";
+import { resourceName, usageText } from "../../../wire/health-report.ts";
 import { dayText, momentText } from "../figures.ts";
 import { type Int64, int, type Live, now, useLive } from "./member.ts";
 import { Command, Empty, Loaded, Section, Share, Size, sentence } from "./parts.tsx";
 import { type History, Plots } from "./plots.tsx";
 
+/** `HealthReport` of proto/quorate.proto as the JSON gateway encodes it, without zero values. */
 export interface Status {
-  readonly header: { readonly member_id?: string };
-  readonly verdict: string;
+  readonly status: string;
   readonly summary: string;
-  readonly unix_ms: string;
-  readonly may_fail?: number;
+  readonly reporter_id: string;
+  readonly fault_tolerance?: number;
   readonly members?: readonly MemberHealth[];
-  readonly limits?: readonly Limit[];
-  readonly troubles?: readonly Trouble[];
+  readonly problems?: readonly Problem[];
+  readonly prefix_quotas?: readonly Resource[];
 }
 
 interface MemberHealth {
   readonly id: string;
   readonly name?: string;
   readonly client_urls?: readonly string[];
-  readonly role?: string;
+  readonly role: string;
+  readonly status: string;
   readonly reachable?: boolean;
-  readonly seen_ms_ago?: Int64;
-  readonly version?: string;
-  readonly quorate_version?: string;
-  readonly lag?: Int64;
-  readonly db_size?: Int64;
-  readonly db_size_in_use?: Int64;
+  readonly etcd_version?: string;
+  readonly raft_lag?: Int64;
   readonly revision?: Int64;
-  readonly fingerprint?: string;
+  readonly checksum?: string;
   readonly compared_index?: Int64;
-  readonly differs?: boolean;
+  readonly diverged?: boolean;
+  readonly report?: {
+    readonly version?: string;
+    readonly db_size?: Int64;
+    readonly resources?: readonly Resource[];
+    readonly certificates?: readonly Certificate[];
+  };
 }
 
-interface Limit {
+interface Resource {
+  readonly kind: string;
+  readonly scope?: string;
+  readonly unit: string;
+  readonly used?: Int64;
+  readonly limit?: Int64;
+  readonly exhausted_in_ms?: Int64;
+  readonly severity?: string;
+}
+
+interface Certificate {
   readonly kind: string;
   readonly subject?: string;
-  readonly used?: Int64;
-  readonly total?: Int64;
-  readonly unit?: string;
-  readonly reached_in_ms?: Int64;
-  readonly text?: string;
+  readonly source?: string;
+  readonly expires_unix_ms?: Int64;
+  readonly severity?: string;
 }
 
-interface Trouble {
+interface Problem {
   readonly severity: string;
-  readonly text: string;
-  readonly cause?: string;
-  readonly commands?: readonly string[];
-  readonly page?: string;
+  readonly summary: string;
+  readonly details?: readonly string[];
+  readonly checks?: readonly string[];
+  readonly fixes?: readonly string[];
+  readonly runbook?: string;
 }
 
 interface Actions {
@@ -87,44 +102,50 @@ export function Overview({ status }: { readonly status: Live<Status> }) {
 }
 
 export function ClusterStatus({ status }: { readonly status: Status }) {
+  const { members = [], problems = [] } = status;
   return (
     <>
-      <Verdict status={status} />
-      {status.troubles?.map((trouble) => (
-        <TroubleCard key={trouble.text} trouble={trouble} status={status} />
+      <div class={`health ${status.status.toLowerCase()}`} role="status">
+        <h1>
+          {status.status}: {status.summary}
+        </h1>
+        {status.fault_tolerance === -1 && (
+          <p class="note">
+            This is the view of one member. Other members may see the cluster differently.
+          </p>
+        )}
+      </div>
+      {problems.map((problem) => (
+        <ProblemCard key={problem.summary} problem={problem} names={members.map(nameOf)} />
       ))}
-      <Members members={status.members ?? []} />
-      <Limits status={status} />
+      <Members members={members} />
+      <Resources status={status} />
     </>
   );
 }
 
-function Verdict({ status }: { readonly status: Status }) {
-  return (
-    <div class={`verdict ${status.verdict}`} role="status">
-      <h1>{status.summary}</h1>
-      {status.may_fail === -1 && (
-        <p class="note">
-          Without a majority nothing can be written. This member shows what it knows itself.
-        </p>
-      )}
-    </div>
-  );
+function nameOf({ id, name }: MemberHealth): string {
+  return name || BigInt(id).toString(16);
 }
 
-const namesOf = ({ members = [] }: Status): string[] => members.map(({ name = "" }) => name);
-
-function TroubleCard(props: { readonly trouble: Trouble; readonly status: Status }) {
-  const { trouble, status } = props;
-  const { severity, text, cause = "", commands = [], page = "" } = trouble;
+function ProblemCard(props: { readonly problem: Problem; readonly names: readonly string[] }) {
+  const { severity, summary, details = [], checks = [], fixes = [], runbook } = props.problem;
+  const labeled = (label: string, commands: readonly string[]) =>
+    commands.length > 0 && (
+      <>
+        <p class="note">{label}</p>
+        {commands.map((command) => (
+          <Command key={command} text={command} />
+        ))}
+      </>
+    );
   return (
-    <article class={`trouble-card ${severity}`}>
-      <h2>{sentence(text, namesOf(status))}</h2>
-      {cause !== "" && <p>{sentence(cause, namesOf(status))}</p>}
-      {commands.map((command) => (
-        <Command key={command} text={command} />
-      ))}
-      {page !== "" && <p class="note">The manual has more: {page}</p>}
+    <article class={`problem-card ${severity.toLowerCase()}`}>
+      <h2>{sentence(summary, props.names)}</h2>
+      <p>{details.join(" ")}</p>
+      {labeled("Check", checks)}
+      {labeled("Fix", fixes)}
+      {labeled("Runbook", runbook === undefined ? [] : [`etcdctl runbook ${runbook}`])}
     </article>
   );
 }
@@ -132,7 +153,7 @@ function TroubleCard(props: { readonly trouble: Trouble; readonly status: Status
 function Members({ members }: { readonly members: readonly MemberHealth[] }) {
   const indexes = members.map((one) => int(one.compared_index)).filter((index) => index > 0);
   const note =
-    indexes.length < 2 ? undefined : `Data compared after log entry ${Math.max(...indexes)}`;
+    indexes.length < 2 ? undefined : `Checksums compared at Raft index ${Math.max(...indexes)}`;
   return (
     <Section title="Members" note={note}>
       <div class="wide">
@@ -141,11 +162,12 @@ function Members({ members }: { readonly members: readonly MemberHealth[] }) {
             <tr>
               <th>Name</th>
               <th>Role</th>
-              <th class="number">Behind</th>
-              <th class="number">Database</th>
+              <th>Status</th>
+              <th class="number extra">Raft lag</th>
+              <th class="number">DB size</th>
               <th class="extra">Version</th>
               <th class="number extra">Revision</th>
-              <th class="extra">Fingerprint</th>
+              <th class="extra">Checksum</th>
             </tr>
           </thead>
           <tbody>
@@ -160,101 +182,113 @@ function Members({ members }: { readonly members: readonly MemberHealth[] }) {
 }
 
 function MemberRow({ member }: { readonly member: MemberHealth }) {
-  const { name, client_urls = [], role = "", reachable, version = "", quorate_version } = member;
-  const seenMs = int(member.seen_ms_ago);
-  const lag = int(member.lag);
-  const differs = member.differs === true ? "bad" : "";
-  const lost = seenMs < 0 ? "does not respond" : `silent for ${spanText(seenMs)}`;
+  const { client_urls = [], role, status, etcd_version, report } = member;
+  const lag = int(member.raft_lag);
+  const diverged = member.diverged === true ? "bad" : "";
   return (
     <tr>
       <th scope="row" title={client_urls.join(", ")}>
-        {name === undefined || name === "" ? BigInt(member.id).toString(16) : name}
+        {nameOf(member)}
       </th>
-      <td>{reachable === true ? role || "unknown" : <span class="bad">{lost}</span>}</td>
-      <td class="number">{lag < 0 ? "–" : lag === 0 ? "0" : `${lag} entries`}</td>
-      <td class="number">
-        {int(member.db_size) === 0 ? "–" : <Size bytes={int(member.db_size)} />}
-      </td>
+      <td>{role}</td>
+      <td class={status === "healthy" || status === "reachable" ? "" : "bad"}>{status}</td>
+      <td class="number extra">{lag < 0 ? "–" : lag}</td>
+      <td class="number">{report === undefined ? "–" : <Size bytes={int(report.db_size)} />}</td>
       <td class="extra">
-        {version}
-        {quorate_version !== undefined && <span class="note"> Quorate {quorate_version}</span>}
+        {report?.version ?? (etcd_version === undefined ? "–" : `etcd ${etcd_version}`)}
       </td>
-      <td class={`number extra ${differs}`}>{int(member.revision) || "–"}</td>
-      <td class={`extra code ${differs}`}>{member.fingerprint || "–"}</td>
+      <td class={`number extra ${diverged}`}>{int(member.revision) || "–"}</td>
+      <td class={`extra code ${diverged}`}>{member.checksum || "–"}</td>
     </tr>
   );
 }
 
-/** A limit that is used this much is shown even without a date, as by the alert EtcdLimitNear. */
-const NEARLY_FULL = 0.9;
-
-function isNearlyFull({ used, total }: Limit): boolean {
-  return int(total) > 0 && int(used) >= NEARLY_FULL * int(total);
+/** A resource or a certificate, as a row of the list. */
+interface Check {
+  readonly name: string;
+  readonly member: string;
+  /** From 0 to 1. */
+  readonly usage: number;
+  readonly when: string;
+  readonly detail: string;
+  readonly severity: string | undefined;
 }
 
-function Limits({ status }: { readonly status: Status }) {
-  const { limits = [] } = status;
-  const near = limits.filter((limit) => int(limit.reached_in_ms) >= 0 || isNearlyFull(limit));
-  const far = limits.filter((limit) => !near.includes(limit));
+function dueText(inMs: number): string {
+  return `in ${spanText(inMs)}, ${dayText(now.peek() + inMs, now.peek())}`;
+}
+
+function resourceCheck(resource: Resource, member: string): Check {
+  const { kind, scope = "", unit, severity } = resource;
+  const [used, limit] = [int(resource.used), int(resource.limit)];
+  const inMs = int(resource.exhausted_in_ms);
+  return {
+    name: resourceName({ kind, scope }),
+    member,
+    usage: limit > 0 ? used / limit : 0,
+    when: inMs < 0 ? "" : inMs === 0 ? "exhausted" : `full ${dueText(inMs)}`,
+    detail: usageText({ used, limit, unit }),
+    severity,
+  };
+}
+
+function certificateCheck(certificate: Certificate, member: string): Check {
+  const { kind, subject = "", source = "", severity } = certificate;
+  const expiresMs = int(certificate.expires_unix_ms);
+  const inMs = expiresMs - now.peek();
+  return {
+    name: `${kind === "ca" ? "CA" : kind} certificate ${subject}`,
+    member,
+    usage: 0,
+    when: expiresMs === 0 ? "unreadable" : inMs <= 0 ? "expired" : `expires ${dueText(inMs)}`,
+    detail: source,
+    severity,
+  };
+}
+
+function Resources({ status }: { readonly status: Status }) {
+  const { members = [], prefix_quotas = [] } = status;
+  const checks = [
+    ...members
+      .filter(({ reachable }) => reachable)
+      .flatMap((member) => [
+        ...(member.report?.resources ?? []).map((one) => resourceCheck(one, nameOf(member))),
+        ...(member.report?.certificates ?? []).map((one) => certificateCheck(one, nameOf(member))),
+      ]),
+    ...prefix_quotas.map((quota) => resourceCheck(quota, "")),
+  ];
+  const failing = checks.filter(({ severity }) => severity !== undefined);
+  const passing = checks.filter(({ severity }) => severity === undefined);
   return (
-    <Section title="Limits" note="At today’s rate">
-      {near.length === 0 ? (
-        <Empty>No limit will be reached soon.</Empty>
-      ) : (
-        <LimitList limits={near} status={status} />
-      )}
-      {far.length > 0 && (
+    <Section title="Resources" note="Projected at the current rate">
+      {failing.length > 0 && <CheckList checks={failing} />}
+      {passing.length > 0 && (
         <details class="far">
-          <summary>Not in sight: {far.length}</summary>
-          <LimitList limits={far} status={status} />
+          <summary>
+            {countOf(passing.length, failing.length > 0 ? "other check" : "check")} OK
+          </summary>
+          <CheckList checks={passing} />
         </details>
       )}
     </Section>
   );
 }
 
-function LimitList(props: { readonly limits: readonly Limit[]; readonly status: Status }) {
+function CheckList({ checks }: { readonly checks: readonly Check[] }) {
   return (
-    <ul class="limits">
-      {props.limits.map((limit) => (
-        <LimitRow key={`${limit.kind} ${limit.subject}`} limit={limit} status={props.status} />
+    <ul class="resources">
+      {checks.map(({ name, member, usage, when, detail, severity = "" }, at) => (
+        <li key={`${at} ${name}`}>
+          <div class="resource-name">
+            {sentence(name)} <span class="note">{member}</span>
+          </div>
+          <Share part={usage} whole={1} level={severity.toLowerCase()} />
+          <div class="resource-when">{when}</div>
+          <p class="note">{detail}</p>
+        </li>
       ))}
     </ul>
   );
-}
-
-const LIMIT_NAMES: Readonly<Record<string, string>> = {
-  ...{ quota: "Quota of the store", "prefix-quota": "Quota of a prefix", disk: "Disk" },
-  ...{ memory: "Memory", connections: "Connections", certificate: "Certificate", backup: "Backup" },
-};
-
-function LimitRow({ limit, status }: { readonly limit: Limit; readonly status: Status }) {
-  const reachedInMs = int(limit.reached_in_ms);
-  const [used, total] = [int(limit.used), int(limit.total)];
-  const isTight = reachedInMs < 0 && isNearlyFull(limit);
-  return (
-    <li>
-      <div class="limit-name">
-        {LIMIT_NAMES[limit.kind] ?? limit.kind} <span class="note">{limit.subject}</span>
-      </div>
-      <Share part={used} whole={total} level={isTight ? "watch" : levelOf(reachedInMs)} />
-      <div class="limit-when">{isTight ? "nearly full" : whenText(reachedInMs)}</div>
-      <p class="note">{sentence(limit.text ?? "", namesOf(status))}</p>
-    </li>
-  );
-}
-
-const DAY_MS = 86_400_000;
-
-function levelOf(reachedInMs: number): "" | "watch" | "trouble" {
-  if (reachedInMs < 0 || reachedInMs > 14 * DAY_MS) return "";
-  return reachedInMs > 3 * DAY_MS ? "watch" : "trouble";
-}
-
-function whenText(reachedInMs: number): string {
-  if (reachedInMs < 0) return "not in sight";
-  if (reachedInMs === 0) return "reached";
-  return `in ${spanText(reachedInMs)}, ${dayText(now.peek() + reachedInMs, now.peek())}`;
 }
 
 const span = signal<"hour" | "day">("hour");

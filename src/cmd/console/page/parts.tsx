@@ -89,7 +89,8 @@ export function Size({ bytes }: { readonly bytes: number }) {
 export function Share(props: {
   readonly part: number;
   readonly whole: number;
-  readonly level?: "" | "watch" | "trouble";
+  /** "warning" or "critical" colors the bar. */
+  readonly level?: string;
 }) {
   const { part, whole, level = "" } = props;
   const share = whole > 0 ? Math.min(1, part / whole) : 0;

@@ -24,11 +24,16 @@ export const ActionsResponse_DESCRIPTOR: MessageDescriptor<ActionsResponse, Acti
 export const QuotasRequest_DESCRIPTOR: MessageDescriptor<QuotasRequest, QuotasRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasRequest", "proto3");
 export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b bytes_max:2i keys_max:3i bytes:4i keys:5i problem:6s");
 export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, QuotasResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasResponse", "proto3", "header:1m quotas:2m*", () => [ResponseHeader_DESCRIPTOR, QuotaUsage_DESCRIPTOR]);
-export const CareStatusRequest_DESCRIPTOR: MessageDescriptor<CareStatusRequest, CareStatusRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.CareStatusRequest", "proto3");
-export const CareStatusResponse_DESCRIPTOR: MessageDescriptor<CareStatusResponse, CareStatusResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.CareStatusResponse", "proto3", "header:1m verdict:2s summary:3s unix_ms:4i may_fail:5n members:6m* limits:7m* troubles:8m* self_care:9s", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Limit_DESCRIPTOR, Trouble_DESCRIPTOR]);
-export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s reachable:6t seen_ms_ago:7i version:8s applied_index:10i lag:11i db_size:12i db_size_in_use:13i revision:14i fingerprint:15s compared_index:16i differs:17t quorate_version:1000s");
-export const Limit_DESCRIPTOR: MessageDescriptor<Limit, LimitInit> = /* @__PURE__ */ describeMessage("quoratepb.Limit", "proto3", "kind:1s subject:2s used:3i total:4i unit:5s reached_in_ms:6i text:7s");
-export const Trouble_DESCRIPTOR: MessageDescriptor<Trouble, TroubleInit> = /* @__PURE__ */ describeMessage("quoratepb.Trouble", "proto3", "severity:1s text:2s cause:3s commands:4s* page:5s");
+export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportRequest, HealthReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReportRequest", "proto3");
+export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* self_care:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
+export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
+export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR]);
+export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
+export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
+export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
+export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t");
+export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
 export const HistoryRequest_DESCRIPTOR: MessageDescriptor<HistoryRequest, HistoryRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryRequest", "proto3", "window:1s");
 export const HistoryResponse_DESCRIPTOR: MessageDescriptor<HistoryResponse, HistoryResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
@@ -738,82 +743,128 @@ export function encodeQuotasResponse(m: QuotasResponseInit): Uint8Array {
   return encodeMessage(QuotasResponse_DESCRIPTOR, m);
 }
 
-export interface CareStatusRequest {
+export interface HealthReportRequest {
 }
 
-export interface CareStatusRequestInit {
+export interface HealthReportRequestInit {
 }
 
-export function newCareStatusRequest(): CareStatusRequest {
-  return newMessage(CareStatusRequest_DESCRIPTOR);
+export function newHealthReportRequest(): HealthReportRequest {
+  return newMessage(HealthReportRequest_DESCRIPTOR);
 }
 
-export function decodeCareStatusRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): CareStatusRequest {
-  return readCareStatusRequest(new Reader(bytes, start, end), newCareStatusRequest());
+export function decodeHealthReportRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): HealthReportRequest {
+  return readHealthReportRequest(new Reader(bytes, start, end), newHealthReportRequest());
 }
 
-export function readCareStatusRequest(r: Reader, m: CareStatusRequest): CareStatusRequest {
-  return readMessage(r, CareStatusRequest_DESCRIPTOR, m);
+export function readHealthReportRequest(r: Reader, m: HealthReportRequest): HealthReportRequest {
+  return readMessage(r, HealthReportRequest_DESCRIPTOR, m);
 }
 
-export function sizeCareStatusRequest(m: CareStatusRequestInit): number {
-  return sizeMessage(CareStatusRequest_DESCRIPTOR, m);
+export function sizeHealthReportRequest(m: HealthReportRequestInit): number {
+  return sizeMessage(HealthReportRequest_DESCRIPTOR, m);
 }
 
-export function writeCareStatusRequest(m: CareStatusRequestInit, target: Uint8Array, at: number): number {
-  return writeMessage(CareStatusRequest_DESCRIPTOR, m, target, at);
+export function writeHealthReportRequest(m: HealthReportRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(HealthReportRequest_DESCRIPTOR, m, target, at);
 }
 
-export function encodeCareStatusRequest(m: CareStatusRequestInit): Uint8Array {
-  return encodeMessage(CareStatusRequest_DESCRIPTOR, m);
+export function encodeHealthReportRequest(m: HealthReportRequestInit): Uint8Array {
+  return encodeMessage(HealthReportRequest_DESCRIPTOR, m);
 }
 
-export interface CareStatusResponse {
+export interface HealthReport {
   header: ResponseHeader | undefined;
-  verdict: string;
+  status: string;
   summary: string;
+  reporterId: bigint;
   unixMs: number;
-  mayFail: number;
+  leaderId: bigint;
+  faultTolerance: number;
   members: MemberHealth[];
-  limits: Limit[];
-  troubles: Trouble[];
+  problems: Problem[];
+  prefixQuotas: Resource[];
   selfCare: string;
+  endpoints: EndpointStatus[];
 }
 
-export interface CareStatusResponseInit {
+export interface HealthReportInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
-  readonly verdict?: string | undefined;
+  readonly status?: string | undefined;
   readonly summary?: string | undefined;
+  readonly reporterId?: bigint | undefined;
   readonly unixMs?: number | undefined;
-  readonly mayFail?: number | undefined;
+  readonly leaderId?: bigint | undefined;
+  readonly faultTolerance?: number | undefined;
   readonly members?: readonly (MemberHealthInit | Uint8Array)[] | undefined;
-  readonly limits?: readonly (LimitInit | Uint8Array)[] | undefined;
-  readonly troubles?: readonly (TroubleInit | Uint8Array)[] | undefined;
+  readonly problems?: readonly (ProblemInit | Uint8Array)[] | undefined;
+  readonly prefixQuotas?: readonly (ResourceInit | Uint8Array)[] | undefined;
   readonly selfCare?: string | undefined;
+  readonly endpoints?: readonly (EndpointStatusInit | Uint8Array)[] | undefined;
 }
 
-export function newCareStatusResponse(): CareStatusResponse {
-  return newMessage(CareStatusResponse_DESCRIPTOR);
+export function newHealthReport(): HealthReport {
+  return newMessage(HealthReport_DESCRIPTOR);
 }
 
-export function decodeCareStatusResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): CareStatusResponse {
-  return readCareStatusResponse(new Reader(bytes, start, end), newCareStatusResponse());
+export function decodeHealthReport(bytes: Uint8Array, start = 0, end: number = bytes.length): HealthReport {
+  return readHealthReport(new Reader(bytes, start, end), newHealthReport());
 }
 
-export function readCareStatusResponse(r: Reader, m: CareStatusResponse): CareStatusResponse {
-  return readMessage(r, CareStatusResponse_DESCRIPTOR, m);
+export function readHealthReport(r: Reader, m: HealthReport): HealthReport {
+  return readMessage(r, HealthReport_DESCRIPTOR, m);
 }
 
-export function sizeCareStatusResponse(m: CareStatusResponseInit): number {
-  return sizeMessage(CareStatusResponse_DESCRIPTOR, m);
+export function sizeHealthReport(m: HealthReportInit): number {
+  return sizeMessage(HealthReport_DESCRIPTOR, m);
 }
 
-export function writeCareStatusResponse(m: CareStatusResponseInit, target: Uint8Array, at: number): number {
-  return writeMessage(CareStatusResponse_DESCRIPTOR, m, target, at);
+export function writeHealthReport(m: HealthReportInit, target: Uint8Array, at: number): number {
+  return writeMessage(HealthReport_DESCRIPTOR, m, target, at);
 }
 
-export function encodeCareStatusResponse(m: CareStatusResponseInit): Uint8Array {
-  return encodeMessage(CareStatusResponse_DESCRIPTOR, m);
+export function encodeHealthReport(m: HealthReportInit): Uint8Array {
+  return encodeMessage(HealthReport_DESCRIPTOR, m);
+}
+
+export interface EndpointStatus {
+  endpoint: string;
+  member: string;
+  leader: string;
+  hasQuorum: boolean;
+  error: string;
+}
+
+export interface EndpointStatusInit {
+  readonly endpoint?: string | undefined;
+  readonly member?: string | undefined;
+  readonly leader?: string | undefined;
+  readonly hasQuorum?: boolean | undefined;
+  readonly error?: string | undefined;
+}
+
+export function newEndpointStatus(): EndpointStatus {
+  return newMessage(EndpointStatus_DESCRIPTOR);
+}
+
+export function decodeEndpointStatus(bytes: Uint8Array, start = 0, end: number = bytes.length): EndpointStatus {
+  return readEndpointStatus(new Reader(bytes, start, end), newEndpointStatus());
+}
+
+export function readEndpointStatus(r: Reader, m: EndpointStatus): EndpointStatus {
+  return readMessage(r, EndpointStatus_DESCRIPTOR, m);
+}
+
+export function sizeEndpointStatus(m: EndpointStatusInit): number {
+  return sizeMessage(EndpointStatus_DESCRIPTOR, m);
+}
+
+export function writeEndpointStatus(m: EndpointStatusInit, target: Uint8Array, at: number): number {
+  return writeMessage(EndpointStatus_DESCRIPTOR, m, target, at);
+}
+
+export function encodeEndpointStatus(m: EndpointStatusInit): Uint8Array {
+  return encodeMessage(EndpointStatus_DESCRIPTOR, m);
 }
 
 export interface MemberHealth {
@@ -822,18 +873,18 @@ export interface MemberHealth {
   peerUrls: string[];
   clientUrls: string[];
   role: string;
+  status: string;
   reachable: boolean;
-  seenMsAgo: number;
-  version: string;
-  appliedIndex: number;
-  lag: number;
-  dbSize: number;
-  dbSizeInUse: number;
+  probeError: string;
+  raftConnected: boolean;
+  lastContactMs: number;
+  etcdVersion: string;
+  raftLag: number;
   revision: number;
-  fingerprint: string;
+  checksum: string;
   comparedIndex: number;
-  differs: boolean;
-  quorateVersion: string;
+  diverged: boolean;
+  report: MemberReport | undefined;
 }
 
 export interface MemberHealthInit {
@@ -842,18 +893,18 @@ export interface MemberHealthInit {
   readonly peerUrls?: readonly string[] | undefined;
   readonly clientUrls?: readonly string[] | undefined;
   readonly role?: string | undefined;
+  readonly status?: string | undefined;
   readonly reachable?: boolean | undefined;
-  readonly seenMsAgo?: number | undefined;
-  readonly version?: string | undefined;
-  readonly appliedIndex?: number | undefined;
-  readonly lag?: number | undefined;
-  readonly dbSize?: number | undefined;
-  readonly dbSizeInUse?: number | undefined;
+  readonly probeError?: string | undefined;
+  readonly raftConnected?: boolean | undefined;
+  readonly lastContactMs?: number | undefined;
+  readonly etcdVersion?: string | undefined;
+  readonly raftLag?: number | undefined;
   readonly revision?: number | undefined;
-  readonly fingerprint?: string | undefined;
+  readonly checksum?: string | undefined;
   readonly comparedIndex?: number | undefined;
-  readonly differs?: boolean | undefined;
-  readonly quorateVersion?: string | undefined;
+  readonly diverged?: boolean | undefined;
+  readonly report?: MemberReportInit | Uint8Array | undefined;
 }
 
 export function newMemberHealth(): MemberHealth {
@@ -880,88 +931,264 @@ export function encodeMemberHealth(m: MemberHealthInit): Uint8Array {
   return encodeMessage(MemberHealth_DESCRIPTOR, m);
 }
 
-export interface Limit {
+export interface MemberReport {
+  version: string;
+  etcdVersion: string;
+  supervisor: string;
+  leaderId: bigint;
+  appliedIndex: number;
+  dbSize: number;
+  dbSizeInUse: number;
+  resources: Resource[];
+  certificates: Certificate[];
+  requests: RequestCounts | undefined;
+  walFsyncP99Ms: number;
+  longestStallMs: number;
+  backup: BackupHealth | undefined;
+}
+
+export interface MemberReportInit {
+  readonly version?: string | undefined;
+  readonly etcdVersion?: string | undefined;
+  readonly supervisor?: string | undefined;
+  readonly leaderId?: bigint | undefined;
+  readonly appliedIndex?: number | undefined;
+  readonly dbSize?: number | undefined;
+  readonly dbSizeInUse?: number | undefined;
+  readonly resources?: readonly (ResourceInit | Uint8Array)[] | undefined;
+  readonly certificates?: readonly (CertificateInit | Uint8Array)[] | undefined;
+  readonly requests?: RequestCountsInit | Uint8Array | undefined;
+  readonly walFsyncP99Ms?: number | undefined;
+  readonly longestStallMs?: number | undefined;
+  readonly backup?: BackupHealthInit | Uint8Array | undefined;
+}
+
+export function newMemberReport(): MemberReport {
+  return newMessage(MemberReport_DESCRIPTOR);
+}
+
+export function decodeMemberReport(bytes: Uint8Array, start = 0, end: number = bytes.length): MemberReport {
+  return readMemberReport(new Reader(bytes, start, end), newMemberReport());
+}
+
+export function readMemberReport(r: Reader, m: MemberReport): MemberReport {
+  return readMessage(r, MemberReport_DESCRIPTOR, m);
+}
+
+export function sizeMemberReport(m: MemberReportInit): number {
+  return sizeMessage(MemberReport_DESCRIPTOR, m);
+}
+
+export function writeMemberReport(m: MemberReportInit, target: Uint8Array, at: number): number {
+  return writeMessage(MemberReport_DESCRIPTOR, m, target, at);
+}
+
+export function encodeMemberReport(m: MemberReportInit): Uint8Array {
+  return encodeMessage(MemberReport_DESCRIPTOR, m);
+}
+
+export interface Resource {
+  kind: string;
+  scope: string;
+  unit: string;
+  used: number;
+  limit: number;
+  exhaustedInMs: number;
+  severity: string;
+}
+
+export interface ResourceInit {
+  readonly kind?: string | undefined;
+  readonly scope?: string | undefined;
+  readonly unit?: string | undefined;
+  readonly used?: number | undefined;
+  readonly limit?: number | undefined;
+  readonly exhaustedInMs?: number | undefined;
+  readonly severity?: string | undefined;
+}
+
+export function newResource(): Resource {
+  return newMessage(Resource_DESCRIPTOR);
+}
+
+export function decodeResource(bytes: Uint8Array, start = 0, end: number = bytes.length): Resource {
+  return readResource(new Reader(bytes, start, end), newResource());
+}
+
+export function readResource(r: Reader, m: Resource): Resource {
+  return readMessage(r, Resource_DESCRIPTOR, m);
+}
+
+export function sizeResource(m: ResourceInit): number {
+  return sizeMessage(Resource_DESCRIPTOR, m);
+}
+
+export function writeResource(m: ResourceInit, target: Uint8Array, at: number): number {
+  return writeMessage(Resource_DESCRIPTOR, m, target, at);
+}
+
+export function encodeResource(m: ResourceInit): Uint8Array {
+  return encodeMessage(Resource_DESCRIPTOR, m);
+}
+
+export interface Certificate {
   kind: string;
   subject: string;
-  used: number;
-  total: number;
-  unit: string;
-  reachedInMs: number;
-  text: string;
+  source: string;
+  expiresUnixMs: number;
+  severity: string;
 }
 
-export interface LimitInit {
+export interface CertificateInit {
   readonly kind?: string | undefined;
   readonly subject?: string | undefined;
-  readonly used?: number | undefined;
-  readonly total?: number | undefined;
-  readonly unit?: string | undefined;
-  readonly reachedInMs?: number | undefined;
-  readonly text?: string | undefined;
-}
-
-export function newLimit(): Limit {
-  return newMessage(Limit_DESCRIPTOR);
-}
-
-export function decodeLimit(bytes: Uint8Array, start = 0, end: number = bytes.length): Limit {
-  return readLimit(new Reader(bytes, start, end), newLimit());
-}
-
-export function readLimit(r: Reader, m: Limit): Limit {
-  return readMessage(r, Limit_DESCRIPTOR, m);
-}
-
-export function sizeLimit(m: LimitInit): number {
-  return sizeMessage(Limit_DESCRIPTOR, m);
-}
-
-export function writeLimit(m: LimitInit, target: Uint8Array, at: number): number {
-  return writeMessage(Limit_DESCRIPTOR, m, target, at);
-}
-
-export function encodeLimit(m: LimitInit): Uint8Array {
-  return encodeMessage(Limit_DESCRIPTOR, m);
-}
-
-export interface Trouble {
-  severity: string;
-  text: string;
-  cause: string;
-  commands: string[];
-  page: string;
-}
-
-export interface TroubleInit {
+  readonly source?: string | undefined;
+  readonly expiresUnixMs?: number | undefined;
   readonly severity?: string | undefined;
-  readonly text?: string | undefined;
-  readonly cause?: string | undefined;
-  readonly commands?: readonly string[] | undefined;
-  readonly page?: string | undefined;
 }
 
-export function newTrouble(): Trouble {
-  return newMessage(Trouble_DESCRIPTOR);
+export function newCertificate(): Certificate {
+  return newMessage(Certificate_DESCRIPTOR);
 }
 
-export function decodeTrouble(bytes: Uint8Array, start = 0, end: number = bytes.length): Trouble {
-  return readTrouble(new Reader(bytes, start, end), newTrouble());
+export function decodeCertificate(bytes: Uint8Array, start = 0, end: number = bytes.length): Certificate {
+  return readCertificate(new Reader(bytes, start, end), newCertificate());
 }
 
-export function readTrouble(r: Reader, m: Trouble): Trouble {
-  return readMessage(r, Trouble_DESCRIPTOR, m);
+export function readCertificate(r: Reader, m: Certificate): Certificate {
+  return readMessage(r, Certificate_DESCRIPTOR, m);
 }
 
-export function sizeTrouble(m: TroubleInit): number {
-  return sizeMessage(Trouble_DESCRIPTOR, m);
+export function sizeCertificate(m: CertificateInit): number {
+  return sizeMessage(Certificate_DESCRIPTOR, m);
 }
 
-export function writeTrouble(m: TroubleInit, target: Uint8Array, at: number): number {
-  return writeMessage(Trouble_DESCRIPTOR, m, target, at);
+export function writeCertificate(m: CertificateInit, target: Uint8Array, at: number): number {
+  return writeMessage(Certificate_DESCRIPTOR, m, target, at);
 }
 
-export function encodeTrouble(m: TroubleInit): Uint8Array {
-  return encodeMessage(Trouble_DESCRIPTOR, m);
+export function encodeCertificate(m: CertificateInit): Uint8Array {
+  return encodeMessage(Certificate_DESCRIPTOR, m);
+}
+
+export interface RequestCounts {
+  reads: number;
+  failedReads: number;
+  writes: number;
+  failedWrites: number;
+}
+
+export interface RequestCountsInit {
+  readonly reads?: number | undefined;
+  readonly failedReads?: number | undefined;
+  readonly writes?: number | undefined;
+  readonly failedWrites?: number | undefined;
+}
+
+export function newRequestCounts(): RequestCounts {
+  return newMessage(RequestCounts_DESCRIPTOR);
+}
+
+export function decodeRequestCounts(bytes: Uint8Array, start = 0, end: number = bytes.length): RequestCounts {
+  return readRequestCounts(new Reader(bytes, start, end), newRequestCounts());
+}
+
+export function readRequestCounts(r: Reader, m: RequestCounts): RequestCounts {
+  return readMessage(r, RequestCounts_DESCRIPTOR, m);
+}
+
+export function sizeRequestCounts(m: RequestCountsInit): number {
+  return sizeMessage(RequestCounts_DESCRIPTOR, m);
+}
+
+export function writeRequestCounts(m: RequestCountsInit, target: Uint8Array, at: number): number {
+  return writeMessage(RequestCounts_DESCRIPTOR, m, target, at);
+}
+
+export function encodeRequestCounts(m: RequestCountsInit): Uint8Array {
+  return encodeMessage(RequestCounts_DESCRIPTOR, m);
+}
+
+export interface BackupHealth {
+  ageMs: number;
+  lastError: string;
+  failing: boolean;
+}
+
+export interface BackupHealthInit {
+  readonly ageMs?: number | undefined;
+  readonly lastError?: string | undefined;
+  readonly failing?: boolean | undefined;
+}
+
+export function newBackupHealth(): BackupHealth {
+  return newMessage(BackupHealth_DESCRIPTOR);
+}
+
+export function decodeBackupHealth(bytes: Uint8Array, start = 0, end: number = bytes.length): BackupHealth {
+  return readBackupHealth(new Reader(bytes, start, end), newBackupHealth());
+}
+
+export function readBackupHealth(r: Reader, m: BackupHealth): BackupHealth {
+  return readMessage(r, BackupHealth_DESCRIPTOR, m);
+}
+
+export function sizeBackupHealth(m: BackupHealthInit): number {
+  return sizeMessage(BackupHealth_DESCRIPTOR, m);
+}
+
+export function writeBackupHealth(m: BackupHealthInit, target: Uint8Array, at: number): number {
+  return writeMessage(BackupHealth_DESCRIPTOR, m, target, at);
+}
+
+export function encodeBackupHealth(m: BackupHealthInit): Uint8Array {
+  return encodeMessage(BackupHealth_DESCRIPTOR, m);
+}
+
+export interface Problem {
+  code: string;
+  severity: string;
+  memberId: bigint;
+  summary: string;
+  details: string[];
+  checks: string[];
+  fixes: string[];
+  runbook: string;
+}
+
+export interface ProblemInit {
+  readonly code?: string | undefined;
+  readonly severity?: string | undefined;
+  readonly memberId?: bigint | undefined;
+  readonly summary?: string | undefined;
+  readonly details?: readonly string[] | undefined;
+  readonly checks?: readonly string[] | undefined;
+  readonly fixes?: readonly string[] | undefined;
+  readonly runbook?: string | undefined;
+}
+
+export function newProblem(): Problem {
+  return newMessage(Problem_DESCRIPTOR);
+}
+
+export function decodeProblem(bytes: Uint8Array, start = 0, end: number = bytes.length): Problem {
+  return readProblem(new Reader(bytes, start, end), newProblem());
+}
+
+export function readProblem(r: Reader, m: Problem): Problem {
+  return readMessage(r, Problem_DESCRIPTOR, m);
+}
+
+export function sizeProblem(m: ProblemInit): number {
+  return sizeMessage(Problem_DESCRIPTOR, m);
+}
+
+export function writeProblem(m: ProblemInit, target: Uint8Array, at: number): number {
+  return writeMessage(Problem_DESCRIPTOR, m, target, at);
+}
+
+export function encodeProblem(m: ProblemInit): Uint8Array {
+  return encodeMessage(Problem_DESCRIPTOR, m);
 }
 
 export interface HistoryRequest {

@@ -151,10 +151,10 @@ test("writers, forecast and care print their reports", async () => {
     "35, 3.5, 30, 0, 5, 0, 3.5 kB, 0, 10.0.0.1 etcdctl\n" +
       "≥10, 1.0, 0, 10, 0, 0, 100 B, 0, CN=api 10.0.0.2 (no agent)\n" +
       "lease 0000000000006f1a, 30s, 1, 7, 70 B\n" +
-      "50 writes, 4.0 kB in 10 s; 5 of callers not listed; 4 leases, 3 without keys\n",
+      "50 writes, 4.0 kB in 10s; 5 of callers not listed; 4 leases, 3 without keys\n",
   );
   const forecast = await run(["forecast"], usage);
-  assert.match(forecast.out, /^quota reached: +in 4 days 4 h$/m);
+  assert.match(forecast.out, /^quota reached: +in 4d 4h$/m);
   assert.match(forecast.out, /^… by live data alone: +not at this rate$/m);
   const care = await run(["care"], usage);
   assert.match(care.out, /^2023-11-14T22:13:20, compact 40, done, 9\.0 kB, 1\.0 kB, 12ms, 50 % of/);
@@ -169,7 +169,7 @@ test("writers names the member that is not Quorate, and counts the others", asyn
   };
   const ran = await run(["writers", "--endpoints=a:1,b:2"], { answer });
   assert.equal(ran.code, 0);
-  assert.match(ran.err, /^not counted: b:2: the server at b:2 does not report .*\n$/);
+  assert.match(ran.err, /^not counted: b:2: this command requires a Quorate .*\n$/);
 });
 
 test("top shows the changes between two samples", async () => {
@@ -183,9 +183,6 @@ test("a server that is not Quorate gets another error than one that is down", as
   for (const command of ["du", "top", "writers", "forecast", "care", "quota list"]) {
     const ran = await run(command.split(" "), byMethod({}));
     assert.equal(ran.code, 4, command);
-    assert.match(
-      plainErrors(ran),
-      /^Error: the server at \S+ does not report what fills its store: /,
-    );
+    assert.match(plainErrors(ran), /^Error: this command requires a Quorate server /);
   }
 });

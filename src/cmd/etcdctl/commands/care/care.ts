@@ -20,6 +20,7 @@ import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
 import { drawTable, messageView, type View } from "../../printers.ts";
+import { queryFirst } from "./endpoints.ts";
 
 /**
  * Connects to the first endpoint. Each member keeps its own statistics, so the others are not
@@ -46,8 +47,7 @@ export async function asked<Result>(
     const { endpoints } = await session.config();
     throw new Exit(
       ExitCode.BadFeature,
-      `the server at ${endpoints[at]} does not report what fills its store: it is not Quorate, ` +
-        `or too old (${errorText(error)})`,
+      `this command requires a Quorate server (${endpoints[at]}: ${errorText(error)})`,
     );
   }
 }
@@ -114,8 +114,9 @@ before and after, duration, reason. For compactions the sizes are those in use, 
 of the file.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("care command accepts no arguments");
-    const care = await careOf(session);
-    session.show(actionsView(await asked(session, care.actions(session.callOptions))));
+    session.show(
+      actionsView(await queryFirst(session, (care) => care.actions(session.callOptions))),
+    );
   },
 };
 
@@ -158,7 +159,8 @@ time assumes that nothing is compacted. The second one is for live data alone: w
 quota, only a larger quota helps.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
-    const care = await careOf(session);
-    session.show(forecastView(await asked(session, care.forecast(session.callOptions))));
+    session.show(
+      forecastView(await queryFirst(session, (care) => care.forecast(session.callOptions))),
+    );
   },
 };

@@ -16,7 +16,8 @@ import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
 import { drawTable, messageView, type View } from "../../printers.ts";
-import { asked, careOf, keyText, warnIfNotEnforced } from "./care.ts";
+import { keyText, warnIfNotEnforced } from "./care.ts";
+import { queryFirst } from "./endpoints.ts";
 
 const HEADS = ["prefix", "bytes", "of", "keys", "of", "problem"];
 
@@ -51,8 +52,7 @@ export const quotaList: Body<CtlSession> = {
 counts, not the history.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("quota list command accepts no arguments");
-    const care = await careOf(session);
-    session.show(quotasView(await asked(session, care.quotas(session.callOptions))));
+    session.show(quotasView(await queryFirst(session, (care) => care.quotas(session.callOptions))));
   },
 };
 

@@ -1,127 +1,85 @@
+// The output for each failure condition is in test/status. These tests cover the command itself.
+
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
-import {
-  type CareStatusResponseInit,
-  encodeCareStatusResponse,
-  type MemberHealthInit,
-} from "../../../../wire/generated/messages/quorate.ts";
+import { type FakeSetup, run } from "../../../../../test/fake-world.ts";
+import { StatusCluster } from "../../../../../test/status/status-cluster.ts";
+import { encodeHealthReport } from "../../../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 
-const members: readonly MemberHealthInit[] = [1, 2, 3].map((at) => ({
-  ...{ id: BigInt(at), name: `n${at}`, clientUrls: [`http://n${at}:2379`], reachable: true },
-  ...{ role: at === 1 ? "leader" : "follower", version: "3.7.5", quorateVersion: "0.1.0" },
-  ...{ dbSize: 1_234_567, revision: 4711, fingerprint: "a1b2c3d4", comparedIndex: 9 },
-}));
+const UNKNOWN = 3;
 
-const well: CareStatusResponseInit = {
-  verdict: "well",
-  summary: "Well. One more member may fail. Next limit: certificate, in 23 days.",
-  mayFail: 1,
-  members,
-  limits: [
-    {
-      ...{ kind: "certificate", subject: "n2:/etc/etcd/pki/long-name-of-a-folder/n2.crt" },
-      ...{ unit: "seconds", reachedInMs: 23.5 * 24 * 3600_000 },
-    },
-    { kind: "disk", subject: "n1:/", used: 1e9, total: 1e10, unit: "bytes", reachedInMs: -1 },
-    { kind: "disk", subject: "n3:/", used: 5e9, total: 1e10, unit: "bytes", reachedInMs: -1 },
-  ],
-};
-
-const lost: CareStatusResponseInit = {
-  ...well,
-  verdict: "watch",
-  summary: "Watch. n3 does not respond. No more member may fail.",
-  members: [
-    ...members.slice(0, 2),
-    { id: 3n, name: "n3", clientUrls: ["http://n3:2379"], seenMsAgo: 300_000 },
-  ],
-  troubles: [
-    {
-      ...{ severity: "watch", text: "n3 does not respond", cause: "it last did 5 min ago" },
-      ...{ commands: ["etcdctl member remove 3"], page: "docs/operate/lost-member.md" },
-    },
-  ],
-};
-
-function says(status: CareStatusResponseInit): FakeSetup {
-  return { answer: () => encodeCareStatusResponse(status) };
-}
-
-test("a healthy cluster is one screen of 80 columns, and exit code 0", async () => {
-  const { out, code } = await run(["status"], says(well));
-  assert.equal(code, 0);
-  assert.equal(
-    out,
-    `Well. One more member may fail. Next limit: certificate, in 23 days.
-
-member          role     version            lag database  revision, fingerprint
-n1              leader   3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
-n2              follower 3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
-n3              follower 3.7.5/0.1.0          0   1.2 MB  4711 a1b2c3d4
-
-limit         of                        used                  reached
-certificate   …-name-of-a-folder/n2.crt                       in 23 days
-disk          n3:/                      5.0 GB of 10 GB       –
-`,
-  );
-});
-
-test("troubles have their commands, and the exit code tells how urgent they are", async () => {
-  const { out, code } = await run(["status"], says(lost));
-  assert.equal(code, 10);
-  assert.match(out, /^n3 +does not respond, last seen 5 min ago$/m);
-  assert.match(
-    out,
-    /\n\nsoon: n3 does not respond\n {2}it last did 5 min ago\n {4}etcdctl member remove 3\n {2}see docs/,
-  );
-  assert.ok(out.split("\n").every((line) => line.length <= 80));
-  const urgent = await run(["status", "-w", "json"], says({ ...lost, verdict: "trouble" }));
-  assert.equal(urgent.code, 11);
-  assert.equal(JSON.parse(urgent.out).verdict, "trouble");
-});
-
-test("the response of the member that reaches most others is shown", async () => {
-  let calls = 0;
-  const answer = () => {
-    calls++;
-    if (calls === 1) return encodeCareStatusResponse(lost);
-    if (calls === 2) throw new RpcError(Code.Internal, "down");
-    return encodeCareStatusResponse(well);
-  };
-  const ran = await run(["status", "--endpoints=n1:2379,n2:2379", "--cluster"], { answer });
-  assert.equal(ran.code, 0);
-  assert.equal(calls, 3);
-  assert.match(plainErrors(ran), /^no response from n2:2379: /m);
-});
-
-test("silence and servers that are not Quorate have other exit codes", async () => {
-  const fail = (code: Code): FakeSetup => ({
+function failing(code: Code): FakeSetup {
+  return {
     answer: () => {
       throw new RpcError(code, "no");
     },
+  };
+}
+
+/** A member that has a quorum of `memberIds`, all of which it reaches. */
+function reporting(clusterId: bigint, reporterId: bigint, leaderId: bigint, memberIds: bigint[]) {
+  const members = memberIds.map((id) => ({ id, name: `n${id}`, reachable: true }));
+  const header = { clusterId };
+  return encodeHealthReport({ header, reporterId, leaderId, members, faultTolerance: 1 });
+}
+
+/** Runs status on two endpoints, each of which gives its reports in order and repeats the last. */
+function compare(first: Uint8Array[], second: Uint8Array[]) {
+  return run(["status", "--endpoints=a:1,b:1"], {
+    byEndpoint: (endpoint) => {
+      const reports = endpoint === "a:1" ? first : second;
+      return { answer: () => (reports.length > 1 ? reports.shift()! : reports[0]!) };
+    },
   });
-  const silent = await run(["status"], fail(Code.Unavailable));
-  assert.equal(silent.code, 2);
-  assert.match(plainErrors(silent), /no endpoint responds\. Start the members: /);
-  assert.equal((await run(["status"], fail(Code.Unimplemented))).code, 4);
-  // A wrong password must not make a script report that the cluster is down.
+}
+
+test("JSON has the merged status, the problems and every endpoint's result", async () => {
+  const cluster = new StatusCluster(3);
+  cluster.kill(3);
+  const { out, code } = await cluster.status("-w", "json");
+  const { status, problems, endpoints } = JSON.parse(out);
+  assert.deepEqual([code, status, problems[0].code], [1, "DEGRADED", "member-unreachable"]);
+  assert.deepEqual(endpoints[2], {
+    endpoint: "http://m3:2379",
+    member: "m3",
+    error: "connection refused",
+  });
+  const unknown = await run(["status", "-w", "json"], { isUp: false });
+  assert.equal(JSON.parse(unknown.out).status, "UNKNOWN");
+});
+
+test("a wrong password or a server that is not Quorate is UNKNOWN, not an outage", async () => {
   for (const words of [["status"], ["status", "--user=ann:wrong"]]) {
-    const refused = await run(words, fail(Code.InvalidArgument));
-    assert.equal(refused.code, 1);
-    assert.match(plainErrors(refused), /the members work, but refuse to tell: check --user/);
+    const { code, out } = await run(words, failing(Code.InvalidArgument));
+    assert.equal(code, UNKNOWN);
+    assert.match(out, /^UNKNOWN: authentication failed\./);
+  }
+  const { code, out } = await run(["status"], failing(Code.Unimplemented));
+  assert.equal(code, UNKNOWN);
+  assert.match(out, /^UNKNOWN: status requires a Quorate server\./);
+});
+
+test("usage errors do not exit with the codes of DEGRADED or CRITICAL", async () => {
+  for (const words of [["--bogus"], ["extra"], ["--cacert=/missing"], ["-w", "bogus"]]) {
+    const { code, err } = await run(["status", ...words]);
+    assert.equal(code, UNKNOWN, words.join(" "));
+    assert.match(err, /^Error: /);
   }
 });
 
-test("in a cluster with a member of Go etcd, a cron script gets no mail while all is well", async () => {
-  let calls = 0;
-  const answer = () => {
-    calls++;
-    if (calls === 1) throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Care");
-    return encodeCareStatusResponse(well);
-  };
-  const ran = await run(["status", "--endpoints=n1:2379,n2:2379"], { answer });
-  assert.equal(ran.code, 0);
-  assert.equal(ran.err, "");
+test("an election or the leader's removal between two reports is not a split brain", async () => {
+  const before = reporting(7n, 1n, 1n, [1n, 2n, 3n]);
+  const elected = await compare([before], [reporting(7n, 2n, 2n, [1n, 2n, 3n])]);
+  assert.equal(elected.code, 0);
+  const after = reporting(7n, 2n, 2n, [2n, 3n]);
+  const removed = await compare([before, reporting(7n, 3n, 2n, [2n, 3n])], [after]);
+  assert.equal(removed.code, 0);
+  assert.match((await compare([before], [after])).out, /^CRITICAL: split brain: n1 and n2 /);
+});
+
+test("endpoints of unrelated clusters are UNKNOWN", async () => {
+  const { out, code } = await compare([reporting(7n, 1n, 1n, [1n])], [reporting(8n, 2n, 2n, [2n])]);
+  assert.equal(code, UNKNOWN);
+  assert.match(out, /^UNKNOWN: the endpoints belong to different clusters\./);
 });

@@ -1,0 +1,55 @@
+// The thresholds at which a cluster is reported as DEGRADED or CRITICAL. This is their only
+// definition: the server evaluates them, `etcdctl status` and the console display the result, and
+// the numbers in deploy/alerts.yml are generated from them (test/operate/alerts.test.ts).
+//
+// Memory pressure is not listed because it is a state of admission control, which has its own
+// watermarks (server/space/memory-room.ts). Health reports and alerts read that state.
+
+const HOUR_SECONDS = 3600;
+const DAY_SECONDS = 24 * HOUR_SECONDS;
+
+interface HealthThresholds {
+  /** Warning if a resource is at least this full, because a burst could exhaust it. */
+  readonly usageWarningRatio: number;
+  /** Warning if exhaustion is projected within this time, which covers a long weekend. */
+  readonly exhaustionWarningSeconds: number;
+  /** Critical if exhaustion is projected within this time and usage is above the next value. */
+  readonly exhaustionCriticalSeconds: number;
+  /** Keeps short bursts, such as an import into an empty store, from paging anyone. */
+  readonly exhaustionCriticalMinRatio: number;
+  /** Long, because a new certificate may have to be requested from another team. */
+  readonly certificateWarningSeconds: number;
+  /** Critical if renewal cannot wait for the next working day. */
+  readonly certificateCriticalSeconds: number;
+  /** A follower that is further behind needs more than about a second to catch up. */
+  readonly raftLagWarningEntries: number;
+  /** Sustained p99 latency of WAL writes. This is etcd's default heartbeat interval. */
+  readonly walFsyncWarningSeconds: number;
+  /** Sustained length of the longest event-loop stall. */
+  readonly stallWarningSeconds: number;
+  /** Warning above this many leader changes in the window. A rolling restart causes up to 3. */
+  readonly leaderChangesWarningCount: number;
+  readonly leaderChangesWindowMinutes: number;
+  /** Share of reads, or of writes, that failed. */
+  readonly failedRequestsWarningRatio: number;
+  readonly failedRequestsCriticalRatio: number;
+  /** Fewer failures are ignored, because a ratio means little on an idle cluster. */
+  readonly failedRequestsMinCount: number;
+}
+
+export const THRESHOLDS: HealthThresholds = {
+  usageWarningRatio: 0.9,
+  exhaustionWarningSeconds: 4 * DAY_SECONDS,
+  exhaustionCriticalSeconds: DAY_SECONDS,
+  exhaustionCriticalMinRatio: 0.5,
+  certificateWarningSeconds: 30 * DAY_SECONDS,
+  certificateCriticalSeconds: 12 * HOUR_SECONDS,
+  raftLagWarningEntries: 10_000,
+  walFsyncWarningSeconds: 0.1,
+  stallWarningSeconds: 0.25,
+  leaderChangesWarningCount: 3,
+  leaderChangesWindowMinutes: 15,
+  failedRequestsWarningRatio: 0.05,
+  failedRequestsCriticalRatio: 0.5,
+  failedRequestsMinCount: 10,
+};

@@ -1,0 +1,43 @@
+// Detects what runs this process, so that `etcdctl status` suggests commands that exist on its
+// host.
+
+import { readFileSync } from "node:fs";
+
+interface ProcessContext {
+  readonly environment: Readonly<Record<string, string | undefined>>;
+  readonly pid: number;
+  readonly parentPid: number;
+  /** The content of /proc/self/cgroup. */
+  readonly cgroups: string;
+}
+
+function currentProcess(): ProcessContext {
+  let cgroups = "";
+  try {
+    cgroups = readFileSync("/proc/self/cgroup", "utf8");
+  } catch {
+    // Not Linux, so not systemd either.
+  }
+  return { environment: process.env, pid: process.pid, parentPid: process.ppid, cgroups };
+}
+
+/**
+ * Returns "systemd:<unit>", "kubeadm", or "" if unknown. `certFile` is the value of --cert-file.
+ */
+export function detectSupervisor(
+  certFile: string,
+  { environment, pid, parentPid, cgroups }: ProcessContext = currentProcess(),
+): string {
+  const unit = /\/system\.slice\/(?:.*\/)?([^/\n]+)\.service$/m.exec(cgroups)?.[1];
+  // Every descendant of a service inherits its cgroup and environment, such as a member started by
+  // cron or a CI runner. The unit is ours only if systemd started this process or its launcher.
+  // SYSTEMD_EXEC_PID exists since systemd 248.
+  const { INVOCATION_ID, SYSTEMD_EXEC_PID } = environment;
+  const isMainProcess =
+    SYSTEMD_EXEC_PID === undefined
+      ? INVOCATION_ID !== undefined && parentPid === 1
+      : [pid, parentPid].includes(Number(SYSTEMD_EXEC_PID));
+  if (unit !== undefined && isMainProcess) return `systemd:${unit}`;
+  // A static pod has no reliable marker in its environment, but kubeadm uses this directory.
+  return certFile.startsWith("/etc/kubernetes/pki/etcd/") ? "kubeadm" : "";
+}

@@ -1,0 +1,154 @@
+// Connections to individual endpoints, for the commands whose answer depends on the member.
+//
+// The regular client balances over all endpoints and retries until its deadline, which hides who
+// answered and reports every connection error as "context deadline exceeded". These commands need
+// the opposite: one member per connection, and the real error as soon as it occurs.
+
+import { Care } from "../../../../client/care.ts";
+import type { ClientOptions } from "../../../../client/dial.ts";
+import { errorText } from "../../../../client/error-text.ts";
+import { Code, RpcError } from "../../../../wire/status.ts";
+import type { CtlSession } from "../../ctl-session.ts";
+import { Exit, ExitCode } from "../../exit.ts";
+
+/** The connection to an endpoint could not be established, or was lost. */
+export class ConnectionError extends Error {
+  override name = "ConnectionError";
+}
+
+export class EndpointClient {
+  readonly endpoint: string;
+  readonly #open: () => Promise<Care>;
+  #care: Promise<Care> | undefined;
+  /** Set while the connection is down. */
+  #failure: ConnectionError | undefined;
+  readonly #pending = new Set<(error: ConnectionError) => void>();
+
+  /** Connects on the first call. `options` override those from the command line. */
+  constructor(session: CtlSession, endpoint: string, options: Partial<ClientOptions> = {}) {
+    this.endpoint = endpoint;
+    const onState: ClientOptions["onState"] = (_, state, reason) => {
+      if (state === "ready") this.#failure = undefined;
+      if (state !== "failed") return;
+      this.#failure = new ConnectionError(reason.replace(/^Error while dialing: /, ""));
+      for (const reject of this.#pending) reject(this.#failure);
+    };
+    // Callers report failures themselves, so the client's retry log would only be noise.
+    const own = { ...options, onState, onFailure: () => {} };
+    this.#open = async () => new Care(await session.callerOf(endpoint, own));
+  }
+
+  /** @throws ConnectionError, RpcError, or Exit if the login failed */
+  call<Response>(request: (care: Care) => Promise<Response>): Promise<Response> {
+    if (this.#failure !== undefined) return Promise.reject(this.#failure);
+    return new Promise((resolve, reject) => {
+      this.#pending.add(reject);
+      this.#care ??= this.#open();
+      this.#care
+        .then(request)
+        .then(resolve, reject)
+        .finally(() => this.#pending.delete(reject));
+    });
+  }
+}
+
+/** Returns the gRPC code of a failed call or login, if it has one. */
+export function codeOf(error: unknown): Code | undefined {
+  const cause = error instanceof Exit ? error.cause : error;
+  return cause instanceof RpcError ? cause.code : undefined;
+}
+
+/** Returns a client for each of --endpoints. */
+async function endpointClients(session: CtlSession): Promise<EndpointClient[]> {
+  const { endpoints } = await session.config();
+  return endpoints.map((endpoint) => new EndpointClient(session, endpoint));
+}
+
+/** How long an endpoint may stay silent before the next one is tried as well. */
+const HEDGE_AFTER_MS = 1000;
+
+type Request<Response> = (care: Care) => Promise<Response>;
+
+/**
+ * Returns the first response, trying the endpoints in order, and the client that gave it.
+ * @throws Exit or RpcError if every endpoint fails
+ */
+async function queryAny<Response>(
+  session: CtlSession,
+  clients: readonly EndpointClient[],
+  request: Request<Response>,
+): Promise<{ readonly client: EndpointClient; readonly response: Response }> {
+  const errors = new Map<EndpointClient, unknown>();
+  const attempts: Promise<{ client: EndpointClient; response: Response }>[] = [];
+  for (const client of clients) {
+    const attempt = client.call(request).then((response) => ({ client, response }));
+    attempts.push(attempt);
+    const failed = attempt.then(undefined, (error) => void errors.set(client, error));
+    const succeeded = Promise.any(attempts).catch(() => undefined);
+    const hedge = client === clients.at(-1) ? [] : [session.world.sleep(HEDGE_AFTER_MS)];
+    if ((await Promise.race([failed, succeeded, ...hedge])) !== undefined) break;
+  }
+  const result = await Promise.any(attempts).catch(() => {
+    throw allFailed(errors);
+  });
+  for (const skipped of clients.slice(0, clients.indexOf(result.client))) {
+    const reason = errors.has(skipped) ? failureText(errors.get(skipped)) : "no response";
+    session.console.err(
+      `warning: using ${result.client.endpoint} instead of ${skipped.endpoint}: ${reason}\n`,
+    );
+  }
+  return result;
+}
+
+/** Returns the response of the first of --endpoints that works. @throws as `queryAny` */
+export async function queryFirst<Response>(
+  session: CtlSession,
+  request: Request<Response>,
+): Promise<Response> {
+  return (await queryAny(session, await endpointClients(session), request)).response;
+}
+
+/**
+ * Queries all endpoints concurrently. Endpoints that fail are omitted, with a warning.
+ * @throws Exit or RpcError if every endpoint fails
+ */
+export async function queryAll<Response>(
+  session: CtlSession,
+  clients: readonly EndpointClient[],
+  request: Request<Response>,
+): Promise<Map<EndpointClient, Response>> {
+  const results = await Promise.allSettled(clients.map((client) => client.call(request)));
+  const responses = new Map<EndpointClient, Response>();
+  const errors = new Map<EndpointClient, unknown>();
+  for (const [at, result] of results.entries()) {
+    if (result.status === "fulfilled") responses.set(clients[at]!, result.value);
+    else errors.set(clients[at]!, result.reason);
+  }
+  if (responses.size === 0) throw allFailed(errors);
+  for (const [{ endpoint }, error] of errors) {
+    session.console.err(`warning: ${endpoint} is not included: ${failureText(error)}\n`);
+  }
+  return responses;
+}
+
+export function failureText(error: unknown): string {
+  return codeOf(error) === Code.Unimplemented ? "not a Quorate server" : errorText(error);
+}
+
+/**
+ * Returns the error to exit with. A rejection by a running member says more than a dead endpoint.
+ */
+function allFailed(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
+  const unavailable = [Code.Unimplemented, Code.Unavailable, Code.DeadlineExceeded, undefined];
+  const rejection = [...errors.values()].find(
+    (error) => !unavailable.some((code) => code === codeOf(error)),
+  );
+  if (rejection !== undefined) return rejection;
+  const reasons = [...errors].map(([{ endpoint }, error]) => `${endpoint}: ${failureText(error)}`);
+  return [...errors.values()].every((error) => codeOf(error) === Code.Unimplemented)
+    ? new Exit(
+        ExitCode.BadFeature,
+        `this command requires a Quorate server (${reasons.join("; ")})`,
+      )
+    : new Exit(ExitCode.BadConnection, `no endpoint responded (${reasons.join("; ")})`);
+}

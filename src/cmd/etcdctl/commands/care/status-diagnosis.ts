@@ -1,0 +1,373 @@
+// Merges the health reports of several endpoints into one. This module is pure.
+//
+// The report of the best-connected member is the basis. Comparing it with the others reveals what
+// no single member can know: a split brain, a member that is partitioned rather than down, a broken
+// link between two followers, and whether quorum is lost everywhere or only here.
+
+import { listOf } from "../../../../base/english.ts";
+import {
+  type EndpointStatus,
+  type HealthReport,
+  type MemberHealth,
+  newHealthReport,
+  type Problem,
+} from "../../../../wire/generated/messages/quorate.ts";
+import { displayName, nameIn, newProblem, summarize } from "../../../../wire/health-report.ts";
+import type { TlsExplanation } from "./status-tls.ts";
+
+export type EndpointFailure =
+  | { readonly kind: "connection" | "auth" | "unsupported"; readonly message: string }
+  | ({ readonly kind: "tls"; readonly message: string } & TlsExplanation);
+
+export type EndpointResult =
+  | { readonly endpoint: string; readonly report: HealthReport; readonly failure?: undefined }
+  | FailedEndpoint;
+
+interface FailedEndpoint {
+  readonly endpoint: string;
+  readonly failure: EndpointFailure;
+  readonly report?: undefined;
+}
+
+export function diagnose(results: readonly EndpointResult[]): HealthReport {
+  // Several endpoints may lead to the same member.
+  const byReporter = new Map(
+    results.flatMap(({ report }) => (report ? [[keyOf(report), report]] : [])),
+  );
+  const reports = [...byReporter.values()].sort((a, b) => rank(b) - rank(a));
+  const failed = results.filter((result) => result.failure !== undefined);
+  const endpoints = results.map((result) => endpointStatus(result, reports));
+  const [best, ...others] = reports;
+  if (best === undefined) return unknown(endpointProblems(failed, "UNKNOWN"), endpoints);
+  const unrelated = others.filter((other) => !sharesMembers(best, other));
+  if (unrelated.length > 0) return unknown([differentClusters([best, ...unrelated])], endpoints);
+
+  const merged = { ...best, endpoints };
+  const rivals = findRivals(reports);
+  if (rivals !== undefined) {
+    // The advice for any other problem, such as replacing a member, could now destroy data.
+    return { ...merged, ...summarize({ ...merged, problems: [splitBrain(rivals)] }) };
+  }
+  if (!hasQuorum(best))
+    merged.problems = best.problems.map((one) => refineNoQuorum(one, reports, failed));
+  for (const other of others) compareWith(merged, other);
+  const unexplained = failed.filter(({ endpoint, failure }) => {
+    // A Go member, or a learner that cannot process logins, is covered by the other reports.
+    if (failure.kind === "unsupported" || failure.kind === "auth") return false;
+    return failure.kind === "tls" || memberAt(best, endpoint)?.reachable !== false;
+  });
+  const problems = [...merged.problems, ...endpointProblems(unexplained, "WARNING")];
+  return { ...merged, ...summarize({ ...merged, problems }) };
+}
+
+function keyOf({ header, reporterId }: HealthReport): string {
+  return `${header?.clusterId} ${reporterId}`;
+}
+
+function hasQuorum(report: HealthReport): boolean {
+  return report.faultTolerance >= 0;
+}
+
+/**
+ * Prefers a quorum, then more reachable members, then the leader, which knows every member's lag.
+ */
+function rank(report: HealthReport): number {
+  const reachable = report.members.filter((member) => member.reachable).length;
+  return (
+    (hasQuorum(report) ? 1000 : 0) + 2 * reachable + Number(report.reporterId === report.leaderId)
+  );
+}
+
+function reporterName(report: HealthReport): string {
+  return nameIn(report, report.reporterId);
+}
+
+export function isSameEndpoint(a: string, b: string): boolean {
+  const address = (url: string): string => url.trim().replace(/^\w+:\/\/|\/$/g, "");
+  return address(a) === address(b);
+}
+
+function memberAt(report: HealthReport, endpoint: string): MemberHealth | undefined {
+  return report.members.find(({ clientUrls }) =>
+    clientUrls.some((url) => isSameEndpoint(url, endpoint)),
+  );
+}
+
+function endpointStatus(result: EndpointResult, reports: readonly HealthReport[]): EndpointStatus {
+  const { endpoint, report, failure } = result;
+  if (report === undefined) {
+    const [member] = reports.flatMap((one) => memberAt(one, endpoint) ?? []);
+    const name = member === undefined ? "" : displayName(member);
+    return { endpoint, member: name, leader: "", hasQuorum: false, error: failure.message };
+  }
+  const leader = report.leaderId === 0n ? "" : nameIn(report, report.leaderId);
+  return {
+    endpoint,
+    member: reporterName(report),
+    leader,
+    hasQuorum: hasQuorum(report),
+    error: "",
+  };
+}
+
+function unknown(problems: Problem[], endpoints: EndpointStatus[]): HealthReport {
+  const summary = `${problems[0]?.summary ?? "no endpoints were given"}.`;
+  return {
+    ...newHealthReport(),
+    status: "UNKNOWN",
+    summary,
+    faultTolerance: -1,
+    problems,
+    endpoints,
+  };
+}
+
+// Comparing clusters.
+
+/** A restore changes the IDs of the cluster and its members, but usually not their peer URLs. */
+function sharesMembers(a: HealthReport, b: HealthReport): boolean {
+  return a.members.some(({ id, peerUrls }) =>
+    b.members.some((one) => one.id === id || one.peerUrls.some((url) => peerUrls.includes(url))),
+  );
+}
+
+/** Reports whether `b`'s reporter is a member of the cluster as `a` knows it. */
+function includes(a: HealthReport, b: HealthReport): boolean {
+  const isSameCluster = a.header?.clusterId === b.header?.clusterId;
+  return isSameCluster && a.members.some(({ id }) => id === b.reporterId);
+}
+
+/**
+ * Returns two reports of quorums that can both commit. Different leaders alone only indicate an
+ * election between the two reports, because quorums of one membership always overlap.
+ */
+function findRivals(reports: readonly HealthReport[]): [HealthReport, HealthReport] | undefined {
+  const serving = reports.filter(hasQuorum);
+  for (const a of serving) {
+    const b = serving.find(
+      (b) =>
+        a.header?.clusterId !== b.header?.clusterId ||
+        (a.leaderId !== b.leaderId && !(includes(a, b) && includes(b, a))),
+    );
+    if (b !== undefined) return [a, b];
+  }
+  return undefined;
+}
+
+function membershipOf(report: HealthReport): string {
+  const id = report.header?.clusterId.toString(16);
+  return `cluster ${id} with ${report.members.length === 1 ? "member" : "members"} ${listOf(report.members.map(displayName))}`;
+}
+
+function splitBrain(rivals: readonly HealthReport[]): Problem {
+  const leaders = rivals.map((report) => nameIn(report, report.leaderId));
+  return newProblem("split-brain", {
+    severity: "CRITICAL",
+    summary: `split brain: ${listOf(leaders)} are both leaders and both accept writes`,
+    details: [
+      ...rivals.map(
+        (report, at) =>
+          `${leaders[at]} leads ${membershipOf(report)}, at revision ${report.header?.revision}.`,
+      ),
+      "This happens when a recovery is forced or a backup restored while the old members are running.",
+      "Only one side's writes can be kept. Stop the clients, save a snapshot of each side, and do not reconnect the sides.",
+    ],
+    runbook: "split-brain",
+  });
+}
+
+function differentClusters(reports: readonly HealthReport[]): Problem {
+  return newProblem("different-clusters", {
+    severity: "UNKNOWN",
+    summary: "the endpoints belong to different clusters",
+    details: [
+      ...reports.map((report) => `${reporterName(report)} is in ${membershipOf(report)}.`),
+      "Check --endpoints. If one was restored from the other, stop the old one.",
+    ],
+    runbook: "split-brain",
+  });
+}
+
+// Comparing the members of one cluster.
+
+/** Updates `merged` with what the report of another member adds to it. */
+function compareWith(merged: HealthReport, other: HealthReport): void {
+  const name = reporterName(other);
+  const observer = reporterName(merged);
+  const memberId = other.reporterId;
+  if (!includes(merged, other)) {
+    merged.problems = [...merged.problems, staleMember(merged, other)];
+    return;
+  }
+  const member = merged.members.find(({ id }) => id === memberId)!;
+  if (member.reachable) {
+    merged.problems = [...merged.problems, ...brokenLinks(merged, other)];
+    return;
+  }
+  // It is running, so the reporter's guess that it may be down, and any advice to replace it, is
+  // moot.
+  const isolated = newProblem("member-partitioned", {
+    severity: "WARNING",
+    memberId,
+    summary: `${name} is running but cannot be reached by ${observer}`,
+    details: [
+      `From ${observer}: ${member.probeError || "no response"}.`,
+      `${name} responds to this client and ${hasQuorum(other) ? "still has a quorum" : "cannot reach a quorum"}.`,
+      "Check the network and firewall between the peer URLs.",
+    ],
+    runbook: "member-down",
+  });
+  const isUnreachable = (problem: Problem): boolean =>
+    problem.code === "member-unreachable" && problem.memberId === memberId;
+  // Only the member itself can report its certificates, disks and so on now.
+  const local = other.problems.filter(
+    (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
+  );
+  const own = other.members.find(({ id }) => id === memberId);
+  merged.problems = [
+    ...merged.problems.map((one) => (isUnreachable(one) ? isolated : one)),
+    ...local,
+  ];
+  const status = member.status === "unreachable" ? "partitioned" : member.status;
+  merged.members = merged.members.map((one) =>
+    one === member ? { ...member, status, report: own?.report } : one,
+  );
+}
+
+function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
+  const name = reporterName(stale);
+  return newProblem("stale-member", {
+    severity: "WARNING",
+    summary: `${name} is running but is not in ${reporterName(cluster)}'s member list`,
+    details: [
+      `${name} is in ${membershipOf(stale)}.`,
+      `${reporterName(cluster)} is in ${membershipOf(cluster)}.`,
+      "If it was left behind by a removal, restore or forced recovery, stop it. It serves stale reads, and could form a second quorum with other old members.",
+    ],
+    runbook: "split-brain",
+  });
+}
+
+/** Finds the members that `other` cannot reach although the reporter of `best` can. */
+function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
+  const name = reporterName(other);
+  const missed = other.members.filter(
+    ({ id, reachable }) => !reachable && best.members.some((one) => one.id === id && one.reachable),
+  );
+  if (missed.length === 0) return [];
+  return [
+    newProblem("peer-link", {
+      severity: "WARNING",
+      memberId: other.reporterId,
+      summary: `${name} cannot reach ${listOf(missed.map(displayName))}`,
+      details: missed.map(
+        (one) => `From ${name} to ${displayName(one)}: ${one.probeError || "no response"}.`,
+      ),
+      runbook: missed.some(({ status }) => status === "TLS error") ? "certificates" : "member-down",
+    }),
+  ];
+}
+
+/** Replaces "the others may still be serving" if this client has evidence about them. */
+function refineNoQuorum(
+  problem: Problem,
+  reports: readonly HealthReport[],
+  failed: readonly FailedEndpoint[],
+): Problem {
+  // If TLS is the cause, the report already says the most useful thing.
+  if (problem.code !== "no-quorum" || problem.runbook === "certificates") return problem;
+  const best = reports[0]!;
+  const voters = best.members.filter(({ role }) => role !== "learner");
+  const silent = voters.filter(({ id }) => !reports.some(({ reporterId }) => reporterId === id));
+  if (silent.length < voters.length / 2) {
+    return {
+      ...problem,
+      summary: "quorum is lost: a majority is running, but its members cannot reach each other",
+      details: [...problem.details, "Restore the network between them. Do not force a recovery."],
+      checks: [],
+      runbook: "no-leader",
+    };
+  }
+  if (silent.length === voters.length / 2) {
+    const detail = "Too few other voting members remain to form a quorum elsewhere.";
+    const summary = `quorum is lost: ${listOf(reports.map(reporterName))} cannot reach a majority`;
+    return { ...problem, summary, details: [...problem.details, detail], checks: [] };
+  }
+  const wasTried = (member: MemberHealth): boolean =>
+    failed.some(
+      ({ endpoint, failure }) =>
+        failure.kind === "connection" && memberAt(best, endpoint) === member,
+    );
+  if (!silent.every(wasTried)) return problem;
+  const names = listOf(silent.map(displayName));
+  return {
+    ...problem,
+    summary: `${reporterName(best)} cannot reach a quorum, and this client cannot reach ${names} either`,
+    details: [
+      ...problem.details,
+      `${names} may be down, or still serving behind a network partition. Confirm that they are stopped before you force a recovery.`,
+    ],
+    checks: [],
+  };
+}
+
+// Endpoints that gave no report.
+
+/** Returns one problem per distinct cause, the most specific first. */
+function endpointProblems(
+  failed: readonly FailedEndpoint[],
+  severity: "WARNING" | "UNKNOWN",
+): Problem[] {
+  const problems = new Map<string, Problem>();
+  const order = ["tls", "auth", "unsupported", "connection"];
+  const sorted = failed.toSorted(
+    (a, b) => order.indexOf(a.failure.kind) - order.indexOf(b.failure.kind),
+  );
+  for (const { failure } of sorted) {
+    const { summary, advice } = explain(failure);
+    const same = sorted.filter((one) => {
+      const explanation = explain(one.failure);
+      return explanation.summary === summary && explanation.advice === advice;
+    });
+    const endpoints = listOf(same.map(({ endpoint }) => endpoint));
+    const isConnection = failure.kind === "connection";
+    const target =
+      same.length === failed.length && severity === "UNKNOWN" ? "any endpoint" : endpoints;
+    const problem = newProblem(`endpoint-${failure.kind}`, {
+      severity,
+      summary: isConnection ? `${summary} ${target}` : summary,
+      details: [
+        ...same.map((one) => `${one.endpoint}: ${one.failure.message}.`),
+        isConnection && severity === "WARNING"
+          ? "Check --endpoints, and the network between this client and the member."
+          : advice,
+      ],
+      runbook: failure.kind === "tls" ? "certificates" : isConnection ? "member-down" : undefined,
+    });
+    problems.set(summary + advice, problem);
+  }
+  return [...problems.values()];
+}
+
+function explain(failure: EndpointFailure): TlsExplanation {
+  switch (failure.kind) {
+    case "tls":
+      return failure;
+    case "auth":
+      return {
+        summary: "authentication failed",
+        advice: "The server is running. Check --user, or the common name in --cert.",
+      };
+    case "unsupported":
+      return {
+        summary: "status requires a Quorate server",
+        advice: 'For etcd, use "etcdctl endpoint health" and "etcdctl endpoint status".',
+      };
+    case "connection":
+      return {
+        summary: "this client cannot reach",
+        advice:
+          "The members may be down or still starting, or the endpoints or the network may be at fault. The cluster may still be serving other clients.",
+      };
+  }
+}

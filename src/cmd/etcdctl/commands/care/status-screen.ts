@@ -1,0 +1,155 @@
+// Formats a health report for a terminal. The first line stands alone, for monitoring systems that
+// show only that line.
+
+import { spanText } from "../../../../base/duration-text.ts";
+import { countOf, numberText, percentOf } from "../../../../base/english.ts";
+import { humanSize } from "../../../../base/human-size.ts";
+import type {
+  EndpointStatus,
+  HealthReport,
+  MemberHealth,
+  Problem,
+  Resource,
+} from "../../../../wire/generated/messages/quorate.ts";
+import {
+  displayName,
+  nameIn,
+  requestTotals,
+  resourceName,
+  usageText,
+} from "../../../../wire/health-report.ts";
+import { alignedTable } from "../../printers.ts";
+
+const WIDTH = 80;
+
+/** ANSI color codes. */
+const COLORS: Readonly<Record<string, number>> = {
+  HEALTHY: 32,
+  DEGRADED: 33,
+  WARNING: 33,
+  CRITICAL: 31,
+  UNKNOWN: 35,
+};
+
+export function statusScreen(report: HealthReport, useColor: boolean): string {
+  const paint = (word: string): string =>
+    useColor && word in COLORS ? `\x1b[1;${COLORS[word]}m${word}\x1b[0m` : word;
+  const hasReport = report.members.length > 0;
+  const sections = [
+    `${paint(report.status)}: ${report.summary}\n`,
+    ...(hasReport ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
+    ...(hasReport ? [resourceTable(report), facts(report)] : []),
+    ...report.problems.map((problem) => problemText(problem, paint)),
+  ];
+  return sections.filter((section) => section !== "").join("\n");
+}
+
+function memberTable(members: readonly MemberHealth[]): string {
+  const rows = members.map((member) => {
+    const { role, status, report, etcdVersion, raftLag } = member;
+    return [
+      displayName(member),
+      role,
+      status,
+      report?.version ?? (etcdVersion === "" ? "-" : `etcd ${etcdVersion}`),
+      report === undefined ? "-" : humanSize(report.dbSize),
+      raftLag < 0 ? "-" : String(raftLag),
+    ];
+  });
+  return alignedTable(["name", "role", "status", "version", "db size", "raft lag"], rows);
+}
+
+/** Shows what each endpoint said, unless they all agree. */
+function endpointTable(endpoints: readonly EndpointStatus[]): string {
+  const rows = endpoints.map(({ endpoint, member, leader, hasQuorum, error }) => [
+    endpoint,
+    member || "-",
+    leader || "-",
+    // Errors are chains of causes, of which the last is the most specific.
+    error === "" ? (hasQuorum ? "has quorum" : "no quorum") : error.replace(/^.*: /, ""),
+  ]);
+  const answers = new Set(rows.map((row) => row.slice(2).join()));
+  return answers.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);
+}
+
+/** Shows the worst instance of each kind of resource. The JSON output has all of them. */
+function resourceTable({ members, prefixQuotas }: HealthReport): string {
+  const all = [
+    ...members
+      .filter(({ reachable }) => reachable)
+      .flatMap((member) =>
+        (member.report?.resources ?? []).map((one) => ({ ...one, member: displayName(member) })),
+      ),
+    ...prefixQuotas.map((quota) => ({ ...quota, member: "all" })),
+  ];
+  const score = ({ severity, used, limit }: Resource): number =>
+    2 * ["", "WARNING", "CRITICAL"].indexOf(severity) + (limit > 0 ? Math.min(1, used / limit) : 0);
+  const worst = new Map<string, (typeof all)[number]>();
+  for (const resource of all) {
+    const known = worst.get(resource.kind);
+    if (known === undefined || score(resource) > score(known)) worst.set(resource.kind, resource);
+  }
+  const fullIn = (ms: number): string => (ms < 0 ? "-" : ms === 0 ? "now" : spanText(ms));
+  const rows = [...worst.values()].map((one) => [
+    resourceName(one),
+    one.member,
+    usageText(one),
+    fullIn(one.exhaustedInMs),
+  ]);
+  return alignedTable(["resource", "member", "usage", "full in"], rows);
+}
+
+function facts(report: HealthReport): string {
+  const responded = report.endpoints.filter(({ error }) => error === "").length;
+  const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} reported`;
+  const lines = [
+    ["Requests:", requestsText(report)],
+    ["Backup:", backupText(report)],
+    ["Seen from:", `${nameIn(report, report.reporterId)} (${endpoints})`],
+  ] as const;
+  return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
+}
+
+function requestsText({ members }: HealthReport): string {
+  const { reads, failedReads, writes, failedWrites } = requestTotals(members);
+  const part = (failed: number, total: number, noun: string): string[] =>
+    failed === 0
+      ? []
+      : [`${numberText(failed)} of ${countOf(total, noun)} (${percentOf(failed, total)})`];
+  const parts = [...part(failedWrites, writes, "write"), ...part(failedReads, reads, "read")];
+  return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
+}
+
+function backupText({ members }: HealthReport): string {
+  const backups = members.flatMap((member) => {
+    const backup = member.reachable ? member.report?.backup : undefined;
+    return backup === undefined ? [] : [{ ...backup, member: displayName(member) }];
+  });
+  if (backups.length === 0) return "";
+  const [newest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
+  return newest === undefined ? "none yet" : `${spanText(newest.ageMs)} ago on ${newest.member}`;
+}
+
+function problemText(problem: Problem, paint: (word: string) => string): string {
+  const { severity, summary, details, checks, fixes, runbook } = problem;
+  const labeled = (label: string, commands: readonly string[]): string[] =>
+    commands.map((command, at) => `  ${(at === 0 ? label : "").padEnd(10)}${command}\n`);
+  return [
+    `${paint(severity)}  ${summary}\n`,
+    ...details.map(indented),
+    ...labeled("Check:", checks),
+    ...labeled("Fix:", fixes),
+    ...labeled("Runbook:", runbook === "" ? [] : [`etcdctl runbook ${runbook}`]),
+  ].join("");
+}
+
+/** Indents a paragraph and wraps it between words. */
+function indented(text: string): string {
+  const lines: string[] = [];
+  for (const word of text.split(" ")) {
+    const last = lines.at(-1);
+    if (last === undefined || last.length + 1 + word.length > WIDTH) lines.push(`  ${word}`);
+    else lines[lines.length - 1] = `${last} ${word}`;
+  }
+  return `${lines.join("\n")}\n`;
+}

@@ -1,0 +1,148 @@
+// Explains why a TLS connection to an endpoint failed, naming the certificate concerned.
+//
+// A failed handshake does not reveal the server's certificate, so a second handshake is made
+// without verification. It sends no client certificate and no request.
+
+import { X509Certificate } from "node:crypto";
+import { readFileSync } from "node:fs";
+import { connect } from "node:tls";
+import { parseEndpoint } from "../../../../client/dial.ts";
+import { CERTIFICATES } from "../../../../net/tls/certificate-checks.ts";
+
+const HANDSHAKE_TIMEOUT_MS = 2000;
+
+/** The values of --cacert and --cert, or "". */
+interface TlsFiles {
+  readonly caFile: string;
+  readonly certFile: string;
+}
+
+export interface TlsExplanation {
+  /** As `Problem.summary`. */
+  readonly summary: string;
+  readonly advice: string;
+}
+
+/** Returns undefined if there is no evidence that TLS is the cause of `error`. */
+export async function explainTlsFailure(
+  endpoint: string,
+  error: string,
+  { caFile, certFile }: TlsFiles,
+): Promise<TlsExplanation | undefined> {
+  if (error.includes("does not look like a TLS handshake")) {
+    return { summary: "the server is not using TLS", advice: "Use an http:// endpoint." };
+  }
+  const server = await fetchCertificate(endpoint);
+  if (server === undefined && !error.includes("tls: ")) return undefined;
+  if (error.includes("failed to verify certificate")) {
+    return explainServerCertificate(error, server, caFile);
+  }
+  const { tls } = parseEndpoint(endpoint);
+  const isPlaintext = tls === "never" || (tls === "configured" && caFile + certFile === "");
+  if (isPlaintext && !error.includes("tls: ")) {
+    return { summary: "the server requires TLS", advice: "Use an https:// endpoint and --cacert." };
+  }
+  const [client] = readCertificates(certFile);
+  if (client === undefined) {
+    return {
+      summary: "the server closed the TLS connection",
+      advice: "It probably requires a client certificate. Pass --cert and --key.",
+    };
+  }
+  const name = `the client certificate ${quoted(client.subject)}`;
+  if (isExpired(client)) {
+    return {
+      summary: `${name} has expired`,
+      advice: `${certFile} expired at ${expiryOf(client)}.`,
+    };
+  }
+  return {
+    summary: `the server did not accept ${name}`,
+    advice: `${certFile} was issued by ${quoted(client.issuer)}. The server's log has the reason, under "rejected connection".`,
+  };
+}
+
+function explainServerCertificate(
+  error: string,
+  server: X509Certificate | undefined,
+  caFile: string,
+): TlsExplanation {
+  if (server === undefined) {
+    const advice = "It could not be retrieved for inspection.";
+    return { summary: "the server certificate failed verification", advice };
+  }
+  const name = `the server certificate ${quoted(server.subject)}`;
+  if (error.includes("unknown authority")) {
+    const source =
+      caFile === ""
+        ? "which is not a system CA. Pass that CA's certificate with --cacert."
+        : `which is not in ${caFile}.`;
+    return {
+      summary: `${name} is not trusted`,
+      advice: `It was issued by ${quoted(server.issuer)}, ${source}`,
+    };
+  }
+  if (!error.includes("has expired")) {
+    return {
+      summary: `${name} failed verification`,
+      advice: "Use an endpoint that the certificate is valid for, or reissue it.",
+    };
+  }
+  if (isExpired(server)) {
+    return {
+      summary: `${name} has expired`,
+      advice: `It expired at ${expiryOf(server)}. Replace the server's --cert-file; it is reloaded without a restart.`,
+    };
+  }
+  const ca = readCertificates(caFile).find((one) => server.checkIssued(one) && isExpired(one));
+  if (ca !== undefined) {
+    return {
+      summary: `the CA certificate ${quoted(ca.subject)} has expired`,
+      advice: `It is in ${caFile} and expired at ${expiryOf(ca)}.`,
+    };
+  }
+  return {
+    summary: `${name} or one of its issuers is not valid at this time`,
+    advice: `It is valid from ${utcText(server.validFrom)} to ${expiryOf(server)}. Check this host's clock and the intermediate certificates.`,
+  };
+}
+
+function fetchCertificate(endpoint: string): Promise<X509Certificate | undefined> {
+  const { address } = parseEndpoint(endpoint);
+  if (address.kind !== "tcp" && address.kind !== "unix") return Promise.resolve(undefined);
+  return new Promise((resolve) => {
+    const socket = connect({ ...address, rejectUnauthorized: false });
+    const finish = (certificate: X509Certificate | undefined): void => {
+      clearTimeout(timer);
+      socket.destroy();
+      resolve(certificate);
+    };
+    const timer = setTimeout(() => finish(undefined), HANDSHAKE_TIMEOUT_MS);
+    socket.once("secureConnect", () => finish(socket.getPeerX509Certificate()));
+    socket.on("error", () => finish(undefined));
+  });
+}
+
+function readCertificates(path: string): X509Certificate[] {
+  if (path === "") return [];
+  const blocks = readFileSync(path, "latin1").match(CERTIFICATES) ?? [];
+  return blocks.map((pem) => new X509Certificate(pem));
+}
+
+function isExpired(certificate: X509Certificate): boolean {
+  return Date.parse(certificate.validTo) <= Date.now();
+}
+
+function expiryOf(certificate: X509Certificate): string {
+  return utcText(certificate.validTo);
+}
+
+/** Converts a time from OpenSSL's format to "2026-01-31 13:01 UTC". */
+function utcText(time: string): string {
+  return `${new Date(time).toISOString().slice(0, 16).replace("T", " ")} UTC`;
+}
+
+/** Quotes a distinguished name, which is unverified input and may contain control characters. */
+function quoted(name: string | undefined): string {
+  return JSON.stringify((name ?? "").replaceAll("\n", ", "));
+}

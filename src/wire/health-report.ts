@@ -1,0 +1,107 @@
+// Helpers for `HealthReport` (proto/quorate.proto) that the server, etcdctl and the console share.
+
+import { countOf, percentOf } from "../base/english.ts";
+import { humanSize } from "../base/human-size.ts";
+import type {
+  HealthReport,
+  MemberHealth,
+  Problem,
+  RequestCounts,
+  Resource,
+} from "./generated/messages/quorate.ts";
+
+/** The pages in docs/runbooks that problems and alerts refer to. */
+export type Runbook =
+  | "backup-failed"
+  | "certificates"
+  | "corrupted-member"
+  | "database-space"
+  | "disk-space"
+  | "failed-requests"
+  | "member-down"
+  | "memory"
+  | "no-fault-tolerance"
+  | "no-leader"
+  | "quorum-loss"
+  | "runaway-client"
+  | "slow-disk"
+  | "split-brain";
+
+interface ProblemOptions extends Partial<Pick<Problem, "memberId" | "checks" | "fixes">> {
+  readonly severity: "WARNING" | "CRITICAL" | "UNKNOWN";
+  readonly summary: string;
+  readonly details: string[];
+  readonly runbook: Runbook | undefined;
+}
+
+export function newProblem(code: string, options: ProblemOptions): Problem {
+  return { code, memberId: 0n, checks: [], fixes: [], ...options, runbook: options.runbook ?? "" };
+}
+
+/** Sorts the problems, critical ones first, and derives the overall status and summary. */
+export function summarize(
+  report: Pick<HealthReport, "members" | "faultTolerance" | "problems">,
+): Pick<HealthReport, "status" | "summary" | "problems"> {
+  const { members, faultTolerance } = report;
+  const problems = [
+    ...report.problems.filter(({ severity }) => severity === "CRITICAL"),
+    ...report.problems.filter(({ severity }) => severity !== "CRITICAL"),
+  ];
+  const voterCount = members.filter(({ role }) => role !== "learner").length;
+  const [worst] = problems;
+  if (worst === undefined) {
+    const summary =
+      voterCount === 1
+        ? "the cluster has a single voting member, so it cannot tolerate a failure."
+        : `the cluster can tolerate ${countOf(faultTolerance, "member failure")}.`;
+    return { status: "HEALTHY", summary, problems };
+  }
+  if (worst.severity === "CRITICAL") {
+    return { status: "CRITICAL", summary: `${worst.summary}.`, problems };
+  }
+  const risk = faultTolerance === 0 && voterCount > 1 ? " Another failure would lose quorum." : "";
+  return { status: "DEGRADED", summary: `${worst.summary}.${risk}`, problems };
+}
+
+/** Returns the name of a member, or its ID if it has never started. */
+export function displayName({ id, name }: Pick<MemberHealth, "id" | "name">): string {
+  return name === "" ? id.toString(16) : name;
+}
+
+/** Returns the display name of the member with this ID, which need not be in the report. */
+export function nameIn(
+  { members }: { readonly members: readonly MemberHealth[] },
+  id: bigint,
+): string {
+  return displayName(members.find((member) => member.id === id) ?? { id, name: "" });
+}
+
+/** Adds up the recent requests of all reachable members. */
+export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
+  const sum = (field: keyof RequestCounts): number =>
+    members.reduce((n, one) => n + (one.reachable ? (one.report?.requests?.[field] ?? 0) : 0), 0);
+  return {
+    reads: sum("reads"),
+    failedReads: sum("failedReads"),
+    writes: sum("writes"),
+    failedWrites: sum("failedWrites"),
+  };
+}
+
+/** Returns "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */
+export function resourceName({ kind, scope }: Pick<Resource, "kind" | "scope">): string {
+  if (kind === "memory") return "memory (RSS)";
+  if (kind === "connections") return "connection count";
+  return `${kind.replace("-", " ")} ${scope}`.trimEnd();
+}
+
+/** Returns "1.4 GB / 2.1 GB (66%)". */
+export function usageText({
+  used,
+  limit,
+  unit,
+}: Pick<Resource, "used" | "limit" | "unit">): string {
+  const amount = unit === "bytes" ? humanSize : String;
+  if (limit === 0) return `${amount(used)} (no limit)`;
+  return `${amount(used)} / ${amount(limit)} (${percentOf(used, limit)})`;
+}
