@@ -52,6 +52,10 @@ export class Balancer {
     }
   }
 
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   get size(): number {
     return this.#routes.length;
   }

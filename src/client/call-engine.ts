@@ -132,8 +132,16 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
 /** How long a write that may be repeated waits at first for its response, then twice as long. */
 const ATTEMPT_MS = 1_500;
 
+/** The slowest link (1 Mbit/s) on which a request is not sent again while it is still uploading. */
+const SLOW_LINK_BYTES_PER_MS = 125;
+
+/** Returns the time to allow for uploading a request. */
+export function uploadMs(sizeBytes: number): number {
+  return Math.floor(sizeBytes / SLOW_LINK_BYTES_PER_MS);
+}
+
 /** Limits how long a client that closes waits for its last calls. */
-const CLOSE_MS = 2_000;
+export const CLOSE_MS = 2_000;
 
 /** Pause after each round through all endpoints, with 10% jitter. */
 const BACKOFF_MS = 25;
@@ -144,15 +152,13 @@ const CLIENT_API_VERSION = "3.7";
 export class CallEngine {
   #endpoints: readonly string[];
   #connections: readonly Connection[];
-  readonly #connect: CallEngineOptions["connect"];
+  readonly #options: CallEngineOptions;
   readonly #balancer: Balancer;
   readonly clock: Clock;
   readonly random: Jitter;
-  readonly #onFailure: CallEngineOptions["onFailure"];
-  readonly #authenticate: CallEngineOptions["authenticate"];
   readonly #connectTimeoutMs: number;
   readonly #closing = new AbortController();
-  /** Leases that end with the client. */
+  /** Leases that end with the client; `finish` waits for their `close`. */
   readonly leases: Set<{ close(): Promise<void> }> = new Set();
   #finished: Promise<void> | undefined;
   /** Unary calls that have not ended. */
@@ -169,7 +175,7 @@ export class CallEngine {
     if (options.endpoints.length === 0) throw NO_AVAILABLE_ENDPOINTS;
     this.#endpoints = options.endpoints;
     this.#connections = options.connections;
-    this.#connect = options.connect;
+    this.#options = options;
     this.#balancer = new Balancer(
       options.connections,
       options.clock,
@@ -177,8 +183,6 @@ export class CallEngine {
     );
     this.clock = options.clock;
     this.random = options.random;
-    this.#onFailure = options.onFailure;
-    this.#authenticate = options.authenticate;
     this.#token = options.token ?? (options.authenticate === undefined ? "" : undefined);
     this.#connectTimeoutMs = options.connectTimeoutMs ?? Number.POSITIVE_INFINITY;
   }
@@ -191,7 +195,7 @@ export class CallEngine {
   setEndpoints(endpoints: readonly string[]): void {
     const connections = endpoints.map((endpoint) => {
       const at = this.#endpoints.indexOf(endpoint);
-      return this.#connections[at] ?? this.#connect!(endpoint);
+      return this.#connections[at] ?? this.#options.connect!(endpoint);
     });
     this.#endpoints = endpoints;
     this.#connections = connections;
@@ -206,6 +210,18 @@ export class CallEngine {
   /** For how long no member that can be reached has been of use; 0 while one is. */
   get uselessMs(): number {
     return this.#balancer.uselessMs;
+  }
+
+  /** True once the connections are closed, after which no call succeeds. */
+  get isDisconnected(): boolean {
+    return this.#balancer.isClosed;
+  }
+
+  /** Returns an engine with the same configuration and new connections. */
+  clone(): CallEngine {
+    const endpoints = this.#endpoints;
+    const connections = endpoints.map((endpoint) => this.#options.connect!(endpoint));
+    return new CallEngine({ ...this.#options, endpoints, connections });
   }
 
   /** Closes all connections; pending calls fail. */
@@ -228,7 +244,7 @@ export class CallEngine {
   }
 
   async #finishCalls(): Promise<void> {
-    // Work under a lock that ends with it gives the lock back in this turn.
+    // Calls that were made in this event-loop iteration may still be on their way to `unary`.
     await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
     await this.#idle();
     await Promise.allSettled([...this.leases].map((lease) => lease.close()));
@@ -253,7 +269,7 @@ export class CallEngine {
 
   async #fetchToken(): Promise<void> {
     try {
-      this.#token = await this.#authenticate!(this);
+      this.#token = await this.#options.authenticate!(this);
     } catch (error) {
       // The cluster has authentication disabled: continue without a token.
       if (!isError(error, Errors.AuthNotEnabled)) throw error;
@@ -273,8 +289,10 @@ export class CallEngine {
     try {
       return await this.#insist(method, message, options, unanswered);
     } catch (error) {
-      // An earlier attempt may have been applied. That does not matter if its lease is gone.
-      throw (error as RpcError).code === Code.NotFound ? error : (unanswered[0] ?? error);
+      // An earlier attempt may have been applied, unless the error tells the state of its lease.
+      const isConclusive =
+        (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
+      throw isConclusive ? error : (unanswered[0] ?? error);
     } finally {
       if (--this.#openCalls === 0) this.#onIdle();
     }
@@ -290,7 +308,9 @@ export class CallEngine {
     const endMs = this.#endMs(options);
     const isRepeatable = method.effect === "read" || options.isRepeatable === true;
     // A write may be lost with the leader to which its member has passed it on.
-    let attemptMs = options.isRepeatable ? ATTEMPT_MS : Number.POSITIVE_INFINITY;
+    let attemptMs = options.isRepeatable
+      ? ATTEMPT_MS + uploadMs(message.length)
+      : Number.POSITIVE_INFINITY;
     let renewals = 0;
     for (let attempt = 0; ; attempt++) {
       let route: Route | undefined;
@@ -309,7 +329,7 @@ export class CallEngine {
         if (thrown instanceof Unreachable) throw thrown;
         const error = ownDeadline(errorOf(thrown), endMs);
         const why = route === undefined ? this.#balancer.lastError : "";
-        this.#onFailure?.({
+        this.#options.onFailure?.({
           method: method.path,
           attempt,
           error: why === "" ? error : new RpcError(error.code, unreachableText(why)),
@@ -335,7 +355,7 @@ export class CallEngine {
    * the next call fetches it, unless another call has done so meanwhile.
    */
   isTokenError(error: unknown, token: string | undefined = this.#token): boolean {
-    if (this.#authenticate === undefined) return false;
+    if (this.#options.authenticate === undefined) return false;
     if (!TOKEN_ERRORS.some((one) => isError(error, one))) return false;
     if (this.#token === token) this.#token = undefined;
     return true;

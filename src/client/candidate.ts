@@ -35,7 +35,8 @@ import { bytes, text } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { Kv } from "./kv.ts";
 import type { HasCaller, Session } from "./session.ts";
-import { type WatchCreate, Watcher } from "./watcher.ts";
+import type { WatchCreate } from "./watch.ts";
+import { Watcher } from "./watcher.ts";
 
 /** Limits how long a call that has failed waits for the deletion of its key, which then goes on. */
 const GIVE_UP_MS = 1_000;
@@ -295,7 +296,8 @@ class RemoteReader implements QueueReader<Seen> {
 
   /** Yields the puts until a key is deleted, or until a compaction ends the watch. */
   async *#watch(create: WatchCreate): AsyncGenerator<First, undefined> {
-    for await (const response of new Watcher(this.#caller, create, this.#options)) {
+    const options = { ...this.#options, isShared: true };
+    for await (const response of new Watcher(this.#caller, create, options)) {
       const { header, events, canceled, compactRevision, cancelReason } = response;
       if (this.#options.signal?.aborted) throw CONTEXT_CANCELED;
       if (canceled && compactRevision === 0) throw new RpcError(Code.Unknown, cancelReason);

@@ -16,8 +16,8 @@ import { type ClientOptions, dial } from "./dial.ts";
 import { Kv } from "./kv.ts";
 import { Lease } from "./lease.ts";
 import { Maintenance } from "./maintenance.ts";
-import { Watch } from "./watch.ts";
-import { type WatchCreate, Watcher } from "./watcher.ts";
+import { Watch, type WatchCreate } from "./watch.ts";
+import { Watcher } from "./watcher.ts";
 
 /**
  * Connects to all endpoints with the first call and distributes calls over the ready ones. If a

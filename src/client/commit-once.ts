@@ -22,7 +22,7 @@ import {
   type TxnResponse,
 } from "../wire/generated/messages/rpc-txn.ts";
 import { Code, isError, RpcError } from "../wire/status.ts";
-import type { CallEngine, CallOptions } from "./call-engine.ts";
+import { type CallEngine, type CallOptions, uploadMs } from "./call-engine.ts";
 import { Kv, OPERATIONS_MAX } from "./kv.ts";
 
 /** A transaction whose parts are not encoded yet. */
@@ -58,7 +58,9 @@ export async function commitOnce(
   const isSafe = endsItself(commit);
   const { compare, success, failure } = commit;
   const send = (request: Commit): Promise<TxnResponse> =>
-    isSafe ? sendCopies(caller, request, options) : new Kv(caller).txn(request, options);
+    isSafe
+      ? sendCopies(caller, request, options, COPY_MS + uploadMs(valueBytes(success)))
+      : new Kv(caller).txn(request, options);
   if (Math.max(compare.length, success.length) <= OPERATIONS_MAX) return send(commit);
   try {
     return await send(inGroups(commit));
@@ -88,6 +90,7 @@ async function sendCopies(
   caller: CallEngine,
   commit: Commit,
   options: CallOptions,
+  firstWaitMs: number,
 ): Promise<TxnResponse> {
   const kv = new Kv(caller);
   const { clock, random } = caller;
@@ -111,7 +114,7 @@ async function sendCopies(
       if (error === CONTEXT_DEADLINE_EXCEEDED) unanswered ??= CONTEXT_DEADLINE_EXCEEDED;
     }
   };
-  for (let waitMs = COPY_MS; ; waitMs *= 2) {
+  for (let waitMs = firstWaitMs; ; waitMs *= 2) {
     const leftMs = endMs - clock.monotonicMs();
     // A false condition stays false, so another copy would say the same.
     const isOpen = refused === undefined && failure === undefined;
@@ -156,6 +159,12 @@ function endsItself({ compare, success }: Commit): boolean {
     const existed = condition.result === CompareResult.EQUAL && condition.modRevision !== 0;
     return puts.has(nameOf(condition)) || (existed && deletes.has(nameOf(condition)));
   });
+}
+
+function valueBytes(operations: readonly RequestOpInit[]): number {
+  return operations.reduce((sum, { requestPut: put }) => {
+    return sum + ((put instanceof Uint8Array ? put : put?.value)?.length ?? 0);
+  }, 0);
 }
 
 function nameOf(request: { readonly key?: Uint8Array | undefined } | Uint8Array): string {

@@ -53,5 +53,5 @@ export type { Kv } from "./kv.ts";
 export type { Lease } from "./lease.ts";
 export type { Maintenance } from "./maintenance.ts";
 export type { Isolation } from "./stm.ts";
-export type { Watch } from "./watch.ts";
-export type { WatchCreate, Watcher } from "./watcher.ts";
+export type { Watch, WatchCreate } from "./watch.ts";
+export type { Watcher } from "./watcher.ts";

@@ -140,3 +140,16 @@ test("a call that can move does not stay on a connection that its member has ret
   retiring.become("ready");
   assert.equal((await read).count, 1);
 });
+
+test("a member is not silent while data moves on its connection", async () => {
+  const clock = new SkippingClock();
+  const slow = member(silent, () => never);
+  void connectAt(clock, slow).put({ key });
+  while (clock.monotonicMs() < 20_000) {
+    slow.progress++;
+    await new Promise(setImmediate);
+  }
+  assert.deepEqual(slow.renewals, []);
+  while (slow.renewals.length === 0) await new Promise(setImmediate);
+  assert.ok(clock.monotonicMs() < 22_000);
+});

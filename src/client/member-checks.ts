@@ -9,6 +9,9 @@
 //     ▲                                                     │ another member has a leader, the
 //     └──────────────────── has a leader ◄──────────────────┘ open ones that may move go there
 //
+// A question travels behind the calls of its connection. So the second counts from the last time
+// that data moved (`Connection.progress`), and a slow link is not mistaken for a dead member.
+//
 // The times add up to less than two election timeouts of one second. The next question comes within
 // 0.3 s. After 1 s the member is silent, or says that it hears no leader. Reads and watches move
 // then, and other writes fail 0.25 s later.
@@ -67,6 +70,9 @@ class Health {
   /** The question that the member has not answered yet. */
   readonly checks: Set<OpenCall> = new Set();
   askedMs: number = Number.NEGATIVE_INFINITY;
+  /** The last value of `Connection.progress`, and when it was first seen. */
+  progress: number | undefined;
+  progressMs = 0;
   /** Since when the member is useless. */
   faultMs = 0;
   /** When the member last said that it has a leader. */
@@ -135,21 +141,39 @@ export class MemberChecks {
   /** Asks the member if its last question is `pauseMs` old, or looks whether it is silent. */
   #check(route: Route, pauseMs: number): void {
     if (!route.isReady) return;
-    const { checks, askedMs } = this.#healthOf(route);
-    // Timers are not exact, and one millisecond too few must not cost another look.
-    const ageMs = this.#clock.monotonicMs() - askedMs + LOOK_MS / 2;
-    if (checks.size === 0) {
-      if (ageMs >= pauseMs) void this.#ask(route);
-    } else if (ageMs >= SILENCE_MS) {
+    const health = this.#healthOf(route);
+    if (health.checks.size === 0) {
+      if (this.#ageMs(health.askedMs) >= pauseMs) void this.#ask(route);
+    } else if (this.#isSilent(route)) {
       // After a long task of this thread, the response may be waiting in the socket.
-      this.#clock.endOfTurn(() => end(checks, SILENT));
+      this.#clock.endOfTurn(() => {
+        if (this.#isSilent(route)) end(health.checks, SILENT);
+      });
     }
+  }
+
+  #isSilent(route: Route): boolean {
+    const health = this.#healthOf(route);
+    if (health.progress !== route.connection.progress) this.#noteProgress(route);
+    return this.#ageMs(health.progressMs) >= SILENCE_MS;
+  }
+
+  #noteProgress(route: Route): void {
+    const health = this.#healthOf(route);
+    health.progress = route.connection.progress;
+    health.progressMs = this.#clock.monotonicMs();
+  }
+
+  /** Rounds up, because timers are not exact and one millisecond must not cost another look. */
+  #ageMs(sinceMs: number): number {
+    return this.#clock.monotonicMs() - sinceMs + LOOK_MS / 2;
   }
 
   async #ask(route: Route): Promise<void> {
     const health = this.#healthOf(route);
     const options = { metadata: LEADER_REQUIRED, openCalls: health.checks };
     health.askedMs = this.#clock.monotonicMs();
+    this.#noteProgress(route);
     let fault: RpcError | undefined;
     try {
       await route.connection.unary(HealthPaths.Check, new Uint8Array(0), options);

@@ -1,8 +1,37 @@
 // The Watch service.
 
-import type { WatchRequestInit, WatchResponse } from "../wire/generated/messages/rpc-watch.ts";
-import type { CallOptions, Calls, MessageStream } from "./call-engine.ts";
-import { watchMethod } from "./watcher.ts";
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+  type WatchRequestInit,
+  type WatchResponse,
+} from "../wire/generated/codecs/rpc-watch.ts";
+import { WatchPaths } from "../wire/generated/paths/watch.ts";
+import type { RpcError } from "../wire/status.ts";
+import {
+  type CallOptions,
+  type Calls,
+  type MessageStream,
+  type StreamMethod,
+  TOKEN_ERRORS,
+} from "./call-engine.ts";
+
+export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
+  path: WatchPaths.Watch,
+  isMovable: true,
+  encode: encodeWatchRequest,
+  decode: decodeWatchResponse,
+};
+
+/** What to watch: a key or a range, from which revision, with which details. */
+export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"], Uint8Array>>;
+
+export type WatchStream = MessageStream<WatchRequestInit, WatchResponse>;
+
+/** Returns the token error behind a cancellation, if it is one. */
+export function tokenErrorOf(reason: string): RpcError | undefined {
+  return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
+}
 
 /** The Watch service: see `Store.watch` for a watch that survives lost connections. */
 export class Watch {

@@ -11,33 +11,23 @@
 import { offAbort, onAbort } from "../base/on-abort.ts";
 import { Errors } from "../wire/errors.ts";
 import type { Event } from "../wire/generated/codecs/kv.ts";
-import {
-  decodeWatchResponse,
-  encodeWatchRequest,
-  newWatchResponse,
-  type WatchRequestInit,
-  type WatchResponse,
-} from "../wire/generated/codecs/rpc-watch.ts";
-import { WatchPaths } from "../wire/generated/paths/watch.ts";
+import { newWatchResponse, type WatchResponse } from "../wire/generated/codecs/rpc-watch.ts";
 import { Code, isError, RpcError } from "../wire/status.ts";
-import {
-  type CallEngine,
-  type CallOptions,
-  type MessageStream,
-  type StreamMethod,
-  TOKEN_ERRORS,
-} from "./call-engine.ts";
+import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { errorText } from "./error-text.ts";
+import { WatchSubscription } from "./shared-watch.ts";
+import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
-export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
-  path: WatchPaths.Watch,
-  isMovable: true,
-  encode: encodeWatchRequest,
-  decode: decodeWatchResponse,
-};
+interface WatcherOptions extends CallOptions {
+  /**
+   * Use the client's shared stream (shared-watch.ts) instead of a dedicated one. Such a watcher
+   * cannot request progress.
+   */
+  readonly isShared?: boolean | undefined;
+}
 
-/** What to watch: a key or a range, from which revision, with which details. */
-export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"], Uint8Array>>;
+/** A larger create request might exceed a size limit, which would fail the whole shared stream. */
+const SHARED_KEY_BYTES_MAX = 64 * 1024;
 
 /**
  * Limits the new tokens fetched in a row for one watcher. Users may change meanwhile, but a token
@@ -47,13 +37,6 @@ const REFUSALS_MAX = 5;
 
 /** Pause before a lost stream is reopened. */
 const REOPEN_MS = 100;
-
-type Stream = MessageStream<WatchRequestInit, WatchResponse>;
-
-/** Returns the token error behind a cancellation, if it is one. */
-function tokenErrorOf(reason: string): RpcError | undefined {
-  return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
-}
 
 /**
  * Reports whether a new stream could succeed: the error concerns the connection, not the request.
@@ -73,9 +56,9 @@ function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): b
 export class Watcher {
   readonly #caller: CallEngine;
   readonly #create: WatchCreate;
-  readonly #options: CallOptions;
+  readonly #options: WatcherOptions;
   #nextRevision: number;
-  #stream: Stream | undefined;
+  #stream: WatchStream | WatchSubscription | undefined;
   #isCreated = false;
   #wantsProgress = false;
   /** Since when changes may be missing. A new stream may still find that they are compacted. */
@@ -93,7 +76,7 @@ export class Watcher {
     this.#onCreated = resolve;
   });
 
-  constructor(caller: CallEngine, create: WatchCreate, options: CallOptions = {}) {
+  constructor(caller: CallEngine, create: WatchCreate, options: WatcherOptions = {}) {
     this.#caller = caller;
     this.#create = create;
     this.#options = options;
@@ -176,14 +159,28 @@ export class Watcher {
   #sendProgressRequest(): void {
     if (!this.#wantsProgress || !this.#isCreated) return;
     this.#wantsProgress = false;
+    if (this.#stream instanceof WatchSubscription)
+      throw new Error("a shared watcher cannot request progress");
     this.#stream?.send({ progressRequest: {} });
   }
 
-  async #open(): Promise<Stream> {
+  async #open(): Promise<WatchStream | WatchSubscription> {
     this.#fragments = [];
+    const createRequest = { ...this.#create, startRevision: this.#nextRevision };
+    if (this.#canShare()) {
+      return new WatchSubscription(this.#caller, createRequest, this.#options.signal);
+    }
     const stream = await this.#caller.stream(watchMethod, this.#options);
-    stream.send({ createRequest: { ...this.#create, startRevision: this.#nextRevision } });
+    stream.send({ createRequest });
     return stream;
+  }
+
+  /** Metadata and deadlines belong to a stream, so a watcher with its own needs its own stream. */
+  #canShare(): boolean {
+    const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
+    const { key, rangeEnd } = this.#create;
+    const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= SHARED_KEY_BYTES_MAX;
+    return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
   }
 
   /** Reports whether the token has expired and the next stream can use a new one. */

@@ -111,12 +111,15 @@ test("a mirror that missed compacted changes reads all keys again", async (t) =>
   await app.putAll({ a: "1", b: "1" });
   const { client, withoutMember } = await lonely(t);
   using mirror = await client.namespace("mirrored/").mirror();
+  const seen: unknown[] = [];
+  mirror.on("change", () => seen.push(mirror.toJSON()));
   await withoutMember(async () => {
     await app.delete("b");
     await etcd.raw.kv.compact({ revision: await app.put("a", "2") });
   });
   await until(() => mirror.get("a") === "2" && !mirror.has("b"), atIntervals);
   assert.deepEqual([...mirror], [["a", "2"]]);
+  assert.deepEqual(seen, [{ a: "2" }, { a: "2" }], "listeners see no intermediate state");
 });
 
 test("a compaction ends only those watches that miss a change", async (t) => {

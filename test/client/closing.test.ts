@@ -2,6 +2,7 @@
 // the signal of all its calls.
 
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect, type Etcd, EtcdError } from "../../src/client/index.ts";
@@ -94,6 +95,22 @@ test("a lock does not go to another client while work under it goes on after clo
   assert.equal(await observer.tryLock("going/on"), undefined);
   end();
   await assert.rejects(work, { code: "LockLost" });
+  assert.equal(await observer.count("going/"), 0, "the lock is released when the work has ended");
+});
+
+test("closing waits for a leader's cleanup, and then resigns", async () => {
+  const etcd = await connect(cluster.endpoints);
+  let isLeading = false;
+  const work = etcd.election("cleanup").lead("old", async ({ signal }) => {
+    isLeading = true;
+    await once(signal, "abort");
+    await sleep(50);
+  });
+  const rejected = assert.rejects(work, { code: "LockLost" });
+  await until(() => isLeading);
+  await etcd.close();
+  assert.equal(await observer.election("cleanup").leader(), undefined);
+  await rejected;
 });
 
 test("work that ends with its lock when the client closes gives the lock back", async () => {

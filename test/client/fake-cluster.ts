@@ -189,9 +189,11 @@ export class FakeCluster {
       return encodePutResponse({ header: { revision: this.revision } });
     }
     if (name === "LeaseGrant") {
-      const { ttl } = decodeLeaseGrantRequest(message);
-      this.leases.set(this.#nextLease, ttl);
-      return encodeLeaseGrantResponse({ id: this.#nextLease++, ttl });
+      const request = decodeLeaseGrantRequest(message);
+      const id = request.id || this.#nextLease++;
+      if (this.leases.has(id)) throw Errors.LeaseExist;
+      this.leases.set(id, request.ttl);
+      return encodeLeaseGrantResponse({ id, ttl: request.ttl });
     }
     const { id } = decodeLeaseRevokeRequest(message);
     if (!this.leases.has(id)) throw Errors.LeaseNotFound;
@@ -275,18 +277,19 @@ export class FakeCluster {
       yield encodeLeaseKeepAliveResponse({ id, ttl: this.leases.get(id) ?? 0 });
       return;
     }
-    const create = decodeWatchRequest(message).createRequest!;
+    const create = decodeWatchRequest(message).createRequest;
+    if (create === undefined) return;
     this.watched.push(text(create.key));
-    const { key, rangeEnd } = create;
+    const { key, rangeEnd, watchId } = create;
     let next = create.startRevision === 0 ? this.revision + 1 : create.startRevision;
-    yield encodeWatchResponse({ created: true, header: { revision: this.revision } });
+    yield encodeWatchResponse({ created: true, watchId, header: { revision: this.revision } });
     for (;;) {
       const events = this.#history.filter(
         (one) => one.revision >= next && isIn(one.key, key, rangeEnd),
       );
       next = this.revision + 1;
       if (events.length > 0) {
-        yield encodeWatchResponse({ header: { revision: this.revision }, events });
+        yield encodeWatchResponse({ header: { revision: this.revision }, watchId, events });
       } else await new Promise<void>((resolve) => this.#listeners.push(resolve));
     }
   }
@@ -359,7 +362,7 @@ export interface FakeCall {
  */
 export type Responder = (call: FakeCall) => Uint8Array | Promise<Uint8Array>;
 
-/** Returns the messages of a server stream for the client's first message. */
+/** Returns the messages of a server stream for one message of the client. */
 export type StreamResponse = (call: FakeCall) => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
 interface FakeOptions {
@@ -380,6 +383,7 @@ export class FakeConnection implements Connection {
   #state: ChannelState = "idle";
   lastError = "";
   peer: Peer | undefined;
+  progress = 0;
   /** False: the connection stays down until `become("ready")`. */
   readonly isUp: boolean;
 
@@ -442,7 +446,12 @@ export class FakeConnection implements Connection {
   }
 
   stream(path: string, options: CallOptions): ClientStream {
-    let iterator: AsyncIterator<Uint8Array> | Iterator<Uint8Array> | undefined;
+    // The responses to all messages are merged. The stream ends with those to the first one.
+    const steps = new Map<
+      Responses,
+      Promise<[Responses, IteratorResult<Uint8Array>]> | undefined
+    >();
+    let onSend = (): void => {};
     const ended = new AbortController();
     const signals = [ended.signal, ...(options.signal === undefined ? [] : [options.signal])];
     const signal = AbortSignal.any(signals);
@@ -458,10 +467,12 @@ export class FakeConnection implements Connection {
         const call = { path, message, options };
         this.calls.push(call);
         const responses = this.#streamResponse(call);
-        iterator ??=
-          Symbol.asyncIterator in responses
-            ? responses[Symbol.asyncIterator]()
-            : responses[Symbol.iterator]();
+        const isAsync = Symbol.asyncIterator in responses;
+        steps.set(
+          isAsync ? responses[Symbol.asyncIterator]() : responses[Symbol.iterator](),
+          undefined,
+        );
+        onSend();
       },
       end: () => {},
       cancel: () => {
@@ -469,9 +480,20 @@ export class FakeConnection implements Connection {
         ended.abort();
       },
       next: async () => {
-        const step = iterator?.next() ?? { value: undefined, done: true };
-        const { value, done } = await Promise.race([step, aborted(signal), late]);
-        return done === true ? undefined : value;
+        while (steps.size > 0) {
+          for (const [one, step] of steps) steps.set(one, step ?? stepOf(one));
+          const sent = new Promise<undefined>((resolve) => {
+            onSend = () => resolve(undefined);
+          });
+          const step = await Promise.race([...steps.values(), sent, aborted(signal), late]);
+          if (step === undefined) continue;
+          const [one, { value, done }] = step;
+          steps.set(one, undefined);
+          if (done !== true) return value;
+          if (one === [...steps.keys()][0]) break;
+          steps.delete(one);
+        }
+        return undefined;
       },
     };
   }
@@ -483,6 +505,12 @@ export class FakeConnection implements Connection {
   close(): void {
     this.become("closed");
   }
+}
+
+type Responses = AsyncIterator<Uint8Array> | Iterator<Uint8Array>;
+
+async function stepOf(responses: Responses): Promise<[Responses, IteratorResult<Uint8Array>]> {
+  return [responses, await responses.next()];
 }
 
 /** Rejects once the call is cancelled. */

@@ -1,6 +1,7 @@
 // Converts values to bytes and back. Each store has one codec.
 
 import { decodeUtf8 } from "../../wire/protobuf/reader.ts";
+import { describe } from "./options.ts";
 
 /** `Value` is the type that reads return, `Input` the type that writes accept. */
 export interface Codec<Value, Input = Value> {
@@ -110,10 +111,4 @@ export function toBytes(value: string | Uint8Array, what: string): Uint8Array {
   if (typeof value === "string") return encoder.encode(value);
   if (value instanceof Uint8Array) return value;
   throw new TypeError(`${what} must be a string or a Uint8Array, not ${describe(value)}`);
-}
-
-function describe(value: unknown): string {
-  if (value === null) return "null";
-  if (Array.isArray(value)) return "an array";
-  return typeof value === "object" ? "an object" : `${typeof value}`;
 }

@@ -5,12 +5,13 @@ import type { ClientTls } from "../../net/grpc/client-tls.ts";
 import { Errors } from "../../wire/errors.ts";
 import { isError } from "../../wire/status.ts";
 import type { CallEngine } from "../call-engine.ts";
-import { dial } from "../dial.ts";
+import { dial, usesTls } from "../dial.ts";
 import { Kv } from "../kv.ts";
 import { utf8 } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { explainConnect } from "./explain.ts";
+import { CONNECT_OPTIONS, checkOptions } from "./options.ts";
 import { type RawApi, rawApi } from "./raw-api.ts";
 import { anySignal, type RequestOptions, Scope, TIMEOUT_MS } from "./scope.ts";
 import { Store } from "./store.ts";
@@ -152,8 +153,9 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 
   /**
-   * Ends all watches, mirrors and loops, lets calls that were sent finish, gives locks and
-   * registrations back, and closes the connections. Takes at most two seconds.
+   * Ends all watches, mirrors and loops, lets calls that were sent finish, releases locks and
+   * registrations, and closes the connections. Takes at most two seconds. A function that runs under
+   * a lock or leadership is signaled to stop, and keeps it until the function returns.
    */
   close(): Promise<void> {
     return this.#caller.finish();
@@ -177,6 +179,8 @@ function makeCaller(
   if (!Array.isArray(list) || list.some((one) => typeof one !== "string")) {
     throw new TypeError('connect needs an endpoint, such as "localhost:2379", or an array of them');
   }
+  checkOptions("connect", options, CONNECT_OPTIONS);
+  checkSecurity(list, options);
   const { username, password, token, log } = options;
   const connectTimeoutMs = options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS;
   if (list.length === 0) throw new EtcdError("Unavailable", "connect needs an endpoint");
@@ -203,6 +207,27 @@ function makeCaller(
         events.emit("disconnected", { endpoint: text, reason });
     },
   });
+}
+
+/** @throws TypeError for credentials or TLS options that would be ignored */
+function checkSecurity(endpoints: readonly string[], options: ConnectOptions): void {
+  const tls = tlsOf(options);
+  for (const endpoint of endpoints) {
+    if (endpoint.includes("@") && !endpoint.trim().startsWith("unix")) {
+      throw new TypeError(
+        'connect: an endpoint contains credentials. Use the options "username" and "password"',
+      );
+    }
+    if (tls !== undefined && !usesTls(endpoint, tls)) {
+      throw new TypeError(`connect: ${endpoint} would ignore the TLS options. Use https://`);
+    }
+  }
+  if ((options.cert === undefined) !== (options.key === undefined)) {
+    throw new TypeError('connect: "cert" and "key" must be given together');
+  }
+  if (options.password && !options.username) {
+    throw new TypeError("connect has a password, but no username");
+  }
 }
 
 const TLS_OPTIONS = ["ca", "cert", "key", "servername", "rejectUnauthorized"] as const;

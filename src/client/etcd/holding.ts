@@ -7,7 +7,7 @@
 // `store`.
 
 import { Code, type RpcError } from "../../wire/status.ts";
-import type { CallOptions } from "../call-engine.ts";
+import { type CallOptions, CLOSE_MS } from "../call-engine.ts";
 import {
   Candidate,
   type First,
@@ -15,8 +15,10 @@ import {
   observeElection,
   refuseForeign,
 } from "../candidate.ts";
+import { Lease } from "../lease.ts";
 import { Session } from "../session.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
+import { checkOptions, HOLD_OPTIONS, OBSERVE_OPTIONS, REQUEST_OPTIONS } from "./options.ts";
 import { anySignal, type ManyOptions, type RequestOptions, Scope, show } from "./scope.ts";
 import type { Store } from "./store.ts";
 import { giveBack, type HoldOptions, wholeSeconds } from "./ttl.ts";
@@ -57,7 +59,10 @@ export class Held<Value = string, Input = Value> {
   ) {
     this.token = candidate.revision;
     this.#session = session;
-    this.#release = () => giveBack(scope, "release", name, session);
+    this.#release = () =>
+      session.caller.isDisconnected
+        ? revokeAfterClose(session)
+        : giveBack(scope, "release", name, session);
     const lostError = () => new EtcdError("LockLost", `${show(name)} is no longer held`);
     const lost = new AbortController();
     this.signal = lost.signal;
@@ -71,8 +76,21 @@ export class Held<Value = string, Input = Value> {
 
   /** Runs the function, and fails if the lock was lost before the function finished. */
   async use<Result>(run: (held: this) => Promise<Result> | Result): Promise<Result> {
-    // If the client closes, the lock must not go to another one before the function has ended.
+    // The lock must not pass to another client before the function has ended. So a client that
+    // closes waits for the function, instead of revoking the lease.
     this.#session.keepAtClose();
+    const { leases } = this.#session.caller;
+    const work = this.#runAndRelease(run);
+    const holder = { close: async () => void (await work) };
+    leases.add(holder);
+    try {
+      return await work;
+    } finally {
+      leases.delete(holder);
+    }
+  }
+
+  async #runAndRelease<Result>(run: (held: this) => Promise<Result> | Result): Promise<Result> {
     try {
       const result = await run(this);
       this.throwIfLost();
@@ -85,6 +103,17 @@ export class Held<Value = string, Input = Value> {
       // If the cluster cannot be reached, the lease expires by itself.
       await this.#release().catch(() => {});
     }
+  }
+}
+
+/** Releases a lock whose function has taken longer to end than `close` waits. */
+async function revokeAfterClose(session: Session): Promise<void> {
+  const caller = session.caller.clone();
+  try {
+    const options = { timeoutMs: CLOSE_MS, isRepeatable: true };
+    await new Lease(caller).leaseRevoke({ id: session.lease }, options);
+  } finally {
+    caller.close();
   }
 }
 
@@ -191,6 +220,7 @@ export class Leadership<Value = string, Input = Value> {
   ): Promise<Result> {
     const scope = this.#scope;
     const name = this.#name;
+    checkOptions("lead", options, HOLD_OPTIONS);
     const turn = await waitForTurn(scope, "lead", name, scope.encode(name, value), options);
     return new Lead(scope, this.#makeStore, turn, name).use(run);
   }
@@ -202,6 +232,7 @@ export class Leadership<Value = string, Input = Value> {
   async leader(options?: RequestOptions): Promise<Value | undefined> {
     const scope = this.#scope;
     const name = this.#name;
+    checkOptions("leader", options, REQUEST_OPTIONS);
     const { caller, prefix } = scope.options;
     const found = await scope.call("leader", name, "read", options, (call) =>
       firstInQueue({ caller }, prefix + name, call),
@@ -217,6 +248,7 @@ export class Leadership<Value = string, Input = Value> {
   async *observe(options?: RequestOptions & ManyOptions): AsyncGenerator<Value, void, undefined> {
     const scope = this.#scope;
     const name = this.#name;
+    checkOptions("observe", options, OBSERVE_OPTIONS);
     const { caller, prefix } = scope.options;
     const signal = anySignal(options?.signal, scope.options.defaults.signal);
     const begin = () => observeElection({ caller }, prefix + name, { ...PATIENT, signal });

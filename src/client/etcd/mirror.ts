@@ -7,20 +7,18 @@
 // A mirror never fails for good. It keeps its content through every outage, and knows for how long
 // it may have missed changes. Any program may write a value that the codec cannot read: the mirror
 // keeps the last valid one.
+//
+// The content always corresponds to one revision of the store: all changes of a transaction, or of
+// a reload, are applied before the first listener is called.
 
-import type { Codec } from "./codec.ts";
+import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
+import { Watcher } from "../watcher.ts";
 import { Emitter } from "./emitter.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import { type ListOptions, pagesOf } from "./listing.ts";
-import {
-  anySignal,
-  type InvalidEntry,
-  type ManyOptions,
-  type OnInvalid,
-  Scope,
-  show,
-} from "./scope.ts";
-import { type Change, Watching } from "./watching.ts";
+import { explainCancel } from "./explain.ts";
+import { pagesOf } from "./listing.ts";
+import { anySignal, type ManyOptions, type OnInvalid, type Scope, show } from "./scope.ts";
+import type { Change } from "./watching.ts";
 
 export interface MirrorOptions extends ManyOptions {
   /** Closes the mirror. */
@@ -45,11 +43,14 @@ export interface MirrorEvents<Value> {
   readonly error: unknown;
 }
 
-/** Leaves the values as they are, so that the mirror can decode each by itself. */
-const undecoded: Codec<Uint8Array> = { encode: (value) => value, decode: (bytes) => bytes };
-
 /** Pause before everything is read again after an error. */
 const RETRY_MS = 1_000;
+
+/** A put or delete as the server reports it. */
+interface RawChange {
+  readonly type: EventType;
+  readonly kv: Pick<KeyValue, "key" | "value" | "modRevision"> | undefined;
+}
 
 interface Known<Value> {
   readonly value: Value;
@@ -62,7 +63,6 @@ export class Mirror<Value = string>
   implements ReadonlyMap<string, Value>
 {
   readonly #scope: Scope<Value, never>;
-  readonly #undecoded: Scope<Uint8Array, never>;
   readonly #prefix: string;
   readonly #closing = new AbortController();
   readonly #signal: AbortSignal;
@@ -70,14 +70,13 @@ export class Mirror<Value = string>
   readonly #known = new Map<string, Known<Value>>();
   #revision = 0;
   #isOpen = false;
-  #watching: Watching<Uint8Array> | undefined;
+  #watcher: Watcher | undefined;
   /** Since when the mirror has followed no watch. */
   #lostMs: number;
 
   private constructor(scope: Scope<Value, never>, prefix: string, options: MirrorOptions) {
     super();
     this.#scope = scope;
-    this.#undecoded = new Scope({ ...scope.options, codec: undecoded });
     this.#prefix = prefix;
     this.#onInvalid = options.onInvalid ?? scope.options.defaults.onInvalid;
     this.#lostMs = scope.options.caller.clock.monotonicMs();
@@ -107,7 +106,7 @@ export class Mirror<Value = string>
    * member that is cut off is noticed after some seconds.
    */
   get staleMs(): number {
-    if (this.#watching !== undefined) return this.#watching.lostMs;
+    if (this.#watcher !== undefined) return this.#watcher.lostMs;
     return this.#scope.options.caller.clock.monotonicMs() - this.#lostMs;
   }
 
@@ -183,53 +182,63 @@ export class Mirror<Value = string>
         await this.#scope.pause(RETRY_MS);
       } finally {
         this.#lostMs = caller.clock.monotonicMs() - this.staleMs;
-        this.#watching = undefined;
+        this.#watcher = undefined;
       }
     }
   }
 
+  /** Unlike `Watching`, this never skips a compaction: a restored backup may have reset values. */
   async #watch(onStart: () => void): Promise<void> {
-    const options = {
-      from: this.#revision + 1,
-      signal: this.#signal,
-      onInvalid: (entry: InvalidEntry, error: EtcdError) => this.#reject(error, entry),
-    };
-    const range = this.#scope.range(this.#prefix);
-    // Only reading everything again finds all values that a restored backup has set back.
-    this.#watching = new Watching(this.#undecoded, range, show(this.#prefix), options, true);
-    void this.#watching.started.then(onStart, () => {});
-    for await (const change of this.#watching) {
-      this.#revision = change.revision;
-      this.#apply(change);
+    const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
+    const options = { signal: this.#signal, isShared: true };
+    this.#watcher = new Watcher(this.#scope.options.caller, create, options);
+    void this.#watcher.created.then(onStart);
+    for await (const response of this.#watcher) {
+      if (response.canceled) throw explainCancel(response, `watch ${show(this.#prefix)}`);
+      // A response contains whole revisions.
+      const { events } = response;
+      for (let from = 0, to = 1; from < events.length; to++) {
+        const revision = events[from]!.kv!.modRevision;
+        if (events[to]?.kv?.modRevision === revision) continue;
+        this.#apply(events.slice(from, to), revision);
+        from = to;
+      }
     }
   }
 
-  #apply(change: Change<Uint8Array>): void {
-    const { type, key, revision } = change;
-    const previous = this.#known.get(key)?.value;
-    if (type === "delete") {
-      this.#known.delete(key);
-      this.emit("change", { ...change, previous });
-      return;
+  /** Moves the content to a revision, and then notifies the listeners. @throws EtcdError */
+  #apply(rawChanges: readonly RawChange[], storeRevision: number): void {
+    const changes: Change<Value>[] = [];
+    const invalid: [EtcdError, Uint8Array][] = [];
+    for (const { type, kv } of rawChanges) {
+      const { modRevision: revision } = kv!;
+      try {
+        const key = this.#scope.name(kv!.key, revision);
+        const previous = this.#known.get(key)?.value;
+        if (type === EventType.DELETE) {
+          this.#known.delete(key);
+          changes.push({ type: "delete", key, value: undefined, previous, revision });
+        } else {
+          const value = this.#scope.decode(kv!.key, kv!.value, revision);
+          this.#known.set(key, { value, revision });
+          changes.push({ type: "put", key, value, previous, revision });
+        }
+      } catch (error) {
+        invalid.push([error as EtcdError, kv!.value]);
+      }
     }
-    let value: Value;
-    try {
-      value = this.#scope.decode(this.#scope.key(key), change.value, revision);
-    } catch (error) {
-      this.#reject(error as EtcdError, change);
-      return;
-    }
-    this.#known.set(key, { value, revision });
-    this.emit("change", { type, key, value, previous, revision });
+    this.#revision = storeRevision;
+    for (const change of changes) this.emit("change", change);
+    for (const [error, value] of invalid) this.#reject(error, value);
   }
 
   /** Handles an entry that cannot be read. @throws EtcdError */
-  #reject(error: EtcdError, { value }: { value?: Uint8Array | undefined } = {}): void {
+  #reject(error: EtcdError, value: Uint8Array): void {
     const handle = this.#onInvalid;
     if (handle === "throw" && !this.#isOpen) throw error;
     if (typeof handle === "function") {
       const { key = "", revision = 0 } = error;
-      handle({ key, value: new Uint8Array(value ?? []), revision }, error);
+      handle({ key, value: new Uint8Array(value), revision }, error);
     }
     // The program adds its listeners when the mirror is open.
     if (this.#isOpen) this.emit("invalid", error);
@@ -238,32 +247,31 @@ export class Mirror<Value = string>
 
   /** Reads all keys and reports how they differ from the map's present content. */
   async #load(): Promise<void> {
-    const options: ListOptions = {
-      signal: this.#signal,
-      onInvalid: (entry, error) => this.#reject(error, entry),
-    };
-    const now = new Map<string, Known<Uint8Array>>();
-    let nowRevision = 0;
-    for await (const page of pagesOf(this.#undecoded, this.#prefix, options)) {
-      nowRevision = page.revision;
-      for (const { key, value, revision } of this.#undecoded.entries(page.kvs, options)) {
-        now.set(key, { value, revision });
+    const puts: RawChange[] = [];
+    const missing = new Set(this.#known.keys());
+    let revision = 0;
+    for await (const page of pagesOf(this.#scope, this.#prefix, { signal: this.#signal })) {
+      revision = page.revision;
+      for (const kv of page.kvs) {
+        const key = this.#nameOf(kv);
+        if (key !== undefined) missing.delete(key);
+        const known = key === undefined ? undefined : this.#known.get(key);
+        if (known?.revision !== kv.modRevision) puts.push({ type: EventType.PUT, kv });
       }
     }
-    this.#revision = nowRevision;
-    for (const key of [...this.#known.keys()]) {
-      if (now.has(key)) continue;
-      this.#apply({
-        type: "delete",
-        key,
-        value: undefined,
-        previous: undefined,
-        revision: this.#revision,
-      });
-    }
-    for (const [key, { value, revision }] of now) {
-      if (this.#known.get(key)?.revision === revision) continue;
-      this.#apply({ type: "put", key, value, previous: undefined, revision });
+    const deletes = [...missing].map((name) => ({
+      type: EventType.DELETE,
+      kv: { key: this.#scope.key(name), value: new Uint8Array(), modRevision: revision },
+    }));
+    this.#apply([...deletes, ...puts], revision);
+  }
+
+  /** Returns undefined for a key that is not UTF-8, which `#apply` reports. */
+  #nameOf({ key }: KeyValue): string | undefined {
+    try {
+      return this.#scope.name(key);
+    } catch {
+      return undefined;
     }
   }
 }

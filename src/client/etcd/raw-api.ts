@@ -7,10 +7,11 @@ import { Cluster } from "../cluster.ts";
 import { Kv } from "../kv.ts";
 import { Lease } from "../lease.ts";
 import { Maintenance } from "../maintenance.ts";
-import { Watch } from "../watch.ts";
-import { type WatchCreate, Watcher } from "../watcher.ts";
+import { Watch, type WatchCreate } from "../watch.ts";
+import { Watcher } from "../watcher.ts";
 import type { EtcdError } from "./etcd-error.ts";
 import { explain } from "./explain.ts";
+import { checkOptions, RAW_OPTIONS } from "./options.ts";
 
 /**
  * The services of etcd's own API. Requests and responses are protocol messages with byte fields.
@@ -44,13 +45,17 @@ export function rawApi(caller: CallEngine): RawApi {
     cluster: new Cluster(calls),
     maintenance: new Maintenance(calls),
     auth: new Auth(calls),
-    watcher: (create, options) => new Watcher(caller, create, options),
+    watcher: (create, options) => {
+      checkOptions("watcher", options, RAW_OPTIONS);
+      return new Watcher(caller, create, options);
+    },
   };
 }
 
 function rawCalls(caller: CallEngine): Calls {
   return {
     async unary(method, request, options) {
+      checkOptions(method.path, options, RAW_OPTIONS);
       try {
         return printable(await caller.unary(method, request, options));
       } catch (thrown) {
@@ -58,6 +63,7 @@ function rawCalls(caller: CallEngine): Calls {
       }
     },
     async stream(method, options) {
+      checkOptions(method.path, options, RAW_OPTIONS);
       try {
         return explained(await caller.stream(method, options), method.path, options?.signal);
       } catch (thrown) {

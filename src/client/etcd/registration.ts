@@ -8,6 +8,7 @@
 import { Session } from "../session.ts";
 import { binary, nothing } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
+import { checkOptions, REQUEST_OPTIONS } from "./options.ts";
 import { type Key, leaseText, type RequestOptions, Scope, show, TIMEOUT_MS } from "./scope.ts";
 import { giveBack, wholeSeconds } from "./ttl.ts";
 import { Watching } from "./watching.ts";
@@ -78,6 +79,7 @@ export class Registration<Input = string> {
 
   /** Writes a new value, which is also used after each lost lease. @throws EtcdError */
   async update(value: Input, options?: RequestOptions): Promise<void> {
+    checkOptions("update", options, REQUEST_OPTIONS);
     this.#value = this.#scope.encode(this.#key, value);
     const session = this.#session;
     if (session === undefined) return;
@@ -194,7 +196,11 @@ export class Registration<Input = string> {
   async #put(session: Session, options: RequestOptions | undefined): Promise<void> {
     const writes = new Writes(new Scope({ ...this.#scope.options, codec: binary }));
     const lease = leaseText(session.lease);
-    this.#revision = await writes.put(this.#key, this.#value, { ...options, lease });
+    this.#revision = await writes.put(this.#key, this.#value, {
+      timeoutMs: options?.timeoutMs,
+      signal: options?.signal,
+      lease,
+    });
   }
 }
 

@@ -2,11 +2,14 @@
 // a store go through `call`, which converts the server's errors.
 
 import { JoinedAbort } from "../../base/on-abort.ts";
+import type { Clock } from "../../io/io.ts";
+import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { concatBytes } from "../../wire/protobuf/writer.ts";
 import { isError } from "../../wire/status.ts";
+import { within } from "../balancer.ts";
 import type { CallEngine, CallOptions } from "../call-engine.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../key-range.ts";
 import { Kv } from "../kv.ts";
@@ -256,6 +259,56 @@ export class Scope<Value, Input> {
     } finally {
       joined?.release();
     }
+  }
+}
+
+/** The timeout of an operation that consists of several requests. */
+export class Deadline {
+  readonly #clock: Clock;
+  readonly #operation: string;
+  readonly #signal: AbortSignal | undefined;
+  readonly #endMs: number;
+
+  constructor(
+    { options: { caller, defaults } }: Scope<unknown, never>,
+    operation: string,
+    options: RequestOptions | undefined,
+  ) {
+    const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? TIMEOUT_MS;
+    this.#clock = caller.clock;
+    this.#operation = operation;
+    this.#signal = options?.signal;
+    this.#endMs = caller.clock.monotonicMs() + (timeoutMs || Number.POSITIVE_INFINITY);
+  }
+
+  /** Infinity if there is no timeout. */
+  get leftMs(): number {
+    return Math.max(0, this.#endMs - this.#clock.monotonicMs());
+  }
+
+  /** Returns the options for the next request. @throws EtcdError `DeadlineExceeded` */
+  remaining(): RequestOptions {
+    this.throwIfPassed();
+    // A timeout of 0 would mean none.
+    return { timeoutMs: Math.max(1, this.leftMs), signal: this.#signal };
+  }
+
+  throwIfPassed(): void {
+    if (this.leftMs === 0) throw this.#error();
+  }
+
+  /** Waits for the result of an application's function. @throws EtcdError `DeadlineExceeded` */
+  async race<Result>(result: Promise<Result> | Result): Promise<Result> {
+    try {
+      return await within(this.#clock, Promise.resolve(result), this.leftMs);
+    } catch (error) {
+      throw error === CONTEXT_DEADLINE_EXCEEDED ? this.#error() : error;
+    }
+  }
+
+  #error(): unknown {
+    // As for a read, because no write is in flight between requests.
+    return explain(CONTEXT_DEADLINE_EXCEEDED, this.#operation, "read");
   }
 }
 

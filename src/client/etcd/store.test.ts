@@ -15,9 +15,12 @@ test("a repeated write may have happened even if its last attempt has not", asyn
 });
 
 test("a write with a time to live survives a change of the leader during its grant", async () => {
-  const cluster = new FakeCluster();
-  cluster.fail("LeaseGrant", Errors.LeaderChanged, { isDone: false });
-  assert.equal(await cluster.store().create("a", "1", { ttlSeconds: 60 }), true);
+  for (const isDone of [false, true]) {
+    const cluster = new FakeCluster();
+    cluster.fail("LeaseGrant", Errors.LeaderChanged, { isDone });
+    assert.equal(await cluster.store().create("a", "1", { ttlSeconds: 60 }), true);
+    assert.equal(cluster.leases.size, 1);
+  }
 });
 
 test("a write that fails gives its lease back, unless it may have happened", async () => {

@@ -11,6 +11,24 @@ import { type Codec, nothing } from "./codec.ts";
 import { Leadership, Lock } from "./holding.ts";
 import { Listing, type ListOptions } from "./listing.ts";
 import { Mirror, type MirrorOptions } from "./mirror.ts";
+import {
+  BULK_OPTIONS,
+  CHANGES_OPTIONS,
+  checkOptions,
+  describe,
+  GET_MANY_OPTIONS,
+  HOLD_OPTIONS,
+  LIST_OPTIONS,
+  MIRROR_OPTIONS,
+  PUT_OPTIONS,
+  READ_OPTIONS,
+  REQUEST_OPTIONS,
+  STORE_OPTIONS,
+  TRANSACTION_OPTIONS,
+  UPDATE_OPTIONS,
+  WATCH_OPTIONS,
+  WRITE_OPTIONS,
+} from "./options.ts";
 import { type RegisterOptions, Registration } from "./registration.ts";
 import {
   type Entry,
@@ -64,6 +82,8 @@ export class Store<Value = string, Input = Value> {
     prefix: string,
     codec: Codec<Other, OtherInput>,
   ): Store<Other, OtherInput> {
+    if (typeof prefix !== "string")
+      throw new TypeError(`a prefix must be a string, not ${describe(prefix)}`);
     const { options } = this.#scope;
     return new Store(new Scope({ ...options, codec, prefix: options.prefix + prefix }));
   }
@@ -75,24 +95,28 @@ export class Store<Value = string, Input = Value> {
    * const patient = etcd.with({ timeoutMs: 60_000, retry: "idempotent" });
    */
   with(defaults: StoreOptions): Store<Value, Input> {
+    checkOptions("with", defaults, STORE_OPTIONS);
     const { options } = this.#scope;
     return new Store(new Scope({ ...options, defaults: { ...options.defaults, ...defaults } }));
   }
 
   /** Returns the value of a key, or undefined when it does not exist. @throws EtcdError */
   async get(key: Key, options?: ReadOptions): Promise<Value | undefined> {
+    checkOptions("get", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
     return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
   }
 
   /** Returns a key with its value and revisions. @throws EtcdError */
   async entry(key: Key, options?: ReadOptions): Promise<Entry<Value> | undefined> {
+    checkOptions("entry", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
     return kv === undefined ? undefined : this.#scope.entry(kv);
   }
 
   /** Returns the number of keys that begin with `prefix`. @throws EtcdError */
   async count(prefix: Key = "", options?: ReadOptions): Promise<number> {
+    checkOptions("count", options, READ_OPTIONS);
     return (await this.#readRange("count", prefix, this.#scope.range(prefix), options)).count;
   }
 
@@ -101,6 +125,7 @@ export class Store<Value = string, Input = Value> {
     keys: readonly Key[],
     options?: GetManyOptions,
   ): Promise<readonly (Value | undefined)[]> {
+    checkOptions("getMany", options, GET_MANY_OPTIONS);
     return getMany(this.#scope, keys, options);
   }
 
@@ -111,12 +136,14 @@ export class Store<Value = string, Input = Value> {
    * await etcd.put("sessions/anna", "logged in", { ttlSeconds: 600 });
    */
   async put(key: Key, value: Input, options?: PutOptions): Promise<number> {
+    checkOptions("put", options, PUT_OPTIONS);
     return await this.#writes.put(key, value, options);
   }
 
   /** Writes a key if it does not exist; reports whether it wrote. @throws EtcdError */
   async create(key: Key, value: Input, options?: PutOptions): Promise<boolean> {
-    return this.putIf(key, value, 0, options);
+    checkOptions("create", options, PUT_OPTIONS);
+    return await this.#writes.putIf(key, value, 0, options);
   }
 
   /**
@@ -124,6 +151,7 @@ export class Store<Value = string, Input = Value> {
    * key must not exist. @throws EtcdError
    */
   async putIf(key: Key, value: Input, revision: number, options?: PutOptions): Promise<boolean> {
+    checkOptions("putIf", options, PUT_OPTIONS);
     return await this.#writes.putIf(key, value, revision, options);
   }
 
@@ -140,7 +168,13 @@ export class Store<Value = string, Input = Value> {
     change: (value: Value) => Input | Promise<Input>,
     options?: UpdateOptions<Value>,
   ): Promise<Value> {
-    return await this.#writes.update(key, change, () => this.entry(key, options), options);
+    checkOptions("update", options, UPDATE_OPTIONS);
+    return await this.#writes.update(
+      key,
+      change,
+      (remaining) => this.entry(key, remaining),
+      options,
+    );
   }
 
   /**
@@ -159,6 +193,8 @@ export class Store<Value = string, Input = Value> {
     changes: Changes<Input>,
     options?: PutOptions,
   ): Promise<boolean> {
+    checkOptions("writeIf", options, PUT_OPTIONS);
+    checkOptions("writeIf", changes, CHANGES_OPTIONS);
     return await this.#writes.writeIf(revisions, changes, options);
   }
 
@@ -167,6 +203,7 @@ export class Store<Value = string, Input = Value> {
    * such key. @throws EtcdError
    */
   async ttl(key: Key, options?: RequestOptions): Promise<number | undefined> {
+    checkOptions("ttl", options, REQUEST_OPTIONS);
     return timeToLive(this.#scope, key, await this.#readKey(key, options), false, options);
   }
 
@@ -175,6 +212,7 @@ export class Store<Value = string, Input = Value> {
    * `ttl` does. All keys with the same lease live on with it. @throws EtcdError
    */
   async touch(key: Key, options?: RequestOptions): Promise<number | undefined> {
+    checkOptions("touch", options, REQUEST_OPTIONS);
     return timeToLive(this.#scope, key, await this.#readKey(key, options), true, options);
   }
 
@@ -183,11 +221,13 @@ export class Store<Value = string, Input = Value> {
    * closed or this process ends. @throws EtcdError
    */
   async lease(options?: HoldOptions): Promise<SharedLease> {
+    checkOptions("lease", options, HOLD_OPTIONS);
     return SharedLease.open(this.#scope, options);
   }
 
   /** Deletes a key; reports whether it existed. @throws EtcdError */
   async delete(key: Key, options?: WriteOptions): Promise<boolean> {
+    checkOptions("delete", options, WRITE_OPTIONS);
     return (await this.#writes.delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
   }
 
@@ -195,11 +235,13 @@ export class Store<Value = string, Input = Value> {
    * Deletes a key if its last change was at `revision`; reports whether it did. @throws EtcdError
    */
   async deleteIf(key: Key, revision: number, options?: WriteOptions): Promise<boolean> {
+    checkOptions("deleteIf", options, WRITE_OPTIONS);
     return await this.#writes.deleteIf(key, revision, options);
   }
 
   /** Deletes all keys that begin with `prefix`; returns how many there were. @throws EtcdError */
   async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
+    checkOptions("deleteAll", options, WRITE_OPTIONS);
     return this.#writes.delete("deleteAll", prefix, this.#scope.range(prefix), options);
   }
 
@@ -208,6 +250,7 @@ export class Store<Value = string, Input = Value> {
    * atomic; an error names the first one that failed. @throws EtcdError
    */
   async putAll(pairs: Pairs<Input>, options?: BulkOptions): Promise<number> {
+    checkOptions("putAll", options, BULK_OPTIONS);
     return putAll(this.#scope, pairs, options);
   }
 
@@ -222,6 +265,7 @@ export class Store<Value = string, Input = Value> {
   list(prefix: Key | undefined, options: ListOptions & { keysOnly: true }): Listing<undefined>;
   list(prefix?: Key, options?: ListOptions): Listing<Value>;
   list(prefix: Key = "", options?: ListOptions): Listing<Value | undefined> {
+    checkOptions("list", options, LIST_OPTIONS);
     const scope =
       options?.keysOnly === true
         ? new Scope({ ...this.#scope.options, codec: nothing })
@@ -236,11 +280,13 @@ export class Store<Value = string, Input = Value> {
    * for await (const { type, key, value } of etcd.watch("jobs/")) console.log(type, key, value);
    */
   watch(prefix: Key = "", options?: WatchOptions): Watching<Value> {
+    checkOptions("watch", options, WATCH_OPTIONS);
     return new Watching(this.#scope, this.#scope.range(prefix), show(prefix), options);
   }
 
   /** Watches one key. */
   watchKey(key: Key, options?: WatchOptions): Watching<Value> {
+    checkOptions("watchKey", options, WATCH_OPTIONS);
     return new Watching(this.#scope, { key: this.#scope.key(key) }, show(key), options);
   }
 
@@ -254,6 +300,7 @@ export class Store<Value = string, Input = Value> {
    * console.log(config.get("config/level"));
    */
   async mirror(prefix = "", options?: MirrorOptions): Promise<Mirror<Value>> {
+    checkOptions("mirror", options, MIRROR_OPTIONS);
     return Mirror.open(this.#scope, prefix, options);
   }
 
@@ -283,9 +330,11 @@ export class Store<Value = string, Input = Value> {
     options?: HoldOptions,
   ): Promise<Result | Lock<Value, Input>> {
     const make = (scope: Scope<Value, Input>) => new Store(scope);
-    if (typeof runOrOptions !== "function") return Lock.take(this.#scope, name, make, runOrOptions);
-    const lock = await Lock.take(this.#scope, name, make, options);
-    return lock.use(runOrOptions);
+    const isScoped = typeof runOrOptions === "function";
+    const given = isScoped ? options : (runOrOptions ?? options);
+    checkOptions("lock", given, HOLD_OPTIONS);
+    const lock = await Lock.take(this.#scope, name, make, given);
+    return isScoped ? lock.use(runOrOptions) : lock;
   }
 
   /**
@@ -293,6 +342,7 @@ export class Store<Value = string, Input = Value> {
    * another client holds it or waits for it. @throws EtcdError
    */
   async tryLock(name: string, options?: HoldOptions): Promise<Lock<Value, Input> | undefined> {
+    checkOptions("tryLock", options, HOLD_OPTIONS);
     return Lock.takeIfFree(this.#scope, name, (scope) => new Store(scope), options);
   }
 
@@ -316,6 +366,7 @@ export class Store<Value = string, Input = Value> {
    * await registration.close();
    */
   async register(key: Key, value: Input, options?: RegisterOptions): Promise<Registration<Input>> {
+    checkOptions("register", options, HOLD_OPTIONS);
     return Registration.open(this.#scope, key, value, options);
   }
 
@@ -333,6 +384,7 @@ export class Store<Value = string, Input = Value> {
     run: (tx: Transaction<Value, Input>) => Promise<Result> | Result,
     options?: TransactionOptions,
   ): Promise<Result> {
+    checkOptions("transaction", options, TRANSACTION_OPTIONS);
     return transaction(this.#scope, run, options);
   }
 

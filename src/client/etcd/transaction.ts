@@ -7,7 +7,9 @@ import { isError } from "../../wire/status.ts";
 import { type Isolation, type Stm, transact } from "../stm.ts";
 import { EtcdError } from "./etcd-error.ts";
 import { explain } from "./explain.ts";
+import { checkOptions, TRANSACTION_PUT_OPTIONS } from "./options.ts";
 import {
+  Deadline,
   type Key,
   type LeaseId,
   leaseOf,
@@ -131,8 +133,13 @@ export class Transaction<Value = string, Input = Value> {
   }
 
   /** Writes a key when the transaction commits; `lease` is that of the key. */
-  put(key: Key, value: Input, { lease }: { readonly lease?: LeaseId | undefined } = {}): void {
-    this.#run.stm.put(this.#scope.key(key), this.#scope.encode(key, value), leaseOf(lease));
+  put(key: Key, value: Input, options?: { readonly lease?: LeaseId | undefined }): void {
+    checkOptions("put", options, TRANSACTION_PUT_OPTIONS);
+    this.#run.stm.put(
+      this.#scope.key(key),
+      this.#scope.encode(key, value),
+      leaseOf(options?.lease),
+    );
   }
 
   /** Deletes a key when the transaction commits. */
@@ -148,6 +155,7 @@ export async function transaction<Value, Input, Result>(
 ): Promise<Result> {
   const { caller, prefix } = scope.options;
   const attemptsMax = options.attempts ?? ATTEMPTS_MAX;
+  const deadline = new Deadline(scope, `transaction in ${show(prefix)}`, options);
   let attempts = 0;
   let once: Run;
   let endTurn: () => void = () => {};
@@ -155,22 +163,41 @@ export async function transaction<Value, Input, Result>(
     endTurn();
     // If the commit has failed because a lock is lost, even an empty write says so.
     for (const guarded of once.guarded.values()) {
-      await new Writes(guarded).write("transaction in", prefix, [], [], options);
+      await new Writes(guarded).write("transaction in", prefix, [], [], {
+        ...options,
+        ...deadline.remaining(),
+      });
     }
     if (++attempts >= attemptsMax) {
       const text = `transaction: other clients changed what it reads ${attempts} times in a row`;
       throw new EtcdError("Conflict", text);
     }
     await scope.pause(Math.min(CONFLICT_PAUSE_MAX_MS, CONFLICT_PAUSE_MS * attempts));
-    endTurn = await takeTurn(caller, key, options.signal ?? scope.options.defaults.signal);
+    endTurn = await takeTurn(
+      caller,
+      key,
+      options.signal ?? scope.options.defaults.signal,
+      deadline.leftMs,
+    );
+    deadline.throwIfPassed();
   };
   return scope.call("transaction in", prefix, "write", options, async (call) => {
     const { isolation } = options;
-    const stmOptions = { ...call, isolation, onConflict, guards: () => [...once.guarded.keys()] };
+    const stmOptions = {
+      ...call,
+      // Each request of each attempt gets the time that is left.
+      get timeoutMs() {
+        return deadline.leftMs;
+      },
+      isolation,
+      onConflict,
+      guards: () => [...once.guarded.keys()],
+    };
     const apply = async (stm: Stm): Promise<Result> => {
       once = new Run(stm);
-      const result = await run(new Transaction(scope, once));
+      const result = await deadline.race(run(new Transaction(scope, once)));
       once.end();
+      deadline.throwIfPassed();
       return result;
     };
     try {

@@ -1,13 +1,18 @@
 // Keys that expire: how long they still live, how to prolong that, and leases that several keys
 // share.
 
+import { crc32c } from "../../base/crc32c.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
+import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { isError } from "../../wire/status.ts";
 import { within } from "../balancer.ts";
+import type { CallOptions } from "../call-engine.ts";
+import { type Kv, OPERATIONS_MAX } from "../kv.ts";
 import { Lease } from "../lease.ts";
 import { Session } from "../session.ts";
-import { type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
+import { isEtcdError } from "./etcd-error.ts";
+import { type Deadline, type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
 
 /** Options of locks, elections and leases. */
 export interface HoldOptions {
@@ -42,6 +47,75 @@ export function giveBack(
   return scope.call(verb, name, "write", undefined, ({ timeoutMs = Number.POSITIVE_INFINITY }) =>
     within(options.caller.clock, session.close(), timeoutMs),
   );
+}
+
+/** A write with `ttlSeconds`. */
+interface TtlWrite {
+  readonly keys: readonly Uint8Array[];
+  readonly compare: readonly CompareInit[];
+  readonly ttl: number;
+}
+
+/**
+ * Returns the lease for a write with `ttlSeconds`, with its full TTL ahead of it.
+ *
+ * A new lease for each write would leave the previous one behind until it expires, so rewriting a
+ * key renews its current lease instead. That lease could also belong to a lock, a registration or
+ * other keys. To tell, the high half of the IDs that we grant here is a checksum of the keys and the
+ * TTL. The low half is random, because equal keys in different proxy namespaces must not share a
+ * lease. Revoking the previous lease instead would delete a key that another client has just
+ * attached to it.
+ */
+export async function ttlLease(
+  scope: Scope<unknown, never>,
+  name: Key,
+  deadline: Deadline,
+  write: TtlWrite,
+): Promise<{ readonly id: bigint; readonly isNew: boolean }> {
+  const { caller } = scope.options;
+  const { keys, ttl } = write;
+  const service = new Lease(caller);
+  const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
+  // Positive and not zero.
+  const tag = BigInt(checksum >>> 1 || 1);
+  const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
+    scope.call("lease for", name, "read", deadline.remaining(), run);
+  try {
+    const current = await call((options) => currentLease(scope.kv, write, options));
+    if (current >> 32n === tag) {
+      await call((options) => service.leaseKeepAliveOnce(current, options));
+      return { id: current, isNew: false };
+    }
+  } catch (error) {
+    // The lease has just expired, or the user may only write.
+    if (!isEtcdError(error, "LeaseNotFound") && !isEtcdError(error, "PermissionDenied"))
+      throw error;
+  }
+  const id = (tag << 32n) | BigInt(caller.random.below(2 ** 32));
+  try {
+    await call((options) => service.leaseGrant({ id, ttl }, { ...options, isRepeatable: true }));
+    return { id, isNew: true };
+  } catch (error) {
+    // An earlier attempt of the same call has granted it.
+    if (!isEtcdError(error, "LeaseExist")) throw error;
+    return { id, isNew: false };
+  }
+}
+
+/** Returns the first key's lease; 0 if the write will be rejected, which must not renew it. */
+async function currentLease(
+  kv: Kv,
+  { keys, compare }: TtlWrite,
+  options: CallOptions,
+): Promise<bigint> {
+  const key = keys[0]!;
+  if (compare.length === 0) return (await kv.range({ key }, options)).kvs[0]?.lease ?? 0n;
+  const isCreate = compare.some(
+    (one) => one.modRevision === 0 && Buffer.compare(one.key!, key) === 0,
+  );
+  if (isCreate || compare.length > OPERATIONS_MAX) return 0n;
+  const { responses } = await kv.txn({ compare, success: [{ requestRange: { key } }] }, options);
+  return responses[0]?.responseRange?.kvs[0]?.lease ?? 0n;
 }
 
 /** See `Store.ttl` and `Store.touch`. */

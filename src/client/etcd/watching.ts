@@ -86,13 +86,11 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   #taken = 0;
   #receiving: Promise<unknown> | undefined;
 
-  /** With `isStrict`, the watch ends whenever a compaction has overtaken it. */
   constructor(
     scope: Scope<Value, never>,
     range: KeyRange,
     what: string,
     options: WatchOptions = {},
-    isStrict = false,
   ) {
     this.#scope = scope;
     this.#range = range;
@@ -109,7 +107,6 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     this.started.catch(() => {});
     this.#keysBefore = created
       .then(async ({ header }) => {
-        if (isStrict) return undefined;
         const revision = options.from ? options.from - 1 : (header?.revision ?? 0);
         return (await this.#read({ revision: Math.max(1, revision), countOnly: true })).count;
       })
@@ -118,7 +115,10 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
 
   #watchFrom(startRevision: number): Watcher {
     const create = { ...this.#range, startRevision, prevKv: this.#options.previous ?? false };
-    return new Watcher(this.#scope.options.caller, create, { signal: this.#signal });
+    return new Watcher(this.#scope.options.caller, create, {
+      signal: this.#signal,
+      isShared: true,
+    });
   }
 
   #ask(): Promise<WatchResponse | undefined> {

@@ -15,6 +15,7 @@ import { commitOnce } from "../commit-once.ts";
 import { Lease } from "../lease.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
 import {
+  Deadline,
   type Entry,
   type Key,
   type LeaseId,
@@ -24,10 +25,13 @@ import {
   show,
   type WriteOptions,
 } from "./scope.ts";
-import { wholeSeconds } from "./ttl.ts";
+import { ttlLease, wholeSeconds } from "./ttl.ts";
 
 export interface PutOptions extends WriteOptions {
-  /** The key expires after this time, unless it is written again or touched. */
+  /**
+   * The key expires after this time, unless it is written again or touched. Rewriting a key with
+   * the same value of this option renews its lease. Excludes `lease`.
+   */
   readonly ttlSeconds?: number | undefined;
   /** Attaches the key to this lease: `entry.lease`, that of a registration, or a `SharedLease`. */
   readonly lease?: LeaseId | undefined;
@@ -82,7 +86,7 @@ export class Writes<Value, Input> {
   async put(key: Key, value: Input, options: PutOptions | undefined): Promise<number> {
     const scope = this.#scope;
     const request = this.#putRequest(key, value);
-    return await this.#withLease(key, options, async (lease) => {
+    return await this.#withLease(key, [request], [], options, async (lease, options) => {
       const requestPut = { ...request, lease };
       const { header } = await (scope.options.guard === undefined
         ? scope.call("put", key, "write", options, (call) => scope.kv.put(requestPut, call))
@@ -100,7 +104,7 @@ export class Writes<Value, Input> {
   ): Promise<boolean> {
     const request = this.#putRequest(key, value);
     const compare = [unchangedSince(request.key, revision)];
-    return this.#withLease(key, options, async (lease) => {
+    return this.#withLease(key, [request], compare, options, async (lease, options) => {
       const operations = [{ requestPut: { ...request, lease } }];
       return (await this.write("putIf", key, compare, operations, options)).succeeded;
     });
@@ -136,7 +140,7 @@ export class Writes<Value, Input> {
       requestDeleteRange: { key: this.#scope.key(key) },
     }));
     const { prefix } = this.#scope.options;
-    return this.#withLease(prefix, puts.length > 0 ? options : undefined, async (lease) => {
+    return this.#withLease(prefix, puts, compare, options, async (lease, options) => {
       const operations = [...puts.map((put) => ({ requestPut: { ...put, lease } })), ...deletes];
       return (await this.write("writeIf in", prefix, compare, operations, options)).succeeded;
     });
@@ -152,20 +156,28 @@ export class Writes<Value, Input> {
    */
   async #withLease<Result>(
     key: Key,
+    puts: readonly PutRequest[],
+    compare: readonly CompareInit[],
     options: PutOptions | undefined,
-    write: (lease: bigint) => Promise<Result>,
+    write: (lease: bigint, options: WriteOptions | undefined) => Promise<Result>,
   ): Promise<Result> {
     const { ttlSeconds, lease } = options ?? {};
-    if (lease !== undefined || ttlSeconds === undefined) return await write(leaseOf(lease));
-    const ttl = wholeSeconds(ttlSeconds);
-    const service = new Lease(this.#scope.options.caller);
-    // The grant changes no key, and a second one only leaves a lease that expires.
-    const { id } = await this.#scope.call("lease for", key, "read", options, (call) =>
-      service.leaseGrant({ ttl }, { ...call, isRepeatable: true }),
-    );
-    const revoke = () => service.leaseRevoke({ id }, { timeoutMs: REVOKE_MS }).catch(() => {});
+    if (ttlSeconds === undefined || puts.length === 0) return await write(leaseOf(lease), options);
+    if (lease !== undefined) throw new TypeError('pass either "ttlSeconds" or "lease", not both');
+    const scope = this.#scope;
+    const { caller, guard } = scope.options;
+    const deadline = new Deadline(scope, `lease for ${show(key)}`, options);
+    const { id, isNew } = await ttlLease(scope, key, deadline, {
+      keys: puts.map((put) => put.key),
+      compare: guard === undefined ? compare : [guard.compare, ...compare],
+      ttl: wholeSeconds(ttlSeconds),
+    });
+    const revoke = async (): Promise<void> => {
+      if (isNew)
+        await new Lease(caller).leaseRevoke({ id }, { timeoutMs: REVOKE_MS }).catch(() => {});
+    };
     try {
-      const result = await write(id);
+      const result = await write(id, { ...options, ...deadline.remaining() });
       if (result === false) await revoke();
       return result;
     } catch (error) {
@@ -181,22 +193,25 @@ export class Writes<Value, Input> {
   async update(
     key: Key,
     change: (value: Value) => Input | Promise<Input>,
-    read: () => Promise<Entry<Value> | undefined>,
+    read: (options: RequestOptions) => Promise<Entry<Value> | undefined>,
     options: UpdateOptions<Value> | undefined,
   ): Promise<Value> {
     const name = this.#scope.key(key);
     const { caller, defaults } = this.#scope.options;
-    const endTurn = await takeTurn(caller, name, options?.signal ?? defaults.signal);
+    const deadline = new Deadline(this.#scope, `update ${show(key)}`, options);
+    const signal = options?.signal ?? defaults.signal;
+    const endTurn = await takeTurn(caller, name, signal, deadline.leftMs);
     try {
       for (;;) {
-        const now = await read();
+        const now = await read(deadline.remaining());
         const value = now === undefined ? options?.initial : now.value;
         if (value === undefined) {
           throw new EtcdError("NotFound", `update ${show(key)}: no such key`);
         }
-        const request = { key: name, value: this.#scope.encode(key, await change(value)) };
+        const changed = await deadline.race(change(value));
+        const request = { key: name, value: this.#scope.encode(key, changed) };
         const next = this.#scope.decode(name, request.value);
-        if (await this.#replace(key, request, now, options)) return next;
+        if (await this.#replace(key, request, now, deadline.remaining())) return next;
         await this.#scope.pause(CONFLICT_PAUSE_MS);
       }
     } finally {
@@ -292,13 +307,14 @@ const queues = new WeakMap<object, Map<string, KeyQueue>>();
 const STANDSTILL_MS = 2_000;
 
 /**
- * Waits until it is the caller's turn to write the key, or the signal aborts. Returns the function
- * that ends the turn.
+ * Waits until it is the caller's turn to write the key, the signal aborts, or the timeout
+ * passes. Returns the function that ends the turn.
  */
 export async function takeTurn(
   caller: Pick<CallEngine, "clock">,
   key: Uint8Array,
   signal: AbortSignal | undefined,
+  timeoutMs: number = Number.POSITIVE_INFINITY,
 ): Promise<() => void> {
   const { clock } = caller;
   const own = queues.get(caller) ?? new Map<string, KeyQueue>();
@@ -323,7 +339,8 @@ export async function takeTurn(
         resolve();
       };
       const look = (): void => {
-        const leftMs = Math.max(sinceMs, queue.movedMs) + STANDSTILL_MS - clock.monotonicMs();
+        const standstillMs = Math.max(sinceMs, queue.movedMs) + STANDSTILL_MS;
+        const leftMs = Math.min(standstillMs, sinceMs + timeoutMs) - clock.monotonicMs();
         if (leftMs <= 0) go();
         else timer = clock.after(leftMs, look);
       };

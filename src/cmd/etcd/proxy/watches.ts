@@ -14,7 +14,8 @@
 import { latin1 } from "../../../base/latin1.ts";
 import { Counter, Gauge } from "../../../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../../../client/call-engine.ts";
-import { type WatchCreate, Watcher } from "../../../client/watcher.ts";
+import type { WatchCreate } from "../../../client/watch.ts";
+import { Watcher } from "../../../client/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   encodeWatchCreateRequest,

@@ -1,7 +1,8 @@
 import { spawn } from "node:child_process";
 import type { CallEngine } from "../../../client/call-engine.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../../../client/key-range.ts";
-import { type WatchCreate, Watcher } from "../../../client/watcher.ts";
+import type { WatchCreate } from "../../../client/watch.ts";
+import { Watcher } from "../../../client/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   type Event,
