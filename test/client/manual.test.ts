@@ -78,7 +78,7 @@ function compile(options: readonly string[]): void {
 }
 
 test("the manual has a program for each of its fifteen tasks, and one for the raw API", () => {
-  assert.equal(programs.length, 17);
+  assert.equal(programs.length, 16);
 });
 
 test("all programs compile with the module rules of bundlers and of Node", () => {
