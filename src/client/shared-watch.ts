@@ -78,7 +78,7 @@ export class WatchSubscription {
     return this.#bufferedBytes >= BUFFERED_BYTES_MAX;
   }
 
-  /** Returns the next response, or undefined if the watcher must be created again. @throws RpcError */
+  /** Returns the next response; undefined if the watcher must be recreated. @throws RpcError */
   async next(): Promise<WatchResponse | undefined> {
     while (this.#buffer.length === 0) {
       if (this.#error !== undefined) throw this.#error;

@@ -154,8 +154,8 @@ export class Etcd extends Store<string, string | Uint8Array> {
 
   /**
    * Ends all watches, mirrors and loops, lets calls that were sent finish, releases locks and
-   * registrations, and closes the connections. Takes at most two seconds. A function that runs under
-   * a lock or leadership is signaled to stop, and keeps it until the function returns.
+   * registrations, and closes the connections. Takes at most two seconds. A function that runs
+   * under a lock or leadership is signaled to stop, and keeps it until the function returns.
    */
   close(): Promise<void> {
     return this.#caller.finish();

@@ -10,7 +10,7 @@ interface OptionType {
 }
 
 /** Has a type for each option, so the compiler reports an option that is missing here. */
-export type OptionTypes<Options> = { readonly [Name in keyof Options]-?: OptionType };
+type OptionTypes<Options> = { readonly [Name in keyof Options]-?: OptionType };
 
 function typeOf(name: "boolean" | "function" | "number" | "string"): OptionType {
   return { expected: `a ${name}`, accepts: (value) => typeof value === name };

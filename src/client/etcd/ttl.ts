@@ -61,7 +61,7 @@ interface TtlWrite {
  *
  * A new lease for each write would leave the previous one behind until it expires, so rewriting a
  * key renews its current lease instead. That lease could also belong to a lock, a registration or
- * other keys. To tell, the high half of the IDs that we grant here is a checksum of the keys and the
+ * other keys. To tell them apart, the high half of IDs granted here is a checksum of the keys and
  * TTL. The low half is random, because equal keys in different proxy namespaces must not share a
  * lease. Revoking the previous lease instead would delete a key that another client has just
  * attached to it.
