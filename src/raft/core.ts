@@ -81,6 +81,8 @@ export class Core {
   /** The member that is to take over the leadership; 0n means no transfer is under way. */
   leadTransferee = 0n;
   isLearner = false;
+  /** See `Raft.resign`. */
+  hasResigned = false;
   /** The leader refuses another conf change until all entries up to this index are applied. */
   pendingConfIndex = 0;
   uncommittedBytes = 0;

@@ -49,6 +49,7 @@ import {
   handleSnapshotStatus,
   handleUnreachable,
   leaderEnded,
+  resign,
   startCampaign,
   step,
   tickElection,
@@ -144,6 +145,15 @@ export class Raft {
       message.from = to;
       forward(core, message);
     }
+  }
+
+  /**
+   * Gives up the right to lead, for the lifetime of this object. A leader accepts no more
+   * proposals, transfers its leadership to the most up-to-date voter, and steps down after an
+   * election timeout if that fails. The member still stores entries and votes.
+   */
+  resign(): void {
+    resign(this.#core);
   }
 
   /** Reports that the transport could not deliver a message to `id`. */
@@ -336,6 +346,13 @@ export class Raft {
   /** Returns the term of the entry at `index`, or -1 if it was compacted or does not exist. */
   termAt(index: number): number {
     return this.#core.log.term(index);
+  }
+
+  /** Reports whether the log durably contains this committed entry, or begins after it. */
+  hasDurable(index: number, term: number): boolean {
+    const { log } = this.#core;
+    if (log.pendingSnapshot !== undefined) return false;
+    return index <= log.stable && (index < log.offset || log.matches(index, term));
   }
 
   status(): RaftStatus {

@@ -112,7 +112,7 @@ function stepLeader(core: Core, message: Message): void {
     return;
   }
   if (type === MessageType.MsgTransferLeader) {
-    transferLeadership(core, message.from);
+    if (!core.hasResigned) transferLeadership(core, message.from);
     return;
   }
   const member = core.tracker.get(message.from);
@@ -261,6 +261,7 @@ export function startCampaign(core: Core, campaign: Campaign): void {
 
 function isPromotable(core: Core): boolean {
   const self = core.tracker.self;
+  if (core.hasResigned) return false;
   return self !== undefined && !self.isLearner && core.log.pendingSnapshot === undefined;
 }
 
@@ -439,6 +440,7 @@ export function tickLeader(core: Core): void {
     if (core.options.checkQuorum) checkQuorum(core);
     // The successor did not take over in time: this leader accepts proposals again.
     core.leadTransferee = 0n;
+    if (core.hasResigned && core.role === "leader") becomeFollower(core, core.term, 0n);
   }
   if (core.role === "leader" && core.heartbeatElapsed >= core.options.heartbeatTicks) {
     core.heartbeatElapsed = 0;
@@ -534,6 +536,16 @@ export function transferLeadership(core: Core, transferee: bigint): void {
   core.leadTransferee = transferee;
   if (member.match === core.log.last) sendTimeoutNow(core, member);
   else sendAppend(core, member, true);
+}
+
+/** See `Raft.resign`. */
+export function resign(core: Core): void {
+  core.hasResigned = true;
+  if (core.role === "follower") return;
+  const others = core.tracker.voters().filter(({ id }) => id !== core.id);
+  const successor = others.sort((a, b) => b.match - a.match || a.silentTicks - b.silentTicks)[0];
+  if (core.role === "leader" && successor !== undefined) transferLeadership(core, successor.id);
+  else becomeFollower(core, core.term, 0n);
 }
 
 function sendTimeoutNow(core: Core, member: Progress): void {
