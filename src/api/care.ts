@@ -44,6 +44,7 @@ import { sendBytes, withoutFields } from "./send.ts";
 /** What this needs of a member. */
 type CareMember = Pick<
   Member,
+  | "isQuarantined"
   | "auth"
   | "backend"
   | "care"
@@ -83,7 +84,10 @@ export function careMethods(member: CareMember, guard: Guard): [string, Method][
     [Paths.Care.Forecast, withoutFields((call) => sendForecast(member, call))],
     [Paths.Care.Actions, withoutFields((call) => sendActions(member, call))],
     [Paths.Care.Quotas, withoutFields((call) => sendQuotas(member, call))],
-    [Paths.Care.Status, withoutFields((call) => sendStatus(member, call, guard.isJoining))],
+    [
+      Paths.Care.Status,
+      withoutFields((call) => sendStatus(member, call, guard.isJoining || member.isQuarantined)),
+    ],
     [
       Paths.Care.History,
       unary((call, bytes, start, end) => {

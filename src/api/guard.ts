@@ -7,6 +7,7 @@ import type { Timer } from "../io/io.ts";
 import { JobQueue } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Member } from "../server/member.ts";
+import { quarantined } from "../server/requests/fault.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
@@ -15,7 +16,10 @@ import { Code, RpcError } from "../wire/status.ts";
 import { failWith } from "./send.ts";
 
 /** What this needs of a member. */
-type GuardMember = Pick<Member, "clock" | "hasLeader" | "isLearner" | "log" | "options">;
+type GuardMember = Pick<
+  Member,
+  "clock" | "hasLeader" | "isLearner" | "isQuarantined" | "log" | "options"
+>;
 
 /**
  * Methods that a learner serves. Of Range it serves only serializable reads, which `kv.ts` checks.
@@ -45,6 +49,21 @@ const VERSIONS_MAX = 50;
 export const notJoined: RpcError = new RpcError(
   Code.Unavailable,
   "etcdserver: this member has not joined the others since its start, and tells only its status",
+);
+
+/**
+ * etcd's Go client balances over all endpoints and retries a write only after this exact error,
+ * which promises that the write was not attempted. With any other error, one quarantined member
+ * would fail a third of the writes of every client, although the cluster has a leader.
+ */
+export const retryElsewhere: RpcError = new RpcError(
+  Code.Unavailable,
+  "there is no connection available",
+);
+const WRITE_METHODS: ReadonlySet<string> = new Set(
+  Object.values(Paths.KV).filter(
+    (path) => path !== Paths.KV.Range && path !== Paths.KV.RangeStream,
+  ),
 );
 
 export class Guard {
@@ -187,6 +206,9 @@ export class Guard {
       this.#lastCounter = this.clientRequests.with(type, version ?? UNKNOWN_VERSION);
     }
     this.#lastCounter.add();
+    if (this.#member.isQuarantined && path !== Paths.Care.Status) {
+      return this.#member.hasLeader && WRITE_METHODS.has(path) ? retryElsewhere : quarantined;
+    }
     if (this.isJoining && path !== Paths.Care.Status) return notJoined;
     if (!isForLearner && this.#member.isLearner) return Errors.NotSupportedForLearner;
     if (!this.#member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;

@@ -218,7 +218,10 @@ function snapshotMethod(member: MaintenanceMember): Method {
     kind: "server-stream",
     handle: (call) => {
       const stream = new SnapshotStream(member, call);
-      member.snapshot((image) => stream.start(image));
+      member.snapshot(
+        (image) => stream.start(image),
+        (error) => call.fail(faultOf(member.log, error)),
+      );
       return { onCancel: () => stream.cancel() };
     },
   };

@@ -21,8 +21,8 @@ export abstract class Job {
 
   /** Runs all steps without pauses: for tools and tests, where no other work is waiting. */
   static finish(job: Job): void;
-  static finish<Result>(job: Generator<undefined, Result>): Result;
-  static finish(job: Job | Generator<undefined, unknown>): unknown {
+  static finish<Result>(job: Generator<unknown, Result>): Result;
+  static finish(job: Job | Generator<unknown, unknown>): unknown {
     for (;;) {
       const { done, value } = "step" in job ? { done: job.step(), value: undefined } : job.next();
       if (done === true) return value;

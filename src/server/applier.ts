@@ -70,6 +70,16 @@ export class Applier {
     return true;
   }
 
+  /**
+   * Applies an entry to the placeholder state of a quarantined member, which tracks only the
+   * membership and the applied index.
+   */
+  applyMembership(entry: Entry): void {
+    const { state } = this.#parts;
+    if (entry.type !== EntryType.Normal) this.apply(entry);
+    else if (entry.index > state.appliedIndex) state.records.setApplied(entry.index, entry.term);
+  }
+
   /** Applies the next slice. Returns true when the entry is completely applied. */
   applySlice(): boolean {
     const half = this.#half;

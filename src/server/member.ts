@@ -1,6 +1,7 @@
 // One member: assembles the parts, each in a file of its own, and offers what the API needs. Below
 // it are what its main loop (loop.ts) calls, and what it does for the other members.
 
+import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
 import { SpareMemory } from "../base/spare-memory.ts";
@@ -38,16 +39,19 @@ import type { TestRestore, WhenReachable } from "./care/backups.ts";
 import { Care } from "./care/care.ts";
 import { Health } from "./care/health.ts";
 import type { ProcessStats } from "./care/resources.ts";
-import { NO_NETWORK } from "./cluster/ask-peer.ts";
+import { NO_NETWORK, plainText } from "./cluster/ask-peer.ts";
 import { Leadership } from "./cluster/leadership.ts";
 import { LearnerPromotion } from "./cluster/learner-promotion.ts";
 import { Membership, ReconfigCheck } from "./cluster/membership.ts";
 import { PeerRequests } from "./cluster/peer-requests.ts";
 import { Peers, type PeersParts } from "./cluster/peers.ts";
 import { Publisher } from "./cluster/publisher.ts";
-import { Agreement } from "./integrity/agreement.ts";
+import { Agreement, MARKS_PATH } from "./integrity/agreement.ts";
 import { CorruptionCheck } from "./integrity/corruption-check.ts";
 import type { Mark } from "./integrity/marks.ts";
+import { Quarantine } from "./integrity/quarantine.ts";
+import { answerRepair, REPAIR_PATH, Repair } from "./integrity/repair.ts";
+import { Scrubber } from "./integrity/scrubber.ts";
 import { LeaseClock } from "./leases/clock.ts";
 import { LeaseForwarding } from "./leases/forwarding.ts";
 import { Loop, type LoopHooks } from "./loop.ts";
@@ -59,16 +63,21 @@ import { IndexSaver } from "./snapshots/index-saver.ts";
 import { SnapshotInstall } from "./snapshots/install.ts";
 import { LogSnapshots } from "./snapshots/log-snapshots.ts";
 import { SnapshotReceiver } from "./snapshots/receiver.ts";
-import { SnapshotSender } from "./snapshots/sender.ts";
+import { isForRepair, SnapshotSender } from "./snapshots/sender.ts";
 import { AutoCompactor } from "./space/auto-compactor.ts";
 import { Compactor } from "./space/compactor.ts";
 import { MemoryRoom, type ProcessMemory } from "./space/memory-room.ts";
 import { SpaceAlarm, StoreRoom } from "./space/store-room.ts";
+import { adviceFor } from "./start/advice.ts";
 import { type Booted, boot } from "./start/boot.ts";
 import { WatchScheduler } from "./watch-scheduler.ts";
 
 /** Delay between a member's removal and its stop, as in etcd. */
 const REMOVED_DELAY_MS = 1000;
+/** How often a corrupted member checks whether its last write to the log has completed. */
+const WAL_IDLE_POLL_MS = 5;
+/** Peer requests that a quarantined member answers, because they need no state. */
+const QUARANTINE_PATHS: readonly string[] = ["/version", MARKS_PATH];
 
 export interface MemberParts {
   /** The member runs alone if there is no network. */
@@ -93,6 +102,11 @@ export interface MemberParts {
   readonly onReady: () => void;
   /** Called when this member was removed from its cluster and must stop for good. */
   readonly onRemoved?: () => void;
+  /**
+   * Called on entering or leaving quarantine. The owner must stop this member and create a new one
+   * on the same data directory. If left out, `onFatal` is called instead.
+   */
+  readonly onRestart?: (() => void) | undefined;
 }
 
 export class Member {
@@ -120,6 +134,10 @@ export class Member {
   /** Membership changes, peers' requests, and corruption checks. */
   readonly duties: ClusterDuties;
   readonly callbacks: LoopCallbacks;
+  readonly scrubber: Scrubber;
+  readonly quarantine: Quarantine;
+  /** Defined while this member runs on a placeholder database. */
+  readonly repair: Repair | undefined;
   readonly #parts: MemberParts;
   readonly #wal: Wal;
   readonly #raft: Raft;
@@ -137,11 +155,12 @@ export class Member {
   /** Forwards lease requests to the leader, which alone knows the remaining times. */
   readonly leaseForwarding: LeaseForwarding;
   readonly #wake: () => void;
-  readonly #others: Pick<Booted, "founders" | "remotes">;
+  readonly #others: Pick<Booted, "founders" | "remotes" | "hooks">;
   #tick: Timer | undefined;
   #isStopping = false;
   #isRemoved = false;
   #isStopped = false;
+  #areServicesStopped = false;
 
   /**
    * Opens the data directory at once, unless the caller has done so in steps with `boot`. @throws
@@ -157,6 +176,7 @@ export class Member {
     hooks.isAwaited = (high, low) => this.#proposals.isAwaited(high, low);
     hooks.onChanges = (changes) => this.watch.onChanges(changes);
     hooks.onFatal = (error) => this.fatal(error);
+    hooks.onCorruption = (error) => this.#corrupted(error);
     this.id = booted.memberId;
     this.clusterId = booted.clusterId;
     this.header = new HeaderTemplate(this.clusterId, this.id);
@@ -182,13 +202,27 @@ export class Member {
       },
     });
     this.#reads = new Reads({ ...common, state: this.state });
+    const restart = (): void => this.#restart();
+    this.quarantine = new Quarantine({
+      ...booted,
+      ...common,
+      tickMs: options.tickMs,
+      stopServices: () => this.#stopServices(),
+      restart,
+      fatal: (error) => this.fatal(error),
+    });
     const kit = this.#newKit(booted);
+    this.scrubber = new Scrubber({ ...kit, mvcc: this.mvcc, intervalMs: options.scrubIntervalMs });
     this.#indexSaver = new IndexSaver(kit);
     this.compactor = new Compactor({
       ...{ ...kit, sleepMs: options.compactionSleepMs, indexSaver: this.#indexSaver },
       isAwaited: () => this.#proposals.areWaitingForRoom || this.memory.awaitsCompaction,
     });
     this.#snapshots = new LogSnapshots(kit);
+    const advice = (): string => adviceFor(world.disk, options, members.all());
+    this.repair = booted.isRepairing
+      ? new Repair({ ...kit, members, snapshots: this.#snapshots, advice, restart })
+      : undefined;
     this.#publisher = newPublisher(kit, parts.onReady);
     this.#autoCompactor = newAutoCompactor(kit);
     this.watch = newWatchableStore(kit, this.header, () => this.watchScheduler.wake());
@@ -215,13 +249,21 @@ export class Member {
     this.duties = new ClusterDuties({ ...kit, auth, leaseClock, health });
     const sender = new SnapshotSender({ ...kit, indexSaver: this.#indexSaver });
     this.#peers = newPeers(kit, {
-      ...{ sender, install: () => this.callbacks.install },
+      sender,
+      install: () => this.callbacks.install,
+      repair: this.repair,
       answer: (request, respond) => {
-        if (!this.care.answer(request, respond)) this.duties.answer(request, respond);
+        const [path = ""] = request.path.split("?", 1);
+        if (this.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
+          respond(plainText(503, "member is quarantined"));
+        } else if (path === REPAIR_PATH) {
+          const { isSuspect } = this.duties.agreement;
+          respond(answerRepair(request, { members, memberId: this.id, sender, isSuspect }));
+        } else if (!this.care.answer(request, respond)) this.duties.answer(request, respond);
       },
       onRemoved: () => this.#removed(),
     });
-    this.callbacks = this.#newCallbacks({ ...kit, timeouts, sender });
+    this.callbacks = this.#newCallbacks({ ...kit, timeouts, sender, restart });
     this.#loop = new Loop({ ...kit, hooks: this.callbacks, durableIndex: booted.raft.lastIndex });
     this.#others = booted;
   }
@@ -232,6 +274,7 @@ export class Member {
     return {
       ...booted,
       ...{ clock, disk, random, network, log, options, metrics },
+      quarantine: this.quarantine,
       proposals: this.#proposals,
       reads: this.#reads,
       propose: this.propose,
@@ -250,6 +293,8 @@ export class Member {
   start(): void {
     this.#peers.isHearing = false;
     this.#peers.start(this.#others);
+    const { corruption } = this.#others.hooks;
+    if (corruption !== undefined) this.#corrupted(corruption);
     this.duties.agreement.compareRestored((refusal) => {
       if (this.#isStopping) return;
       if (refusal === null) this.#takePart();
@@ -260,6 +305,14 @@ export class Member {
   #takePart(): void {
     this.#peers.isHearing = true;
     this.#tick = every(this.clock, this.options.tickMs, () => this.#onTick());
+    if (this.isQuarantined) {
+      // There is nothing to publish: the member is ready to tell clients that it is unavailable.
+      this.repair?.start();
+      this.#loop.wake();
+      this.#parts.onReady();
+      return;
+    }
+    this.scrubber.start();
     this.compactor.wake();
     this.#indexSaver.start();
     this.#autoCompactor.start();
@@ -271,6 +324,11 @@ export class Member {
   }
 
   // --- called by the API
+
+  /** True if the database is corrupted: no data may be read from this member. */
+  get isQuarantined(): boolean {
+    return this.quarantine.phase !== undefined;
+  }
 
   get propose(): Proposals["propose"] {
     return this.#proposals.propose;
@@ -394,9 +452,9 @@ export class Member {
     return this.#raft.status();
   }
 
-  /** Pins the current state of the database and passes it to `ready`. */
-  snapshot(ready: (snapshot: BackendSnapshot) => void): void {
-    this.backend.snapshot(ready);
+  /** See `Backend.snapshot`. */
+  snapshot(ready: (snapshot: BackendSnapshot) => void, failed: (error: Error) => void): void {
+    this.backend.snapshot(ready, failed);
   }
 
   /** Transfers leadership to another member. Call it on the leader. */
@@ -408,7 +466,8 @@ export class Member {
   stop(done: () => void): void {
     if (this.#isStopping) return;
     this.#isStopping = true;
-    this.#leadership.handOver(() => this.#stopNow(done));
+    if (this.isQuarantined) this.#stopNow(done);
+    else this.#leadership.handOver(() => this.#stopNow(done));
   }
 
   /**
@@ -434,13 +493,47 @@ export class Member {
         done();
       });
     };
-    this.#loop.stop(() => this.#indexSaver.saveLast(close));
+    if (!this.isQuarantined) {
+      this.#loop.stop(() => this.#indexSaver.saveLast(close));
+      return;
+    }
+    // Do not wait for the loop: an error may have interrupted it, or it may be waiting for a
+    // snapshot that the next startup installs.
+    this.#loop.stop(() => {});
+    const closeWhenIdle = (): void => {
+      if (this.#wal.isIdle) close();
+      else this.clock.after(WAL_IDLE_POLL_MS, closeWhenIdle);
+    };
+    closeWhenIdle();
+  }
+
+  #corrupted(error: CorruptionError): void {
+    // A shutdown that is under way would wait forever for its last commit.
+    if (this.#isStopped && !this.isQuarantined) this.fatal(error);
+    else this.quarantine.enter(error);
+  }
+
+  #restart(): void {
+    if (this.#isStopping) return;
+    const { onRestart } = this.#parts;
+    if (onRestart !== undefined) onRestart();
+    else this.fatal(new Error("the member must be restarted to enter or leave quarantine"));
   }
 
   #endActivity(): void {
     this.#leadership.stop();
-    this.leaseForwarding.stop();
     this.#tick?.cancel();
+    this.#peers.stop();
+    this.#stopServices();
+  }
+
+  /** Stops everything except consensus. */
+  #stopServices(): void {
+    if (this.#areServicesStopped) return;
+    this.#areServicesStopped = true;
+    this.repair?.stop();
+    this.scrubber.stop();
+    this.leaseForwarding.stop();
     this.compactor.stop();
     this.#autoCompactor.stop();
     this.care.stop();
@@ -450,7 +543,6 @@ export class Member {
     this.#publisher.stop();
     this.watchScheduler.stop();
     this.leaseClock.stop();
-    this.#peers.stop();
     this.duties.stop();
     this.#proposals.stop();
     this.#reads.stop();
@@ -484,7 +576,9 @@ export class Member {
     this.#loop.ticked();
   }
 
-  #newCallbacks(kit: Kit & Pick<LoopCallbacksParts, "timeouts" | "sender">): LoopCallbacks {
+  #newCallbacks(
+    kit: Kit & Pick<LoopCallbacksParts, "timeouts" | "sender" | "restart">,
+  ): LoopCallbacks {
     const { leaseClock, compactor, duties, care, watch, watchScheduler } = this;
     return new LoopCallbacks({
       ...kit,
@@ -497,6 +591,7 @@ export class Member {
         watchScheduler,
         indexSaver: this.#indexSaver,
       },
+      scrubber: this.scrubber,
       spaceAlarm: this.#spaceAlarm,
       peers: this.#peers,
       publisher: this.#publisher,
@@ -531,6 +626,7 @@ interface Kit {
   readonly readBytes: number;
   /** The state to which a backup has restored this member, if one has. */
   readonly restored: Mark | undefined;
+  readonly quarantine: Quarantine;
   readonly proposals: Proposals;
   readonly reads: Reads;
   readonly propose: Proposals["propose"];
@@ -552,16 +648,19 @@ function newPeers(
   kit: Kit,
   parts: Pick<PeersParts, "sender" | "answer" | "onRemoved"> & {
     readonly install: () => SnapshotInstall;
+    readonly repair: Repair | undefined;
   },
 ): Peers {
   const { state, options, raft, wake } = kit;
   const step = (message: Message): void => {
-    raft.step(message);
+    if (isForRepair(message)) parts.repair?.received(message.snapshot!.metadata!);
+    else raft.step(message);
     wake();
   };
   return new Peers({
     ...{ ...kit, ...parts, members: state.members },
     receiver: new SnapshotReceiver({ ...kit, step, install: parts.install }),
+    isRepairing: parts.repair !== undefined,
     ...{ tickMs: options.tickMs, electionMs: options.electionMs },
     ownUrls: options.initialCluster.get(options.name) ?? [],
   });
@@ -569,7 +668,14 @@ function newPeers(
 
 function newHealth(kit: Kit, member: Member, program: MemberParts["program"]): Health {
   const { care, memory } = member;
-  return new Health({ ...kit, care, memory, program, agreement: () => member.duties.agreement });
+  return new Health({
+    ...kit,
+    care,
+    memory,
+    program,
+    repair: member.repair,
+    agreement: () => member.duties.agreement,
+  });
 }
 
 function newPublisher(kit: Kit, onPublished: () => void): Publisher {
@@ -610,6 +716,8 @@ function newLeaseClock(kit: Kit, auth: Authentication): LeaseClock {
 
 interface LoopCallbacksParts extends Kit {
   readonly sender: SnapshotSender;
+  readonly scrubber: Scrubber;
+  readonly restart: () => void;
   readonly spaceAlarm: SpaceAlarm;
   readonly peers: Peers;
   readonly publisher: Publisher;
@@ -673,9 +781,30 @@ class LoopCallbacks implements LoopHooks {
   }
 
   apply(entry: Entry): boolean {
-    const isDone = this.#applier.apply(entry);
-    if (isDone) this.#parts.duties.agreement.applied();
-    return isDone;
+    const { phase } = this.#parts.quarantine;
+    if (phase === undefined) return this.#applyStep(entry);
+    if (phase === "repairing") this.#applier.applyMembership(entry);
+    return true;
+  }
+
+  /** Begins `entry`, or continues the current one. Returns false if more slices are needed. */
+  #applyStep(entry: Entry | undefined): boolean {
+    try {
+      const isDone = entry === undefined ? this.#applier.applySlice() : this.#applier.apply(entry);
+      if (isDone) this.#parts.duties.agreement.applied();
+      return isDone;
+    } catch (error) {
+      // Keep the loop running, because a leader still has to hand over.
+      this.#contain(error);
+      // Hide the half-applied entry from reads that are already in progress.
+      this.#parts.state.mvcc.pause();
+      return true;
+    }
+  }
+
+  #contain(error: unknown): void {
+    if (!(error instanceof CorruptionError)) throw error;
+    this.#parts.quarantine.enter(error);
   }
 
   get isOverloaded(): boolean {
@@ -688,9 +817,7 @@ class LoopCallbacks implements LoopHooks {
   }
 
   applySlice(): boolean {
-    const isDone = this.#applier.applySlice();
-    if (isDone) this.#parts.duties.agreement.applied();
-    return isDone;
+    return this.#parts.quarantine.phase !== undefined || this.#applyStep(undefined);
   }
 
   get nowMs(): number {
@@ -711,9 +838,14 @@ class LoopCallbacks implements LoopHooks {
 
   applied(): void {
     const { reads, duties, watchScheduler, care, spaceAlarm, onAnswered } = this.#parts;
+    if (this.#parts.quarantine.phase !== undefined) return;
     reads.answerApplied();
     duties.answerApplied();
-    watchScheduler.deliver();
+    try {
+      watchScheduler.deliver();
+    } catch (error) {
+      this.#contain(error);
+    }
     care.checkAfterApply();
     spaceAlarm.endRemoved();
     onAnswered();
@@ -721,9 +853,11 @@ class LoopCallbacks implements LoopHooks {
 
   advanced(): void {
     const { snapshots, backend, handedCommit, duties, raft, leadership } = this.#parts;
+    const { phase } = this.#parts.quarantine;
+    if (phase === "stopping") return;
     snapshots.recordIfDue(Math.min(backend.appliedIndex, handedCommit()));
     duties.advanced();
-    if (raft.lead === 0n) leadership.campaignIfAlone();
+    if (raft.lead === 0n && phase === undefined) leadership.campaignIfAlone();
   }
 
   recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
@@ -731,7 +865,12 @@ class LoopCallbacks implements LoopHooks {
   }
 
   replaceState(index: number, done: Done): void {
-    this.install.replace(index, done);
+    if (this.#parts.quarantine.phase === undefined) {
+      this.install.replace(index, done);
+      return;
+    }
+    // Startup installs a recorded snapshot, which also ends the quarantine.
+    this.#parts.restart();
   }
 
   fatal(error: Error): void {
@@ -745,13 +884,14 @@ class LoopCallbacks implements LoopHooks {
     peers.leaderChanged();
     reads.leaderChanged();
     proposals.leaderKnown();
-    publisher.leaderKnown();
+    if (this.#parts.quarantine.phase === undefined) publisher.leaderKnown();
   }
 
   /** Called when a database from the leader has replaced this member's. */
   #replaced(index: number): void {
     const { snapshots, peers, publisher, compactor, indexSaver, duties } = this.#parts;
     duties.agreement.marks.forget();
+    this.#parts.scrubber.start();
     indexSaver.replaced();
     snapshots.replaced(index);
     peers.replaced();
@@ -783,6 +923,7 @@ interface ClusterDutiesParts {
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   /** The state to which a backup has restored this member, if one has. */
   readonly restored: Mark | undefined;
+  readonly quarantine: Quarantine;
   readonly health: Pick<Health, "encodedLocalReport">;
   /** Tells the loop that raft has work. */
   readonly wake: () => void;
@@ -817,9 +958,9 @@ class ClusterDuties {
     this.corruption = new CorruptionCheck({ ...parts, isLeader });
     const { corruption } = this;
     const everyMs = options.agreementCheckMs ?? AGREEMENT_CHECK_MS;
-    const consensus = { lead: () => raft.lead, lastIndex: () => raft.lastIndex };
+    const lastIndex = (): number => raft.lastIndex;
     const healthReport = (): string => given.health.encodedLocalReport();
-    this.agreement = new Agreement({ ...parts, ...consensus, corruption, everyMs, healthReport });
+    this.agreement = new Agreement({ ...parts, lastIndex, corruption, everyMs, healthReport });
     const { agreement } = this;
     this.#requests = new PeerRequests({ ...parts, promotion, agreement, applied: this.#applied });
   }

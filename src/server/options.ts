@@ -116,6 +116,8 @@ export interface MemberOptions extends TestOptions {
 
   /** Refuse membership changes that would lose the quorum. */
   readonly strictReconfigCheck: boolean;
+  /** Time between two scrubs of the database; 0 disables scrubbing. */
+  readonly scrubIntervalMs: number;
   /** Time between two comparisons of the members' data by the leader; 0 disables them. */
   readonly corruptCheckMs: number;
   /** Time between two comparisons of compaction hashes by the leader; 0 disables them. */

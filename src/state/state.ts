@@ -9,6 +9,7 @@
 //   ├── alarms       full quotas, corrupt members     (bucket alarm)
 //   └── accounts     users, roles, permissions        (buckets auth, authUsers, authRoles)
 
+import type { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import type { HashKey } from "../base/keyed-hash.ts";
 import type { Logger } from "../base/log.ts";
@@ -53,6 +54,8 @@ export interface StateOptions {
   /** Reports whether a client of this member waits for the response to the request. */
   readonly isAwaited: (idHigh: number, idLow48: number) => boolean;
   readonly onChanges: ChangesHook;
+  /** Called before a CorruptionError is thrown for a record that contradicts the index. */
+  readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
   /** Prefixes that always have an account of their own. */
   readonly pinnedPrefixes?: readonly string[];
   /** Keys that a slice of a large request works on; tests make it small. */
@@ -236,6 +239,7 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
     leases,
     index: new KeyIndex(options.hashKey, options.savesMemory),
     onChanges: options.onChanges,
+    onCorruption: options.onCorruption,
     pinnedPrefixes: options.pinnedPrefixes ?? [],
     ...(options.sliceKeys === undefined ? {} : { sliceKeys: options.sliceKeys }),
   });
@@ -260,6 +264,11 @@ export class Opening {
   /** The size of these records. */
   get readBytes(): number {
     return this.#keys.readBytes;
+  }
+
+  /** See `Restore.recordsSum`. */
+  get recordsSum(): number {
+    return this.#keys.recordsSum;
   }
 
   /** See `Restore.saving`. */
@@ -383,6 +392,10 @@ export class KeySpace {
 
   get readBytes(): number {
     return this.#restore.readBytes;
+  }
+
+  get recordsSum(): number {
+    return this.#restore.recordsSum;
   }
 
   get unfinished(): readonly Counted[] {

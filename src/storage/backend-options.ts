@@ -1,3 +1,4 @@
+import type { CorruptionError } from "../base/corruption-error.ts";
 import type { Logger } from "../base/log.ts";
 import { exponentialBounds, Gauge, Histogram } from "../base/metrics.ts";
 import type { Clock, Disk } from "../io/io.ts";
@@ -28,6 +29,11 @@ export interface BackendOptions {
   readonly waitsForFreeMs?: number | undefined;
   /** Called after a failed write or sync: the disk's content is unknown, the process must end. */
   readonly onFatal: (error: Error) => void;
+  /**
+   * Called when a read, a commit or a verification finds corruption, possibly more than once. A
+   * read also throws the error. If left out, corruption in a commit is passed to `onFatal`.
+   */
+  readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
 }
 
 /** 1 ms to 8 s, as etcd's. */

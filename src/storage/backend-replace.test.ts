@@ -117,7 +117,7 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
     backend.snapshot((snapshot) => {
       pinned = snapshot;
       done();
-    }),
+    }, assert.ifError),
   );
   let isFree = false;
   let isReplaced = false;

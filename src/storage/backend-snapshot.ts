@@ -16,6 +16,9 @@ export class BackendSnapshot {
   readonly savedIndex: number;
   /** The transaction that made this state; a later state of the same database has a higher one. */
   readonly txid: number;
+  /** Index and term of the last log entry that this state contains. */
+  readonly appliedIndex: number;
+  readonly term: number;
   readonly #store: Store;
   readonly #view: View;
   readonly #metaPages: Uint8Array;
@@ -30,7 +33,11 @@ export class BackendSnapshot {
     this.#clock = clock;
     this.#metrics = metrics;
     this.#startedMs = clock.monotonicMs();
-    this.savedIndex = contentsOf(store).savedIndex;
+    ({
+      savedIndex: this.savedIndex,
+      appliedIndex: this.appliedIndex,
+      term: this.term,
+    } = contentsOf(store));
     const { meta } = this.#view;
     this.txid = meta.txid;
     this.sizeBytes = meta.pageCount * meta.pageSize;

@@ -114,7 +114,7 @@ class Harness {
       this.backend.snapshot((ready) => {
         snapshot = ready;
         done();
-      }),
+      }, assert.ifError),
     );
     return snapshot!;
   }
@@ -807,37 +807,7 @@ test("one batch may have many changes of a small bucket", () => {
   assert.deepEqual(h.backend.get(Bucket.lease, id(5)), uint64Bytes(5));
 });
 
-test("a closed database lists its free pages, so that the next start need not visit all others", () => {
-  const harness = new Harness();
-  for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
-  harness.commit();
-  for (let main = 2; main < 3900; main += 1) harness.backend.deleteRecord(main, 0, false);
-  harness.commit();
-  const { open } = harness.disk;
-  let readBytes = 0;
-  harness.disk.open = (path, options) => {
-    const file = open.call(harness.disk, path, options);
-    const read = file.read.bind(file);
-    file.read = (target, position) => {
-      readBytes += target.length;
-      return read(target, position);
-    };
-    return file;
-  };
-  for (let round = 0; round < 3; round++) {
-    readBytes = 0;
-    harness.reopen();
-    assert.ok(readBytes < harness.backend.sizeBytes / 20, `${readBytes} bytes are read`);
-    assert.deepEqual(harness.backend.problems(), []);
-    const { sizeBytes, sizeInUseBytes } = harness.backend;
-    assert.ok(sizeInUseBytes < sizeBytes / 2, "most pages are free");
-    for (let n = 0; n < 300; n++) harness.putRecord(5000 + 300 * round + n, 0, "w".repeat(1000));
-    harness.commit();
-  }
-  assert.equal(harness.records(5000).length, 900);
-});
-
-test("a database on a full disk is closed without a list of its free pages", () => {
+test("closing an unchanged database writes nothing, so it works on a full disk", () => {
   const harness = new Harness();
   harness.putRecord(2, 0, "a");
   harness.commit();
@@ -908,7 +878,7 @@ test("a database that is closed before its free pages are found has no list of t
   assert.equal(harness.records().length, 3999);
 });
 
-test("a damaged page that is found later ends the process", () => {
+test("a damaged page that is found later is fatal if there is no corruption handler", () => {
   const harness = new Harness(1, { findsFreeBelowBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
@@ -918,7 +888,7 @@ test("a damaged page that is found later ends the process", () => {
     harness.disk.flipBit(PATH, 8 * 4096 * page);
   });
   assert.ok(harness.world.runUntil(() => harness.fatal !== undefined));
-  assert.match(harness.fatal!.message, /the database \/data\/db is damaged: page \d+ .*its header/);
+  assert.match(harness.fatal!.message, /^page \d+ .*its header/);
 });
 
 test("what is in use does not seem to shrink during a commit", () => {

@@ -9,14 +9,18 @@
 // the open batch grows, up to the limit at which `isOverloaded` asks callers to slow down.
 
 import { assert } from "../base/assert.ts";
+import { CorruptionError } from "../base/corruption-error.ts";
 import { crc32c } from "../base/crc32c.ts";
 import { durationText } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
+import { JobQueue } from "../io/job-queue.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import type { View } from "./bolt/db.ts";
+import { hasInvalidMeta } from "./bolt/meta.ts";
 import { ReusedMemory, type ScanMemory, scanBucket } from "./bolt/scan.ts";
+import { expectChecksum } from "./checksum.ts";
 import { CommitQueue } from "./commit-queue.ts";
 import { defragmentNow } from "./defragmentation.ts";
 import {
@@ -31,6 +35,7 @@ import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord } from "./revision-search.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { openingStore, removeUnfinishedCopies, type Store } from "./store.ts";
+import { Verification } from "./verify.ts";
 
 const PROGRESS_MS = 1000;
 
@@ -107,10 +112,14 @@ export class Backend {
   /** Finds a record, but no tombstone; its value is `foundBytes[foundStart, foundEnd)`. */
   findRecord(main: number, sub: number): boolean {
     const found = this.#found;
-    return (
-      findRecord(this.#queue.store.db.view, this.#queue.batches, main, sub, found) &&
-      !found.tombstone
-    );
+    try {
+      return (
+        findRecord(this.#queue.store.db.view, this.#queue.batches, main, sub, found) &&
+        !found.tombstone
+      );
+    } catch (error) {
+      throw this.#reported(error);
+    }
   }
 
   /** Runs `read`; returns false if it was ended because a page is not in memory (`Prefetcher`). */
@@ -125,7 +134,11 @@ export class Backend {
 
   /** Copies many records, which must exist. It is an attempt: false means that some are missing. */
   copyRecords(copies: RecordCopies): boolean {
-    return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
+    try {
+      return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
+    } catch (error) {
+      throw this.#reported(error);
+    }
   }
 
   get foundBytes(): Uint8Array {
@@ -145,7 +158,11 @@ export class Backend {
    * nothing should pass `ReusedMemory`: scanning everything would produce much garbage otherwise.
    */
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void {
-    scanRecords(this.#queue.store.db.view, this.#queue.batches, fromMain, fromSub, visit, memory);
+    try {
+      scanRecords(this.#queue.store.db.view, this.#queue.batches, fromMain, fromSub, visit, memory);
+    } catch (error) {
+      throw this.#reported(error);
+    }
   }
 
   /** Deletes an existing record, for compaction. */
@@ -158,7 +175,11 @@ export class Backend {
   }
 
   get(bucket: string, key: Uint8Array): Uint8Array | undefined {
-    return getValue(this.#queue.store.db.view, this.#queue.batches, bucket, key);
+    try {
+      return getValue(this.#queue.store.db.view, this.#queue.batches, bucket, key);
+    } catch (error) {
+      throw this.#reported(error);
+    }
   }
 
   put(bucket: string, key: Uint8Array, value: Uint8Array): void {
@@ -180,7 +201,11 @@ export class Backend {
    * the bucket.
    */
   forEach(bucket: string, visit: EntryVisitor, after?: Uint8Array): void {
-    forEachEntry(this.#queue.store.db.view, this.#queue.batches, bucket, visit, after);
+    try {
+      forEachEntry(this.#queue.store.db.view, this.#queue.batches, bucket, visit, after);
+    } catch (error) {
+      throw this.#reported(error);
+    }
   }
 
   /**
@@ -292,11 +317,85 @@ export class Backend {
     return 1 + this.#queue.store.pinCount;
   }
 
-  /** Commits, and pins the state that results. */
-  snapshot(ready: (snapshot: BackendSnapshot) => void): void {
-    this.commit(() =>
-      ready(new BackendSnapshot(this.#queue.store, this.#options.clock, this.metrics)),
-    );
+  /**
+   * Commits, pins the resulting state and verifies it, so that corruption is never passed on. Calls
+   * `failed` instead of `ready` with a CorruptionError or an I/O error. Neither is called if the
+   * backend is frozen before the commit.
+   */
+  snapshot(ready: (snapshot: BackendSnapshot) => void, failed: (error: Error) => void): void {
+    const { clock } = this.#options;
+    this.commit(() => {
+      let snapshot: BackendSnapshot;
+      try {
+        snapshot = new BackendSnapshot(this.#queue.store, clock, this.metrics);
+      } catch (error) {
+        failed(this.#reported(error) as Error);
+        return;
+      }
+      const { job, finish } = this.verify();
+      JobQueue.of(clock).own.run(job, { what: "snapshot verification", peer: null }, () => {
+        const error = finish();
+        if (error === null) ready(snapshot);
+        else {
+          snapshot.close();
+          failed(error);
+        }
+      });
+    });
+  }
+
+  /**
+   * Pins the last committed state and returns a job that verifies it. Call `finish` exactly once,
+   * when the job is done or to cancel it. It returns the job's error, if any. A successful
+   * verification also establishes the checksum of a file that another program wrote last.
+   */
+  verify(): { readonly job: Verification; readonly finish: () => Error | null } {
+    const { store, checksums } = this.#queue;
+    const view = store.pin();
+    const { records, isKnown } = checksums;
+    const job = new Verification(store.prefetcher, view);
+    const finish = (): Error | null => {
+      store.unpin(view);
+      const { result } = job;
+      // Corruption in a file that has since been replaced is no reason for a quarantine.
+      if (result instanceof Error && store === this.#queue.store) this.#reported(result);
+      if (result instanceof Error) return result;
+      if (result !== undefined && !isKnown) checksums.adopt(records, result.records);
+      return null;
+    };
+    return { job, finish };
+  }
+
+  /**
+   * Compares the sum of `recordChecksum` over all records with the stored one, or adopts it if
+   * there is none. Call it before any record is changed. @throws CorruptionError
+   */
+  checkRecordsSum(computed: number): void {
+    const { checksums } = this.#queue;
+    checksums.adopt(checksums.records, computed);
+    expectChecksum("records", checksums.records, computed);
+  }
+
+  /** True if a meta page is damaged, so that the last commit may have been rolled back. */
+  get hasInvalidMeta(): boolean {
+    const { file, db } = this.#queue.store;
+    return hasInvalidMeta(file, db.pageSize);
+  }
+
+  /** Accepts the current content as correct: the next verification establishes a new checksum. */
+  discardChecksum(): void {
+    this.#queue.checksums.isKnown = false;
+  }
+
+  /** Stops all commits for good. Pending commit callbacks are never called. */
+  freeze(): void {
+    this.#queue.freeze();
+  }
+
+  /** Notifies the owner if `error` is corruption, and returns it. */
+  #reported(error: unknown): unknown {
+    if (error instanceof CorruptionError) this.#options.onCorruption?.(error);
+    return error;
   }
 
   /** Commits, and calls `ready` with a job that hashes the state that results. */
@@ -311,6 +410,10 @@ export class Backend {
    */
   defragment(done: (error: Error | null) => void): void {
     this.#queue.defragmentation.start(done);
+  }
+
+  get isDefragmenting(): boolean {
+    return this.metrics.defragInflight.value > 0;
   }
 
   /**
@@ -361,8 +464,13 @@ const ENTRY_BYTES = 1024;
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
   [
-    ...[MetaKey.consistentIndex, MetaKey.term, MetaKey.storageVersion],
-    ...[MetaKey.ownIndex, MetaKey.leaseEpoch, MetaKey.savedIndex],
+    MetaKey.consistentIndex,
+    MetaKey.term,
+    MetaKey.storageVersion,
+    MetaKey.ownIndex,
+    MetaKey.leaseEpoch,
+    MetaKey.savedIndex,
+    MetaKey.checksums,
   ].map((key) => latin1(key)),
 );
 

@@ -8,23 +8,21 @@
 
 import { dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
+import { CorruptionError } from "../base/corruption-error.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { BackendMetrics, type BackendOptions } from "./backend-options.ts";
 import { Batch, type RecordBatch, RecordChunks, sortedChanges } from "./batch.ts";
-import { FREELIST_ABSENT } from "./bolt/meta.ts";
+import type { Inode } from "./bolt/node.ts";
 import type { Run } from "./bolt/output.ts";
 import type { Tree } from "./bolt/tree.ts";
 import type { Commit, Tx } from "./bolt/tx.ts";
-import { KEPT_FOR_LOG_BYTES } from "./data-dir.ts";
+import { addEntry, type Checksums, RunningChecksums } from "./checksum.ts";
 import { Defragmentation } from "./defragmentation.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { contentsOf, encodeMark, type Store } from "./store.ts";
 
 /** How soon to check again whether all readers have left. */
 const READERS_RETRY_MS = 5;
-
-/** The free pages of a smaller file are found as quickly as a list of them is read. */
-const LISTED_PAGES_MIN = 64;
 
 /**
  * Commits are not deferred until the database has this many revisions. Tests and tools write a few
@@ -72,6 +70,10 @@ export class CommitQueue {
   #lastMain = 0;
   /** See `Backend.savedIndex`. */
   savedIndex = 0;
+  checksums!: RunningChecksums;
+  #isCommitting = false;
+  /** Set by `close` in the failed state: called when no more writes are in flight. */
+  #whenIdle: (() => void) | undefined;
 
   constructor(options: BackendOptions, store: Store) {
     this.#options = options;
@@ -88,6 +90,7 @@ export class CommitQueue {
   /** Continues from the content of `store`, with an empty batch. */
   #beginOn(store: Store): void {
     const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = contentsOf(store);
+    this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
     this.#store = store;
     this.#missingBuckets = missingBuckets;
     this.#appliedIndex = this.#durableAppliedIndex = appliedIndex;
@@ -224,7 +227,8 @@ export class CommitQueue {
   /** See `Backend.close`. */
   close(done: () => void): void {
     if (this.#state === "failed") {
-      this.#clock.endOfTurn(done);
+      this.#whenIdle = done;
+      this.#clock.endOfTurn(() => this.#closeIfIdle());
       return;
     }
     assert(this.#state === "open", "the backend is closed twice");
@@ -234,9 +238,21 @@ export class CommitQueue {
     this.commit(() => {
       this.#state = "closed";
       this.#timer?.cancel();
-      this.#store.retire();
-      done();
+      this.#store.retire(done);
     });
+  }
+
+  #closeIfIdle(): void {
+    const done = this.#whenIdle;
+    if (done === undefined || this.#isCommitting || this.#isShortening) return;
+    this.#whenIdle = undefined;
+    this.#store.retire(done);
+  }
+
+  /** See `Backend.freeze`. */
+  freeze(): void {
+    this.#state = "failed";
+    this.#stopTimer();
   }
 
   #newBatch(): Batch {
@@ -254,17 +270,7 @@ export class CommitQueue {
   #isCommitNeeded(): boolean {
     const { records, changeCount, mustCommit, appliedIndex } = this.#open;
     if (records.count > 0 || changeCount > 0 || mustCommit) return true;
-    if (appliedIndex !== this.#durableAppliedIndex || this.defragmentation.needsCommit) return true;
-    const { disk, path } = this.#options;
-    const isListed = this.#store.db.view.meta.freelist !== FREELIST_ABSENT;
-    return this.#listsFree && !isListed && disk.freeBytes(dirname(path)) > KEPT_FOR_LOG_BYTES;
-  }
-
-  /** True if the next commit is the last one and lists the free pages, for the next start. */
-  get #listsFree(): boolean {
-    const { view, freelist } = this.#store.db;
-    const isLarge = view.meta.pageCount >= LISTED_PAGES_MIN;
-    return this.#state === "closing" && isLarge && freelist.isComplete;
+    return appliedIndex !== this.#durableAppliedIndex || this.defragmentation.needsCommit;
   }
 
   #stopTimer(): void {
@@ -308,12 +314,11 @@ export class CommitQueue {
     this.#batches = [batch, this.#open];
     const buckets = this.#missingBuckets;
     const done = (error: Error | null) => this.#onCommitted(batch, error);
-    const options = {
-      ...{ store: this.#store, clock: this.#clock, metrics: this.metrics, done },
-      listsFree: this.#listsFree,
-    };
+    const options = { store: this.#store, clock: this.#clock, metrics: this.metrics, done };
+    this.#isCommitting = true;
     const { defragmentation } = this;
-    const fill = (tx: Tx): Generator<number, void> => fillFromBatch(tx, batch, buckets);
+    const fill = (tx: Tx): Generator<number, void> =>
+      fillFromBatch(tx, batch, buckets, this.checksums);
     const fillAndMove = function* (tx: Tx): Generator<number, void> {
       yield* fill(tx);
       yield* defragmentation.fill(tx);
@@ -326,10 +331,16 @@ export class CommitQueue {
   }
 
   #onCommitted(batch: Batch, error: Error | null): void {
+    this.#isCommitting = false;
+    if (this.#state === "failed") {
+      this.#closeIfIdle();
+      return;
+    }
     if (error !== null) {
       this.#fail(error);
       return;
     }
+    this.checksums.committed();
     this.#missingBuckets = [];
     this.#batches = [this.#open];
     this.#durableAppliedIndex = batch.appliedIndex;
@@ -347,7 +358,8 @@ export class CommitQueue {
     if (this.#isBusy) return;
     this.#isShortening = this.#store.shorten(() => {
       this.#isShortening = false;
-      if (!this.#continue()) this.#shorten();
+      if (this.#state === "failed") this.#closeIfIdle();
+      else if (!this.#continue()) this.#shorten();
     });
     if (this.#isShortening) return;
     this.defragmentation.shortened();
@@ -400,7 +412,9 @@ export class CommitQueue {
 
   #fail(error: Error): void {
     this.#state = "failed";
-    this.#options.onFatal(error);
+    const { onCorruption, onFatal } = this.#options;
+    if (error instanceof CorruptionError && onCorruption !== undefined) onCorruption(error);
+    else onFatal(error);
   }
 }
 
@@ -423,11 +437,11 @@ function release(waiting: readonly (() => void)[]): void {
 const FILL_APPEND = 0.9;
 /** The estimated cost of a step may reach this many microseconds. */
 const STEP_COST = 2000;
-const COST_APPEND = 0.25;
+const COST_APPEND = 0.5;
 const COST_CHANGE = 1.5;
 const COST_NODE = 5;
-/** Cost of copying one byte of a record into a page: 4 GB a second. */
-const COST_BYTE = 0.00025;
+/** Cost of checksumming one byte of a record and copying it into a page: 2 GB per second. */
+const COST_BYTE = 0.0005;
 /** Records appended between two checks whether leaves are full; fewer if they cost this much. */
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
@@ -439,8 +453,6 @@ interface CommitJobOptions {
   readonly clock: Clock;
   readonly metrics: BackendMetrics;
   readonly done: (error: Error | null) => void;
-  /** True for the last commit of a process: the next one then need not look for free pages. */
-  readonly listsFree?: boolean;
 }
 
 /** Puts changes into the transaction. Yields the cost since the last yield, in microseconds. */
@@ -509,7 +521,7 @@ export class CommitJob {
   #spill(): void {
     const startMs = this.#nowMs();
     this.tx.rebalance();
-    this.#commit = this.tx.spill(this.#options.listsFree);
+    this.#commit = this.tx.spill();
     this.#writingSinceMs = this.#nowMs();
     this.#options.metrics.rebalanceSeconds.observe(this.#rebalanceMs / 1000);
     this.#options.metrics.spillSeconds.observe((this.#writingSinceMs - startMs) / 1000);
@@ -609,26 +621,48 @@ export class CommitJob {
  * Applies the changes of a batch. Deletions come first, because appended leaves must not be read
  * again.
  */
-function* fillFromBatch(tx: Tx, batch: Batch, buckets: readonly string[]): Generator<number, void> {
+function* fillFromBatch(
+  tx: Tx,
+  batch: Batch,
+  buckets: readonly string[],
+  checksums: RunningChecksums,
+): Generator<number, void> {
+  const delta: Checksums = { records: 0, metadata: 0 };
+  const subtract = (bucket: string, old: Inode | undefined): number => {
+    if (old === undefined) return 0;
+    addEntry(delta, -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
+    return old.valueSize * COST_BYTE;
+  };
   for (const name of buckets) tx.bucket(name, name === Bucket.key ? FILL_APPEND : undefined);
   for (const [name, changes] of batch.buckets) {
     const tree = tx.bucket(name);
     for (const { bytes, keySize, deleted } of sortedChanges(changes)) {
-      if (deleted) tree.delete(bytes, 0, keySize);
-      else tree.put(bytes, 0, keySize, bytes.length - keySize);
+      const valueSize = bytes.length - keySize;
+      if (deleted) subtract(name, tree.delete(bytes, 0, keySize));
+      else {
+        subtract(name, tree.put(bytes, 0, keySize, valueSize));
+        addEntry(delta, 1, name, bytes, 0, keySize, valueSize);
+      }
       yield COST_CHANGE + bytes.length * COST_BYTE;
     }
   }
-  if (batch.records.count === 0 && batch.deletedRecords.isEmpty) return;
-  const tree = tx.bucket(Bucket.key, FILL_APPEND);
-  for (const key of batch.deletedRecords.keys) {
-    while (!tx.attempt(() => tree.delete(key, 0, key.length))) yield 0;
-    yield COST_CHANGE;
+  if (batch.records.count > 0 || !batch.deletedRecords.isEmpty) {
+    const tree = tx.bucket(Bucket.key, FILL_APPEND);
+    for (const key of batch.deletedRecords.keys) {
+      let old: Inode | undefined;
+      while (!tx.attempt(() => (old = tree.delete(key, 0, key.length)))) yield 0;
+      yield COST_CHANGE + subtract(Bucket.key, old);
+    }
+    yield* appendRecords(tree, batch.records, delta);
   }
-  yield* appendRecords(tree, batch.records);
+  checksums.store(tx, delta);
 }
 
-function* appendRecords(tree: Tree, records: RecordBatch): Generator<number, void> {
+function* appendRecords(
+  tree: Tree,
+  records: RecordBatch,
+  sums: Checksums,
+): Generator<number, void> {
   let cost = 0;
   let untilFlush = FLUSH_RECORDS;
   for (let i = 0; i < records.count; i++) {
@@ -636,7 +670,9 @@ function* appendRecords(tree: Tree, records: RecordBatch): Generator<number, voi
     if (keySize === 0) continue;
     const start = records.startAt(i);
     const length = records.endAt(i) - start;
-    tree.append(records.bytesAt(i), start, keySize, length - keySize);
+    const bytes = records.bytesAt(i);
+    tree.append(bytes, start, keySize, length - keySize);
+    addEntry(sums, 1, Bucket.key, bytes, start, keySize, length - keySize);
     cost += COST_APPEND + length * COST_BYTE;
     if (--untilFlush > 0 && cost < FLUSH_COST) continue;
     untilFlush = FLUSH_RECORDS;

@@ -1,6 +1,7 @@
 // The data directory of a member, with etcd's layout:
 //
 //   <data-dir>/member/snap/db                      the database
+//                         /db.corrupted            the last database found to be corrupted
 //                         /<term>-<index>.snap     log snapshots
 //                         /<index>.snap.db         databases received from a leader
 //                    /wal/<seq>-<index>.wal        the write-ahead log, or in --wal-dir
@@ -49,6 +50,7 @@ export function memberPaths({ dataDir, walDir }: DataDirOptions): {
 export class DataDir {
   readonly snapDirectory: string;
   readonly databasePath: string;
+  readonly corruptedPath: string;
   readonly walDirectory: string;
   /** True when this member has run before. */
   readonly hasWal: boolean;
@@ -77,9 +79,22 @@ export class DataDir {
     this.#log = log;
     this.snapDirectory = snap;
     this.databasePath = database;
+    this.corruptedPath = `${database}.corrupted`;
     this.walDirectory = wal;
     this.hasWal = hasWal(disk, wal);
     this.hadDatabase = disk.exists(database);
+  }
+
+  /** True from `setDatabaseAside` until there is a database again. */
+  get isQuarantined(): boolean {
+    const disk = this.#disk;
+    return this.hasWal && !disk.exists(this.databasePath) && disk.exists(this.corruptedPath);
+  }
+
+  /** Durably renames the database, replacing the one that an earlier call has set aside. */
+  setDatabaseAside(): void {
+    this.#disk.rename(this.databasePath, this.corruptedPath);
+    this.#disk.syncDirectory(this.snapDirectory);
   }
 
   saveSnapshot(snapshot: LogSnapshot, membership: DumpedMembership | Uint8Array, done: Done): void {

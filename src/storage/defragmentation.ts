@@ -18,6 +18,7 @@ import { encodeMetaPage } from "./bolt/meta.ts";
 import type { Run } from "./bolt/output.ts";
 import { Shrink } from "./bolt/shrink.ts";
 import type { Tx } from "./bolt/tx.ts";
+import { hasChecksums } from "./checksum.ts";
 import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./data-dir.ts";
 import { createStore, type Store } from "./store.ts";
 
@@ -242,6 +243,8 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
       for (const { page, bytes } of runs) copy.file.writeNow(bytes, page * copy.db.pageSize);
     };
     for (const _ of copying.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
+    // The copy has the same entries, so the checksums among them remain valid.
+    if (hasChecksums(store.db.view)) tx.sequence = tx.txid;
     tx.settleLeaves(Infinity);
     tx.rebalance();
     write(tx.spill().runs);

@@ -6,7 +6,7 @@
 // It creates no object per record and reuses all memory, so reading gigabytes leaves no garbage.
 // The caller knows all sizes beforehand, from the key index.
 
-import { assert } from "../base/assert.ts";
+import { CorruptionError } from "../base/corruption-error.ts";
 import { rawMemory } from "../base/raw-memory.ts";
 import type { Batch } from "./batch.ts";
 import type { View } from "./bolt/db.ts";
@@ -90,12 +90,12 @@ function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at
   const main = copies.mains[at]!;
   const sub = copies.subs[at]!;
   const isThere = findRecord(view, batches, main, sub, found);
-  assert(
-    isThere && found.end - found.start === copies.sizes[at],
-    "record missing or of another size than in the index: revision",
-    main,
-  );
+  if (!isThere || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
   copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);
+}
+
+function mismatchAt(main: number, sub: number): CorruptionError {
+  return new CorruptionError(`revision ${main}.${sub} is missing or has the wrong size`);
 }
 
 /** Shared by all calls, because it is used only within one. Allocated when first needed. */
@@ -148,7 +148,7 @@ class LeafRuns {
     const size = sizes[number]!;
     const isThere =
       index >= 0 && leaf.keySize(index) === REVISION_BYTES && leaf.valueSize(index) === size;
-    assert(isThere, "record missing or of another size than in the index: revision", main);
+    if (!isThere) throw mismatchAt(main, subs[number]!);
     const start = leaf.keyStart(index) + REVISION_BYTES;
     bytes.set(leaf.bytes.subarray(start, start + size), targets[number]);
   }

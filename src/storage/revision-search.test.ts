@@ -118,7 +118,7 @@ test("any selection of records is copied to the requested offsets", () => {
   );
 });
 
-test("a record whose size differs from the index stops the process", () => {
+test("a record whose size differs from the index is corruption", () => {
   const { view } = dbWith([{ main: 7, sub: 0, tombstone: false, valueBytes: 10 }]);
   for (const [main, size] of [
     [7, 9],
@@ -127,6 +127,9 @@ test("a record whose size differs from the index stops the process", () => {
     const copies = new RecordCopies();
     copies.reset(10);
     copies.add(main, 0, size, 0);
-    assert.throws(() => copyRecords(view, [], copies), /record missing or of another size/);
+    assert.throws(
+      () => copyRecords(view, [], copies),
+      /CorruptionError: revision \d\.0 is missing or has the wrong size/,
+    );
   }
 });

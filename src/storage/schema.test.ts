@@ -12,7 +12,7 @@ test("the key of a record is main, '_', sub, and 't' for a tombstone", () => {
     Buffer.from(revisionBytes(2 ** 40 + 5, 0, true)).toString("hex"),
     "00000100000000055f000000000000000074",
   );
-  assert.throws(() => readRevision(new Uint8Array(17)), /has another separator/);
+  assert.throws(() => readRevision(new Uint8Array(17)), /CorruptionError: malformed revision/);
 });
 
 test("revisions are decoded to the encoded numbers, and their order is that of the bytes", () => {

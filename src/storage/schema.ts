@@ -13,6 +13,7 @@
 //                                                         another program has written since
 //                     quorateLeaseEpoch                   two u64 BE; ours, see LeaseEpoch
 //                     quorateSavedIndex                   three u64 BE; ours, see `Mark` (store.ts)
+//                     quorateChecksums                    two u32 BE; ours, see checksum.ts
 //   lease             id u64 BE                           leasepb.Lease
 //   alarm             etcdserverpb.AlarmMember            empty
 //   auth              authEnabled, authRevision           0x00/0x01, u64 BE
@@ -21,7 +22,7 @@
 //   members_removed   id in hex                           "removed"
 //   cluster           clusterVersion, downgrade           text, JSON
 
-import { assert } from "../base/assert.ts";
+import { CorruptionError } from "../base/corruption-error.ts";
 import { latin1Bytes } from "../base/latin1.ts";
 
 export const Bucket = {
@@ -51,6 +52,7 @@ export const MetaKey: {
     | "askedCompactRev"
     | "ownIndex"
     | "leaseEpoch"
+    | "checksums"
     | "savedIndex"]: Uint8Array;
 } = {
   consistentIndex: latin1Bytes("consistent_index"),
@@ -62,6 +64,7 @@ export const MetaKey: {
   askedCompactRev: latin1Bytes("quorateAskedCompactRev"),
   ownIndex: latin1Bytes("quorateIndex"),
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
+  checksums: latin1Bytes("quorateChecksums"),
   savedIndex: latin1Bytes("quorateSavedIndex"),
 };
 
@@ -126,10 +129,15 @@ export function revisionBytes(main: number, sub: number, tombstone = false): Uin
   return bytes;
 }
 
-/** Reads the two numbers of a 17- or 18-byte key. */
+/** Reports whether a key has the size of a revision, or of one with the tombstone mark. */
+export function hasRevisionShape(bytes: Uint8Array, at: number, sizeBytes: number): boolean {
+  if (sizeBytes === TOMBSTONE_BYTES) return bytes[at + REVISION_BYTES] === TOMBSTONE_MARK;
+  return sizeBytes === REVISION_BYTES;
+}
+
+/** Reads the two numbers of a 17- or 18-byte key. @throws CorruptionError */
 export function readRevision(bytes: Uint8Array, at = 0): Revision {
-  const separator = bytes[at + SEPARATOR_AT];
-  assert(separator === SEPARATOR, "revision in the database has another separator", separator);
+  if (bytes[at + SEPARATOR_AT] !== SEPARATOR) throw new CorruptionError("malformed revision");
   return { main: readUint64(bytes, at), sub: readUint64(bytes, at + SEPARATOR_AT + 1) };
 }
 
@@ -145,13 +153,10 @@ export function uint64Bytes(value: number | bigint): Uint8Array {
   return bytes;
 }
 
-/**
- * @throws InvariantError for a number that is not a safe integer: no counter of a sound file is
- * that large
- */
+/** @throws CorruptionError for a number above 2^53, which no counter ever reaches */
 export function readUint64(bytes: Uint8Array, at = 0): number {
   const value = readWord(bytes, at) * WORD + readWord(bytes, at + 4);
-  assert(Number.isSafeInteger(value), "number in the database is out of range", value);
+  if (!Number.isSafeInteger(value)) throw new CorruptionError(`number out of range: ${value}`);
   return value;
 }
 

@@ -2,16 +2,19 @@
 // that was replaced is closed when the last reader leaves.
 
 import { basename, dirname } from "node:path/posix";
+import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
-import { BoltError, PAGE_SIZE_DEFAULT } from "./bolt/page.ts";
+import { PAGE_SIZE_DEFAULT } from "./bolt/page.ts";
+import { hasChecksums } from "./checksum.ts";
 import { DamagedError } from "./damaged-error.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
+import { verifying } from "./verify.ts";
 
 /** The file grows by this much beyond what is needed (etcd's AllocSize). A smaller file doubles. */
 const GROWTH_BYTES = 16 << 20;
@@ -19,8 +22,6 @@ const SMALL_BYTES = 32 << 10;
 /** How much of the file is freed at a time: the next commit has to wait for it. */
 const SHORTEN_BYTES = 16 << 20;
 const INITIAL_PAGES = 4;
-/** `appliedIndexOf` visits all pages of a smaller database, which takes some milliseconds. */
-const CHECKED_BYTES_MAX = 16 << 20;
 
 /** Thrown when another process has the database open; the caller may retry. */
 export class DatabaseLockedError extends Error {
@@ -59,7 +60,9 @@ export class Store {
   readonly finding: Generator<Span, void>;
   #fileSizeBytes: number;
   #pinCount = 0;
+  #prefetchCount = 0;
   #isRetired = false;
+  #afterPrefetches: (() => void) | undefined;
 
   /** For `findsFree` see `Db`. @throws DatabaseDamagedError */
   constructor(file: File, findsFree = true) {
@@ -78,7 +81,7 @@ export class Store {
     const step = (): void => {
       let error: Error | null = null;
       try {
-        const next = this.#isRetired ? undefined : soundly(this.file, () => finding.next());
+        const next = this.#isRetired ? undefined : finding.next();
         if (next?.done === false) {
           const { start, count } = next.value;
           const later = (): void => clock.endOfTurn(step);
@@ -96,10 +99,14 @@ export class Store {
 
   /** Reads a part into the system's memory off this thread. The file stays open until `done`. */
   readonly prefetch = (position: number, lengthBytes: number, done: () => void): void => {
-    this.#pinCount++;
+    this.#prefetchCount++;
     this.file.prefetch(position, lengthBytes, () => {
       done();
-      if (--this.#pinCount === 0) this.#closeRetired();
+      if (--this.#prefetchCount > 0) return;
+      this.#closeIfUnused();
+      const task = this.#afterPrefetches;
+      this.#afterPrefetches = undefined;
+      task?.();
     });
   };
 
@@ -143,25 +150,35 @@ export class Store {
   unpin(view: View): void {
     this.#pinCount--;
     this.db.unpin(view);
-    if (this.#pinCount === 0) this.#closeRetired();
+    this.#closeIfUnused();
   }
 
-  /** Closes the file after the last reader has left. No write may be under way. */
-  retire(): void {
+  /**
+   * Closes the file after the last reader has left. No write may be under way. Calls `done` when
+   * only pins can still keep the file, and with it the lock.
+   */
+  retire(done?: () => void): void {
     this.#isRetired = true;
-    if (this.#pinCount === 0) this.#closeRetired();
+    this.#closeIfUnused();
+    if (this.#prefetchCount > 0) this.#afterPrefetches = done;
+    else done?.();
   }
 
-  #closeRetired(): void {
-    if (this.#isRetired) this.file.close();
+  #closeIfUnused(): void {
+    if (this.#isRetired && this.#pinCount + this.#prefetchCount === 0) this.file.close();
   }
 
-  /** Returns what `bbolt check` would report for the last committed state, for tests and tools. */
+  /**
+   * Returns what `bbolt check` would report for the last committed state, and any checksum
+   * mismatch. It blocks until the whole file is read, so it is only for tests and tools.
+   */
   problems(): string[] {
     const { freelist, view } = this.db;
     const free: Span[] = [];
     freelist.forEachUnused((start, count) => free.push({ start, count }));
-    return checkState(this.file, view.meta, freelist.isComplete ? free : undefined);
+    const known = freelist.isComplete ? free : undefined;
+    if (!hasChecksums(view)) return checkState(this.file, view.meta, known);
+    return Job.finish(verifying(this.file, view, { free: known })).problems;
   }
 }
 
@@ -218,7 +235,7 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
 }
 
 /** Opens the file for reading; for changes its free pages must be found. */
-function openWithoutFree({ disk, path }: StoreOptions): Store {
+export function openWithoutFree({ disk, path }: StoreOptions): Store {
   const exists = disk.exists(path);
   const file = disk.open(path, { mode: exists ? "write" : "create" });
   try {
@@ -308,7 +325,7 @@ function soundly<Result>(file: File, read: () => Result): Result {
   try {
     return read();
   } catch (error) {
-    if (!(error instanceof BoltError)) throw error;
+    if (!(error instanceof CorruptionError)) throw error;
     throw new DatabaseDamagedError(file.path, error.message);
   }
 }
@@ -347,11 +364,6 @@ export function contentsOf(store: Store): StoreContents {
 export function appliedIndexOf(options: StoreOptions): number {
   const store = openWithoutFree(options);
   try {
-    if (store.db.sizeBytes <= CHECKED_BYTES_MAX) {
-      soundly(store.file, () => {
-        for (const _ of store.db.findingFree());
-      });
-    }
     return contentsOf(store).appliedIndex;
   } finally {
     store.retire();

@@ -208,7 +208,7 @@ class Session {
   }
 
   snapshot(): Promise<BackendSnapshot> {
-    return new Promise((resolve) => this.backend.snapshot(resolve));
+    return new Promise((resolve, reject) => this.backend.snapshot(resolve, reject));
   }
 
   defragment(): Promise<Error | null> {

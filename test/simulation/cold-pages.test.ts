@@ -67,7 +67,7 @@ class Bench {
     this.await((done) => this.served.member.stop(done));
     this.served = this.#start();
     const pin = mock.method(Store.prototype, "pin");
-    this.served.member.backend.snapshot((image) => image.close());
+    this.served.member.backend.snapshot((image) => image.close(), assert.ifError);
     this.world.runFor(500);
     const { db } = pin.mock.calls[0]!.this as Store;
     pin.mock.restore();

@@ -143,16 +143,61 @@ test("a backup that is restored on one damaged member of three is refused", () =
   assert.match(refusal, /replace this one instead: "etcdctl member remove/);
 });
 
-test("a member that differs at the same entry gets the CORRUPT alarm within a minute", () => {
+/** Returns three members that have stored `a = 1`. */
+function withOneKey(seed: number): SmallCluster {
+  const cluster = SmallCluster.started(seed, 3);
+  cluster.put(cluster.leader!, "a", "1");
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  return cluster;
+}
+
+function assertHealed(cluster: SmallCluster): void {
+  assert.deepEqual(corruptMembers(cluster), []);
+  assert.deepEqual(
+    cluster.running.map((member) => cluster.read(member, "a")),
+    ["1", "1", "1"],
+  );
+}
+
+test("a member that differs from the majority repairs itself, and there is no alarm", () => {
   for (const isLeaderWrong of [false, true]) {
-    const cluster = SmallCluster.started(3, 3);
-    cluster.put(cluster.leader!, "a", "1");
-    assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
-    const wrong = cluster.running.find((one) => (one === cluster.leader) === isLeaderWrong)!;
-    damage(wrong);
-    cluster.world.runFor(60_000);
-    assert.deepEqual(corruptMembers(cluster), [wrong.id]);
+    const cluster = withOneKey(3);
+    damage(cluster.running.find((one) => (one === cluster.leader) === isLeaderWrong)!);
+    cluster.world.runFor(20_000);
+    assertHealed(cluster);
   }
+});
+
+test("a mismatch that the next comparison does not confirm has no effect", () => {
+  const cluster = withOneKey(3);
+  const member = cluster.leader!;
+  const { checksums } = member.mvcc;
+  const right = checksums.at(0);
+  checksums.set(0, right + 1);
+  assert.ok(cluster.until(() => member.duties.agreement.isSuspect));
+  checksums.set(0, right);
+  cluster.world.runFor(60_000);
+  assert.ok(!member.isQuarantined && !member.duties.agreement.isSuspect);
+  assertHealed(cluster);
+});
+
+test("two members that differ wait for the third to decide", () => {
+  const cluster = withOneKey(3);
+  cluster.stop(3);
+  damage(cluster.member(1));
+  cluster.world.runFor(60_000);
+  assert.deepEqual(corruptMembers(cluster), []);
+  assert.ok(cluster.running.every(({ isQuarantined }) => !isQuarantined));
+  cluster.start(3);
+  cluster.world.runFor(30_000);
+  assertHealed(cluster);
+});
+
+test("without a healthy majority, the CORRUPT alarm is raised for the whole cluster", () => {
+  const cluster = withOneKey(3);
+  for (const at of [1, 2, 2]) damage(cluster.member(at));
+  cluster.world.runFor(20_000);
+  assert.deepEqual(corruptMembers(cluster), [0n]);
 });
 
 test("a member of another cluster at the address of one that is down raises no alarm", () => {
@@ -173,12 +218,10 @@ test("a member of another cluster at the address of one that is down raises no a
   assert.deepEqual(corruptMembers(cluster), []);
 });
 
-test("the alarm also rings for a Go member, and where one leads", () => {
+test("with a Go member as the tiebreaker, ours is repaired and a diverged Go member is reported", () => {
   for (const isLeaderGo of [false, true]) {
     for (const isGoWrong of [false, true]) {
-      const cluster = SmallCluster.started(4, 3);
-      cluster.put(cluster.leader!, "a", "1");
-      assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+      const cluster = withOneKey(4);
       const go = cluster.running.find((one) => (one === cluster.leader) === isLeaderGo)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // A Go member compares nothing by itself.
@@ -188,7 +231,11 @@ test("the alarm also rings for a Go member, and where one leads", () => {
       assert.deepEqual(corruptMembers(cluster), [], "no false alarm");
       damage(isGoWrong ? go : cluster.running.findLast((one) => one !== go)!);
       cluster.world.runFor(60_000);
-      assert.equal(corruptMembers(cluster).length > 0, true, `${isLeaderGo} ${isGoWrong}`);
+      assert.deepEqual(corruptMembers(cluster), []);
+      for (const member of cluster.running.filter((one) => one !== go)) {
+        assert.equal(member.duties.agreement.hasDiverged(go.id), isGoWrong);
+        assert.equal(cluster.read(member, "a"), "1");
+      }
     }
   }
 });

@@ -98,9 +98,9 @@ class Bench {
   content(): string {
     const { state, revision } = this.member;
     const { hash, compactRevision } = hashOf(state, revision);
-    const { fingerprint, index, space } = state.mvcc;
+    const { checksums, index, space } = state.mvcc;
     const sizes = [0, 1, 2, 3, 4].map((column) => space.total(column));
-    return [revision, compactRevision, hash, fingerprint.value, index.liveCount, sizes].join(" ");
+    return [revision, compactRevision, hash, checksums.sum, index.liveCount, sizes].join(" ");
   }
 }
 

@@ -110,6 +110,11 @@ export class SmallCluster {
       onAnswered: () => {},
       onReady: () => this.#ready.add(member),
       onRemoved: () => this.removed.add(member),
+      onRestart: () =>
+        member.stop(() => {
+          machine.kill();
+          this.start(at, options);
+        }),
     });
     this.#members.set(at, member);
     member.start();

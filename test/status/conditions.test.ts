@@ -11,6 +11,7 @@ import {
   encodeAlarmRequest,
 } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { flipBitIn } from "../simulation/corruption.ts";
 import { force } from "../simulation/restoring.ts";
 import { urlOf } from "../simulation/sim-network.ts";
 import { assertGolden } from "./golden.ts";
@@ -45,6 +46,14 @@ function kill(seconds: number, ...members: readonly number[]): Condition["inject
     after(cluster, seconds, () => {
       for (const at of members) cluster.kill(at);
     });
+}
+
+function corrupt(cluster: StatusCluster, at: number): void {
+  cluster.put(cluster.leader!, "b", "<value>");
+  cluster.world.runFor(1000);
+  flipBitIn(cluster.world.machine(BigInt(at)).disk, "<value>");
+  cluster.member(at).scrubber.start();
+  cluster.world.runFor(5000);
 }
 
 function partitionM1(cluster: StatusCluster): void {
@@ -256,6 +265,20 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
       mvcc.end();
     },
+  },
+  quarantined: {
+    description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      for (const { backend } of cluster.running) backend.snapshot = () => {};
+      corrupt(cluster, 2);
+    },
+  },
+  "quarantined-alone": {
+    description: "The only member has found a flipped bit in its database.",
+    status: "CRITICAL",
+    size: 1,
+    inject: (cluster) => corrupt(cluster, 1),
   },
   "no-space": {
     description: "m1 has raised the NOSPACE alarm.",

@@ -5,22 +5,27 @@
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import type { Member } from "../../server/member.ts";
+import { quarantined } from "../../server/requests/fault.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { alarmName } from "../alarm-name.ts";
 
 /** What this needs of a member. */
-type HealthChecksMember = Pick<Member, "alarms" | "confirmRead" | "hasLeader" | "isLearner">;
+type HealthChecksMember = Pick<
+  Member,
+  "alarms" | "confirmRead" | "hasLeader" | "isLearner" | "isQuarantined"
+>;
 
 /** Returns null if healthy, else the reason. */
 type Check = (member: HealthChecksMember) => Promise<string | null>;
 
 const CHECKS: Record<string, Check> = {
-  data_corruption: async (member) =>
-    member.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT)
-      ? "alarm activated: CORRUPT"
-      : null,
+  data_corruption: async (member) => {
+    if (member.isQuarantined) return quarantined.message;
+    const hasAlarm = member.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
+    return hasAlarm ? "alarm activated: CORRUPT" : null;
+  },
   serializable_read: async (member) => readable(member, false),
   linearizable_read: async (member) => readable(member, true),
   non_learner: async (member) => (member.isLearner ? "not supported for learner" : null),
@@ -68,6 +73,7 @@ export class HealthChecks {
   }
 
   async #unhealthyReason(excluded: string[], isSerializable: boolean): Promise<string> {
+    if (this.#member.isQuarantined) return "QUARANTINED";
     for (const { alarm, memberID } of this.#member.alarms) {
       const name = alarmName(alarm);
       if (excluded.includes(name)) continue;
@@ -122,6 +128,7 @@ function choose(names: string[], allowed: string[], excluded: string[]): string[
 
 function readable(member: HealthChecksMember, isLinearizable: boolean): Promise<string | null> {
   if (!isLinearizable) return Promise.resolve(null);
+  if (member.isQuarantined) return Promise.resolve(quarantined.message);
   return new Promise((resolve) => {
     const waiter = {
       ready: () => resolve(null),

@@ -33,10 +33,42 @@ export function memberMetrics(parts: MetricParts): Metric[] {
     ...diskMetrics(member),
     ...watchMetrics(member),
     ...leaseMetrics(member),
+    ...integrityMetrics(member),
     ...careMetrics(member),
     ...statusMetrics(member),
     ...jobMetrics(member),
     ...laterMetrics(),
+  ];
+}
+
+function integrityMetrics(member: Member): Metric[] {
+  const { scrubber } = member;
+  return [
+    ...gauges({
+      quorate_quarantined: [
+        "1 while this member is out of service because its database is corrupted.",
+        () => Number(member.isQuarantined),
+      ],
+      quorate_diverged_members: [
+        "Members outside the majority in the last consistency check; all if there is no majority.",
+        () =>
+          member.members.all().filter(({ id }) => member.duties.agreement.hasDiverged(id)).length,
+      ],
+      quorate_scrub_progress_ratio: [
+        "Progress of the current database scrub, from 0 to 1.",
+        () => scrubber.progress,
+      ],
+      quorate_scrub_last_success_timestamp_seconds: [
+        "Unix time at which a scrub last verified the whole database; 0 if none has since startup.",
+        () => scrubber.lastCompletedMs / 1000,
+      ],
+    }),
+    ...counters({
+      quorate_scrub_verified_bytes_total: [
+        "Bytes that scrubs have verified.",
+        scrubber.verifiedBytes,
+      ],
+    }),
   ];
 }
 

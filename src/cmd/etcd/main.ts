@@ -1,10 +1,16 @@
 // The program `etcd`: loads the configuration, starts the member and handles signals.
 
-import { loadConfig, processSurroundings, StartRefused } from "./config/load-config.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
+import {
+  type Loaded,
+  loadConfig,
+  processSurroundings,
+  StartRefused,
+} from "./config/load-config.ts";
 import { keepHeapGrowth } from "./heap-growth.ts";
 import { faultText } from "./logging/fault-text.ts";
 import { createLogger } from "./logging/logger.ts";
-import { proxyReady, StopSignals } from "./process.ts";
+import { processHost, proxyReady, StopSignals } from "./process.ts";
 
 /** Starts the member. Resolves when it serves clients. */
 export async function main(): Promise<void> {
@@ -32,6 +38,7 @@ async function run(signals: StopSignals): Promise<void> {
   const { log } = loaded;
   signals.logTo(log);
   process.on("uncaughtException", (error) => {
+    if (error instanceof CorruptionError && error.isContained) return;
     log.fatal("the member cannot go on", { error: error.message, stacktrace: error.stack });
   });
   // Node would print warnings as plain text between the JSON lines of the log.
@@ -41,12 +48,24 @@ async function run(signals: StopSignals): Promise<void> {
     if (name !== "ExperimentalWarning") log.warn("warning of Node.js", { name, message });
   });
   keepHeapGrowth();
-  try {
-    // Imported on demand: --version, --help and invalid flags do not need it.
-    const { start } = await import("./start.ts");
-    const { processHost } = await import("./process.ts");
-    await start(loaded, processHost(surroundings.disk, signals, log));
-  } catch (error) {
-    log.fatal("discovery failed", { error: faultText(error as Error) });
+  const host = {
+    ...processHost(surroundings.disk, signals, log),
+    // --force-new-cluster must not be repeated: members may have been added since.
+    restart: () =>
+      void launch({
+        ...loaded,
+        memberInitialized: true,
+        config: { ...loaded.config, forceNewCluster: false },
+      }),
+  };
+  async function launch(settings: Loaded): Promise<void> {
+    try {
+      // Imported on demand: --version, --help and invalid flags do not need it.
+      const { start } = await import("./start.ts");
+      await start(settings, host);
+    } catch (error) {
+      log.fatal("discovery failed", { error: faultText(error as Error) });
+    }
   }
+  await launch(loaded);
 }

@@ -29,6 +29,11 @@ export interface Host {
    * still open.
    */
   died(): void;
+  /**
+   * Called when the member has stopped in order to enter or leave quarantine, and must be started
+   * again. If left out, the member dies instead.
+   */
+  restart?(): void;
 }
 
 /** Returns the host for a process that runs only this member. */
@@ -146,6 +151,7 @@ class ServiceManager {
   readonly #log: Logger;
   readonly #watchdogMs: number;
   #opening: NodeJS.Timeout | undefined;
+  #watchdog: NodeJS.Timeout | undefined;
 
   /**
    * Without `send` no notifications are sent. `watchdogMs` 0 means that systemd expects no watchdog
@@ -184,7 +190,7 @@ class ServiceManager {
     this.#log.info("successfully notified init daemon");
     if (this.#watchdogMs === 0 || this.#send === undefined) return;
     // Sent from the thread that serves requests: if it hangs, the messages stop.
-    setInterval(() => this.#notify("WATCHDOG=1"), this.#watchdogMs / 2).unref();
+    this.#watchdog ??= setInterval(() => this.#notify("WATCHDOG=1"), this.#watchdogMs / 2).unref();
   }
 
   stopping(): void {

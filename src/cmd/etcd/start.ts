@@ -144,6 +144,7 @@ export class Running {
       onFatal: (error) => this.#die(error),
       onAnswered: () => this.#clients.flush(),
       onReady: () => this.#endWait(),
+      onRestart: host.restart && (() => void this.stop().then(host.restart)),
       onRemoved: () => {
         // Removal is not a fault, so the supervisor need not restart the member.
         void this.stop().then(host.removed);
@@ -169,7 +170,8 @@ export class Running {
       this.#tracing = new Tracing(config.tracing, log);
     }
     this.#member = new Member(this.#parts, await this.#boot());
-    if (config.locksDatabase) await this.#lockDatabase(memberPaths(this.#parts.options).database);
+    if (config.locksDatabase && !this.#member.isQuarantined)
+      await this.#lockDatabase(memberPaths(this.#parts.options).database);
   }
 
   /** Not in a `JobQueue`: a start delays no client, so its long steps must not count as stalls. */
@@ -223,6 +225,7 @@ export class Running {
   async #checkData(): Promise<void> {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
+    if (this.#member!.isQuarantined) return;
     const { corruption } = this.#member!.duties;
     await new Promise<void>((resolve, reject) => {
       corruption.checkAtStart((error) => {
@@ -251,7 +254,7 @@ export class Running {
       "advertise-client-urls": urlTexts(config.advertiseClientUrls),
     };
     log.info("closing etcd server", fields);
-    await this.#clients.close(STOP_GRACE_MS);
+    await this.#clients.close(this.#member!.isQuarantined ? 0 : STOP_GRACE_MS);
     await this.#tracing?.close();
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));

@@ -7,7 +7,6 @@ import { silentLogger } from "../../base/log.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
-import { CORRUPT_ADVICE } from "../../server/integrity/agreement.ts";
 import { adviceFor } from "../../server/start/advice.ts";
 import { type BootOptions, boot } from "../../server/start/boot.ts";
 import { loggedMembers } from "../../server/start/logged-members.ts";
@@ -278,7 +277,7 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
   new FileRecords(store).forEach(Bucket.alarm, (key) => {
     const { memberID, alarm } = decodeAlarmMember(key);
     const name = alarm === 1 ? "NOSPACE" : "CORRUPT";
-    const advice = alarm === 1 ? "etcdctl reclaim" : CORRUPT_ADVICE;
+    const advice = alarm === 1 ? "etcdctl reclaim" : "etcdctl runbook corrupted-member";
     report.note(path, `alarm ${name} of member ${memberID.toString(16)}`, advice);
   });
   const { sizeBytes, freeBytes } = store.db;

@@ -30,6 +30,9 @@ const PROGRESS_LOG_MS = 5000;
  */
 const STUCK_MS = 60_000;
 
+/** After the last byte, the peer also verifies the database, at this speed or better. */
+const VERIFIED_BYTES_PER_MS_MIN = 10_000;
+
 const PATH = "/raft/snapshot";
 
 interface SnapshotUploadParts {
@@ -124,6 +127,7 @@ export class SnapshotUpload {
     if (this.#isOver) return;
     const leftBytes = this.#database.sizeBytes - this.#positionBytes;
     if (leftBytes === 0) {
+      this.#request!.setTimeout(STUCK_MS + this.#positionBytes / VERIFIED_BYTES_PER_MS_MIN);
       this.#request!.end();
       return;
     }

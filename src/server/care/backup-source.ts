@@ -24,7 +24,7 @@ export interface BackupSourceDeps {
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
-  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "own">;
+  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "isSuspect" | "own">;
 }
 
 export class BackupSource {
@@ -62,19 +62,22 @@ export class BackupSource {
   }
 
   /** Pins a snapshot. `expected` comes from the in-memory index at exactly the same log entry. */
-  snapshot(ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void): void {
+  snapshot(
+    ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void,
+    failed: (error: Error) => void,
+  ): void {
     const { backend, state } = this.#deps;
     let expected: ContentSummary;
     backend.atNextCut(() => {
       expected = summarize(state.mvcc);
     });
-    backend.snapshot((snapshot) => ready(snapshot, expected));
+    backend.snapshot((snapshot) => ready(snapshot, expected), failed);
   }
 
   /**
    * Compares the member's revision and checksum with its peers' at a common log entry. Calls `done`
    * with the number of peers compared, or with an error if the member may have diverged. etcd
-   * members report no checksum, but the periodic HashKV check raises the CORRUPT alarm for them.
+   * members report no checksum, so the result of the periodic HashKV comparison counts too.
    */
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;
@@ -92,7 +95,7 @@ export class BackupSource {
       const hasAlarm = state.alarms
         .list(AlarmType.CORRUPT)
         .some(({ memberID }) => memberID === memberId || memberID === 0n);
-      if (own?.differs)
+      if (own?.differs || agreement.isSuspect)
         done(new Error("this member's data does not match a majority of its peers"));
       else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
       else done(own === undefined ? 0 : compared.size - 1);

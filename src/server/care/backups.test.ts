@@ -160,7 +160,7 @@ test("a member that has diverged from its peers takes no backup, and they do", (
   cluster.world.runFor(7000);
   const [diverged, healthy] = [1, 2].map((at) => cluster.member(at).care.backups!);
   const { latest } = diverged!;
-  cluster.member(1).mvcc.fingerprint.deleted(0);
+  cluster.member(1).mvcc.checksums.set(0, 0);
   cluster.world.runFor(20_000);
   assert.match(diverged!.lastFailure ?? "", /does not match a majority of its peers/);
   assert.equal(diverged!.latest, latest);

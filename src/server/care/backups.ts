@@ -170,7 +170,10 @@ export class Backups {
           return;
         }
         this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
-        source.snapshot((snapshot, expected) => this.#save(snapshot, expected));
+        source.snapshot(
+          (snapshot, expected) => this.#save(snapshot, expected),
+          (error) => this.#fail(error),
+        );
       });
     });
   }

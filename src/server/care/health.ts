@@ -37,6 +37,8 @@ import { displayName } from "../../wire/health-report.ts";
 import { askVersions } from "../cluster/version-monitor.ts";
 import type { Agreement, Heard } from "../integrity/agreement.ts";
 import { compareMarks, type Mark } from "../integrity/marks.ts";
+import type { Quarantine } from "../integrity/quarantine.ts";
+import type { Repair } from "../integrity/repair.ts";
 import type { MemberOptions } from "../options.ts";
 import type { MemoryRoom } from "../space/memory-room.ts";
 import type { Care } from "./care.ts";
@@ -74,7 +76,12 @@ interface HealthDeps {
     Care,
     "backups" | "history" | "now" | "quotas" | "requests" | "self" | "uptimeMs"
   >;
-  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "own" | "probeErrors">;
+  readonly quarantine: Pick<Quarantine, "phase">;
+  readonly repair: Pick<Repair, "obstacle"> | undefined;
+  readonly agreement: () => Pick<
+    Agreement,
+    "askOthers" | "hasDiverged" | "heard" | "own" | "probeErrors"
+  >;
   readonly memory: Pick<MemoryRoom, "stats">;
   readonly program: (() => ProcessStats) | undefined;
 }
@@ -121,7 +128,7 @@ export class Health {
 
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
-    const { raft, backend, care, clock, program } = this.#deps;
+    const { raft, backend, care, clock, program, quarantine, repair } = this.#deps;
     const stats = program?.();
     return {
       version: PRODUCT_VERSION,
@@ -137,6 +144,8 @@ export class Health {
       walFsyncP99Ms: this.#medianMs("log_p99_us"),
       longestStallMs: this.#medianMs("longest_step_us"),
       backup: this.backup(),
+      quarantined: quarantine.phase !== undefined,
+      repairError: repair?.obstacle ?? "",
     };
   }
 
@@ -250,7 +259,7 @@ export class Health {
         revision: compared?.revision ?? 0,
         checksum: compared?.fingerprint ?? "",
         comparedIndex: compared?.comparedIndex ?? 0,
-        diverged: compared?.differs ?? false,
+        diverged: compared?.differs === true || agreement().hasDiverged(id),
         report,
       };
     });
@@ -379,5 +388,6 @@ function redact(member: MemberHealth, audience: Audience): MemberHealth {
   };
   if (audience === "user") return { ...member, report };
   const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";
+  if (report?.repairError) report.repairError = "see its log";
   return { ...member, report, probeError, peerUrls: [], clientUrls: [], checksum: "" };
 }

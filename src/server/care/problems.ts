@@ -63,6 +63,7 @@ type ReportingMember = MemberHealth & { readonly report: MemberReport };
 
 /** Problems of equal severity are listed in this order, which puts causes before symptoms. */
 const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
+  quarantineProblems,
   quorumProblems,
   divergenceProblems,
   noSpaceProblems,
@@ -89,7 +90,9 @@ export function evaluateCluster(
   const voters = members.filter(({ role }) => role !== "learner");
   const quorum = quorumOf(voters.length);
   const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
-  const dependable = voters.filter(({ reachable, status }) => reachable && status !== "no leader");
+  const dependable = voters.filter(
+    ({ reachable, status }) => reachable && status !== "no leader" && status !== "quarantined",
+  );
   const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
   const cluster: Cluster = {
     ...observation,
@@ -110,6 +113,7 @@ function statusOf(member: MemberHealth, leaderId: bigint): string {
     if (hasTlsError(member)) return "TLS error";
     return member.name === "" && member.lastContactMs < 0 ? "not started" : "unreachable";
   }
+  if (member.report?.quarantined) return "quarantined";
   if (member.diverged) return "diverged";
   if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
   if (member.raftLag > THRESHOLDS.raftLagWarningEntries) return "lagging";
@@ -298,6 +302,27 @@ function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] 
 }
 
 // Data and capacity.
+
+function quarantineProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { quarantined, repairError } = member.report;
+    if (!quarantined) return [];
+    const isStuck = repairError !== "";
+    return newProblem("quarantined", {
+      severity: isStuck ? "CRITICAL" : "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)} is quarantined because its database is corrupted`,
+      details: [
+        "It rejects clients and cannot lead, but still votes.",
+        isStuck
+          ? `Automatic repair is failing: ${printable(repairError)}.`
+          : "It is fetching a snapshot from a peer and will return to service by itself.",
+      ],
+      checks: serviceCommand(cluster, member, "logs"),
+      runbook: "corrupted-member",
+    });
+  });
+}
 
 function divergenceProblems({ members, alarms }: Cluster): Problem[] {
   const corrupt = alarms.filter(({ alarm }) => alarm === AlarmType.CORRUPT);

@@ -22,7 +22,7 @@ import { ConfChangeType, type Message, MessageType } from "../../wire/generated/
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { RefusingSink, type SnapshotReceiver } from "../snapshots/receiver.ts";
-import type { SnapshotSender } from "../snapshots/sender.ts";
+import { isForRepair, type SnapshotSender } from "../snapshots/sender.ts";
 
 export interface PeersParts {
   readonly clock: Clock;
@@ -41,6 +41,8 @@ export interface PeersParts {
   readonly wake: () => void;
   readonly receiver: SnapshotReceiver;
   readonly sender: SnapshotSender;
+  /** True if this member is quarantined, and so accepts snapshots that bypass raft. */
+  readonly isRepairing?: boolean;
   readonly answer: (request: PeerRequest, respond: (response: PeerResponse) => void) => void;
   /** Called when this member was removed from the cluster and must stop for good. */
   readonly onRemoved: () => void;
@@ -285,6 +287,9 @@ export class Peers implements PeerHandlers {
   snapshot(message: Message): SnapshotSink {
     if (!this.isHearing || this.#isStopped || !this.#isForUs(message)) {
       return new RefusingSink(new Error("the snapshot is not for this member"));
+    }
+    if (isForRepair(message) && !this.#parts.isRepairing) {
+      return new RefusingSink(new Error("this member is not quarantined"));
     }
     return this.#parts.receiver.receive(message, this.#known.get(message.from) ?? []);
   }

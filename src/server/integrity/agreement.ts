@@ -1,13 +1,13 @@
-// Members that agree on the log must agree on the data. The leader compares itself with the others
-// all the time, whatever could have made them differ: restores from different backups, a copied
-// data directory, a damaged page, a bug.
+// The default consistency check. Members that have applied the same log must have the same data,
+// but the log says nothing about a restore from another backup, a copied data directory or a bug.
+// The scrubber cannot see these either, because such a database is valid in itself.
 //
-//   leader ─ GET /quorate/marks?index=n ─► member     n: the leader's newest mark
-//          ◄─ its state now, at its newest mark, and at n
+//   every member ─ GET /quorate/marks?index=n ─► every peer      n: a recent checkpoint
+//                ◄─ revision and checksum now, at its newest checkpoint, and at n
 //
-// One of these entries is nearly always known to both. If revision or fingerprint differ there, the
-// leader raises the CORRUPT alarm. Members that are slow or down are compared later. A Go member
-// answers 404; corruption-check.ts compares HashKV with it, as rarely as that is cheap.
+// Nearly always, one of these log indexes is known to all members, and divergence.ts evaluates
+// their checksums at it. Members that are slow or down are compared later. A peer that runs etcd
+// responds with 404, so a mixed cluster also compares HashKV, at a rate that keeps that cheap.
 //
 // A member that was just restored from a backup compares itself with the others before it takes
 // part in the cluster (`compareRestored`). Every member remembers the state that it was restored
@@ -21,12 +21,10 @@ import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
-import { FORMAT, isEqual, type Mark, Marks } from "./marks.ts";
+import { type Digests, DivergenceDetector } from "./divergence.ts";
+import { compareMarks, FORMAT, isEqual, type Mark, Marks } from "./marks.ts";
+import type { Quarantine } from "./quarantine.ts";
 
-/** What the operator does about the CORRUPT alarm. */
-export const CORRUPT_ADVICE: string =
-  'replace the member that differs from the others (compare "etcdctl endpoint hashkv --cluster"): ' +
-  '"etcdctl member remove", "etcdctl member add", a start without data; then "etcdctl alarm disarm"';
 export const MARKS_PATH = "/quorate/marks";
 /**
  * HashKV reads the whole store, some ten milliseconds per megabyte. With these pauses it takes a
@@ -34,6 +32,8 @@ export const MARKS_PATH = "/quorate/marks";
  */
 const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
+/** Delay of the comparison that confirms a mismatch. */
+const CONFIRM_MS = 1000;
 /** How long a restored member waits for a response before it asks all others again. */
 const FIRST_CONTACT_MS = 1000;
 const FIRST_CONTACT_RETRY_MS = 200;
@@ -45,8 +45,7 @@ interface AgreementParts {
   readonly network: Pick<Network, "ask">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  /** Returns the id of the leader, 0 if there is none. */
-  readonly lead: () => bigint;
+  readonly quarantine: Pick<Quarantine, "enter" | "phase">;
   /** Returns the index of the last entry in this member's log. */
   readonly lastIndex: () => number;
   /** The state to which a backup has restored this member, if one has. */
@@ -54,7 +53,7 @@ interface AgreementParts {
   /** Time between two comparisons; 0 disables them. */
   readonly everyMs: number;
   /** Compares HashKV, and raises the CORRUPT alarm. */
-  readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "checkSettled" | "raise">;
+  readonly corruption: Pick<CorruptionCheck, "checkAtStart" | "collectHashes" | "raise">;
   /** Returns this member's encoded health report, which is opaque here (care/health.ts). */
   readonly healthReport: () => string;
 }
@@ -64,6 +63,7 @@ interface Marked {
   /** The address of a member that is down may have passed to a member of another cluster. */
   readonly cluster: string;
   readonly restored?: Mark | undefined;
+  readonly isQuarantined: boolean;
   readonly marks: readonly Mark[];
   readonly report?: string;
 }
@@ -95,16 +95,43 @@ export class Agreement {
   #isWaiting = false;
   /** Addresses at which a member of another cluster has responded. */
   readonly #strangers = new Set<string>();
+  readonly #checksums: DivergenceDetector;
+  readonly #hashes: DivergenceDetector;
   #isStopped = false;
 
   constructor(parts: AgreementParts) {
     this.#parts = parts;
+    const { log, memberId, state, quarantine, corruption } = parts;
+    const deps = {
+      log,
+      memberId,
+      members: state.members,
+      quarantine: quarantine.enter.bind(quarantine),
+      raiseAlarm: () => {
+        if (!state.alarms.isActive(AlarmType.CORRUPT)) corruption.raise(0n);
+      },
+    };
+    this.#checksums = new DivergenceDetector(deps, "checksum");
+    this.#hashes = new DivergenceDetector(deps, "HashKV");
+  }
+
+  /** True while the last comparison casts doubt on this member's data. */
+  get isSuspect(): boolean {
+    const { memberId } = this.#parts;
+    return this.#checksums.suspects(memberId) || this.#hashes.suspects(memberId);
+  }
+
+  /** Reports whether two comparisons in a row have found a member outside the majority. */
+  hasDiverged(id: bigint): boolean {
+    return this.#checksums.hasDiverged(id) || this.#hashes.hasDiverged(id);
   }
 
   start(): void {
     const { clock, everyMs } = this.#parts;
     if (everyMs === 0 || this.#isStopped) return;
-    this.#timer = clock.after(everyMs, () => this.#compare(() => this.start()));
+    const isUrgent = this.#checksums.needsConfirmation || this.#hashes.needsConfirmation;
+    const delayMs = isUrgent ? Math.min(everyMs, CONFIRM_MS) : everyMs;
+    this.#timer = clock.after(delayMs, () => this.#compare(() => this.start()));
   }
 
   stop(): void {
@@ -122,7 +149,10 @@ export class Agreement {
     const index = Number(new URLSearchParams(path.split("?", 2)[1]).get("index") ?? 0);
     const { restored, clusterId } = this.#parts;
     const marked: Marked = {
-      ...{ cluster: idText(clusterId), restored, marks: this.own([index]) },
+      cluster: idText(clusterId),
+      restored,
+      isQuarantined: this.#parts.quarantine.phase !== undefined,
+      marks: this.own([index]),
       report: this.#parts.healthReport(),
     };
     return jsonResponse(200, JSON.stringify({ format: FORMAT, ...marked }));
@@ -130,6 +160,7 @@ export class Agreement {
 
   /** Returns this member's present state, its newest mark, and those at the given indexes. */
   own(indexes: readonly number[]): Mark[] {
+    if (this.#parts.quarantine.phase !== undefined) return [];
     const marks = [this.#now(), this.marks.newest, ...indexes.map((index) => this.marks.at(index))];
     return marks.filter((mark) => mark !== undefined);
   }
@@ -181,8 +212,8 @@ export class Agreement {
   #now(): Mark | undefined {
     const { readableIndex, mvcc } = this.#parts.state;
     if (readableIndex < 0) return undefined;
-    const { currentRevision, fingerprint } = mvcc;
-    return { index: readableIndex, revision: currentRevision, fingerprint: fingerprint.value };
+    const { currentRevision, checksums } = mvcc;
+    return { index: readableIndex, revision: currentRevision, fingerprint: checksums.sum };
   }
 
   #others(): MemberRecord[] {
@@ -219,82 +250,53 @@ export class Agreement {
   #compare(done: () => void): void {
     const before = this.#now();
     this.#ask(this.#others(), this.#parts.everyMs, (all) => {
-      if (!this.#isJudge(all)) {
+      const quarantined = all
+        .filter(({ response }) => typeof response === "object" && response.isQuarantined)
+        .map(({ member }) => member.id);
+      this.#checksums.observe(this.#checksumsOf(all, before), quarantined);
+      if (unawareOf(all).length > 0) this.#compareHashes(quarantined, done);
+      else {
+        // No hashes are compared any more, so an earlier mismatch must not linger.
+        this.#hashes.observe(new Map(), quarantined);
         done();
-        return;
       }
-      this.#judge(all, before);
-      this.#compareHashes(unawareOf(all), done);
     });
   }
 
-  /** The leader judges. If a Go member leads, the first of ours does it instead. */
-  #isJudge(all: readonly Asked[]): boolean {
-    const { lead, memberId } = this.#parts;
-    if (lead() === memberId) return true;
-    const leader = all.find(({ member }) => member.id === lead());
-    const isAware = ({ response }: Asked): boolean => typeof response === "object";
-    return (
-      leader?.response === "unaware" &&
-      !all.some((asked) => isAware(asked) && asked.member.id < memberId)
+  /** Returns the revisions and checksums at the log index that most members know. */
+  #checksumsOf(all: readonly Asked[], before: Mark | undefined): Digests {
+    const marks = new Map<bigint, readonly Mark[]>();
+    for (const { member, response } of all) {
+      if (typeof response === "object") marks.set(member.id, response.marks);
+    }
+    const own = this.own([...marks.values()].flat().map(({ index }) => index));
+    marks.set(this.#parts.memberId, before === undefined ? own : [before, ...own]);
+    const compared = [...compareMarks(marks)];
+    return new Map(
+      compared.map(([id, one]) => [id, `${one.fingerprint} at revision ${one.revision}`]),
     );
   }
 
-  /** Compares this leader with Go members, now and then. */
-  #compareHashes(members: readonly MemberRecord[], done: () => void): void {
+  #compareHashes(quarantined: readonly bigint[], done: () => void): void {
     const { clock, corruption, state } = this.#parts;
-    const nowMs = clock.monotonicMs();
     // Members before 3.6 may compute other hashes after a compaction.
     const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
-    if (members.length === 0 || !isComparable || nowMs < this.#hashesDueMs) {
+    const isDue =
+      clock.monotonicMs() >= this.#hashesDueMs ||
+      this.#hashes.needsConfirmation ||
+      this.#checksums.needsConfirmation;
+    if (!isComparable || !isDue) {
       done();
       return;
     }
-    const { space } = state.mvcc;
-    const sizeBytes = space.recordBytes;
-    this.#hashesDueMs = nowMs + HASH_PAUSE_MS + sizeBytes * HASH_PAUSE_PER_BYTE_MS;
-    corruption.checkSettled(members, done);
-  }
-
-  /** Raises the alarm for members that differ. The majority is right, if there is one. */
-  #judge(all: readonly Asked[], before: Mark | undefined): void {
-    const { memberId, corruption, log, state } = this.#parts;
-    const now = this.#now();
-    const own = (index: number): Mark | undefined =>
-      [before, now].find((mark) => mark?.index === index) ?? this.marks.at(index);
-    const different: { id: bigint; text: string }[] = [];
-    let equalCount = 1;
-    for (const { member, response } of all) {
-      if (typeof response === "string") continue;
-      const theirs = response.marks.find(({ index }) => own(index) !== undefined);
-      if (theirs === undefined) continue;
-      const ours = own(theirs.index)!;
-      if (isEqual(ours, theirs)) {
-        equalCount++;
-        continue;
+    corruption.collectHashes((digests) => {
+      if (digests !== undefined) {
+        const pauseMs = HASH_PAUSE_MS + state.mvcc.space.recordBytes * HASH_PAUSE_PER_BYTE_MS;
+        this.#hashesDueMs = clock.monotonicMs() + pauseMs;
+        this.#hashes.observe(digests, quarantined);
       }
-      different.push({ id: member.id, text: JSON.stringify(theirs) });
-      log.error("members have different data at the same entry of the log", {
-        "local-member-id": idText(memberId),
-        "remote-peer-id": idText(member.id),
-        "applied-index": ours.index,
-        "local-member-revision": ours.revision,
-        "remote-peer-revision": theirs.revision,
-        "local-member-fingerprint": ours.fingerprint,
-        "remote-peer-fingerprint": theirs.fingerprint,
-        advice: CORRUPT_ADVICE,
-      });
-    }
-    if (different.length === 0) return;
-    const quorum = quorumOf(all.length + 1);
-    const counts = new Map<string, number>();
-    for (const { text } of different) counts.set(text, (counts.get(text) ?? 0) + 1);
-    const isSelfWrong = [...counts.values()].some((count) => count >= quorum);
-    const wrong = isSelfWrong ? [memberId] : different.map(({ id }) => id);
-    for (const id of equalCount >= quorum || isSelfWrong ? wrong : [0n]) {
-      const isKnown = state.alarms.list(AlarmType.CORRUPT).some(({ memberID }) => memberID === id);
-      if (!isKnown) corruption.raise(id);
-    }
+      done();
+    });
   }
 }
 

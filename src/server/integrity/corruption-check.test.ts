@@ -9,6 +9,7 @@ import type { KeyValueHash } from "../../state/mvcc/hash.ts";
 import { decodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { CorruptionCheck } from "./corruption-check.ts";
+import type { Digests } from "./divergence.ts";
 
 const OWN = 0x11n;
 const TWO = 0x12n;
@@ -169,23 +170,56 @@ test("periodically: a follower that is ahead of its leader gets the alarm", () =
   assert.deepEqual(fixture.alarms, [TWO, TWO]);
 });
 
-test("a member of another program that has applied everything must have the revision", () => {
+function collect(fixture: Fixture): Digests | undefined {
+  let digests: Digests | undefined;
+  fixture.check.collectHashes((collected) => {
+    digests = collected;
+  });
+  fixture.clock.pass(0);
+  return digests;
+}
+
+test("a peer that has applied everything must have the revision, and no later one", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   fixture.agree();
-  const check = (): void => {
-    const members = fixture.applied.state.members.all().filter(({ id }) => id !== OWN);
-    fixture.check.checkSettled(members, () => {});
-    fixture.clock.pass(0);
-  };
-  check();
+  assert.equal(new Set(collect(fixture)!.values()).size, 1);
   fixture.peers.set("http://3", [400, "mvcc: required revision is a future revision"]);
   fixture.unsettled.add("http://3");
-  check();
-  assert.deepEqual(fixture.alarms, []);
+  assert.deepEqual([...collect(fixture)!.keys()], [OWN, TWO]);
   fixture.unsettled.clear();
-  check();
-  assert.deepEqual(fixture.alarms, [THREE]);
+  fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
+  assert.deepEqual([collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)], ["ahead", "behind"]);
+});
+
+test("after a compaction to revision 0, hashes are still requested for an explicit revision", () => {
+  const fixture = new Fixture();
+  fixture.applied.compact(0);
+  fixture.applied.finishCompaction();
+  fixture.applied.put("k", "v");
+  // The peer has restarted, and has forgotten the compaction.
+  fixture.agree({ hash: fixture.own(2).hash, compactRevision: -1, revision: 2 });
+  assert.deepEqual([...collect(fixture)!.values()], Array(3).fill(collect(fixture)!.get(OWN)));
+  fixture.checkNow();
+  assert.deepEqual(new Set(fixture.asked), new Set([2]));
+  assert.deepEqual(fixture.alarms, []);
+});
+
+test("hashes are not compared during a compaction, or after one while no key is live", () => {
+  const fixture = new Fixture();
+  const assertSkipped = (): void => {
+    fixture.agree({ ...fixture.own(), hash: 1 });
+    assert.equal(collect(fixture), undefined);
+    fixture.checkNow();
+    assert.deepEqual(fixture.alarms, []);
+  };
+  for (const value of ["a", "b", "c"]) fixture.applied.put("k", value);
+  fixture.applied.compact(3);
+  assertSkipped();
+  fixture.applied.finishCompaction();
+  fixture.applied.delete("k");
+  assertSkipped();
+  assert.equal(fixture.checkAtStart(), null);
 });
 
 /** Returns a leader that has compacted twice. */

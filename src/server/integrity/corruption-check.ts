@@ -1,12 +1,20 @@
-// Checks that the stores of all members are equal, by comparing hashes (mvcc/hash.ts):
+// etcd's corruption checks, which compare HashKV (state/mvcc/hash.ts) between members. Each is
+// enabled by one of etcd's flags and, as in etcd, responds by raising the CORRUPT alarm or by
+// refusing to start:
 //
-//   at the start       this member compares itself with the others before it serves clients
-//   periodically       the leader compares all members at its current revision. For Go members that
-//                      is always on: agreement.ts compares all others in a cheaper way
-//   after compactions  the leader compares the hashes that members computed when they compacted
+//   at startup         this member compares itself with the others before it serves clients
+//   periodically       the leader compares all members at its current revision
+//   after compactions  the leader compares the hashes that members computed while they compacted
 //
-// Hashes of different compactions cannot be compared. A member with a wrong hash gets the CORRUPT
-// alarm, after which the cluster refuses reads and writes of keys.
+// `collectHashes` serves the default check instead, for peers that run etcd (agreement.ts).
+//
+// Two hashes are comparable only if they cover the same revision and the same compaction. Two
+// quirks of HashKV have caused false alarms beyond that:
+//
+// - Revision 0 means "now", except after a compaction to revision 0, whose stored hash it returns
+//   until the member restarts. So we always name the revision.
+// - If no key is live, the hash includes records that a compaction has yet to delete, and we cannot
+//   see how far a peer has come. So we do not compare an empty store that has been compacted.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
@@ -14,7 +22,9 @@ import { JobQueue } from "../../io/job-queue.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
+import { checksumText } from "../../storage/checksum.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   AlarmAction,
@@ -29,6 +39,7 @@ import { faultOf } from "../requests/fault.ts";
 import type { Proposals } from "../requests/proposals.ts";
 import type { ReadWaiter } from "../requests/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { Digests } from "./divergence.ts";
 
 interface CorruptionCheckParts {
   readonly clock: Clock;
@@ -49,7 +60,7 @@ interface CorruptionCheckParts {
   };
 }
 
-type HashDone = (hash: KeyValueHash | RpcError, currentRevision: number) => void;
+type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
 
 export class CorruptionCheck {
   readonly #parts: CorruptionCheckParts;
@@ -104,10 +115,12 @@ export class CorruptionCheck {
         done(new Error(`${idText(memberId)} failed to fetch hash (${own.message})`));
         return;
       }
+      const isStable = this.#isHashStable;
       this.#askHashes(own.revision, some, (peers) => {
         const isBehind = ({ response }: PeerHash): boolean => response === Errors.FutureRev;
         const mismatches = peers.filter(
-          (peer) => this.#isMismatch(own, peer) || (some !== undefined && isBehind(peer)),
+          (peer) =>
+            (isStable && this.#isMismatch(own, peer)) || (some !== undefined && isBehind(peer)),
         ).length;
         if (mismatches > 0) {
           done(new Error(`${idText(memberId)} found data inconsistency with peers`));
@@ -121,47 +134,89 @@ export class CorruptionCheck {
 
   /** Compares the other members with this leader, and raises the alarm for those that differ. */
   checkNow(done: () => void): void {
-    this.#check(undefined, done);
-  }
-
-  /**
-   * Compares `members` with this leader when each has applied all that this leader has. A member
-   * that lacks the leader's revision then has other data, and is not just slow.
-   */
-  checkSettled(members: readonly MemberRecord[], done: () => void): void {
-    this.#check(members, done);
-  }
-
-  // ---
-
-  #check(settling: readonly MemberRecord[] | undefined, done: () => void): void {
-    const { log, confirmRead } = this.#parts;
+    const { log, state, confirmRead } = this.#parts;
+    if (!this.#canCompare) {
+      done();
+      return;
+    }
     const failed = ({ message }: RpcError): void => {
       log.warn("failed to check hash KV", { error: message });
       done();
     };
-    const compare = (first: KeyValueHash, peers: PeerHash[]): void =>
-      this.#hash((second, revision) => {
+    const compare = (first: KeyValueHash, peers: PeerHash[]): void => {
+      const { currentRevision, compactRevision } = state.mvcc;
+      this.#hash((second) => {
         if (second instanceof RpcError) {
           failed(second);
           return;
         }
-        this.#compare(first, second, revision, peers, settling !== undefined);
+        this.#compare(first, second, { currentRevision, compactRevision }, peers);
         done();
       });
+    };
     this.#hash((first) => {
       if (first instanceof RpcError) {
         failed(first);
         return;
       }
-      const ask = (members: readonly MemberRecord[] | undefined): void =>
-        this.#askHashes(first.revision, members, (peers) => {
-          const ready = (): void => compare(first, peers);
-          if (confirmRead({ ready, fail: failed })) ready();
-        });
-      if (settling === undefined) ask(undefined);
-      else this.#settle(settling, ask);
+      this.#askHashes(first.revision, undefined, (peers) => {
+        const ready = (): void => compare(first, peers);
+        if (confirmRead({ ready, fail: failed })) ready();
+      });
     });
+  }
+
+  /**
+   * Collects every member's hash at this member's current revision. Members whose hash is not
+   * comparable are left out. Passes undefined if no comparison is possible right now.
+   */
+  collectHashes(done: (digests: Digests | undefined) => void): void {
+    const { state, memberId, confirmRead } = this.#parts;
+    if (!this.#canCompare) {
+      done(undefined);
+      return;
+    }
+    const collect = (own: KeyValueHash, peers: readonly PeerHash[]): void => {
+      const digests = new Map([[memberId, checksumText(own.hash)]]);
+      for (const { id, response } of peers) {
+        // The peer had applied all that this member had, and this member has now caught up with it.
+        if (response === Errors.FutureRev) digests.set(id, "behind");
+        else if (response instanceof RpcError || response instanceof Error) continue;
+        else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
+        // After a compaction to revision 0, a member that has restarted reports -1.
+        else if (Math.max(0, response.compactRevision) === Math.max(0, own.compactRevision)) {
+          digests.set(id, checksumText(response.hash));
+        }
+      }
+      done(digests);
+    };
+    this.#hash((own) => {
+      if (own instanceof RpcError) {
+        done(undefined);
+        return;
+      }
+      const others = state.members.all().filter(({ id }) => id !== memberId);
+      this.#settle(others, (settled) => {
+        this.#askHashes(own.revision, settled, (peers) => {
+          const ready = (): void => collect(own, peers);
+          if (confirmRead({ ready, fail: () => done(undefined) })) ready();
+        });
+      });
+    });
+  }
+
+  // ---
+
+  /** True if the hash of the current revision does not depend on the progress of a compaction. */
+  get #isHashStable(): boolean {
+    const { index, compactRevision } = this.#parts.state.mvcc;
+    return index.liveCount > 0 || compactRevision <= 0;
+  }
+
+  get #canCompare(): boolean {
+    const { mvcc, compaction } = this.#parts.state;
+    // The live count of a half-applied transaction does not belong to any revision.
+    return !mvcc.isPaused && compaction.current === undefined && this.#isHashStable;
   }
 
   /**
@@ -202,12 +257,8 @@ export class CorruptionCheck {
     });
   }
 
-  #hash(done: HashDone): void {
-    const { state } = this.#parts;
-    const { currentRevision } = state.mvcc;
-    hashKv(this.#parts, 0, (result) => {
-      if (!this.#isStopped) done(result, currentRevision);
-    });
+  #hash(done: (hash: KeyValueHash | RpcError) => void): void {
+    hashKv(this.#parts, this.#parts.state.mvcc.currentRevision, done, () => this.#isStopped);
   }
 
   #askHashes(
@@ -251,13 +302,7 @@ export class CorruptionCheck {
     return isComparable;
   }
 
-  #compare(
-    first: KeyValueHash,
-    second: KeyValueHash,
-    revision: number,
-    peers: PeerHash[],
-    areSettled: boolean,
-  ): void {
+  #compare(first: KeyValueHash, second: KeyValueHash, leader: Revisions, peers: PeerHash[]): void {
     const { log, memberId } = this.#parts;
     let wrong: bigint | undefined;
     if (
@@ -277,16 +322,9 @@ export class CorruptionCheck {
     }
     let checked = 0;
     for (const { id, response } of peers) {
-      if (areSettled && response === Errors.FutureRev) {
-        log.warn("the follower has applied all entries, but lacks the leader's revision", {
-          "leader-revision": first.revision,
-          "follower-peer-id": idText(id),
-        });
-        wrong ??= id;
-      }
       if (response instanceof RpcError || response instanceof Error) continue;
       checked++;
-      if (this.#isWrong(id, response, first, second, revision)) wrong ??= id;
+      if (this.#isWrong(id, response, first, leader)) wrong ??= id;
     }
     if (wrong !== undefined) this.raise(wrong);
     log.info("finished peer corruption check", { "number-of-peers-checked": checked });
@@ -300,8 +338,7 @@ export class CorruptionCheck {
     id: bigint,
     follower: HashResponse,
     first: KeyValueHash,
-    second: KeyValueHash,
-    revision: number,
+    { currentRevision: revision, compactRevision }: Revisions,
   ): boolean {
     const { log } = this.#parts;
     const peer = { "follower-peer-id": idText(id) };
@@ -316,10 +353,10 @@ export class CorruptionCheck {
       isWrong = true;
     }
     const compactions = {
-      "leader-compact-revision": second.compactRevision,
+      "leader-compact-revision": compactRevision,
       "follower-compact-revision": follower.compactRevision,
     };
-    if (follower.compactRevision > second.compactRevision) {
+    if (follower.compactRevision > compactRevision) {
       const text = "compact revision from follower must be less than or equal to leader's";
       log.warn(text, { ...compactions, ...peer });
       isWrong = true;

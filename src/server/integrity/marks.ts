@@ -13,7 +13,7 @@ export interface Mark {
 }
 
 /** Changes when fingerprints are computed in another way. */
-export const FORMAT = 1;
+export const FORMAT = 2;
 const EVERY = 64;
 /** How many entries `settled` is behind the newest: some ten milliseconds at full speed. */
 const SETTLED = 16 * EVERY;
@@ -27,13 +27,13 @@ export class Marks {
   #last = 0;
 
   /** Called after each entry. */
-  passed(index: number, { currentRevision, fingerprint }: Mvcc): void {
+  passed(index: number, { currentRevision, checksums }: Mvcc): void {
     if (index % EVERY !== 0 || index <= this.#last) return;
     if (this.#first === 0 || index !== this.#last + EVERY) this.#first = index;
     this.#last = index;
     const at = (index / EVERY) % KEPT;
     this.#revisions[at] = currentRevision;
-    this.#fingerprints[at] = fingerprint.value;
+    this.#fingerprints[at] = checksums.sum;
   }
 
   at(index: number): Mark | undefined {

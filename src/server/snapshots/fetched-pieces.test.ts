@@ -36,7 +36,7 @@ test("the rest of a database comes only from the state with which it began", () 
     let snapshot: BackendSnapshot | undefined;
     backend.snapshot((made) => {
       snapshot = made;
-    });
+    }, assert.ifError);
     assert.ok(world.runUntil(() => snapshot !== undefined, 10_000));
     return snapshot!;
   };

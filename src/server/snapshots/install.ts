@@ -163,6 +163,8 @@ export class SnapshotInstall {
         done(error);
         return;
       }
+      // A quarantine has shut the member down in the meantime.
+      if (wal.isClosed) return;
       wal.startOver(base, hardState, (walError) => {
         if (walError !== null) {
           done(walError);

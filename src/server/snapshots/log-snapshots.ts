@@ -66,6 +66,8 @@ export interface LogSnapshotParts {
 }
 
 export class LogSnapshots {
+  /** While true, no new snapshot is recorded, so the log on disk keeps its beginning. */
+  isSuspended = false;
   readonly #parts: LogSnapshotParts;
   #lastInMemory: number;
   /** The size of the log at the last cut in memory. */
@@ -86,6 +88,11 @@ export class LogSnapshots {
     // Tells the log from which number of files on it may use old ones again.
     if (parts.options.maxWals > 0) parts.wal.purge(parts.options.maxWals);
     this.#schedulePurge();
+  }
+
+  /** The index of the newest snapshot that is recorded or being recorded. */
+  get lastIndex(): number {
+    return this.#lastOnDisk;
   }
 
   /** Called when the log has started over behind entry `index`, with a snapshot from the leader. */
@@ -110,7 +117,7 @@ export class LogSnapshots {
   recordIfDue(index: number): void {
     const { raft, wal } = this.#parts;
     if (this.#isReplacing) return;
-    const isDue = !this.#isSaving && this.#isDue(index);
+    const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
     if (isDue) this.saveNow(index, raft.termAt(index));
     const count = index - this.#lastInMemory;
     const isLarge = count > 0 && wal.sizeBytes - this.#cutSizeBytes > MEMORY_SNAPSHOT_BYTES;

@@ -1,9 +1,9 @@
 // Receives a database from the leader. It is written to a file whose name marks it as incomplete,
-// then synced and renamed to the name for its index, and only then passed to raft. If the
+// then synced, verified and renamed to the name for its index, and only then passed to raft. If the
 // connection breaks, this member fetches the rest by itself (fetched-pieces.ts). If anything else
-// fails (a full disk, an invalid file), the transfer is refused and the leader tries again.
+// fails (a full disk, corruption), the transfer is refused and the leader tries again.
 //
-//   write … write ─► tmp-<index>.snap.db ─► sync ─► <index>.snap.db ─► directory synced ─► raft
+//   write … write ─► tmp-<index>.snap.db ─► sync ─► verify ─► <index>.snap.db ─► raft
 //
 // The file is synced every few megabytes: syncing a gigabyte at once would block all other writes
 // to the disk.
@@ -11,13 +11,16 @@
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
+import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
-import { appliedIndexOf } from "../../storage/store.ts";
+import { contentsOf, openWithoutFree, type Store } from "../../storage/store.ts";
+import { Verification } from "../../storage/verify.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { type FetchParts, type FetchSource, fetchRest, IndexFetch } from "./fetched-pieces.ts";
 import type { SnapshotInstall } from "./install.ts";
+import { isForRepair } from "./sender.ts";
 
 /**
  * Sync after this many bytes, which takes the disk tens of milliseconds. Meanwhile as many may
@@ -30,7 +33,7 @@ interface SnapshotReceiverParts extends FetchParts {
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
   readonly install: () => Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
-  /** Passes the message to raft. */
+  /** Passes the message to raft, or to the repair that asked for it. */
   readonly step: (message: Message) => void;
 }
 
@@ -218,7 +221,7 @@ class FileSink implements SnapshotSink {
       metrics.snapDbFsyncSeconds.observe((nowMs - syncBeganMs) / 1000);
       metrics.snapDbSaveSeconds.observe((nowMs - this.#beganMs) / 1000);
       if (error !== null) refuse(error);
-      else this.#indexFetch.finish(() => this.#putInPlace(done, refuse));
+      else this.#indexFetch.finish(() => this.#accept(done, refuse));
     };
     this.#whenSynced(() => {
       if (this.#syncError === null) this.#file.sync(synced);
@@ -251,25 +254,71 @@ class FileSink implements SnapshotSink {
     });
   }
 
-  #putInPlace(done: Done, refuse: (error: Error) => void): void {
-    const { disk, dataDir, log, raft, step } = this.#parts;
-    const path = dataDir.receivedDatabasePath(this.#index);
-    this.#parts.install().transferEnded();
-    if (this.#index <= raft.commit) {
-      // The leader does not know that an earlier transfer has arrived. Its database may be in use
-      // under that path, and what is written to it would be lost with its name.
-      this.#discard();
-      if (!this.#isStopped()) step(this.#message);
-      done(null);
+  #accept(done: Done, refuse: (error: Error) => void): void {
+    if (this.#isObsolete) {
+      this.#skip(done);
       return;
     }
     this.#file.close();
+    this.#verify((error) => {
+      if (error !== null) refuse(error);
+      else if (this.#isObsolete) this.#skip(done);
+      else this.#putInPlace(done, refuse);
+    });
+  }
+
+  /**
+   * True if the leader does not know that an earlier transfer has arrived. That database may be in
+   * use under the same path, and what is written to it would be lost with its name.
+   */
+  get #isObsolete(): boolean {
+    return this.#index <= this.#parts.raft.commit && !isForRepair(this.#message);
+  }
+
+  #skip(done: Done): void {
+    this.#discard();
+    if (!this.#isStopped()) this.#parts.step(this.#message);
+    done(null);
+  }
+
+  /** Reads the whole database. Once raft has the snapshot, there is no way back to the old one. */
+  #verify(done: Done): void {
+    const { disk, clock } = this.#parts;
+    let store: Store;
     try {
-      // Check the database before it replaces this member's own.
-      const applied = appliedIndexOf({ disk, path: this.#path });
-      if (applied < this.#index) {
-        throw new Error(`the database of snapshot ${this.#index} ends with entry ${applied}`);
-      }
+      store = openWithoutFree({ disk, path: this.#path });
+    } catch (error) {
+      done(error as Error);
+      return;
+    }
+    const verification = new Verification(store.prefetcher, store.db.view);
+    const job = {
+      step: () => this.#isStopped() || verification.step(),
+      whenReady: (task: () => void) => verification.whenReady(task),
+    };
+    JobQueue.of(clock).own.run(job, { what: "snapshot verification", peer: null }, () => {
+      const { result = new Error("the member is stopping") } = verification;
+      const error = result instanceof Error ? result : this.#indexError(store);
+      store.retire();
+      done(error);
+    });
+  }
+
+  #indexError(store: Store): Error | null {
+    try {
+      const { appliedIndex } = contentsOf(store);
+      if (appliedIndex >= this.#index) return null;
+      return new Error(`the database of snapshot ${this.#index} ends with entry ${appliedIndex}`);
+    } catch (error) {
+      return error as Error;
+    }
+  }
+
+  #putInPlace(done: Done, refuse: (error: Error) => void): void {
+    const { disk, dataDir, log, step } = this.#parts;
+    const path = dataDir.receivedDatabasePath(this.#index);
+    this.#parts.install().transferEnded();
+    try {
       disk.rename(this.#path, path);
       disk.syncDirectory(dataDir.snapDirectory, (error) => {
         if (error !== null) refuse(error);

@@ -3,6 +3,8 @@
 // pinned for the duration of the transfer, with the index, term and configuration of exactly that
 // commit. Raft keeps the entries that the follower will need next (`Raft.neededAfter`).
 //
+// A quarantined member asks for the same transfer outside of raft (integrity/repair.ts).
+//
 //   MsgSnap ─► index saved ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
 //                                                                its result ─► raft.reportSnapshot
 
@@ -15,7 +17,7 @@ import type { Backend } from "../../storage/backend.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
-import type { Message } from "../../wire/generated/messages/raft.ts";
+import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { plainText } from "../cluster/ask-peer.ts";
 import { Offer, parseFetch, TRANSFER_SECRET_BYTES } from "./fetched-pieces.ts";
 import type { IndexSaver } from "./index-saver.ts";
@@ -52,7 +54,8 @@ export class SnapshotSender {
   readonly #random: Random;
   /** The databases on their way, by receiver. */
   readonly #offers = new Map<string, Offer>();
-  #inFlight = 0;
+  /** The transfers in progress, including those that are still being prepared. */
+  readonly #inFlight = new Set<Message>();
   /** The index of the last configuration change. */
   #configurationIndex = 0;
   #isStopped = false;
@@ -67,14 +70,27 @@ export class SnapshotSender {
   }
 
   send(message: Message): void {
-    if (this.#inFlight >= IN_FLIGHT_MAX) {
-      this.#parts.raft.reportSnapshot(message.to, false);
+    if (this.#inFlight.size >= IN_FLIGHT_MAX) {
+      if (!isForRepair(message)) this.#parts.raft.reportSnapshot(message.to, false);
       return;
     }
-    this.#inFlight++;
+    this.#inFlight.add(message);
     this.#parts.indexSaver.saveForFollower(() => {
       if (!this.#isStopped) this.#pin(message, ATTEMPTS_MAX);
     });
+  }
+
+  /** Sends the database to a quarantined member. This member need not be the leader. */
+  sendForRepair(to: bigint): void {
+    const message = newMessage();
+    message.type = MessageType.MsgSnap;
+    message.from = this.#parts.memberId;
+    message.to = to;
+    this.send(message);
+  }
+
+  isSendingTo(id: bigint): boolean {
+    return [...this.#inFlight].some(({ to }) => to === id);
   }
 
   /** Answers what followers fetch by themselves. Returns false for other requests. */
@@ -92,18 +108,22 @@ export class SnapshotSender {
     for (const offer of this.#offers.values()) offer.stop();
   }
 
-  #ended(to: bigint, isOk: boolean): void {
-    this.#inFlight--;
-    if (this.#isStopped) return;
+  #ended(message: Message, isOk: boolean): void {
+    this.#inFlight.delete(message);
+    if (this.#isStopped || isForRepair(message)) return;
     const { raft, wake } = this.#parts;
-    raft.reportSnapshot(to, isOk);
+    raft.reportSnapshot(message.to, isOk);
     wake();
   }
 
   #pin(message: Message, attempts: number): void {
-    const { backend } = this.#parts;
-    backend.snapshot((database) => {
-      const index = backend.durableAppliedIndex;
+    const { backend, log } = this.#parts;
+    const failed = (error: Error): void => {
+      log.warn("failed to verify the database for a snapshot", { error });
+      this.#ended(message, false);
+    };
+    const ready = (database: BackendSnapshot): void => {
+      const index = database.appliedIndex;
       if (this.#isStopped) {
         database.close();
       } else if (this.#configurationIndex > index && attempts > 1) {
@@ -111,20 +131,26 @@ export class SnapshotSender {
         // longer known.
         database.close();
         this.#pin(message, attempts - 1);
-      } else if (this.#configurationIndex > index || !this.#complete(message, index)) {
+      } else if (this.#configurationIndex > index || !this.#complete(message, database)) {
         database.close();
-        this.#ended(message.to, false);
+        this.#ended(message, false);
       } else {
         this.#transfer(message, index, database);
       }
-    });
+    };
+    backend.snapshot(ready, failed);
   }
 
   /** Fills in the metadata. Returns false if the snapshot can no longer be sent. */
-  #complete(message: Message, index: number): boolean {
+  #complete(message: Message, database: BackendSnapshot): boolean {
     const { raft, state } = this.#parts;
-    const term = raft.termAt(index);
-    if (!raft.isLeader || raft.term !== message.term || term < 0) return false;
+    const index = database.appliedIndex;
+    const term = isForRepair(message) ? database.term : raft.termAt(index);
+    // A repair must not supersede a transfer whose result raft is waiting for.
+    const isWanted = isForRepair(message)
+      ? !this.#offers.has(idText(message.to))
+      : raft.isLeader && raft.term === message.term && term >= 0;
+    if (!isWanted) return false;
     const { members } = state;
     const { voters, learners } = members.confState();
     const data = encodeV2Store({
@@ -153,14 +179,19 @@ export class SnapshotSender {
     const offer = new Offer(this.#parts, { database, secret }, (isOk) => {
       // Raft no longer asks about an earlier one.
       if (this.#offers.get(to) !== offer) {
-        this.#inFlight--;
+        this.#inFlight.delete(message);
         return;
       }
       this.#offers.delete(to);
-      this.#ended(message.to, isOk);
+      this.#ended(message, isOk);
     });
     this.#offers.set(to, offer);
     before?.stop();
     network.sendSnapshot(message, offer.source, (isOk) => offer.sent(isOk));
   }
+}
+
+/** Reports whether a MsgSnap is meant for integrity/repair.ts. Raft's own always have a term. */
+export function isForRepair({ term }: Message): boolean {
+  return term === 0;
 }

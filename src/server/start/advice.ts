@@ -31,9 +31,13 @@ export function advise(error: unknown, disk: Disk, options: Options): void {
   if (error instanceof DamagedError) error.advise(adviceFor(disk, options));
 }
 
-export function adviceFor(disk: Disk, options: Options): string {
-  const members =
-    attempt(() => membersInDatabase(disk, options)) ?? membersInSnapshot(disk, options);
+/** Returns the advice. `members` defaults to what can be read from the data directory. */
+export function adviceFor(
+  disk: Disk,
+  options: Options,
+  members: readonly Known[] = attempt(() => membersInDatabase(disk, options)) ??
+    membersInSnapshot(disk, options),
+): string {
   if (members.length === 1) return ONLY_MEMBER;
   const metadata = attempt(() => metadataOf(disk, memberPaths(options).wal));
   const id = metadata === undefined ? undefined : decodeMetadata(metadata).nodeID;

@@ -6,9 +6,13 @@
 //
 // The database may be ahead of the log's commit index, which is not synced on its own. It is never
 // behind the snapshot record, because the database is committed first.
+//
+// If the database is corrupted and there are peers to repair it, or if it was set aside earlier,
+// the member starts on a placeholder (placeholder.ts).
 
 import { dirname } from "node:path/posix";
 import { InvariantError } from "../../base/assert.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { durationText } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
@@ -23,7 +27,7 @@ import type { ChangesHook } from "../../state/mvcc/changes.ts";
 import type { SavedParts } from "../../state/mvcc/restore.ts";
 import { State, type StateOptions } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { BoltError } from "../../storage/bolt/page.ts";
+import { DamagedError } from "../../storage/damaged-error.ts";
 import { checkWritable, DataDir, DiskRoomError, memberPaths } from "../../storage/data-dir.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
 import { Bucket, isOurs, MetaKey, uint64Bytes } from "../../storage/schema.ts";
@@ -46,6 +50,7 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { QUOTA_KEYS } from "../care/quota-keys.ts";
 import { THROTTLE_PREFIX } from "../care/throttle-keys.ts";
 import { FORMAT, type Mark } from "../integrity/marks.ts";
+import { setAsideCorrupted } from "../integrity/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { uncommittedBytesMax } from "../requests/proposals.ts";
 import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
@@ -63,6 +68,7 @@ import {
   takeReceivedDatabase,
 } from "./log-and-database.ts";
 import { correctMembers } from "./logged-members.ts";
+import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
 
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
 const MESSAGE_BYTES_MAX = 1024 * 1024;
@@ -74,8 +80,15 @@ const INFLIGHT_MESSAGES_MAX = 512;
 const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
 /** How long a start takes to sort and save a key. */
 const SAVING_MS_PER_KEY = 0.005;
-/** Pages of the database have no checksums, so a changed byte can appear as any of these. */
-const SIGNS_OF_DAMAGE = [BoltError, InvariantError, ProtoError, SyntaxError, RangeError, TypeError];
+/** A changed byte can surface as any of these before a checksum is compared. */
+const SIGNS_OF_DAMAGE = [
+  CorruptionError,
+  InvariantError,
+  ProtoError,
+  SyntaxError,
+  RangeError,
+  TypeError,
+];
 /** Log records to read before other work may run: a few milliseconds. */
 const STEP_RECORDS = 5000;
 /** Time between two log lines about the progress of a restore. */
@@ -107,6 +120,8 @@ export interface Booted {
   readonly readBytes: number;
   /** The state to which a backup has restored this member, if one has. */
   readonly restored: Mark | undefined;
+  /** True if the member is quarantined: `backend` and `state` are placeholders. */
+  readonly isRepairing: boolean;
 }
 
 /** The options that decide how a data directory is opened. */
@@ -147,6 +162,9 @@ interface BootHooks {
   isAwaited: (idHigh: number, idLow48: number) => boolean;
   onChanges: ChangesHook;
   onFatal: (error: Error) => void;
+  onCorruption: (error: CorruptionError) => void;
+  /** What a background check found before the member existed. */
+  corruption?: CorruptionError;
 }
 
 /** @throws DamagedError, which says what to do about this member, or another Error */
@@ -155,12 +173,16 @@ export function* boot(parts: BootParts): Generator<undefined, Booted> {
   try {
     return yield* booting(parts);
   } catch (error) {
-    const fault = SIGNS_OF_DAMAGE.some((kind) => error instanceof kind)
+    const fault = isSignOfDamage(error)
       ? new DatabaseDamagedError(memberPaths(options).database, (error as Error).message)
       : error;
     advise(fault, world.disk, options);
     throw fault;
   }
+}
+
+function isSignOfDamage(error: unknown): boolean {
+  return SIGNS_OF_DAMAGE.some((kind) => error instanceof kind);
 }
 
 function* booting(parts: BootParts): Generator<undefined, Booted> {
@@ -169,6 +191,9 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
     isAwaited: () => false,
     onChanges: () => {},
     onFatal: parts.onFatal,
+    onCorruption: (error) => {
+      hooks.corruption ??= error;
+    },
   };
   checkWritable(world.disk, options);
   const dataDir = DataDir.open(world.disk, log, options);
@@ -182,25 +207,91 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const { hasWal, walDirectory } = dataDir;
   const recorded = hasWal ? yield* findingNewest(world.disk, walDirectory) : [];
   const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
-  if (!hasTaken) checkHasDatabase(dataDir, recorded);
-  const backendParts = { ...world, log, options, path: dataDir.databasePath };
-  const backend = yield* openingBackend({
-    ...backendParts,
+  if (!hasTaken && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
+  const snapshot = recorded.at(-1);
+  let loaded: Loaded | undefined;
+  try {
+    if (!dataDir.isQuarantined)
+      loaded = yield* loadDatabase(parts, hooks, dataDir, snapshot?.index ?? 0);
+  } catch (error) {
+    const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseDamagedError;
+    if (!isCorrupted || snapshot === undefined) throw error;
+    if (!hasPeers(world.disk, dataDir, snapshot, options.maxLearners)) throw error;
+    setAsideCorrupted(dataDir, log, error instanceof DamagedError ? new Error(error.what) : error);
+    delete hooks.corruption;
+  }
+  const isRepairing = loaded === undefined;
+  loaded ??= yield* loadPlaceholder(parts, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
+  const { backend, state } = loaded;
+  const isRestart =
+    isRepairing || (hasWal && !(yield* canBeginAgain(walOptions, backend, options, recorded)));
+  const booted = isRestart
+    ? yield* restart(parts, walOptions, { backend, state, dataDir, isRepairing }, recorded)
+    : begin(parts, walOptions, { backend, dataDir });
+  return { ...booted, ...loaded, hooks, dataDir, isRepairing };
+}
+
+type Loaded = Pick<Booted, "backend" | "state" | "readBytes">;
+
+function openBackend(
+  { world, log, options }: BootParts,
+  hooks: BootHooks,
+  path: string,
+): Generator<undefined, Backend> {
+  return openingBackend({
+    ...world,
+    log,
+    options,
+    path,
     onFatal: (error) => hooks.onFatal(error),
+    onCorruption: (error) => hooks.onCorruption(error),
   });
-  checkVersion(backend, dataDir.databasePath);
-  yield* defragmentAtStart(backend, options, log);
-  const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
-  const { state, readBytes } = yield* restore(restoring);
-  // With too much, self-care would compact recent history, and puts would be refused.
-  backend.expectInUse(state.mvcc.space.recordBytes);
-  log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
-  if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
-  const booted =
-    hasWal && !(yield* canBeginAgain(walOptions, backend, options, recorded))
-      ? yield* restart(parts, walOptions, { backend, state, dataDir }, recorded)
-      : begin(parts, walOptions, { backend, dataDir });
-  return { ...booted, hooks, backend, state, dataDir, readBytes };
+}
+
+/** @throws CorruptionError, DatabaseDamagedError, or an error that does not prove corruption */
+function* loadDatabase(
+  parts: BootParts,
+  hooks: BootHooks,
+  dataDir: DataDir,
+  snapshotIndex: number,
+): Generator<undefined, Loaded> {
+  const { options, log } = parts;
+  const backend = yield* openBackend(parts, hooks, dataDir.databasePath);
+  try {
+    if (backend.appliedIndex < snapshotIndex && backend.hasInvalidMeta) {
+      throw new CorruptionError("the meta page of its last commit is invalid");
+    }
+    checkVersion(backend, dataDir.databasePath);
+    yield* defragmentAtStart(backend, options, log);
+    const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
+    const { state, readBytes } = yield* restore(restoring);
+    // With too much, self-care would compact recent history, and puts would be refused.
+    backend.expectInUse(state.mvcc.space.recordBytes);
+    log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
+    if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
+    return { backend, state, readBytes };
+  } catch (error) {
+    if (!isSignOfDamage(error)) throw error;
+    // A bug could throw the same errors, and must not get a healthy database set aside.
+    const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
+    backend.freeze();
+    backend.close(() => {});
+    throw problem === undefined ? error : new CorruptionError(problem);
+  }
+}
+
+function* loadPlaceholder(
+  parts: BootParts,
+  hooks: BootHooks,
+  dataDir: DataDir,
+  snapshot: WalSnapshot,
+): Generator<undefined, Loaded> {
+  parts.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
+    "corrupted-database": dataDir.corruptedPath,
+  });
+  const backend = yield* openBackend(parts, hooks, placeholderPath(dataDir));
+  fillPlaceholder(backend, parts.world.disk, dataDir, snapshot);
+  return { backend, state: State.open(stateOptionsOf(parts, backend, hooks)), readBytes: 0 };
 }
 
 function stateOptionsOf(
@@ -222,6 +313,7 @@ function stateOptionsOf(
     isAwaited: (high, low) => hooks.isAwaited(high, low),
     sliceKeys: options.sliceKeys,
     onChanges: (changes) => hooks.onChanges(changes),
+    onCorruption: (error) => hooks.onCorruption(error),
   };
 }
 
@@ -292,6 +384,7 @@ function* restoreWith(
     }
     yield;
   }
+  if (saved === undefined) backend.checkRecordsSum(opening.recordsSum);
   const { recordCount, readBytes } = opening;
   const fields = { records: recordCount, "with-saved-index": saved !== undefined };
   log.info("read the records that the key index lacked", fields);
@@ -384,7 +477,12 @@ export function initialMembers(
 function* restart(
   parts: BootParts,
   walOptions: WalOptions,
-  { backend, state, dataDir }: Pick<Booted, "backend" | "state" | "dataDir">,
+  {
+    backend,
+    state,
+    dataDir,
+    isRepairing,
+  }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
   recorded: readonly WalSnapshot[],
 ): Generator<undefined, Agreement> {
   const { log, world, options } = parts;
@@ -427,7 +525,11 @@ function* restart(
   return {
     ...{ memberId: nodeID, clusterId: clusterID, wal, raft, snapshotIndex: snapshot.index },
     ...{ remotes: [], founders: [] },
-    restored: restoredMark(world.disk, dataDir.databasePath, snapshot, contents, state),
+    restored: restoredMark(
+      world.disk,
+      dataDir,
+      !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
+    ),
   };
 }
 
@@ -500,19 +602,21 @@ function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: Sta
   return snapshot.index > 0 && isUntouched && state.appliedIndex === snapshot.index;
 }
 
-/** Returns the state that a backup has restored, or undefined if the member began without one. */
-function restoredMark(
-  disk: Disk,
-  databasePath: string,
-  snapshot: WalSnapshot,
-  contents: WalContents,
-  state: State,
-): Mark | undefined {
-  const directory = dirname(dirname(databasePath));
+/**
+ * Returns the state that a backup has restored, or undefined if the member began without one. Pass
+ * `state` if it is that state, to record it.
+ */
+function restoredMark(disk: Disk, dataDir: DataDir, state: State | undefined): Mark | undefined {
+  const directory = dirname(dataDir.snapDirectory);
   const path = `${directory}/${NAME}`;
-  if (isJustRestored(snapshot, contents, state)) {
+  if (state !== undefined) {
     const { currentRevision: revision } = state.mvcc;
-    const mark = { format: FORMAT, index: snapshot.index, revision, fingerprint: hashOf(state) };
+    const mark = {
+      format: FORMAT,
+      index: state.appliedIndex,
+      revision,
+      fingerprint: hashOf(state),
+    };
     if (disk.exists(path)) disk.remove(path);
     writeSmall(disk, path, `${JSON.stringify(mark)}\n`);
     disk.syncDirectory(directory);
@@ -523,7 +627,7 @@ function restoredMark(
 
 /** Returns a hash of all that comes from the backup: keys, leases, users, roles and alarms. */
 function hashOf({ mvcc, records }: State): number {
-  let hash = crc32c(uint64Bytes(mvcc.fingerprint.value));
+  let hash = crc32c(uint64Bytes(mvcc.checksums.sum));
   for (const bucket of RESTORED_BUCKETS) {
     records.forEach(bucket, (key, value) => {
       hash = crc32c(value, 0, value.length, crc32c(key, 0, key.length, hash));

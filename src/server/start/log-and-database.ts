@@ -11,6 +11,7 @@ import type { Clock, Disk } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
+import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -173,10 +174,15 @@ export function openingBackend(parts: {
   readonly options: Pick<MemberOptions, BackendOptionName>;
   readonly path: string;
   readonly onFatal: (error: Error) => void;
+  readonly onCorruption?: BackendOptions["onCorruption"];
 }): Generator<undefined, Backend> {
-  const { clock, disk, log, options, path, onFatal } = parts;
+  const { clock, disk, log, options, path, onFatal, onCorruption } = parts;
   return Backend.opening({
-    ...{ clock, disk, path, onFatal },
+    clock,
+    disk,
+    path,
+    onFatal,
+    onCorruption,
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
     calmIntervalMs: options.backendCalmIntervalMs,

@@ -100,11 +100,12 @@ export function loggedMembers(parts: LoggedMembersParts): Members | undefined {
   return members.confState().voters.length > 0 ? members : undefined;
 }
 
-function dumpedMembers({
+/** Returns the members at a log snapshot; undefined if its `.snap` file does not have them. */
+export function dumpedMembers({
   disk,
   snapDirectory,
   snapshot,
-}: LoggedMembersParts): DumpedMembership | undefined {
+}: Pick<LoggedMembersParts, "disk" | "snapDirectory" | "snapshot">): DumpedMembership | undefined {
   if (snapshot.index === 0) return NOBODY;
   const names = listSnapshots(disk, snapDirectory);
   const name = names.find((one) => parseSnapName(one)!.index === snapshot.index);

@@ -23,7 +23,7 @@ export function summarize(mvcc: Mvcc): ContentSummary {
   return {
     revision: mvcc.currentRevision,
     keyCount: mvcc.index.countLive("\0", undefined),
-    checksum: mvcc.fingerprint.value,
+    checksum: mvcc.checksums.sum,
   };
 }
 

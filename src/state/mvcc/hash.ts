@@ -11,6 +11,7 @@
 // on. The last ten hashes are kept, and members compare these. One consequence is a quirk of etcd:
 // a compaction at revision 0 stores a hash for revision 0, which is then also returned for "now".
 
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { Bucket, TOMBSTONE_BYTES, writeRevision } from "../../storage/schema.ts";
@@ -212,9 +213,13 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
     return foundKeyStart + shortLength;
   }
   reader.reset(bytes, start + 1, end);
-  const length = reader.length();
-  foundKeyStart = reader.at;
-  return foundKeyStart + length;
+  try {
+    const length = reader.length();
+    foundKeyStart = reader.at;
+    return foundKeyStart + length;
+  } catch {
+    throw new CorruptionError("the key of a record is longer than the record");
+  }
 }
 
 // Tells which old revisions a compaction keeps: of each key the newest one not after the

@@ -14,18 +14,20 @@
 // without a revision (counts of live keys, leases) are half changed, and must not be read.
 
 import { assert } from "../../base/assert.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { Counter } from "../../base/metrics.ts";
+import { recordChecksum } from "../../storage/checksum.ts";
 import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { SpaceAccount } from "../accounting/space-account.ts";
 import { Changes, type ChangesHook } from "./changes.ts";
-import { Fingerprint } from "./fingerprint.ts";
 import { Pins } from "./hash.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { KeyValueList } from "./key-value-list.ts";
+import { LiveChecksums } from "./live-checksums.ts";
 import type { RecordStore } from "./record-store.ts";
 
 const KEY_TAG = (1 << 3) | 2;
@@ -58,8 +60,12 @@ export class Mvcc {
   readonly metrics: MvccMetrics = new MvccMetrics();
   /** How much space each part of the key space uses. */
   space: SpaceAccount;
-  /** Equal on all members that have applied the same entries. */
-  fingerprint: Fingerprint = new Fingerprint();
+  checksums: LiveChecksums = new LiveChecksums();
+  /**
+   * Whether multi-key reads verify each record. That adds a third to the cost of a list of small
+   * values, so the scrubber turns it off after its first pass. Single-key reads always verify.
+   */
+  verifiesRanges = true;
   index: KeyIndex;
   /** The last revision that all readers see. */
   currentRevision = 1;
@@ -77,6 +83,7 @@ export class Mvcc {
 
   readonly #leases: LeaseAttachments;
   readonly #onChanges: ChangesHook;
+  readonly #onCorruption: ((error: CorruptionError) => void) | undefined;
   readonly #changes: Changes;
   readonly #pinnedPrefixes: readonly string[];
   #isWriting = false;
@@ -87,6 +94,7 @@ export class Mvcc {
     leases: LeaseAttachments;
     index: KeyIndex;
     onChanges: ChangesHook;
+    onCorruption?: ((error: CorruptionError) => void) | undefined;
     pinnedPrefixes?: readonly string[];
     sliceKeys?: number;
   }) {
@@ -94,6 +102,7 @@ export class Mvcc {
     this.index = parts.index;
     this.#leases = parts.leases;
     this.#onChanges = parts.onChanges;
+    this.#onCorruption = parts.onCorruption;
     this.#pinnedPrefixes = parts.pinnedPrefixes ?? [];
     this.space = new SpaceAccount(this.#pinnedPrefixes);
     this.sliceKeys = parts.sliceKeys ?? SLICE_KEYS;
@@ -104,7 +113,7 @@ export class Mvcc {
 
   /** The memory for keys and their revisions, which is outside of V8's heap. */
   get memoryBytes(): number {
-    return this.index.memoryBytes + this.space.memoryBytes + this.fingerprint.memoryBytes;
+    return this.index.memoryBytes + this.space.memoryBytes + this.checksums.memoryBytes;
   }
 
   /**
@@ -144,7 +153,7 @@ export class Mvcc {
     assert(isFree, "the store was replaced while a transaction or a reader was using it");
     this.index = other.index;
     this.space = other.space;
-    this.fingerprint = other.fingerprint;
+    this.checksums = other.checksums;
     this.currentRevision = other.currentRevision;
     this.compactRevision = other.compactRevision;
   }
@@ -205,7 +214,7 @@ export class Mvcc {
     changes.push(target, start, end, slot, false);
     if (existed) changes.replaced(previousMain, previousSub);
     this.space.put(slot, size, lease, index);
-    this.fingerprint.put(slot, sub, target, start, end);
+    this.checksums.set(slot, recordChecksum(main, sub, false, target, start, end));
     if (lease !== 0n || (existed && this.#leases.isAnyAttached)) {
       this.#leases.attach(slot, lease, size);
     }
@@ -235,7 +244,7 @@ export class Mvcc {
     changes.push(target, start, start + size, slot, true);
     changes.replaced(previousMain, previousSub);
     this.space.deleted(slot, size);
-    this.fingerprint.deleted(slot);
+    this.checksums.set(slot, 0);
     if (this.#leases.isAnyAttached) this.#leases.detach(slot);
     return true;
   }
@@ -247,14 +256,44 @@ export class Mvcc {
   findRecordOf(slot: number, revision: number): boolean {
     const history = this.index.history;
     if (slot < 0 || !history.find(slot, revision)) return false;
-    this.loadRecord(history.foundMain, history.foundSub);
+    this.loadVerified(slot, history.foundMain, history.foundSub);
     return true;
   }
 
-  /** Loads a record that exists according to the index. */
+  /** Loads a record that exists according to the index. @throws CorruptionError */
   loadRecord(main: number, sub: number): void {
     if (this.records.findRecord(main, sub)) return;
-    assert(false, `the record of revision ${main}.${sub} is in the index but not in the backend`);
+    throw this.#corruption(`revision ${main}.${sub} is in the index but not in the database`);
+  }
+
+  /** Loads a record of the key in `slot` and verifies it. @throws CorruptionError */
+  loadVerified(slot: number, main: number, sub: number): void {
+    this.loadRecord(main, sub);
+    const { foundBytes, foundStart, foundEnd } = this.records;
+    this.verify(slot, main, sub, foundBytes, foundStart, foundEnd);
+  }
+
+  /**
+   * Compares a record with the checksum in the index. Only a key's newest record has one; older
+   * ones are left to the scrubber. @throws CorruptionError
+   */
+  verify(
+    slot: number,
+    main: number,
+    sub: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): void {
+    if (this.index.history.isPast(slot, main, sub + 1)) return;
+    if (recordChecksum(main, sub, false, bytes, start, end) === this.checksums.at(slot)) return;
+    throw this.#corruption(`checksum mismatch in revision ${main}.${sub}`);
+  }
+
+  #corruption(reason: string): CorruptionError {
+    const error = new CorruptionError(reason);
+    this.#onCorruption?.(error);
+    return error;
   }
 
   /** Appends the current record of the key, if it exists. */

@@ -9,6 +9,7 @@ import { InvariantError } from "../../base/assert.ts";
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
+import { recordChecksum } from "../../storage/checksum.ts";
 import {
   type EntryVisitor,
   findRecord,
@@ -49,6 +50,8 @@ export class Restore {
   recordCount = 0;
   /** The size of the records read so far. */
   readBytes = 0;
+  /** The sum of their checksums. Without a saved index, it ends up covering all records. */
+  recordsSum = 0;
   /** Known when the restore is finished. */
   readonly unfinished: Counted[] = [];
 
@@ -217,7 +220,7 @@ export class Restore {
     record.tombstone = tombstone;
     record.created = view.createRevision;
     record.version = view.version;
-    const { index, space, fingerprint } = this.#mvcc;
+    const { index, space, checksums } = this.#mvcc;
     this.#mvcc.currentRevision = main;
     this.recordCount++;
     this.readBytes += end - start;
@@ -231,8 +234,9 @@ export class Restore {
     const slot = index.restore(bytes, view.keyStart, view.keyEnd, record);
     if (slot >= space.slotCount) space.added(slot, index.keyOf(slot));
     space.restored(slot, tombstone, end - start);
-    if (tombstone) fingerprint.deleted(slot);
-    else fingerprint.put(slot, sub, bytes, start, end);
+    const checksum = recordChecksum(main, sub, tombstone, bytes, start, end);
+    checksums.set(slot, tombstone ? 0 : checksum);
+    this.recordsSum = (this.recordsSum + checksum) | 0;
     this.#leases.set(slot, view.lease);
   }
 }

@@ -55,7 +55,7 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
   const hash = new KeyValueHashJob(mvcc, 0);
   while (!hash.step(1000));
   return {
-    ...{ keys, rows, hash: hash.result(), fingerprint: mvcc.fingerprint.value },
+    ...{ keys, rows, hash: hash.result(), fingerprint: mvcc.checksums.sum },
     live: [index.liveCount, index.countLive("/b", "/c"), index.countLive("/a", undefined)],
     revisions: [mvcc.currentRevision, mvcc.compactRevision],
     leases: [...leases.all()].map((lease) => [lease.id, state.keysOf(lease)]),

@@ -21,7 +21,7 @@ import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** Part of the format of a file: a reader ignores others. */
-const FORMAT = 5;
+const FORMAT = 6;
 /** As many as share an array of the index. */
 const PART_KEYS = 8192;
 /** Keys and nodes per step: half a millisecond when the keys lie all over the memory. */
@@ -65,7 +65,7 @@ interface Tail {
   readonly totals: readonly number[];
   /** Sums of what was saved: bytes and number of live keys for each node of the tree. */
   readonly live: readonly number[];
-  readonly fingerprint: number;
+  readonly checksumSum: number;
 }
 
 export class IndexSaving {
@@ -83,11 +83,11 @@ export class IndexSaving {
   /** The copies of this part, and of nodes that fill no part yet. */
   readonly #history = new KeyHistory();
   readonly #texts = new KeyTexts();
-  #fingerprints = new Int32Array(PART_KEYS);
+  #checksums = new Int32Array(PART_KEYS);
   #sizes = new Uint32Array(PART_KEYS);
   #nodes = new Uint16Array(PART_KEYS);
   #leased: [slot: number, lease: bigint][] = [];
-  #fingerprint = 0;
+  #checksumSum = 0;
   readonly #live = new Float64Array(2 * PREFIX_NODES_MAX);
   /** Keys collected and not copied yet. */
   #next = 0;
@@ -164,7 +164,7 @@ export class IndexSaving {
    * after the other, so that the processor waits for the memory of several keys at a time.
    */
   #copyKeys(): void {
-    const { index, space, fingerprint } = this.#mvcc;
+    const { index, space, checksums } = this.#mvcc;
     const slots = this.#slots;
     const first = this.#next;
     const to = this.#keyCount - first;
@@ -177,13 +177,13 @@ export class IndexSaving {
     for (let i = first; i < end; i++) index.copyText(slots[i]!, this.#texts, to + i);
     const at = (to + first) % PART_KEYS;
     for (let i = first; i < end; i++) {
-      const hash = fingerprint.hashAt(slots[i]!);
+      const checksum = checksums.at(slots[i]!);
       const sizeBytes = space.sizeOf(slots[i]!);
       const node = space.nodeOf(slots[i]!);
-      this.#fingerprints[at + i - first] = hash;
+      this.#checksums[at + i - first] = checksum;
       this.#sizes[at + i - first] = sizeBytes;
       this.#nodes[at + i - first] = node;
-      this.#fingerprint = (this.#fingerprint + hash) | 0;
+      this.#checksumSum = (this.#checksumSum + checksum) | 0;
       this.#live[2 * node]! += sizeBytes;
       if (sizeBytes > 0) this.#live[2 * node + 1]!++;
     }
@@ -201,7 +201,7 @@ export class IndexSaving {
     const rows = this.#history.rowsAt(first, count);
     this.#parts.push(
       keysPart(rows, this.#texts.savedAt(first, count), {
-        fingerprints: this.#fingerprints.subarray(0, count),
+        checksums: this.#checksums.subarray(0, count),
         sizes: this.#sizes.subarray(0, count),
         nodes: this.#nodes.subarray(0, count),
         leased: this.#leased,
@@ -229,7 +229,7 @@ export class IndexSaving {
       tree: this.#mvcc.space.tree.save(),
       totals: [...this.#totals],
       live: [...this.#live.subarray(0, 2 * this.#mvcc.space.tree.idEnd)],
-      fingerprint: this.#fingerprint,
+      checksumSum: this.#checksumSum,
     };
     this.#parts.push(jsonPart(Kind.Tail, tail));
     this.isDone = true;
@@ -237,7 +237,7 @@ export class IndexSaving {
 }
 
 interface Columns {
-  readonly fingerprints: Int32Array;
+  readonly checksums: Int32Array;
   readonly sizes: Uint32Array;
   readonly nodes: Uint16Array;
   readonly leased: readonly (readonly [slot: number, lease: bigint])[];
@@ -262,13 +262,13 @@ function jsonPart(kind: number, value: Head | Tail): Uint8Array {
 }
 
 function keysPart(rows: Float64Array, texts: SavedTexts, columns: Columns): Uint8Array {
-  const { fingerprints, sizes, nodes, leased } = columns;
+  const { checksums, sizes, nodes, leased } = columns;
   const { bytes, starts, lengths, long } = texts;
   const leases = BigUint64Array.from(leased, ([, lease]) => lease);
   const leasedSlots = Uint32Array.from(leased, ([slot]) => slot);
   const longText = latin1Bytes(long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""));
   const head = [Kind.Keys, lengths.length, leased.length, longText.length];
-  const arrays = [rows, leases, fingerprints, sizes, starts, leasedSlots, lengths, nodes];
+  const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, nodes];
   return part(head, [...arrays, longText, bytes]);
 }
 
@@ -333,7 +333,7 @@ export class IndexLoading {
       const isWhole = index.history.loaded(nodeCount) && index.keyCount === keyCount;
       if (!isWhole) throw new SavedIndexError("parts are missing");
       space.loaded(tree, live, totals);
-      this.#mvcc.fingerprint.loaded(tail.fingerprint);
+      this.#mvcc.checksums.loaded(tail.checksumSum);
       this.#mvcc.currentRevision = this.revision;
       this.isDone = true;
     }
@@ -346,10 +346,10 @@ export class IndexLoading {
     longBytes: number,
     attach: (slot: number, lease: bigint) => void,
   ): void {
-    const { index, space, fingerprint } = this.#mvcc;
+    const { index, space, checksums } = this.#mvcc;
     const rows = reader.take(Float64Array, ROW_DOUBLES * count);
     const leases = reader.take(BigUint64Array, leaseCount);
-    fingerprint.load(reader.take(Int32Array, count));
+    checksums.load(reader.take(Int32Array, count));
     const sizes = reader.take(Uint32Array, count);
     const starts = reader.take(Uint32Array, count);
     const leasedSlots = reader.take(Uint32Array, leaseCount);

@@ -318,10 +318,10 @@ function holds(
   const { index } = mvcc;
   const slot = index.find(bytes, compare.keyStart, compare.keyEnd);
   if (slot < 0 || !index.history.find(slot, revision)) return holdsForMissing(compare);
-  if (!needsRecord(compare)) return holdsForKey(mvcc, compare, bytes);
+  if (!needsRecord(compare)) return holdsForKey(mvcc, slot, compare, bytes);
   let result: boolean | undefined;
   mvcc.records.attempt(() => {
-    result = holdsForKey(mvcc, compare, bytes);
+    result = holdsForKey(mvcc, slot, compare, bytes);
   });
   return result ?? new CompareJob(mvcc, bytes, start, end, revision);
 }
@@ -367,7 +367,7 @@ class CompareJob implements Job {
       for (let left = slots.length; at < count && left > 0 && this.holds; at++) {
         if (!index.history.find(slots[at]!, this.#revision)) continue;
         this.#isEmpty = false;
-        this.holds = holdsForKey(this.#mvcc, this.#compare, this.#bytes);
+        this.holds = holdsForKey(this.#mvcc, slots[at]!, this.#compare, this.#bytes);
         if (needsRecord(this.#compare)) left -= recordCost(records.foundEnd - records.foundStart);
       }
     });
@@ -409,13 +409,13 @@ function needsRecord({ target }: CompareView): boolean {
 }
 
 /** Evaluates a compare for the revision in the found fields of the history. */
-function holdsForKey(mvcc: Mvcc, compare: CompareView, bytes: Uint8Array): boolean {
+function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint8Array): boolean {
   const { target } = compare;
   const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;
   if (!needsRecord(compare)) {
     return isResult(compare, orderOfNumber(compare, foundVersion, foundCreated, foundMain));
   }
-  mvcc.loadRecord(foundMain, foundSub);
+  mvcc.loadVerified(slot, foundMain, foundSub);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   viewKeyValue(foundBytes, foundStart, foundEnd, keyValue);
   if (target === CompareTarget.LEASE) {

@@ -204,6 +204,7 @@ export class RecordLoader {
   /** The KeyValues; complete once all are loaded. */
   readonly kvs: KeyValueList = new KeyValueList();
   readonly #mvcc: Mvcc;
+  readonly #slots: number[] = [];
   readonly #mains: number[] = [];
   readonly #subs: number[] = [];
   #count = 0;
@@ -220,7 +221,8 @@ export class RecordLoader {
   }
 
   /** Adds a record, which must exist. */
-  add(main: number, sub: number): void {
+  add(slot: number, main: number, sub: number): void {
+    this.#slots[this.#count] = slot;
     this.#mains[this.#count] = main;
     this.#subs[this.#count++] = sub;
   }
@@ -252,7 +254,10 @@ export class RecordLoader {
     while (this.#next < count) {
       if (left <= 0) return 0;
       const at = this.#sequence?.[this.#next] ?? this.#next;
-      this.#mvcc.loadRecord(this.#mains[at]!, this.#subs[at]!);
+      const main = this.#mains[at]!;
+      const sub = this.#subs[at]!;
+      if (this.#mvcc.verifiesRanges) this.#mvcc.loadVerified(this.#slots[at]!, main, sub);
+      else this.#mvcc.loadRecord(main, sub);
       this.#next++;
       const { foundBytes, foundStart, foundEnd } = records;
       this.kvs.put(at, foundBytes, foundStart, foundEnd);
@@ -324,7 +329,7 @@ export class RangeCursor extends KeyScan {
   protected override take(slot: number, history: KeyHistory): void {
     const { foundMain, foundSub, foundCreated, foundVersion } = history;
     if (this.#made === null) {
-      this.#loader.add(foundMain, foundSub);
+      this.#loader.add(slot, foundMain, foundSub);
       const { space } = this.mvcc;
       // The index only knows the size of the newest record.
       if (history.modified(slot) === foundMain) this.weight += space.sizeOf(slot) / COST_BYTES;

@@ -56,7 +56,7 @@ export function rangeOne(
   const exists = slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : now);
   if (exists) result.total = 1;
   if (exists && !view.countOnly && passes(view, history.foundMain, history.foundCreated)) {
-    mvcc.loadRecord(history.foundMain, history.foundSub);
+    mvcc.loadVerified(slot, history.foundMain, history.foundSub);
     const records = mvcc.records;
     result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
   }

@@ -22,6 +22,8 @@ import { isInOrder, passes } from "./range-cursor.ts";
 /** Used only within one call, so all ranges share it. */
 const slots = new Uint32Array(COPIES_MAX);
 const copies = new RecordCopies();
+/** The slot of each record in `copies`. */
+const copiedSlots = new Uint32Array(COPIES_MAX);
 /** Look up a few more keys than will probably fit, because values vary in size. */
 const SPARE_KEYS = 8;
 
@@ -135,10 +137,21 @@ export class SizedRange {
     const isListed = records.attempt(() => {
       used = this.#listCopies(maxBytes);
     });
-    if (isListed && records.copyRecords(copies)) return copies.bytes.subarray(0, used);
+    if (isListed && records.copyRecords(copies)) {
+      if (this.#mvcc.verifiesRanges) this.#verifyCopies();
+      return copies.bytes.subarray(0, used);
+    }
     this.#from = from;
     this.#sentKeys = sentKeys;
     return copies.bytes.subarray(0, 0);
+  }
+
+  #verifyCopies(): void {
+    const { mains, subs, sizes, targets, bytes } = copies;
+    for (let at = 0; at < copies.count; at++) {
+      const start = targets[at]!;
+      this.#mvcc.verify(copiedSlots[at]!, mains[at]!, subs[at]!, bytes, start, start + sizes[at]!);
+    }
   }
 
   /** Makes room in `copies` for the next KeyValues, and returns their size. */
@@ -220,6 +233,7 @@ export class SizedRange {
     bytes[at] = KVS_TAG;
     const start = writeUint32(bytes, at + 1, size);
     if (!this.#view.keysOnly) {
+      copiedSlots[copies.count] = slot;
       copies.add(foundMain, foundSub, size, start);
       return;
     }

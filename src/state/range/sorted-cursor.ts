@@ -96,15 +96,22 @@ export class SortedCursor extends KeyScan {
         return budget;
       }
       const end = Math.min(selection.count, this.#next + CHUNK_KEYS);
-      for (; this.#next < end; this.#next++) {
-        this.#loader.add(selection.mainAt(this.#next), selection.subAt(this.#next));
-      }
+      while (this.#next < end) this.#addToLoader(this.#next++);
     }
     const left = this.#loader.step(budget);
     if (left === 0) return 0;
     this.#values!.append(this.#loader.kvs);
     this.#loader.clear();
     return left;
+  }
+
+  #addToLoader(position: number): void {
+    const selection = this.#selection;
+    this.#loader.add(
+      selection.slotAt(position),
+      selection.mainAt(position),
+      selection.subAt(position),
+    );
   }
 
   #sort(): void {
@@ -145,10 +152,7 @@ export class SortedCursor extends KeyScan {
     if (this.view.keysOnly) return budget - this.#outputKey();
     if (this.#loader.isEmpty) {
       const end = Math.min(this.#count, this.#next + CHUNK_KEYS);
-      for (; this.#next < end; this.#next++) {
-        const position = this.#positionOf(this.#next);
-        this.#loader.add(this.#selection.mainAt(position), this.#selection.subAt(position));
-      }
+      while (this.#next < end) this.#addToLoader(this.#positionOf(this.#next++));
     }
     const left = this.#loader.step(budget);
     if (left === 0) return 0;

@@ -4,6 +4,7 @@
 import {
   BoltError,
   BUCKET_HEADER_BYTES,
+  isPageId,
   PAGE_HEADER_BYTES,
   type Page,
   parsePage,
@@ -27,7 +28,8 @@ export function readBucketHeader(bytes: Uint8Array, start: number, end: number):
   const view = viewOf(bytes);
   const root = readUint64(view, start);
   const sequence = readUint64(view, start + 8);
-  if (root !== 0) return { root, sequence, inline: undefined };
+  if (isPageId(root)) return { root, sequence, inline: undefined };
+  if (root !== 0) throw new BoltError(`a bucket has the invalid root page ${root}`);
   const length = end - start - BUCKET_HEADER_BYTES;
   if (length < PAGE_HEADER_BYTES) throw new BoltError("an inline bucket is too short");
   // Copy it: a small array that does not keep a whole page alive.

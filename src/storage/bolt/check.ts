@@ -1,8 +1,14 @@
-// Checks one committed state like `bbolt check`. Go's etcd refuses a file that fails this check, so
-// our tests run it after every commit. In addition it checks that the data of each element lies
-// within its page, that inline buckets are sound, and that all leaves are on one level.
+// Checks the structure of one committed state, like `bbolt check`. etcd refuses a file that fails
+// that check, so our tests run this one after every commit. In addition, it checks that the data of
+// each element lies within its page, that inline buckets are valid, and that all leaves of a tree
+// are on one level.
+//
+// The check is a generator, so that a running member can spread it over many event-loop iterations.
+// It bypasses the page cache, which could hide what is in the file, and it reuses its buffers.
 
-import { type BucketHeader, readBucketHeader } from "./bucket.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
+import { Job } from "../../base/job.ts";
+import { readBucketHeader } from "./bucket.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import { FREELIST_ABSENT, type Meta } from "./meta.ts";
 import {
@@ -17,42 +23,79 @@ import {
   readHeader,
   viewOf,
 } from "./page.ts";
+import { ReadAhead } from "./page-cache.ts";
+import { ReusedMemory } from "./scan.ts";
 
-interface Key {
-  readonly bytes: Uint8Array;
-  readonly start: number;
-  readonly end: number;
+export interface CheckOptions {
+  /** The pages that are free or pending. Without them, leaked pages are not detected. */
+  readonly free?: readonly Span[] | undefined;
+  /** Stops reading pages after this many problems. Default: no limit. */
+  readonly problemsMax?: number;
+  /**
+   * Called for each key-value pair; the value directly follows the key, and `bytes` is reused
+   * afterwards. A CorruptionError that it throws is reported as a problem of the page.
+   */
+  readonly visit?: (
+    bucket: string,
+    bytes: Uint8Array,
+    keyStart: number,
+    keySize: number,
+    valueSize: number,
+  ) => void;
+}
+
+/** Runs `checkingState` to its end. */
+export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
+  return Job.finish(checkingState(source, meta, { free }));
 }
 
 /**
- * Returns the problems found; empty when there are none. @param free the pages that are free or
- * will be; without them leaks cannot be seen
+ * Returns the problems found, each with its page and offset; empty if there are none. Yields the
+ * size of each page in bytes, or 0 if the source has to fetch the next one from disk first.
  */
-export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
-  const check = new Check(source, meta);
+export function* checkingState(
+  source: PageSource,
+  meta: Meta,
+  options: CheckOptions,
+): Generator<number, string[]> {
+  const { free } = options;
+  const check = new Check(source, meta, options);
   check.reserve(0, 2, "meta");
   if (free !== undefined) check.markFree(free);
   if (meta.freelist !== FREELIST_ABSENT) check.freelist(meta.freelist);
-  check.bucket(meta.root);
+  yield* check.bucket("", meta.root, 0);
   if (free !== undefined) check.reportLeaks();
   return check.problems;
+}
+
+/** The state of the walk through one bucket. */
+interface Walk {
+  readonly bucket: string;
+  /** A copy of the last key visited. */
+  lastKey: Uint8Array | null;
+  leafDepth: number;
 }
 
 class Check {
   readonly problems: string[] = [];
   readonly #source: PageSource;
+  readonly #options: CheckOptions;
   readonly #pageSize: number;
   readonly #pageCount: number;
   readonly #reached = new PageSet();
   readonly #free = new PageSet();
-  /** The last key visited in the present bucket. */
-  #lastKey: Key | null = null;
-  #leafDepth = 0;
+  readonly #readAhead: ReadAhead;
+  readonly #firstPage: Uint8Array;
+  /** One buffer per depth, because a page stays in use while its children are visited. */
+  readonly #buffers: ReusedMemory[] = [];
 
-  constructor(source: PageSource, meta: Meta) {
+  constructor(source: PageSource, meta: Meta, options: CheckOptions) {
     this.#source = source;
+    this.#options = options;
     this.#pageSize = meta.pageSize;
     this.#pageCount = meta.pageCount;
+    this.#readAhead = new ReadAhead(source, meta.pageSize);
+    this.#firstPage = new Uint8Array(meta.pageSize);
   }
 
   markFree(spans: readonly Span[]): void {
@@ -66,7 +109,7 @@ class Check {
   }
 
   reserve(first: number, count: number, what: string): void {
-    for (let page = first; page < first + count; page++) {
+    for (let page = first; page < first + count && !this.#isOver; page++) {
       if (page >= this.#pageCount) this.#report(page, `${what} beyond the high-water mark`);
       if (this.#reached.has(page)) this.#report(page, "is referred to more than once");
       if (this.#free.has(page)) this.#report(page, `${what} page is free`);
@@ -75,17 +118,14 @@ class Check {
   }
 
   freelist(page: number): void {
-    const bytes = new Uint8Array(this.#pageSize);
-    this.#source.read(bytes, page * this.#pageSize);
-    const header = readHeader(viewOf(bytes), 0);
+    this.#source.read(this.#firstPage, page * this.#pageSize);
+    const header = readHeader(viewOf(this.#firstPage), 0);
     if (header.flags !== PageFlag.freelist) this.#report(page, "should hold the freelist");
     else this.reserve(page, 1 + header.overflow, "freelist");
   }
 
-  bucket(root: number): void {
-    this.#lastKey = null;
-    this.#leafDepth = 0;
-    this.#tree(root, null, null, 1);
+  bucket(name: string, root: number, depth: number): Generator<number, void> {
+    return this.#tree({ bucket: name, lastKey: null, leafDepth: -1 }, root, null, null, depth);
   }
 
   reportLeaks(): void {
@@ -96,97 +136,141 @@ class Check {
     }
   }
 
-  /** @param low, high its keys must be ≥ `low` and < `high` */
-  #tree(id: number, low: Key | null, high: Key | null, depth: number): void {
-    const page = this.#read(id);
-    if (page === null) return;
-    this.#keys(page, low, high);
-    if (page.isLeaf) {
-      if (this.#leafDepth === 0) this.#leafDepth = depth;
-      if (this.#leafDepth !== depth) this.#report(id, "is a leaf on another level");
-      this.#leaf(page);
-      return;
+  get #isOver(): boolean {
+    return this.problems.length >= (this.#options.problemsMax ?? Infinity);
+  }
+
+  /** Checks a subtree whose keys must be in [low, high). */
+  *#tree(
+    walk: Walk,
+    id: number,
+    low: Uint8Array | null,
+    high: Uint8Array | null,
+    depth: number,
+  ): Generator<number, void> {
+    let page: Page | null;
+    for (;;) {
+      const loaded = this.#load(id, depth);
+      if (loaded !== undefined) {
+        page = loaded;
+        break;
+      }
+      yield 0;
     }
-    for (let i = 0; i < page.count; i++) {
-      const key = keyOf(page, i);
+    if (page === null) return;
+    this.#checkOrder(page, low, high);
+    if (page.isLeaf) {
+      if (walk.leafDepth < 0) walk.leafDepth = depth;
+      if (walk.leafDepth !== depth) this.#report(id, "is a leaf on another level");
+      if (page.count > 0) walk.lastKey = keyOf(page, page.count - 1).slice();
+      if (this.#visitEntries(walk.bucket, page, id)) yield* this.#subBuckets(page, depth);
+    }
+    yield (1 + page.overflow) * this.#pageSize;
+    for (let i = 0; !page.isLeaf && i < page.count && !this.#isOver; i++) {
       // Everything to the left was visited, so the last key there must be smaller than this one.
-      if (i > 0 && this.#lastKey !== null && compare(this.#lastKey, key) >= 0) {
+      if (i > 0 && walk.lastKey !== null && page.compareKey(i, walk.lastKey) <= 0) {
         this.#report(id, `key ${i} is not above all keys to its left`);
       }
       const next = i + 1 < page.count ? keyOf(page, i + 1) : high;
-      this.#tree(page.child(i), key, next, depth + 1);
+      yield* this.#tree(walk, page.child(i), keyOf(page, i), next, depth + 1);
     }
   }
 
-  #read(id: number): Page | null {
+  /** Returns null after reporting an invalid page, and undefined if the page is not in memory. */
+  #load(id: number, depth: number): Page | null | undefined {
+    let page: Page | undefined;
+    const read = (): void => {
+      page = this.#readPage(id, depth);
+    };
     try {
-      const page = this.#readPage(id);
-      this.reserve(id, 1 + page.overflow, page.isLeaf ? "leaf" : "branch");
-      return page;
+      if (this.#source.attempt === undefined) read();
+      else this.#source.attempt(read);
     } catch (error) {
-      if (!(error instanceof BoltError)) throw error;
-      this.#report(id, error.message);
+      this.#reportError(id, error);
       return null;
     }
+    if (page !== undefined) this.reserve(id, 1 + page.overflow, page.isLeaf ? "leaf" : "branch");
+    return page;
   }
 
-  #readPage(id: number): Page {
+  #readPage(id: number, depth: number): Page {
+    const pageSize = this.#pageSize;
     if (id < 2 || id >= this.#pageCount) throw new BoltError("is beyond the high-water mark");
     if (this.#reached.has(id)) throw new BoltError("is referred to more than once");
-    const first = new Uint8Array(this.#pageSize);
-    this.#source.read(first, id * this.#pageSize);
-    const header = readHeader(viewOf(first), 0);
+    if (!this.#readAhead.read(id, this.#firstPage)) throw new BoltError(BEYOND_FILE);
+    const header = readHeader(viewOf(this.#firstPage), 0);
     const problem = headerProblem(header, id);
     if (problem !== null) throw new BoltError(problem);
-    const lengthBytes = (1 + header.overflow) * this.#pageSize;
-    if (id * this.#pageSize + lengthBytes > this.#source.sizeBytes()) {
-      throw new BoltError("reaches beyond the end of the file");
+    const lengthBytes = (1 + header.overflow) * pageSize;
+    if (header.overflow > 0 && id * pageSize + lengthBytes > this.#source.sizeBytes()) {
+      throw new BoltError(BEYOND_FILE);
     }
-    const bytes = new Uint8Array(lengthBytes);
-    this.#source.read(bytes, id * this.#pageSize);
+    const bytes = (this.#buffers[depth] ??= new ReusedMemory()).take(lengthBytes);
+    bytes.set(this.#firstPage);
+    if (header.overflow > 0) this.#source.read(bytes.subarray(pageSize), (id + 1) * pageSize);
     return parsePage(bytes, viewOf(bytes), 0, lengthBytes, id);
   }
 
-  #keys(page: Page, low: Key | null, high: Key | null): void {
-    let previous: Key | null = null;
-    for (let i = 0; i < page.count; i++) {
-      const key = keyOf(page, i);
-      if (previous !== null && compare(previous, key) >= 0) {
-        this.#report(page.id, `key ${i} is not above the one before`);
+  #checkOrder(page: Page, low: Uint8Array | null, high: Uint8Array | null): void {
+    const { id, bytes, count } = page;
+    if (count === 0) return;
+    let start = 0;
+    let end = 0;
+    for (let i = 0; i < count; i++) {
+      const nextStart = page.keyStart(i);
+      const nextEnd = nextStart + page.keySize(i);
+      if (i > 0 && compareBytes(bytes, start, end, bytes, nextStart, nextEnd) >= 0) {
+        this.#report(id, `key ${i} is not above the one before`);
       }
-      if (low !== null && compare(key, low) < 0) {
-        this.#report(page.id, `key ${i} is below that of its branch`);
-      }
-      if (high !== null && compare(key, high) >= 0) {
-        this.#report(page.id, `key ${i} is not below the next of its branch`);
-      }
-      previous = key;
+      start = nextStart;
+      end = nextEnd;
     }
-    if (page.isLeaf && previous !== null) this.#lastKey = previous;
-  }
-
-  #leaf(page: Page): void {
-    for (let i = 0; i < page.count; i++) {
-      if ((page.elementFlags(i) & BUCKET_ELEMENT) === 0) continue;
-      const start = page.keyStart(i) + page.keySize(i);
-      const header = this.#header(page, start, start + page.valueSize(i));
-      if (header === null) continue;
-      const [lastKey, leafDepth] = [this.#lastKey, this.#leafDepth];
-      if (header.inline !== undefined) this.#keys(header.inline, null, null);
-      else this.bucket(header.root);
-      this.#lastKey = lastKey;
-      this.#leafDepth = leafDepth;
+    if (low !== null && page.compareKey(0, low) < 0) {
+      this.#report(id, "key 0 is below that of its branch");
+    }
+    if (high !== null && page.compareKey(count - 1, high) >= 0) {
+      this.#report(id, `key ${count - 1} is not below the next of its branch`);
     }
   }
 
-  #header(page: Page, start: number, end: number): BucketHeader | null {
+  /** Visits the key-value pairs of a leaf. Returns true if it also contains buckets. */
+  #visitEntries(bucket: string, page: Page, id: number): boolean {
+    const { visit } = this.#options;
+    let hasBuckets = false;
     try {
-      return readBucketHeader(page.bytes, start, end);
+      for (let i = 0; i < page.count; i++) {
+        const flags = page.elementFlags(i);
+        if (flags === BUCKET_ELEMENT) hasBuckets = true;
+        else if (flags !== 0) throw new BoltError(`element ${i} has unknown flags`);
+        else visit?.(bucket, page.bytes, page.keyStart(i), page.keySize(i), page.valueSize(i));
+      }
     } catch (error) {
-      if (!(error instanceof BoltError)) throw error;
-      this.#report(page.id, error.message);
-      return null;
+      this.#reportError(id, error);
     }
+    return hasBuckets;
+  }
+
+  *#subBuckets(page: Page, depth: number): Generator<number, void> {
+    for (let i = 0; i < page.count && !this.#isOver; i++) {
+      if (page.elementFlags(i) !== BUCKET_ELEMENT) continue;
+      const name = Buffer.from(keyOf(page, i)).toString();
+      const start = page.keyStart(i) + page.keySize(i);
+      try {
+        const { root, inline } = readBucketHeader(page.bytes, start, start + page.valueSize(i));
+        if (inline === undefined) yield* this.bucket(name, root, depth + 1);
+        else {
+          this.#checkOrder(inline, null, null);
+          this.#visitEntries(name, inline, page.id);
+        }
+      } catch (error) {
+        this.#reportError(page.id, error);
+      }
+    }
+  }
+
+  #reportError(page: number, error: unknown): void {
+    if (!(error instanceof CorruptionError)) throw error;
+    this.#report(page, error.message);
   }
 
   #report(page: number, problem: string): void {
@@ -194,11 +278,9 @@ class Check {
   }
 }
 
-function keyOf(page: Page, index: number): Key {
-  const start = page.keyStart(index);
-  return { bytes: page.bytes, start, end: start + page.keySize(index) };
-}
+const BEYOND_FILE = "reaches beyond the end of the file";
 
-function compare(a: Key, b: Key): number {
-  return compareBytes(a.bytes, a.start, a.end, b.bytes, b.start, b.end);
+function keyOf(page: Page, index: number): Uint8Array {
+  const start = page.keyStart(index);
+  return page.bytes.subarray(start, start + page.keySize(index));
 }

@@ -8,6 +8,7 @@
 //      …1 1 0 1 1 1 │ 1 1 0 0 1 1 1…
 
 import { assert } from "../../base/assert.ts";
+import { BoltError } from "./page.ts";
 
 export interface Span {
   readonly start: number;
@@ -245,13 +246,10 @@ export class PageSet {
     this.#words[at]! |= 1 << (page & 31);
   }
 
-  /**
-   * @throws InvariantError when a page is in the set already: freed twice, it would be allocated
-   * twice
-   */
+  /** @throws BoltError if a page is already in the set, which means that two nodes claim it */
   addNew(start: number, count: number): void {
     for (let page = start; page < start + count; page++) {
-      assert(!this.has(page), "page freed twice", page);
+      if (this.has(page)) throw new BoltError(`page freed twice: ${page}`);
       this.add(page);
     }
   }

@@ -13,18 +13,7 @@
 import { assert } from "../../base/assert.ts";
 import { FreePages, PageSet, type Span } from "./free-pages.ts";
 import type { Meta } from "./meta.ts";
-import type { Output } from "./output.ts";
-import {
-  PAGE_HEADER_BYTES,
-  PageFlag,
-  type PageSource,
-  pageError,
-  readHeader,
-  readUint64,
-  viewOf,
-  writeHeader,
-  writeUint64,
-} from "./page.ts";
+import { PageFlag, type PageSource, pageError, readHeader, readUint64, viewOf } from "./page.ts";
 
 interface FreedRun extends Span {
   readonly allocatedBy: number;
@@ -239,12 +228,12 @@ function isNeeded(run: FreedRun, readers: readonly number[]): boolean {
   return low < readers.length && readers[low]! < run.freedBy;
 }
 
-// The list in the file: the ids of all free pages in ascending order, in pages of their own. etcd
-// writes none by default, because it would be part of every commit.
+// The list in the file: the ids of all free pages in ascending order, in pages of their own. We
+// only read it. Like etcd, we never write one: it has no checksum, and a single wrong ID would make
+// a commit overwrite live data.
 
 /** A count in the page header that means: the real count is in the first element. */
 const COUNT_ELSEWHERE = 0xffff;
-const ID_BYTES = 8;
 
 export function freelistHeader(source: PageSource, meta: Meta): ReturnType<typeof readHeader> {
   const bytes = new Uint8Array(meta.pageSize);
@@ -280,35 +269,4 @@ export function readFreelist(source: PageSource, meta: Meta): Span[] {
     previous = page;
   }
   return spans;
-}
-
-/**
- * Writes the list of a state that is complete but for these pages. Returns the first of them.
- */
-export function writeFreelist(freelist: Freelist, output: Output): number {
-  const { pageSize } = output;
-  const lengthBytes = PAGE_HEADER_BYTES + ID_BYTES * (1 + freelist.unusedPageCount);
-  const place = output.next(Math.ceil(lengthBytes / pageSize), 1);
-  const spans: Span[] = [];
-  freelist.forEachUnused((start, count) => spans.push({ start, count }));
-  spans.sort((left, right) => left.start - right.start);
-  const { view, at, page } = place;
-  const idCount = freelist.unusedPageCount;
-  const escaped = idCount >= COUNT_ELSEWHERE;
-  writeHeader(view, at, {
-    id: page,
-    flags: PageFlag.freelist,
-    count: escaped ? COUNT_ELSEWHERE : idCount,
-    overflow: place.length / pageSize - 1,
-  });
-  let to = at + PAGE_HEADER_BYTES;
-  if (escaped) {
-    writeUint64(view, to, idCount);
-    to += ID_BYTES;
-  }
-  for (const { start, count } of spans) {
-    for (let id = start; id < start + count; id++, to += ID_BYTES) writeUint64(view, to, id);
-  }
-  place.bytes.fill(0, to, at + place.length);
-  return page;
 }

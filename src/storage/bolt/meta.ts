@@ -144,6 +144,13 @@ export function readMetas(source: PageSource): Meta {
   );
 }
 
+/** Reports whether `readMetas` has only one state to choose from, which may be the older one. */
+export function hasInvalidMeta(source: PageSource, pageSize: number): boolean {
+  return [0, pageSize].some(
+    (at) => typeof decodeMeta(readBytes(source, at, META_END)) === "string",
+  );
+}
+
 /** Meta 0 contains the page size. If it is damaged, meta 1 lies at one of the possible sizes. */
 function detectPageSize(source: PageSource): number {
   const first = decodeMeta(readBytes(source, 0, META_END));

@@ -11,8 +11,10 @@
 // `Page` is a window on a larger buffer, because one object and two views per 4 KiB would cost more
 // than the reading.
 
+import { CorruptionError } from "../../base/corruption-error.ts";
+
 /** Thrown for a file that bbolt would not write; the text names page and offset. */
-export class BoltError extends Error {
+export class BoltError extends CorruptionError {
   override name = "BoltError";
 }
 
@@ -36,6 +38,11 @@ export function readUint64(view: DataView, at: number): number {
   const high = view.getUint32(at + 4, true);
   if (high >= HIGH_WORD_MAX) return -1;
   return high * HIGH_WORD + view.getUint32(at, true);
+}
+
+/** Reports whether `id` is in range. A damaged one may not even give a valid file offset. */
+export function isPageId(id: number): boolean {
+  return id > 0 && id < 2 ** 32;
 }
 
 export function writeUint64(view: DataView, at: number, value: number): void {
@@ -184,6 +191,8 @@ export function elementsProblem(
     const pos = view.getUint32(element + posOffset, true);
     const keySize = view.getUint32(element + posOffset + 4, true);
     const valueSize = isLeaf ? view.getUint32(element + 12, true) : 0;
+    if (!isLeaf && !isPageId(readUint64(view, element + 8)))
+      return `element ${i} has no valid child`;
     if (keySize === 0) return `element ${i} has no key`;
     if (element + pos < at + elementsEnd) return `the data of element ${i} begins too early`;
     if (element + pos + keySize + valueSize > end) return `element ${i} reaches beyond the page`;

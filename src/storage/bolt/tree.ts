@@ -30,7 +30,7 @@ import {
   writeNode,
 } from "./node.ts";
 import type { Output } from "./output.ts";
-import { PAGE_HEADER_BYTES, type Page } from "./page.ts";
+import { BoltError, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
 /** Which nodes `Tree.move` writes to other pages. */
 export interface Moves {
@@ -72,44 +72,50 @@ export class Tree {
 
   /**
    * Sets a value. The key is `keySize` bytes at `at`, directly followed by `valueSize` bytes of
-   * value.
+   * value. Returns the element that it replaces, if any.
    */
-  put(bytes: Uint8Array, at: number, keySize: number, valueSize: number, flags = 0): void {
+  put(
+    bytes: Uint8Array,
+    at: number,
+    keySize: number,
+    valueSize: number,
+    flags = 0,
+  ): Inode | undefined {
     assert(keySize > 0, "a key is empty");
     const leaf = this.#leafFor(bytes, at, keySize);
     const index = lowerBound(leaf.inodes, bytes, at, keySize);
     const inode = { bytes, at, keySize, valueSize, flags, page: 0, child: undefined };
     const old = leaf.inodes[index];
     if (old !== undefined && compareInode(old, bytes, at, keySize) === 0) {
-      assert(old.flags === flags, "a bucket and a key have the same name: flags", old.flags, flags);
+      if (old.flags !== flags)
+        throw new BoltError(`an element has flags ${old.flags}, not ${flags}`);
       leaf.inodes[index] = inode;
       if (inode.valueSize < old.valueSize) this.#markUnbalanced();
-    } else if (index === leaf.inodes.length) {
-      leaf.inodes.push(inode);
-    } else {
-      leaf.inodes.splice(index, 0, inode);
+      return old;
     }
+    if (index === leaf.inodes.length) leaf.inodes.push(inode);
+    else leaf.inodes.splice(index, 0, inode);
+    return undefined;
   }
 
-  /** Deletes a key. Returns false when it does not exist. */
-  delete(bytes: Uint8Array, at: number, keySize: number): boolean {
+  /** Deletes a key. Returns the deleted element, if any. */
+  delete(bytes: Uint8Array, at: number, keySize: number): Inode | undefined {
     const leaf = this.#leafFor(bytes, at, keySize);
     const index = lowerBound(leaf.inodes, bytes, at, keySize);
     const inode = leaf.inodes[index];
-    if (inode === undefined || compareInode(inode, bytes, at, keySize) !== 0) return false;
+    if (inode === undefined || compareInode(inode, bytes, at, keySize) !== 0) return undefined;
     leaf.inodes.splice(index, 1);
     this.#markUnbalanced();
-    return true;
+    return inode;
   }
 
   /** Like `put`, for a key above all others. */
   append(bytes: Uint8Array, at: number, keySize: number, valueSize: number): void {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const last = leaf.inodes[leaf.inodes.length - 1];
-    assert(
-      last === undefined || compareInode(last, bytes, at, keySize) < 0,
-      "an appended key is not above the last",
-    );
+    if (last !== undefined && compareInode(last, bytes, at, keySize) >= 0) {
+      throw new BoltError("an appended key is not above the last");
+    }
     const inode = { bytes, at, keySize, valueSize, flags: 0, page: 0, child: undefined };
     leaf.inodes.push(inode);
     this.#lastLeafBytes += inodeBytes(inode);

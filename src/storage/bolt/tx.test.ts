@@ -107,7 +107,7 @@ function put(tx: Tx, bucket: string, key: string, value: Uint8Array | string, fi
 
 function remove(tx: Tx, bucket: string, key: string): boolean {
   const bytes = encoder.encode(key);
-  return tx.bucket(bucket).delete(bytes, 0, bytes.length);
+  return tx.bucket(bucket).delete(bytes, 0, bytes.length) !== undefined;
 }
 
 /** Returns the entries in the order of the bucket. */

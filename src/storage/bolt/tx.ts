@@ -7,7 +7,6 @@
 import { assert } from "../../base/assert.ts";
 import type { BucketHeader } from "./bucket.ts";
 import type { Db } from "./db.ts";
-import { writeFreelist } from "./freelist.ts";
 import { encodeMetaPage, FREELIST_ABSENT, type Meta } from "./meta.ts";
 import { inodeBytes, type Node, newLeaf, nodeOf, sizeOf, writeNode } from "./node.ts";
 import { Output, type Run, TxMemory } from "./output.ts";
@@ -44,6 +43,8 @@ export class Tx implements TreeStore {
   readonly output: Output;
   readonly memory: TxMemory;
   work = 0;
+  /** The root bucket's sequence number in the new state. */
+  sequence: number;
   readonly #db: Db;
   readonly #meta: Meta;
   readonly #buckets = new Map<string, OpenBucket>();
@@ -55,6 +56,7 @@ export class Tx implements TreeStore {
     this.#meta = db.view.meta;
     this.txid = this.#meta.txid + 1;
     this.pageSize = this.#meta.pageSize;
+    this.sequence = this.#meta.sequence;
     this.memory = new TxMemory();
     this.output = new Output(db.freelist, this.memory, this.#meta);
   }
@@ -105,11 +107,8 @@ export class Tx implements TreeStore {
     for (const { tree } of this.#buckets.values()) tree.rebalance();
   }
 
-  /**
-   * Ends the transaction. Call `rebalance` before. With `listsFree` the file gets a list of its
-   * free pages, so that the next start need not visit all others.
-   */
-  spill(listsFree = false): Commit {
+  /** Ends the transaction. Call `rebalance` before. */
+  spill(): Commit {
     assert(this.#newMeta === undefined, "a transaction is spilled twice");
     const names = new Tree(this, this.#meta.root, FILL_DEFAULT);
     for (const [name, bucket] of this.#buckets) this.#spillBucket(names, name, bucket);
@@ -121,9 +120,15 @@ export class Tx implements TreeStore {
     }
     this.output.finish();
     const { txid, pageSize } = this;
-    const freelist = listsFree ? writeFreelist(this.#db.freelist, this.output) : FREELIST_ABSENT;
     const { pageCount } = this.output;
-    this.#newMeta = { ...this.#meta, root, txid, pageCount, freelist };
+    this.#newMeta = {
+      pageSize,
+      root,
+      sequence: this.sequence,
+      txid,
+      pageCount,
+      freelist: FREELIST_ABSENT,
+    };
     return {
       runs: this.output.takeRuns(),
       metaPage: encodeMetaPage(this.#newMeta),

@@ -155,6 +155,8 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   // To find the free pages of a large file would mean to read it again.
   const batch = { ...BATCH, findsFreeBelowBytes: LARGE_BYTES };
   const backend = Backend.open({ ...common, ...batch, onFatal: done });
+  // This is how an operator salvages a database that fails its checksum.
+  if (options.skipHashCheck) backend.discardChecksum();
   log.info("Trimming membership information from the backend...");
   for (const bucket of [Bucket.members, Bucket.membersRemoved]) {
     const keys: Uint8Array[] = [];

@@ -162,6 +162,15 @@ export class Wal {
     return this.#sizeBytes;
   }
 
+  /** True if no write is in progress or queued, so that `close` releases the files immediately. */
+  get isIdle(): boolean {
+    return !this.#isAppending && !this.#isWriting;
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   /** Index of the last entry or snapshot appended. */
   get lastIndex(): number {
     return this.#lastIndex;

@@ -1,6 +1,7 @@
 // Members on machines in one simulated world. Runs the events of the world one by one, and passes
 // what the members do to the checkers.
 
+import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../../../src/server/options.ts";
@@ -30,9 +31,11 @@ export class SimCluster implements NodeObserver {
   onStarted: ((node: SimNode) => void) | undefined;
   /** Members with planned disk faults, whose processes may therefore exit. */
   readonly sickDisks: Set<SimNode> = new Set();
+  /** The member whose database has been damaged. No other may ever be quarantined. */
+  corrupted: SimNode | undefined;
   readonly counts: Map<string, number> = new Map();
-  /** The fingerprint of the keys after each entry. */
-  readonly #fingerprints = new Map<number, number>();
+  /** The checksum of the keys after each entry. */
+  readonly #checksums = new Map<number, number>();
   /** An error that fails the current event, even if the product catches it. */
   #thrown: Error | undefined;
 
@@ -106,7 +109,8 @@ export class SimCluster implements NodeObserver {
     try {
       hasMore = this.world.schedule.step();
     } catch (error) {
-      this.#thrown ??= error as Error;
+      // As in the process, an error that has led to a quarantine is ignored.
+      if (!(error instanceof CorruptionError && error.isContained)) this.#thrown ??= error as Error;
     }
     if (this.#thrown === undefined) return hasMore;
     const thrown = this.#thrown;
@@ -145,11 +149,11 @@ export class SimCluster implements NodeObserver {
     require(member.revision === expected, "members are equal at an index", () => {
       return `m${node.number} has revision ${member.revision} at ${entry.index}, not ${expected}`;
     });
-    const { value } = member.mvcc.fingerprint;
-    const first = this.#fingerprints.get(entry.index) ?? value;
-    this.#fingerprints.set(entry.index, first);
+    const value = member.mvcc.checksums.sum;
+    const first = this.#checksums.get(entry.index) ?? value;
+    this.#checksums.set(entry.index, first);
     require(value === first, "members are equal at an index", () => {
-      return `m${node.number} has fingerprint ${value} at ${entry.index}, not ${first}`;
+      return `m${node.number} has checksum ${value} at ${entry.index}, not ${first}`;
     });
   }
 
@@ -167,6 +171,13 @@ export class SimCluster implements NodeObserver {
     });
   }
 
+  restarting(node: SimNode): void {
+    this.count(node.member!.repair === undefined ? "quarantines" : "repairs");
+    node.stop(() => {
+      if (!node.isLost) this.start(node);
+    });
+  }
+
   ready(node: SimNode): void {
     this.trace.add(`m${node.number} is ready`);
     this.onReady?.(node);
@@ -176,6 +187,7 @@ export class SimCluster implements NodeObserver {
     if (this.trace.isFull || level !== "info") {
       this.trace.add(`m${node.number} ${level}: ${message} ${fieldsText(fields)}`);
     }
+    if (node === this.corrupted && message.startsWith("database is corrupted")) return;
     // Throw it at the end of the event, because the product's code might catch it here.
     this.#thrown ??= this.errorLines.judge(level, node, this.sickDisks.has(node), message, fields);
   }

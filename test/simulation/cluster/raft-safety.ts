@@ -27,7 +27,8 @@ export class RaftSafety {
       case MessageType.MsgApp:
       case MessageType.MsgHeartbeat:
       case MessageType.MsgSnap:
-        this.#checkLeader(term, from);
+        // Any member may send a snapshot for a repair, which has no term.
+        if (term > 0) this.#checkLeader(term, from);
         if (type === MessageType.MsgApp) this.#checkEntries(message);
         break;
       case MessageType.MsgVote:

@@ -2,6 +2,8 @@
 // linearizable read must return a revision from between its request and its response; a
 // serializable one may return any revision that has existed.
 
+import { retryElsewhere } from "../../../src/api/guard.ts";
+import { quarantined } from "../../../src/server/requests/fault.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {
@@ -67,6 +69,8 @@ const EXCUSED: ReadonlySet<RpcError> = new Set([
   Errors.NotLeader,
   Errors.LeaderChanged,
   Errors.Stopped,
+  quarantined,
+  retryElsewhere,
   Errors.RequestTooManyRequests,
   Errors.NotSupportedForLearner,
 ]);

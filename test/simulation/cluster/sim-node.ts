@@ -35,6 +35,8 @@ export interface NodeObserver {
   ready(node: SimNode): void;
   /** Called when the member learns that it was removed; its process exits. */
   removed(node: SimNode): void;
+  /** Called when the member enters or leaves quarantine and must be started again. */
+  restarting(node: SimNode): void;
   logged(node: SimNode, level: string, message: string, fields: object | undefined): void;
   /**
    * Called when the process exits by itself. The error is also thrown, but the product may catch
@@ -99,6 +101,7 @@ export class SimNode {
         },
         onAnswered: () => {},
         onRemoved: () => this.observer.removed(this),
+        onRestart: () => this.observer.restarting(this),
         onReady: () => {
           this.isReady = true;
           this.observer.ready(this);
@@ -151,7 +154,7 @@ export class SimNode {
     const { apply, applySlice } = callbacks;
     let applying: Entry;
     const note = (isDone: boolean): boolean => {
-      if (isDone) this.observer.applied(this, applying);
+      if (isDone && !member.isQuarantined) this.observer.applied(this, applying);
       return isDone;
     };
     callbacks.apply = (entry) => {

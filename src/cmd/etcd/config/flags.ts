@@ -835,6 +835,12 @@ const CARE_FLAGS = {
     "on",
     "Compact and defragment before the quota is reached; 'observe' only logs what would be done.",
   ),
+  scrubIntervalMs: flag(
+    "scrub-interval",
+    duration,
+    HOUR_NS,
+    "Time between background scans of the database for corruption; 0 disables them.",
+  ),
   backup: {
     directory: flag(
       "backup-dir",

@@ -1,0 +1,10 @@
+/**
+ * Thrown when stored data fails a structural check or a checksum. Unlike an `InvariantError`, it
+ * blames the disk rather than the code, so a member reacts by quarantining itself instead of
+ * exiting (server/integrity/quarantine.ts).
+ */
+export class CorruptionError extends Error {
+  override name = "CorruptionError";
+  /** True once the member is quarantined, so the error need not end the process if uncaught. */
+  isContained = false;
+}

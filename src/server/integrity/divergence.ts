@@ -1,0 +1,111 @@
+// Decides what follows when members that have applied the same entries report different data.
+//
+// Acting on a false positive takes a healthy member, or the whole cluster, out of service. So a
+// finding counts only when two consecutive comparisons produce it, and the response is the smallest
+// one that is safe:
+//
+//   a majority agrees, but not this member     this member quarantines itself
+//   a majority agrees, including this member   log it; every member runs the same check on itself
+//   the absent members could tip the balance   log it and wait for them
+//   no majority is possible                    raise the cluster-wide CORRUPT alarm
+//
+// A member that runs etcd cannot quarantine itself. It is reported, and an operator replaces it.
+
+import { CorruptionError } from "../../base/corruption-error.ts";
+import type { Logger } from "../../base/log.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import { idText, type Members } from "../../state/members.ts";
+
+/** What each member reported for one and the same point in the log. Equal data give equal texts. */
+export type Digests = ReadonlyMap<bigint, string>;
+
+interface Finding {
+  readonly kind: "minority" | "undecided" | "no-majority";
+  /** The members outside the majority, or all that were compared if there is none. */
+  readonly suspects: readonly bigint[];
+}
+
+interface DivergenceDeps {
+  readonly log: Logger;
+  readonly memberId: bigint;
+  readonly members: Pick<Members, "confState">;
+  readonly quarantine: (error: CorruptionError) => void;
+  readonly raiseAlarm: () => void;
+}
+
+/** Evaluates a series of comparisons of one kind. */
+export class DivergenceDetector {
+  readonly #deps: DivergenceDeps;
+  readonly #method: string;
+  #finding: Finding | undefined;
+  #isConfirmed = false;
+
+  /** `method` names the kind of digest in the log. */
+  constructor(deps: DivergenceDeps, method: string) {
+    this.#deps = deps;
+    this.#method = method;
+  }
+
+  /** True if the last comparison found a mismatch that the next one has to confirm. */
+  get needsConfirmation(): boolean {
+    return this.#finding !== undefined && !this.#isConfirmed;
+  }
+
+  /** Reports whether the last comparison casts doubt on this member. */
+  suspects(id: bigint): boolean {
+    return this.#finding?.suspects.includes(id) ?? false;
+  }
+
+  /** Like `suspects`, but only after confirmation. */
+  hasDiverged(id: bigint): boolean {
+    return this.#isConfirmed && this.suspects(id);
+  }
+
+  /** Takes the result of a comparison. The `quarantined` members cannot be part of a majority. */
+  observe(digests: Digests, quarantined: readonly bigint[]): void {
+    const { log, memberId, members, quarantine, raiseAlarm } = this.#deps;
+    const finding = evaluate(digests, members.confState().voters, quarantined);
+    const isRepeated = finding !== undefined && keyOf(finding) === keyOf(this.#finding);
+    const isNews = isRepeated && !this.#isConfirmed;
+    this.#finding = finding;
+    this.#isConfirmed = isRepeated;
+    if (!isRepeated) return;
+    if (isNews) {
+      log.error("members have diverged", {
+        "local-member-id": idText(memberId),
+        finding: finding.kind,
+        suspects: finding.suspects.map(idText),
+        [this.#method]: [...digests].map(([id, digest]) => `${idText(id)}: ${digest}`),
+        runbook: "etcdctl runbook corrupted-member",
+      });
+    }
+    if (finding.kind === "no-majority") raiseAlarm();
+    else if (finding.kind === "minority" && this.suspects(memberId)) {
+      quarantine(new CorruptionError(`its ${this.#method} differs from the majority's`));
+    }
+  }
+}
+
+function evaluate(
+  digests: Digests,
+  voters: readonly bigint[],
+  quarantined: readonly bigint[],
+): Finding | undefined {
+  const distinct = [...new Set(digests.values())];
+  if (distinct.length <= 1) return undefined;
+  const compared = [...digests.keys()].sort();
+  const quorum = quorumOf(voters.length);
+  const votesFor = (digest: string): number =>
+    voters.filter((id) => digests.get(id) === digest).length;
+  const majority = distinct.find((digest) => votesFor(digest) >= quorum);
+  if (majority !== undefined) {
+    return { kind: "minority", suspects: compared.filter((id) => digests.get(id) !== majority) };
+  }
+  const absent = voters.filter((id) => !digests.has(id) && !quarantined.includes(id)).length;
+  const isOpen = distinct.some((digest) => votesFor(digest) + absent >= quorum);
+  return { kind: isOpen ? "undecided" : "no-majority", suspects: compared };
+}
+
+function keyOf(finding: Finding | undefined): string {
+  return `${finding?.kind} ${finding?.suspects}`;
+}

@@ -1,0 +1,198 @@
+// Replaces the database of a quarantined member (quarantine.ts) with a copy from a healthy peer.
+//
+//   POST /quorate/repair?member=ID   asks the peer to send a snapshot to that member
+//   GET  /quorate/repair?member=ID   200 while the peer is sending one
+//
+// Raft never sends a snapshot to a member whose log is up to date, and pretending otherwise would
+// break its promise to keep acknowledged entries. So the snapshot bypasses raft: it uses the normal
+// transfer, with verification at both ends, but its MsgSnap has term 0, and any Quorate peer can
+// send it. The peer pushes it to the member's registered URL, so the caller learns nothing.
+//
+// The log is not touched. Startup accepts any database that lies between the log's last snapshot
+// record and its last entry, so the copy is put in place once the log has durably caught up with
+// it, and no snapshot records are written in the meantime.
+
+import type { Logger } from "../../base/log.ts";
+import {
+  type Clock,
+  type Disk,
+  type Network,
+  type PeerRequest,
+  type PeerResponse,
+  removeQuietly,
+  type Timer,
+} from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { idText, type MemberRecord, type Members } from "../../state/members.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
+import { askPeer, methodNotAllowed, plainText } from "../cluster/ask-peer.ts";
+import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
+import type { SnapshotSender } from "../snapshots/sender.ts";
+
+export const REPAIR_PATH = "/quorate/repair";
+
+const POLL_MS = 200;
+/** Exponential backoff between attempts, because each one makes a peer read its whole database. */
+const RETRY_MS_MIN = 200;
+const RETRY_MS_MAX = 30_000;
+
+interface RepairDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly network: Pick<Network, "ask">;
+  readonly raft: Pick<Raft, "lead" | "hasDurable">;
+  readonly members: Members;
+  readonly memberId: bigint;
+  readonly dataDir: DataDir;
+  readonly snapshots: Pick<LogSnapshots, "isSuspended" | "lastIndex">;
+  /** Returns what the operator should do if no peer can help. */
+  readonly advice: () => string;
+  readonly restart: () => void;
+  readonly fatal: (error: Error) => void;
+}
+
+export class Repair {
+  /** Why the last attempt failed, and what to do about it; empty if none has. */
+  obstacle = "";
+  readonly #deps: RepairDeps;
+  #timer: Timer | undefined;
+  #attempts = 0;
+  /** The verified snapshot that is waiting for the log to catch up. */
+  #received: SnapshotMetadata | undefined;
+  #isStopped = false;
+
+  constructor(deps: RepairDeps) {
+    this.#deps = deps;
+  }
+
+  start(): void {
+    this.#after(RETRY_MS_MIN, () => this.#attempt());
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  /** Called when a peer's database has been verified and stored under its index. */
+  received(snapshot: SnapshotMetadata): void {
+    if (this.#isStopped) return;
+    this.#received = snapshot;
+    this.#deps.snapshots.isSuspended = true;
+    this.#install(snapshot);
+  }
+
+  #after(delayMs: number, task: () => void): void {
+    this.#timer?.cancel();
+    if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
+  }
+
+  #attempt(): void {
+    const { raft, members, memberId, snapshots } = this.#deps;
+    // Try the leader first, because it is the most up to date. Rotate after each failed attempt.
+    const peers = members.all().filter(({ id }) => id !== memberId);
+    peers.sort((a, b) => Number(b.id === raft.lead) - Number(a.id === raft.lead));
+    const first = this.#attempts % Math.max(1, peers.length);
+    snapshots.isSuspended = true;
+    this.#request([...peers.slice(first), ...peers.slice(0, first)], []);
+  }
+
+  #request([peer, ...rest]: readonly MemberRecord[], failures: readonly string[]): void {
+    const { log, advice } = this.#deps;
+    if (peer === undefined) {
+      const reasons = failures.length === 0 ? "there are no other members" : failures.join("; ");
+      this.#retry(`no peer can provide a snapshot (${reasons}). To recover, ${advice()}`);
+      return;
+    }
+    this.#ask("POST", peer, (error) => {
+      if (error !== null) {
+        this.#request(rest, [...failures, `${peer.name || idText(peer.id)}: ${error.message}`]);
+        return;
+      }
+      log.info("requested a snapshot to repair this member", { "remote-peer-id": idText(peer.id) });
+      this.#poll(peer);
+    });
+  }
+
+  #poll(peer: MemberRecord): void {
+    this.#after(POLL_MS, () =>
+      this.#ask("GET", peer, (error) => {
+        if (error === null) this.#poll(peer);
+        else this.#retry(`the snapshot transfer from ${peer.name || idText(peer.id)} failed`);
+      }),
+    );
+  }
+
+  #ask(method: string, peer: MemberRecord, done: (error: Error | null) => void): void {
+    const { network, memberId } = this.#deps;
+    const request = { method, path: `${REPAIR_PATH}?member=${idText(memberId)}` };
+    const read = (response: PeerResponse): PeerResponse => {
+      if (response.status === 200) return response;
+      const text = Buffer.from(response.body).toString().trim();
+      throw new Error(response.status === 404 ? "not a Quorate member" : text);
+    };
+    askPeer({ network, urls: peer.peerUrls, request, read }, (result) => {
+      if (this.#isStopped || this.#received !== undefined) return;
+      done(result instanceof Error ? result : null);
+    });
+  }
+
+  #retry(obstacle: string): void {
+    const { log, snapshots } = this.#deps;
+    const delayMs = Math.min(RETRY_MS_MAX, RETRY_MS_MIN * 2 ** this.#attempts++);
+    if (obstacle !== this.obstacle) log.warn("failed to repair this member", { error: obstacle });
+    this.obstacle = obstacle;
+    // Otherwise the log of a member that cannot be repaired would fill the disk.
+    snapshots.isSuspended = false;
+    this.#after(delayMs, () => this.#attempt());
+  }
+
+  #install(snapshot: SnapshotMetadata): void {
+    const { disk, log, raft, dataDir, snapshots, restart, fatal } = this.#deps;
+    const { index, term } = snapshot;
+    if (index < snapshots.lastIndex) {
+      this.#received = undefined;
+      removeQuietly(disk, dataDir.receivedDatabasePath(index));
+      this.#retry("the peer's snapshot is older than this member's log");
+      return;
+    }
+    if (!raft.hasDurable(index, term)) {
+      this.#after(POLL_MS, () => this.#install(snapshot));
+      return;
+    }
+    this.stop();
+    try {
+      dataDir.useReceivedDatabase(index);
+    } catch (error) {
+      fatal(error as Error);
+      return;
+    }
+    log.info("replaced the corrupted database with a peer's snapshot", { "snapshot-index": index });
+    restart();
+  }
+}
+
+/** Handles a quarantined member's request on a healthy one. */
+export function answerRepair(
+  { method, path }: PeerRequest,
+  deps: {
+    readonly members: Members;
+    readonly memberId: bigint;
+    readonly sender: Pick<SnapshotSender, "isSendingTo" | "sendForRepair">;
+    /** True if this member's own data is in doubt. */
+    readonly isSuspect: boolean;
+  },
+): PeerResponse {
+  const { members, memberId, sender, isSuspect } = deps;
+  if (method !== "GET" && method !== "POST") return methodNotAllowed("GET, POST");
+  const wanted = new URLSearchParams(path.split("?", 2)[1]).get("member");
+  const to = members.all().find(({ id }) => id !== memberId && idText(id) === wanted)?.id;
+  if (to === undefined) return plainText(400, "unknown member");
+  if (sender.isSendingTo(to)) return plainText(200, "sending");
+  if (method === "GET") return plainText(410, "no transfer in progress");
+  if (isSuspect) return plainText(503, "its data may have diverged");
+  sender.sendForRepair(to);
+  return plainText(200, "sending");
+}

@@ -1,0 +1,123 @@
+// Finds silent corruption by reading the whole database in the background, as ZFS and TigerBeetle
+// do. Startup no longer reads every record (state/mvcc/saved-index.ts), and clients may not read a
+// damaged page for months, by which time the other copies could be damaged too.
+//
+// A pass pins one committed state and verifies it (storage/verify.ts); the backend reports what it
+// finds. The first pass begins at startup. It is rate-limited by pausing between steps, rather than
+// run in the member's JobQueue, which would give it half of the thread.
+//
+// A pinned state keeps the file from shrinking, so a defragmentation cancels the pass, which starts
+// over afterwards.
+
+import { durationText } from "../../base/duration-text.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
+import type { Clock, Timer } from "../../io/io.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { VERIFY_STEP_BYTES } from "../../storage/verify.ts";
+
+/** About a tenth of one core with 256-byte values. A 2 GiB database takes under a minute. */
+const BYTES_PER_SECOND_MAX = 64 << 20;
+/** Between two passes, wait at least this many times as long as the last one took. */
+const IDLE_FACTOR = 10;
+/** Delay before retrying a pass that was canceled by a defragmentation. */
+const RETRY_MS = 1000;
+
+interface ScrubberDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly backend: Backend;
+  readonly mvcc: Pick<Mvcc, "verifiesRanges">;
+  /** Time between two passes; 0 disables scrubbing. */
+  readonly intervalMs: number;
+}
+
+interface Pass extends ReturnType<Backend["verify"]> {
+  readonly beganMs: number;
+  readonly totalBytes: number;
+}
+
+export class Scrubber {
+  /** Wall-clock time at which the last complete pass ended; 0 if none has since startup. */
+  lastCompletedMs = 0;
+  /** Bytes verified by all passes since startup. */
+  readonly verifiedBytes: Counter = new Counter();
+  readonly #deps: ScrubberDeps;
+  #pass: Pass | undefined;
+  #timer: Timer | undefined;
+
+  constructor(deps: ScrubberDeps) {
+    this.#deps = deps;
+  }
+
+  /** Progress of the current pass from 0 to 1; between passes, 1 if any has completed. */
+  get progress(): number {
+    const pass = this.#pass;
+    if (pass === undefined) return this.lastCompletedMs === 0 ? 0 : 1;
+    return Math.min(1, pass.job.verifiedBytes / pass.totalBytes);
+  }
+
+  /** Begins a pass now. Call it again when the database has been replaced. */
+  start(): void {
+    this.stop();
+    if (this.#deps.intervalMs > 0) this.#schedule(0);
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    this.#pass?.finish();
+    this.#pass = undefined;
+  }
+
+  #schedule(delayMs: number): void {
+    this.#timer = this.#deps.clock.after(delayMs, () => this.#step());
+  }
+
+  #step(): void {
+    const { clock, backend } = this.#deps;
+    if (backend.isDefragmenting) {
+      this.stop();
+      this.#schedule(RETRY_MS);
+      return;
+    }
+    const pass = (this.#pass ??= {
+      ...backend.verify(),
+      beganMs: clock.monotonicMs(),
+      totalBytes: backend.sizeInUseBytes,
+    });
+    const { job } = pass;
+    const before = job.verifiedBytes;
+    const isDone = job.step();
+    const stepBytes = job.verifiedBytes - before;
+    this.verifiedBytes.add(stepBytes);
+    if (isDone) {
+      this.#finish(pass);
+      return;
+    }
+    job.whenReady(() => {
+      if (this.#pass !== pass) return;
+      // A step that ended at a disk read has already waited.
+      this.#schedule(stepBytes < VERIFY_STEP_BYTES ? 0 : (1000 * stepBytes) / BYTES_PER_SECOND_MAX);
+    });
+  }
+
+  #finish(pass: Pass): void {
+    const { clock, log, mvcc, intervalMs } = this.#deps;
+    const tookMs = clock.monotonicMs() - pass.beganMs;
+    this.#pass = undefined;
+    // Schedule first, because `finish` may quarantine the member, which stops the scrubber.
+    this.#schedule(Math.max(intervalMs, IDLE_FACTOR * tookMs));
+    const error = pass.finish();
+    if (error !== null) {
+      log.warn("database scrub failed", { error: error.message });
+      return;
+    }
+    this.lastCompletedMs = clock.wallMs();
+    mvcc.verifiesRanges = false;
+    log.info("database scrub found no corruption", {
+      "verified-bytes": pass.job.verifiedBytes,
+      took: durationText(tookMs),
+    });
+  }
+}

@@ -1,0 +1,105 @@
+// Verifies one committed state of a database: the page structure (bolt/check.ts) and the content
+// checksums (checksum.ts), in a single pass. The scrubber, both ends of a snapshot transfer,
+// backups and the offline tools all use this.
+
+import { CorruptionError } from "../base/corruption-error.ts";
+import type { Job } from "../base/job.ts";
+import { latin1 } from "../base/latin1.ts";
+import { decodeRole, decodeUser } from "../wire/generated/messages/auth.ts";
+import { decodeLease } from "../wire/generated/messages/lease.ts";
+import { KeyValueView, viewKeyValue } from "../wire/key-value.ts";
+import { type CheckOptions, checkingState } from "./bolt/check.ts";
+import type { View } from "./bolt/db.ts";
+import type { PageSource } from "./bolt/page.ts";
+import { addEntry, type Checksums, expectChecksum, storedChecksums } from "./checksum.ts";
+import type { Prefetcher } from "./prefetcher.ts";
+import { Bucket, hasRevisionShape } from "./schema.ts";
+
+/** Bytes of pages per step: about half a millisecond with 256-byte values. */
+export const VERIFY_STEP_BYTES: number = 256 << 10;
+
+const keyValue = new KeyValueView();
+const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number) => unknown>([
+  [Bucket.key, (bytes, start, end) => viewKeyValue(bytes, start, end, keyValue)],
+  [Bucket.lease, decodeLease],
+  [Bucket.authUsers, decodeUser],
+  [Bucket.authRoles, decodeRole],
+  [Bucket.members, (bytes, start, end) => JSON.parse(latin1(bytes, start, end))],
+]);
+
+/**
+ * Verifies `view`, and yields the number of bytes read since the previous yield. Returns the
+ * problems found and the computed sums, which are meaningful only if there are no problems.
+ */
+export function* verifying(
+  source: PageSource,
+  view: View,
+  options: Omit<CheckOptions, "visit"> = {},
+): Generator<number, { problems: string[]; sums: Checksums }> {
+  const sums = { records: 0, metadata: 0 };
+  try {
+    const stored = storedChecksums(view);
+    const visit: CheckOptions["visit"] = (bucket, bytes, keyStart, keySize, valueSize) => {
+      if (bucket === Bucket.key && !hasRevisionShape(bytes, keyStart, keySize)) {
+        throw new CorruptionError("malformed revision");
+      }
+      // Without checksums, the best we can do is to make sure that the entry can be loaded.
+      if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
+      addEntry(sums, 1, bucket, bytes, keyStart, keySize, valueSize);
+    };
+    const problems = yield* checkingState(source, view.meta, { ...options, visit });
+    if (stored !== undefined && problems.length === 0) {
+      expectChecksum("metadata", stored.metadata, sums.metadata);
+      expectChecksum("records", stored.records, sums.records);
+    }
+    return { problems, sums };
+  } catch (error) {
+    if (!(error instanceof CorruptionError)) throw error;
+    return { problems: [error.message], sums };
+  }
+}
+
+function decode(bucket: string, bytes: Uint8Array, start: number, sizeBytes: number): void {
+  try {
+    DECODERS.get(bucket)?.(bytes, start, start + sizeBytes);
+  } catch (error) {
+    throw new CorruptionError(`malformed value in bucket ${bucket}: ${(error as Error).message}`);
+  }
+}
+
+/** Runs `verifying` on a live member: never blocks on the disk, and stops at the first problem. */
+export class Verification implements Job {
+  /** Bytes of pages verified so far. */
+  verifiedBytes = 0;
+  /** Set when the job is done: the computed sums, a CorruptionError, or an I/O error. */
+  result: Checksums | Error | undefined;
+  readonly #prefetcher: Prefetcher;
+  readonly #steps: ReturnType<typeof verifying>;
+
+  /** The caller must keep `view` pinned until the job is done or dropped. */
+  constructor(prefetcher: Prefetcher, view: View) {
+    this.#prefetcher = prefetcher;
+    this.#steps = verifying(prefetcher, view, { problemsMax: 1 });
+  }
+
+  step(): boolean {
+    const untilBytes = this.verifiedBytes + VERIFY_STEP_BYTES;
+    try {
+      while (this.result === undefined && this.verifiedBytes < untilBytes) {
+        const { done, value } = this.#steps.next();
+        if (done === true) {
+          const [problem] = value.problems;
+          this.result = problem === undefined ? value.sums : new CorruptionError(problem);
+        } else if (value === 0) break;
+        else this.verifiedBytes += value;
+      }
+    } catch (error) {
+      this.result = error as Error;
+    }
+    return this.result !== undefined;
+  }
+
+  whenReady(task: () => void): void {
+    this.#prefetcher.afterPrefetch(task);
+  }
+}

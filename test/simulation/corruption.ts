@@ -1,0 +1,43 @@
+// Damages database files on a simulated disk.
+
+import type { SimDisk } from "./sim-disk.ts";
+
+export const DATABASE = "/data/member/snap/db";
+export const PAGE_BYTES = 4096;
+
+export function readFile(disk: SimDisk, path: string = DATABASE): Buffer {
+  const file = disk.open(path, { mode: "read" });
+  const bytes = Buffer.alloc(file.sizeBytes());
+  file.read(bytes, 0);
+  file.close();
+  return bytes;
+}
+
+/** Flips a bit in every occurrence of `text`, `offset` bytes after its start. */
+export function flipBitIn(disk: SimDisk, text: string, offset = 0, path: string = DATABASE): void {
+  for (const at of occurrences(disk, text, path)) disk.flipBit(path, 8 * (at + offset) + 1);
+}
+
+/** Zeroes every page that contains `text`. */
+export function zeroPagesWith(disk: SimDisk, text: string): void {
+  for (const at of occurrences(disk, text, DATABASE)) zeroPage(disk, Math.floor(at / PAGE_BYTES));
+}
+
+export function zeroPage(disk: SimDisk, page: number): void {
+  const start = page * PAGE_BYTES;
+  for (const [at, byte] of readFile(disk)
+    .subarray(start, start + PAGE_BYTES)
+    .entries()) {
+    for (let bit = 0; byte >> bit !== 0; bit++) {
+      if (((byte >> bit) & 1) === 1) disk.flipBit(DATABASE, 8 * (start + at) + bit);
+    }
+  }
+}
+
+function occurrences(disk: SimDisk, text: string, path: string): number[] {
+  const bytes = readFile(disk, path);
+  const found: number[] = [];
+  for (let at = bytes.indexOf(text); at >= 0; at = bytes.indexOf(text, at + 1)) found.push(at);
+  if (found.length === 0) throw new Error(`${path} does not contain ${text}`);
+  return found;
+}
