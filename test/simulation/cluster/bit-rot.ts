@@ -1,9 +1,11 @@
-// Flips one bit of a file while its member is down. WAL and .snap files have checksums, so the next
-// start must either report the damage or find all data.
+// Damages a member's files. WAL and .snap files have checksums, so the next start must either
+// report the damage or find all data. A damaged database must be detected and repaired from a peer.
 
 import { deepStrictEqual } from "node:assert";
 import type { Disk } from "../../../src/io/io.ts";
+import { readMetas } from "../../../src/storage/bolt/meta.ts";
 import { readLog, validSnapshots } from "../../../src/storage/wal/read-log.ts";
+import { DATABASE, PAGE_BYTES, readFile, zeroPage } from "../corruption.ts";
 import type { SimRandom } from "../sim-random.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
@@ -35,6 +37,39 @@ export function flipSomeBit(node: SimNode, random: SimRandom, cluster: SimCluste
   }
   // `logOf` does not read .snap files: the next start detects that damage.
   return path.startsWith(WAL);
+}
+
+/**
+ * Flips a bit or zeroes a page of the database. A running member serves history and large ranges
+ * unverified between two scrubs, so `isLive` limits the damage to page headers, which every read
+ * checks. Otherwise the oracle would see the wrong responses that the documentation warns about.
+ */
+export function corruptDatabase(
+  node: SimNode,
+  random: SimRandom,
+  cluster: SimCluster,
+  isLive: boolean,
+): void {
+  const { disk } = node.machine;
+  // Injected disk faults are meant for the member, not for the nemesis.
+  if (cluster.sickDisks.has(node)) return;
+  const bytes = readFile(disk);
+  const file = disk.open(DATABASE, { mode: "read" });
+  const page = random.below(readMetas(file).pageCount);
+  file.close();
+  const start = page * PAGE_BYTES;
+  if (isLive && (page < 2 || bytes.readBigUInt64LE(start) !== BigInt(page))) return;
+  cluster.count("corruptions");
+  if (!isLive && random.oneIn(3)) {
+    cluster.trace.add(`page ${page} of the database of m${node.number} is zeroed`);
+    zeroPage(disk, page);
+    return;
+  }
+  // Most pages are mostly empty, so aim at the part that is in use.
+  const usedBytes = bytes.subarray(start, start + PAGE_BYTES).findLastIndex((byte) => byte !== 0);
+  const bit = 8 * start + random.below(8 * (isLive ? 8 : Math.max(1, usedBytes)));
+  cluster.trace.add(`bit ${bit} of the database of m${node.number} changes`);
+  disk.flipBit(DATABASE, bit);
 }
 
 function filesOf(disk: Disk): string[] {

@@ -55,10 +55,29 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   joinAdded(cluster);
   cluster.trace.add(`recovery of ${cluster.upNodes.map(({ number }) => `m${number}`)}`);
   awaitRemoved(cluster);
+  awaitRepair(cluster);
   const hasQuota = plan.options.selfCare === "on";
   if (hasQuota) for (const node of cluster.nodes) withoutQuota(node);
   if (hasQuota || plan.operations.includes("odd")) restartAll(cluster);
   proveLife(cluster);
+}
+
+/** Waits until a member with a damaged database has passed a scrub, after a repair if necessary. */
+function awaitRepair(cluster: SimCluster): void {
+  const node = cluster.corrupted;
+  if (node === undefined) return;
+  if (node.member?.isQuarantined === false) node.member.scrubber.start();
+  const sinceMs = node.machine.clock.wallMs();
+  const before = node.member;
+  const isHealthy = (): boolean => {
+    const { member, isLost, isReady } = node;
+    if (isLost) return true;
+    if (member === undefined || member.isQuarantined || !isReady) return false;
+    return member.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
+  };
+  require(cluster.runUntil(isHealthy, RECOVERY_LIMIT_MS), "a corrupted member is repaired", () => {
+    return `m${node.number}: ${node.member?.repair?.obstacle}`;
+  });
 }
 
 /** The next start may write again. The quota may be full of live data, as after large values. */

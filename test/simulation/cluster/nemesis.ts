@@ -3,7 +3,7 @@
 
 import type { Operation } from "../sim-disk.ts";
 import type { SimRandom } from "../sim-random.ts";
-import { flipSomeBit } from "./bit-rot.ts";
+import { corruptDatabase, flipSomeBit } from "./bit-rot.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import type { FaultKind } from "./swarm.ts";
@@ -119,6 +119,9 @@ export class Nemesis {
       case "bitRot":
         this.#rot(node);
         break;
+      case "corruption":
+        this.#corrupt(cluster.corrupted ?? node);
+        break;
       default:
         this.#cut(kind, node);
     }
@@ -210,6 +213,20 @@ export class Nemesis {
     const isSound = flipSomeBit(node, this.#random, cluster);
     if (isSound) this.#restartLater(node);
     else node.isLost = true;
+  }
+
+  /** Damages one member's database, any number of times, while the other copies stay intact. */
+  #corrupt(node: SimNode): void {
+    const cluster = this.#cluster;
+    const { member } = node;
+    if (cluster.plan.memberCount < 3 || !node.isReady || member!.isQuarantined) return;
+    cluster.corrupted = node;
+    const isLive = this.#random.oneIn(2);
+    if (!isLive) {
+      node.kill();
+      this.#restartLater(node);
+    }
+    corruptDatabase(node, this.#random, cluster, isLive);
   }
 
   #cut(kind: FaultKind, node: SimNode): void {

@@ -30,6 +30,7 @@ export const FAULTS = [
   "clog",
   "snapshotCut",
   "laggard",
+  "corruption",
 ] as const;
 export type FaultKind = (typeof FAULTS)[number];
 
@@ -162,6 +163,7 @@ export function drawPlan(seed: number, changes: Changes = {}): Plan {
       sliceKeys: root.fork("slices").pick([1, 2, 512]),
       ...(quotaBytes > 0 ? { selfCare: "on", quotaBackendBytes: quotaBytes } : {}),
       agreementCheckMs: root.fork("agreement").pick([50, 1000, 10_000]),
+      scrubIntervalMs: root.fork("scrub").pick([100, 2000, 3_600_000]),
       ...changes.options,
     },
     walSegmentBytes: root.fork("segments").pick([4096, 16_384, 65_536, 1_048_576]),

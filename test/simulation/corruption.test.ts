@@ -1,0 +1,233 @@
+// What a cluster does when the database of a member is corrupted.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HealthChecks } from "../../src/api/http/health-checks.ts";
+import { CorruptionError } from "../../src/base/corruption-error.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import type { Member } from "../../src/server/member.ts";
+import type { MemberOptions } from "../../src/server/options.ts";
+import { FREELIST_ABSENT, readMetas } from "../../src/storage/bolt/meta.ts";
+import type { HttpRequest } from "../../src/wire/rpc.ts";
+import { hashOf } from "../model/hash-of.ts";
+import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "./corruption.ts";
+import type { SimDisk } from "./sim-disk.ts";
+import { SmallCluster } from "./small-cluster.ts";
+
+const KEYS = 200;
+const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");
+const TARGET = "<value 100>";
+/** Saves the index at shutdown and skips the search for free pages, as for a large database. */
+const LARGE = { readAtStartBytes: 1, snapshotCount: 50, snapshotCatchupEntries: 5 };
+
+function filled(size: number, options: Partial<MemberOptions> = {}): SmallCluster {
+  const cluster = SmallCluster.started(1, size, { ...LARGE, ...options });
+  cluster.put(cluster.leader!, "old", "<superseded>");
+  cluster.put(cluster.leader!, "old", "new");
+  cluster.grant(cluster.leader!, 0x4c454153455f4944n, 1000);
+  for (let n = 0; n < KEYS; n++) cluster.put(cluster.leader!, `key${n}`, valueFor(n));
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  cluster.world.runFor(1000);
+  return cluster;
+}
+
+const diskOf = (cluster: SmallCluster, at: number): SimDisk =>
+  cluster.world.machine(BigInt(at)).disk;
+const followerOf = (cluster: SmallCluster): number =>
+  cluster.numberOf(cluster.running.find((member) => member !== cluster.leader)!);
+
+function assertRepaired(cluster: SmallCluster, at: number): void {
+  const isRepaired = (): boolean =>
+    diskOf(cluster, at).exists(`${DATABASE}.corrupted`) &&
+    !cluster.member(at).isQuarantined &&
+    cluster.member(at).scrubber.lastCompletedMs > 0;
+  assert.ok(cluster.until(isRepaired), "the member is repaired");
+  assert.ok(cluster.awaitReady());
+  cluster.put(cluster.member(at), "after", "repair");
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  assert.deepEqual(cluster.failures, []);
+  assert.equal(cluster.read(cluster.member(at), "key100"), valueFor(100));
+  assert.equal(new Set(cluster.running.map(({ state }) => hashOf(state, 0).hash)).size, 1);
+  assert.deepEqual(cluster.leader!.alarms, []);
+}
+
+const DAMAGE: Record<string, (disk: SimDisk) => void> = {
+  "a flipped bit in a value": (disk) => flipBitIn(disk, TARGET, 1001),
+  "a flipped bit in a key": (disk) => flipBitIn(disk, "key100", 4),
+  "a flipped bit in history": (disk) => flipBitIn(disk, "<superseded>"),
+  "a flipped bit in a lease": (disk) => flipBitIn(disk, "LEASE_ID", 7),
+  "a flipped bit in the applied index": (disk) => flipBitIn(disk, "consistent_index", 23),
+  "a zeroed page": (disk) => zeroPagesWith(disk, TARGET),
+};
+
+for (const [what, damage] of Object.entries(DAMAGE)) {
+  for (const hasIndex of [true, false]) {
+    test(`${what} is repaired after a start ${hasIndex ? "with" : "without"} a saved index`, () => {
+      const cluster = filled(3);
+      const at = followerOf(cluster);
+      const disk = diskOf(cluster, at);
+      cluster.stop(at);
+      damage(disk);
+      const indexes = disk.list("/data/member").filter((name) => name.includes("index"));
+      assert.equal(indexes.length, 1);
+      if (!hasIndex) disk.remove(`/data/member/${indexes[0]}`);
+      cluster.start(at);
+      assertRepaired(cluster, at);
+    });
+  }
+}
+
+test("a leader that finds corruption in a periodic scrub hands over, and no write fails", () => {
+  const cluster = filled(3, { scrubIntervalMs: 5000 });
+  const leader = cluster.leader!;
+  const at = cluster.numberOf(leader);
+  const other = cluster.member(followerOf(cluster));
+  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  assert.ok(cluster.until(() => leader.isQuarantined));
+  const { term } = leader;
+  const beganMs = cluster.world.nowMs;
+  cluster.put(other, "during", "handover");
+  assert.ok(cluster.awaitResponses());
+  assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
+  assert.equal(other.term, term + 1);
+  assertRepaired(cluster, at);
+});
+
+test("a read of a corrupted value fails instead of returning it", () => {
+  const cluster = filled(3);
+  const at = followerOf(cluster);
+  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  assert.throws(() => cluster.read(cluster.member(at), "key100"), CorruptionError);
+  assert.ok(cluster.member(at).isQuarantined);
+  assertRepaired(cluster, at);
+});
+
+test("a corrupted leader sends no snapshot, even before a scrub has found the damage", () => {
+  const cluster = filled(3);
+  const lagging = followerOf(cluster);
+  const at = cluster.numberOf(cluster.leader!);
+  cluster.stop(lagging);
+  cluster.putMany(cluster.leader!, 300, "more");
+  assert.ok(cluster.awaitResponses());
+  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  cluster.start(lagging);
+  assertRepaired(cluster, at);
+  assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
+});
+
+test("a follower rejects a snapshot that was corrupted after the leader had verified it", () => {
+  const cluster = filled(3);
+  const lagging = followerOf(cluster);
+  cluster.stop(lagging);
+  cluster.putMany(cluster.leader!, 300, "more");
+  assert.ok(cluster.awaitResponses());
+  const at = cluster.numberOf(cluster.leader!);
+  const warnings: string[] = [];
+  cluster.log = { ...silentLogger, warn: (_, fields) => warnings.push(`${fields?.["error"]}`) };
+  const { backend } = cluster.leader!;
+  const snapshot = backend.snapshot.bind(backend);
+  backend.snapshot = (ready, failed) =>
+    snapshot((database) => {
+      flipBitIn(diskOf(cluster, at), TARGET, 1001);
+      ready(database);
+    }, failed);
+  cluster.start(lagging);
+  assertRepaired(cluster, at);
+  assert.match(warnings.join("\n"), /checksum mismatch in keys and values/);
+  assert.ok(!diskOf(cluster, lagging).exists(`${DATABASE}.corrupted`));
+});
+
+/** Returns a cluster with a member that stays quarantined, because no peer sends a snapshot. */
+function withQuarantined(): { cluster: SmallCluster; at: number; allowRepair: () => void } {
+  const cluster = filled(3);
+  const at = followerOf(cluster);
+  const backends = cluster.running.map(({ backend }) => backend);
+  for (const backend of backends) backend.snapshot = (_, failed) => failed(new Error("not now"));
+  cluster.stop(at);
+  flipBitIn(diskOf(cluster, at), TARGET, 1001);
+  cluster.start(at);
+  assert.ok(cluster.until(() => cluster.member(at).repair !== undefined));
+  const allowRepair = (): void => {
+    for (const backend of backends) Reflect.deleteProperty(backend, "snapshot");
+  };
+  return { cluster, at, allowRepair };
+}
+
+test("a quarantined member votes and stores entries, but never leads", () => {
+  const { cluster, at, allowRepair } = withQuarantined();
+  cluster.world.runFor(1000);
+  cluster.crash(cluster.numberOf(cluster.leader!));
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  assert.notEqual(cluster.leader, cluster.member(at));
+  for (let round = 0; round < 10; round++) {
+    cluster.putMany(cluster.leader!, 30, "more");
+    assert.ok(cluster.awaitResponses());
+  }
+  assert.deepEqual(cluster.failures, []);
+  assert.ok(cluster.member(at).isQuarantined);
+  allowRepair();
+  assertRepaired(cluster, at);
+});
+
+test("the quarantine survives a power failure", () => {
+  const { cluster, at, allowRepair } = withQuarantined();
+  cluster.crash(at);
+  assert.ok(cluster.start(at).isQuarantined);
+  allowRepair();
+  assertRepaired(cluster, at);
+});
+
+async function probe(member: Member, path: string): Promise<number> {
+  const request = { method: "GET", path, query: new URLSearchParams() } as HttpRequest;
+  return (await new HealthChecks(member, silentLogger).handle(request))!.status;
+}
+
+test("a quarantined member is live, but neither ready nor healthy", async () => {
+  const { cluster, at } = withQuarantined();
+  const statuses = ["/livez", "/readyz", "/health"].map((path) => probe(cluster.member(at), path));
+  assert.deepEqual(await Promise.all(statuses), [200, 503, 503]);
+});
+
+test("a single member that finds corruption stays quarantined and says what to do", () => {
+  const cluster = filled(1);
+  cluster.stop(1);
+  flipBitIn(diskOf(cluster, 1), TARGET, 1001);
+  cluster.start(1);
+  assert.ok(cluster.until(() => (cluster.member(1).repair?.obstacle ?? "") !== ""));
+  assert.match(cluster.member(1).repair!.obstacle, /no other members.*restore the newest backup/);
+  assert.equal(cluster.leader, undefined);
+});
+
+test("a single member does not start on a corrupted database, and leaves the file alone", () => {
+  const cluster = filled(1);
+  const disk = diskOf(cluster, 1);
+  cluster.stop(1);
+  flipBitIn(disk, "LEASE_ID", 7);
+  const before = readFile(disk);
+  assert.throws(() => cluster.start(1), /checksum mismatch in leases.*restore the newest backup/);
+  assert.deepEqual(readFile(disk), before);
+});
+
+test("shutdown writes no freelist, in which a flipped bit would go undetected", () => {
+  const cluster = filled(1);
+  cluster.stop(1);
+  const meta = readMetas(diskOf(cluster, 1).open(DATABASE, { mode: "read" }));
+  assert.ok(meta.pageCount > 100);
+  assert.equal(meta.freelist, FREELIST_ABSENT);
+});
+
+test("the scrub is rate-limited, reports its progress, and does not hinder a defragmentation", () => {
+  const cluster = filled(1);
+  const member = cluster.member(1);
+  const { scrubber, backend } = member;
+  cluster.delete(member, "key", "kez");
+  assert.ok(cluster.awaitResponses());
+  scrubber.start();
+  assert.ok(cluster.until(() => scrubber.progress < 1 && scrubber.progress > 0));
+  const completedMs = scrubber.lastCompletedMs;
+  backend.defragment(() => {});
+  cluster.world.runFor(10);
+  assert.equal(backend.readTxCount, 1);
+  assert.ok(cluster.until(() => scrubber.lastCompletedMs > completedMs));
+  assert.equal(scrubber.progress, 1);
+});
