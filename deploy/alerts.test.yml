@@ -302,3 +302,24 @@ tests:
             exp_annotations:
               summary: n3 is 20000 Raft entries behind the leader.
               runbook_url: docs/runbooks/slow-disk.md
+
+  - name: corruption without an alarm
+    interval: 1m
+    input_series:
+      - { series: 'quorate_diverged_members{job="etcd", instance="n1"}', values: 1x5 }
+      - { series: 'quorate_quarantined{job="etcd", instance="n2"}', values: 1x5 }
+    alert_rule_test:
+      - alertname: EtcdDataMismatch
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: critical }
+            exp_annotations:
+              summary: Members have different data, and that has not been repaired automatically.
+              runbook_url: docs/runbooks/corrupted-member.md
+      - alertname: EtcdMemberQuarantined
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { job: etcd, instance: n2, severity: warning }
+            exp_annotations:
+              summary: n2 is out of service because its database is corrupted.
+              runbook_url: docs/runbooks/corrupted-member.md

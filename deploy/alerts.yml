@@ -70,6 +70,19 @@ groups:
         annotations:
           summary: A member has diverged from the others, and writes are rejected.
           runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdDataMismatch
+        expr: max by (job) (quorate_diverged_members) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: Members have different data, and that has not been repaired automatically.
+          runbook_url: docs/runbooks/corrupted-member.md
+      - alert: EtcdMemberQuarantined
+        expr: quorate_quarantined == 1
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is out of service because its database is corrupted."
+          runbook_url: docs/runbooks/corrupted-member.md
       - alert: EtcdNoSpace
         expr: max by (job) (etcd_debugging_server_alarms{alarm_type="NOSPACE"}) > 0
         labels: { severity: critical }
