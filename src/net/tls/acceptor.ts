@@ -3,12 +3,12 @@
 // which names it must have, and that it is not revoked.
 //
 //   accept ─► first message is there ─► turn in the handshake queue ─► OpenSSL: chain, time, usage
-//     (certificate-checks.ts has the last word) ─► names, address, revocation list ─► onSecure
+//     ─► names, address, revocation list ─► onSecure
 //
 // Refused connections are logged with Go's texts, because operators and their scripts search for
 // them.
 
-import { X509Certificate } from "node:crypto";
+import type { X509Certificate } from "node:crypto";
 import { lookup, reverse } from "node:dns/promises";
 import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
@@ -20,12 +20,10 @@ import { nodeTls } from "../lazy-node.ts";
 import { remoteAddressOf } from "../remote-address.ts";
 import {
   allowedFault,
-  CERTIFICATES,
   commonNameOf,
   expiryFault,
   hostFault,
   isForClients,
-  isTrusted,
   namesOf,
   RevocationList,
   revokedFault,
@@ -84,8 +82,6 @@ export class TlsAcceptor {
   readonly #demands: boolean;
   readonly #context: WatchedContext;
   readonly #revoked: WatchedFiles<RevocationList | undefined>;
-  /** Read when OpenSSL first refuses the usage of a certificate. */
-  #authorities: WatchedFiles<readonly X509Certificate[]> | undefined;
   /** Sockets that are not secured yet. */
   readonly #pending = new Set<Socket>();
 
@@ -213,13 +209,12 @@ export class TlsAcceptor {
   #chainFault({ _handle }: ServerSocket, certificate: X509Certificate): string | null {
     const code = _handle === null ? "" : _handle.verifyError()?.code;
     if (code === undefined) return null;
-    if (code !== "INVALID_PURPOSE" || !isForClients(certificate)) {
-      return chainErrorText(code) ?? unverified(code);
-    }
-    const { clock, tls } = this.#options;
-    this.#authorities ??= watchedAuthorities(tls.trustedCaFile ?? "");
-    const isIn = isTrusted(certificate, this.#authorities.current(), clock.wallMs());
-    return isIn ? null : chainErrorText("UNABLE_TO_GET_ISSUER_CERT")!;
+    const fault = chainErrorText(code) ?? unverified(code);
+    // Go ignores the key usage, so a certificate that worked with etcd can fail here.
+    const needsHint = code === "INVALID_PURPOSE" && isForClients(certificate);
+    return needsHint
+      ? `${fault} (a client certificate needs the key usage digitalSignature)`
+      : fault;
   }
 
   async #checkCaller(
@@ -314,15 +309,6 @@ class FirstMessage {
     this.#socket.removeListener("data", this.#onData);
     this.#socket.pause();
   }
-}
-
-function watchedAuthorities(file: string): WatchedFiles<readonly X509Certificate[]> {
-  const read = (): X509Certificate[] => {
-    const bundle = file === "" ? "" : readFileSync(file, "latin1");
-    return (bundle.match(CERTIFICATES) ?? []).map((pem) => new X509Certificate(pem));
-  };
-  // The context's reader reports faults of this file.
-  return new WatchedFiles([file], read, () => {});
 }
 
 function watchedRevocations(

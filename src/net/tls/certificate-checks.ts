@@ -122,83 +122,14 @@ export function revokedFault(
   return null;
 }
 
-// Decides whether a certificate may be used by clients, as Go does. OpenSSL is stricter: it wants
-// the key usage "digital signature", which Go ignores, and refuses the extended usage "any". Users
-// of etcd have such certificates, because some old instructions make them. If OpenSSL objects to
-// the usage, `isTrusted` has the last word.
-//
-// OpenSSL reports only its last objection, and about the chain that the client has sent. So the
-// certificate must be signed by a trusted authority itself, and neither of them may have extensions
-// with rules that are not applied here.
-
-/** Extended usages (RFC 5280, 4.2.1.12). */
+/** The extended key usage clientAuth (RFC 5280, 4.2.1.12). */
 const CLIENT_AUTH = "1.3.6.1.5.5.7.3.2";
-const ANY = "2.5.29.37.0";
 
-/** Extensions, as the bytes of their ids in hex. */
-const NAME_CONSTRAINTS = "551d1e";
-/** Key usage, subject's other names, basic constraints and extended key usage. */
-const KNOWN: ReadonlySet<string> = new Set(["551d0f", "551d11", "551d13", "551d25"]);
-
-/** Reports whether the extended usages of a certificate, if it has any, include clients. */
+/** Reports whether the extended key usages of a certificate, if it has any, include clientAuth. */
 export function isForClients(certificate: X509Certificate): boolean {
   // Node's name for the extended usages; undefined if the certificate has no such extension.
   const extended = certificate.keyUsage as readonly string[] | undefined;
-  return extended === undefined || extended.includes(CLIENT_AUTH) || extended.includes(ANY);
-}
-
-/**
- * Reports whether a client may come in with a certificate that OpenSSL has refused for its usage
- * only. Revocation is not checked here.
- */
-export function isTrusted(
-  certificate: X509Certificate,
-  authorities: readonly X509Certificate[],
-  nowMs: number,
-): boolean {
-  const isFine = (one: X509Certificate): boolean =>
-    isForClients(one) && isValidAt(one, nowMs) && hasOnlyKnownRules(one);
-  return (
-    isFine(certificate) &&
-    authorities.some(
-      (authority) =>
-        authority.ca &&
-        certificate.checkIssued(authority) &&
-        certificate.verify(authority.publicKey) &&
-        isFine(authority),
-    )
-  );
-}
-
-function isValidAt({ validFrom, validTo }: X509Certificate, nowMs: number): boolean {
-  return Date.parse(validFrom) <= nowMs && nowMs <= Date.parse(validTo);
-}
-
-/** Reads `{ { version, serial, …, [3] { { id, critical?, value } … } }, … }`. */
-function hasOnlyKnownRules({ raw }: X509Certificate): boolean {
-  const part = new DerReader(raw, "certificate");
-  for (let depth = 0; depth < 2; depth++) {
-    part.next();
-    part.enter(part);
-  }
-  while (part.next()) if (part.tag === Tag.Extensions) return areKnown(part, raw);
-  return true;
-}
-
-function areKnown(extensions: DerReader, raw: Uint8Array): boolean {
-  extensions.enter(extensions);
-  extensions.next();
-  extensions.enter(extensions);
-  const part = new DerReader(raw, "certificate");
-  while (extensions.next()) {
-    part.enter(extensions);
-    part.next();
-    const id = Buffer.from(raw.subarray(part.start, part.end)).toString("hex");
-    part.next();
-    const isCritical = part.tag === Tag.Boolean;
-    if (id === NAME_CONSTRAINTS || (isCritical && !KNOWN.has(id))) return false;
-  }
-  return true;
+  return extended === undefined || extended.includes(CLIENT_AUTH);
 }
 
 // Finds the serial numbers of revoked certificates in a CRL (RFC 5280, 5.1). As in etcd, its
@@ -212,8 +143,6 @@ function areKnown(extensions: DerReader, raw: Uint8Array): boolean {
 // them would take a quarter of a second, so entries stay encoded, and each certificate is looked
 // for once.
 
-/** What errors call the file, as in Go. */
-const LIST = "crl";
 /** Maximum number of remembered answers. */
 const KNOWN_MAX = 10_000;
 
@@ -228,9 +157,9 @@ export class RevocationList {
   /** The file may have several lists. @throws Error if it is not a revocation list */
   constructor(file: Uint8Array) {
     const lists = decodePem(file) ?? file;
-    if (lists.length === 0) throw malformed(LIST);
+    if (lists.length === 0) throw malformed();
     const entries: Uint8Array[] = [];
-    const element = new DerReader(lists, LIST);
+    const element = new DerReader(lists);
     while (element.next()) entries.push(entriesOf(element.sequence()));
     this.#entries = entries;
     // This reads all entries, so that a damaged list is noticed now.
@@ -260,16 +189,16 @@ function decodePem(file: Uint8Array): Buffer | undefined {
   const lists: Buffer[] = [];
   for (let at = text.indexOf(BEGIN); at >= 0; at = text.indexOf(BEGIN, at + 1)) {
     const end = text.indexOf(END, at);
-    if (end < 0) throw malformed(LIST);
+    if (end < 0) throw malformed();
     lists.push(Buffer.from(text.toString("latin1", at + BEGIN.length, end), "base64"));
   }
   return lists.length === 0 ? undefined : Buffer.concat(lists);
 }
 
 function entriesOf(list: Uint8Array): Uint8Array {
-  const body = new DerReader(list, LIST);
+  const body = new DerReader(list);
   body.next();
-  const part = new DerReader(body.sequence(), LIST);
+  const part = new DerReader(body.sequence());
   part.next();
   if (part.tag === Tag.Integer) part.next();
   // Skip the algorithm and the issuer.
@@ -282,12 +211,12 @@ function entriesOf(list: Uint8Array): Uint8Array {
 }
 
 function hasSerial(entries: Uint8Array, wanted: Uint8Array): boolean {
-  const entry = new DerReader(entries, LIST);
-  const serial = new DerReader(entries, LIST);
+  const entry = new DerReader(entries);
+  const serial = new DerReader(entries);
   while (entry.next()) {
-    if (entry.tag !== Tag.Sequence) throw malformed(LIST);
+    if (entry.tag !== Tag.Sequence) throw malformed();
     serial.enter(entry);
-    if (!serial.next() || serial.tag !== Tag.Integer) throw malformed(LIST);
+    if (!serial.next() || serial.tag !== Tag.Integer) throw malformed();
     let from = serial.start;
     while (from < serial.end - 1 && entries[from] === 0) from++;
     if (serial.end - from === wanted.length && isAt(entries, from, wanted)) return true;
@@ -300,17 +229,14 @@ function isAt(bytes: Uint8Array, from: number, wanted: Uint8Array): boolean {
   return true;
 }
 
-// Reads DER, the encoding of certificates and revocation lists: elements of a tag, a length and a
-// content, which may have elements itself.
+// Reads DER, the encoding of revocation lists. An element is a tag, a length and a content, which
+// may consist of elements itself.
 
 const Tag = {
-  Boolean: 0x01,
   Integer: 0x02,
   UtcTime: 0x17,
   GeneralizedTime: 0x18,
   Sequence: 0x30,
-  /** [3] of a certificate. */
-  Extensions: 0xa3,
 } as const;
 
 /** An element of DER, which moves on to the next one. Its content is [start, end). */
@@ -319,17 +245,14 @@ class DerReader {
   start = 0;
   end = 0;
   readonly #bytes: Uint8Array;
-  readonly #what: string;
   #limit: number;
 
-  /** `what` names the bytes in errors. */
-  constructor(bytes: Uint8Array, what: string) {
+  constructor(bytes: Uint8Array) {
     this.#bytes = bytes;
-    this.#what = what;
     this.#limit = bytes.length;
   }
 
-  /** Continues before the first element inside `outer`, which may be this one. */
+  /** Continues before the first element inside `outer`. */
   enter(outer: DerReader): void {
     this.#limit = outer.end;
     this.end = outer.start;
@@ -343,13 +266,13 @@ class DerReader {
     this.tag = bytes[at]!;
     let length = bytes[at + 1] ?? 0x80;
     at += 2;
-    if (length === 0x80 || length > 0x84) throw malformed(this.#what);
+    if (length === 0x80 || length > 0x84) throw malformed();
     if (length > 0x80) {
       const count = length - 0x80;
       length = 0;
       for (let i = 0; i < count; i++) length = length * 256 + (bytes[at++] ?? 0);
     }
-    if (at + length > this.#limit) throw malformed(this.#what);
+    if (at + length > this.#limit) throw malformed();
     this.start = at;
     this.end = at + length;
     return true;
@@ -357,11 +280,11 @@ class DerReader {
 
   /** Returns the content. @throws Error if it is not a sequence */
   sequence(): Uint8Array {
-    if (this.tag !== Tag.Sequence) throw malformed(this.#what);
+    if (this.tag !== Tag.Sequence) throw malformed();
     return this.#bytes.subarray(this.start, this.end);
   }
 }
 
-function malformed(what: string): Error {
-  return new Error(`x509: malformed ${what}`);
+function malformed(): Error {
+  return new Error("x509: malformed crl");
 }

@@ -24,6 +24,7 @@ import { TlsAcceptor } from "./acceptor.ts";
 import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
 import type { TlsOptions } from "./options.ts";
+import { makeSelfCert } from "./self-cert.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-secured-"));
 after(() => rmSync(root, { recursive: true }));
@@ -221,35 +222,40 @@ test("an authority in the bundle is trusted even if another one has signed it", 
   assert.equal(await testPort.connect(authority.issue("other", { hosts: [] })), undefined);
 });
 
-test("a client without the key usage that OpenSSL wants comes in, if its authority is trusted", async () => {
+test("OpenSSL's verdict on a certificate's usage is final", async () => {
   const certificates = join(findRoot(), "test/security/certificates");
-  const trustedCaFile = join(certificates, "trusted.pem");
-  const testPort = await new TestPort({ trustedCaFile }).open();
-  testPort.clock.pass(Date.now());
-  const connectAs = (name: string, more: ConnectionOptions = {}) => {
+  const testPort = await new TestPort({ trustedCaFile: join(certificates, "trusted.pem") }).open();
+  for (const name of ["encrypts", "any", "serves"]) {
     const pem = readFileSync(join(certificates, `${name}.pem`), "latin1");
-    return testPort.connect({ cert: pem, key: pem, certFile: "", keyFile: "" }, more);
-  };
-  const first = await connectAs("encrypts");
-  assert.equal(first?.socket.getProtocol(), "TLSv1.3");
-  assert.ok(await connectAs("encrypts", { session: first.session }));
-  assert.ok(await connectAs("encrypts", { maxVersion: "TLSv1.2" }));
-  assert.equal(await connectAs("of-stranger"), undefined);
-  // A client that sends its own authority along is not trusted for that.
-  const chain = ["of-stranger", "stranger"].map((name) =>
-    readFileSync(join(certificates, `${name}.pem`), "latin1"),
-  );
-  const own = { cert: chain.join("\n"), key: chain[0]!, certFile: "", keyFile: "" };
-  assert.equal(await testPort.connect(own), undefined);
-  assert.equal(await connectAs("serves"), undefined);
+    const identity = { cert: pem, key: pem, certFile: "", keyFile: "" };
+    assert.equal(await testPort.connect(identity), undefined, name);
+  }
+  const reason = "certificate specifies an incompatible key usage";
   assert.deepEqual(
     testPort.refusals.map((text) => text.replace(/.*x509: /, "")),
-    [
-      "certificate signed by unknown authority",
-      "certificate signed by unknown authority",
-      "certificate specifies an incompatible key usage",
-    ],
+    [`${reason} (a client certificate needs the key usage digitalSignature)`, reason, reason],
   );
+});
+
+test("a certificate that names a trusted CA but was signed with another key is rejected", async () => {
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
+  const impostor = new Authority(mkdtempSync(join(root, "impostor-")));
+  const forged = impostor.issue("root", { hosts: [] });
+  assert.equal(await testPort.connect(forged), undefined);
+  assert.equal(await testPort.connect({ ...forged, cert: forged.cert + impostor.cert }), undefined);
+});
+
+test("a client certificate cannot act as a CA", async () => {
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }).open();
+  const { cert, key } = makeSelfCert({
+    hosts: [],
+    commonName: "root",
+    issuer: { commonName: "client", key: client.key },
+    isAuthority: false,
+    notBeforeMs: Date.now() - 1e6,
+    notAfterMs: Date.now() + 1e9,
+  });
+  assert.equal(await testPort.connect({ ...client, cert: cert + client.cert, key }), undefined);
 });
 
 test("a client cannot negotiate a second time", async () => {

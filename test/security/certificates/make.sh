@@ -1,14 +1,14 @@
 #!/bin/sh
-# Makes the certificates that client-usage.test.ts uses, with the usages of old instructions. Each
+# Makes certificates with unusual key usages for the tests in src/net/tls. Each
 # file has a certificate and its key. They are valid for a hundred years.
 set -eu
 cd "$(dirname "$0")"
 days=36500
 
-# authority NAME [EXTENSION]
+# authority NAME
 authority() {
   openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days $days -subj "/CN=$1" \
-    -addext keyUsage=keyCertSign ${2:+-addext "$2"} -keyout "$1.key" -out "$1.crt"
+    -addext keyUsage=keyCertSign -keyout "$1.key" -out "$1.crt"
 }
 
 # client NAME AUTHORITY EXTENSIONS
@@ -22,15 +22,10 @@ client() {
 
 encrypts='keyUsage=keyEncipherment,dataEncipherment\n'
 authority trusted
-authority stranger
-authority limited 'nameConstraints=permitted;DNS:example'
 client encrypts trusted "${encrypts}extendedKeyUsage=serverAuth,clientAuth"
 client any trusted 'extendedKeyUsage=anyExtendedKeyUsage'
 client serves trusted 'extendedKeyUsage=serverAuth'
-client unknown-rule trusted "${encrypts}1.2.3.4=critical,ASN1:NULL"
-client of-stranger stranger "$encrypts"
-client of-limited limited "$encrypts"
-for name in trusted stranger limited encrypts any serves unknown-rule of-stranger of-limited; do
+for name in trusted encrypts any serves; do
   cat "$name.crt" "$name.key" >"$name.pem"
 done
 rm -f -- *.key *.crt *.csr *.ext *.srl
