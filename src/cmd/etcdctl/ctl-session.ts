@@ -196,12 +196,10 @@ const NS_PER_MS = 1e6;
 async function clientOptions(console: Console, globals: CtlGlobals): Promise<ClientOptions> {
   const endpoints =
     globals.discoverySrv.value === "" ? globals.endpoints.value : await discover(console, globals);
-  const serverName = globals.discoverySrv.value;
   const tls = await tlsOptions({
     ...globals,
     skipVerify: globals.insecureSkipTlsVerify.value,
-    // Certificates of members found through DNS are issued for the domain.
-    serverName: serverName === "" ? undefined : serverName,
+    serverName: serverNameOf(globals),
   });
   const identity = await userAndPassword(console, globals, "Password: ");
   const { requestBytesMax, receiveBytesMax } = globals;
@@ -217,6 +215,14 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
     receiveBytesMax: receiveBytesMax.value > 0n ? Number(receiveBytesMax.value) : undefined,
     trace: globals.debug.value ? traceTo(console) : undefined,
   };
+}
+
+/**
+ * Returns the name that server certificates must have instead of the endpoint's host. Whoever can
+ * forge SRV records chooses the hosts, so secure discovery verifies the domain, as in etcd.
+ */
+export function serverNameOf({ discoverySrv, insecureDiscovery }: CtlGlobals): string | undefined {
+  return discoverySrv.value === "" || insecureDiscovery.value ? undefined : discoverySrv.value;
 }
 
 async function discover(console: Console, globals: CtlGlobals): Promise<readonly string[]> {
@@ -263,7 +269,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
     throw badArguments(`KeyFile and CertFile must both be present[key: ${key}, cert: ${cert}]`);
   }
   const isWanted = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
-  if (!isWanted) return undefined;
+  if (!isWanted && serverName === undefined) return undefined;
   // Read again for every connection, because a `watch` can outlive its certificates.
   const file = (path: string) => (path === "" ? undefined : () => readPem(path));
   const tls: ClientTls = {

@@ -32,7 +32,8 @@ function warnOfUsage({ certFile }: PeerTlsOptions, log: Logger): void {
 export class PeerTls {
   readonly #options: PeerTlsOptions;
   readonly #context: WatchedContext;
-  readonly #acceptor: TlsAcceptor;
+  /** Undefined if the member has no certificate and only dials. */
+  readonly #acceptor: TlsAcceptor | undefined;
   #onSecure: (socket: TLSSocket) => void = () => {};
 
   /** @throws Error when a file is missing, or does not contain a certificate or key */
@@ -40,15 +41,17 @@ export class PeerTls {
     this.#options = options;
     const { clientCertFile = "", clientKeyFile = "" } = options;
     const own = clientCertFile === "" ? {} : { certFile: clientCertFile, keyFile: clientKeyFile };
-    this.#acceptor = new TlsAcceptor({
-      ...{ clock, log, tls: options, endpoint: "peer" },
-      checksCaller: !options.skipClientSanVerification,
-      handshakes: handshakes ?? new HandshakeQueue(clock),
-      onSecure: (socket) => this.#onSecure(socket),
-      onRejected: () => {},
-    });
+    const canServe = options.certFile !== "" || options.keyFile !== "";
+    if (canServe)
+      this.#acceptor = new TlsAcceptor({
+        ...{ clock, log, tls: options, endpoint: "peer" },
+        checksCaller: !options.skipClientSanVerification,
+        handshakes: handshakes ?? new HandshakeQueue(clock),
+        onSecure: (socket) => this.#onSecure(socket),
+        onRejected: () => {},
+      });
     this.#context = new WatchedContext({ ...options, ...own }, !options.isSelfMade, clock, log);
-    if (demandsCertificate(options)) warnOfUsage({ ...options, ...own }, log);
+    if (canServe && demandsCertificate(options)) warnOfUsage({ ...options, ...own }, log);
   }
 
   /** Receives the connections of other members that have passed the handshake and the checks. */
@@ -57,7 +60,8 @@ export class PeerTls {
   }
 
   accept(socket: Socket): void {
-    this.#acceptor.accept(socket);
+    if (this.#acceptor === undefined) socket.destroy();
+    else this.#acceptor.accept(socket);
   }
 
   /** Returns the TLS options of a connection to `host`. */

@@ -49,7 +49,7 @@ export function contextOptions(tls: TlsOptions, verifies: boolean): ContextOptio
   const maxVersion = versionOf(tls.maxVersion ?? "");
   const ca = verifies ? authorities(trustedCaFile) : undefined;
   return {
-    ...readPair(certFile, keyFile),
+    ...(certFile === "" && keyFile === "" ? {} : readPair(certFile, keyFile)),
     ...(ca === undefined ? {} : { ca }),
     // As in Go, each certificate of the bundle is trusted, also one that another authority signed.
     allowPartialTrustChain: true,

@@ -7,6 +7,7 @@ import { fileErrorText } from "../../../base/file-error.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { EtcdUrl } from "../../../base/urls.ts";
 import { checkTlsFiles, openSslCiphers } from "../../../net/tls/context.ts";
+import { demandsCertificate } from "../../../net/tls/options.ts";
 import { ParseError, quote } from "../../flags/go-text.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
@@ -107,6 +108,11 @@ function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefi
   if (endpoints.some((endpoint) => endpoint.trim() === "")) {
     return "--discovery-endpoints must not contain empty endpoints";
   }
+  // A key without its certificate would otherwise connect without TLS.
+  const { certFile = "", keyFile = "" } = config.discovery ?? {};
+  if ((certFile === "") !== (keyFile === "")) {
+    return `KeyFile and CertFile must both be present[key: ${keyFile}, cert: ${certFile}]`;
+  }
   return undefined;
 }
 
@@ -196,6 +202,8 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
   const { tls, listenClientUrls, listenClientHttpUrls } = config;
   checkCipherSuites(tls.cipherSuites);
   checkPeerListeners(config, log);
+  warnOfIneffectiveFlags("client", tls, [...listenClientUrls, ...listenClientHttpUrls], log);
+  warnOfIneffectiveFlags("peer", config.peerTls, config.listenPeerUrls, log);
   const hasFiles = tls.certFile !== "" || tls.keyFile !== "";
   const hasCertificate = hasFiles || tls.isAutomatic;
   if (hasFiles && tls.isAutomatic) log.warn("ignoring client auto TLS since certs given");
@@ -229,6 +237,37 @@ export function checkListeners(config: EtcdConfig, log: Logger): void {
     );
   }
   checkCertificate(config);
+}
+
+/**
+ * Warns of access restrictions that restrict nothing. etcd starts with these configurations and
+ * admits everyone, so refusing to start would break working deployments.
+ */
+function warnOfIneffectiveFlags(
+  port: "client" | "peer",
+  tls: TlsConfig,
+  urls: EtcdConfig["listenPeerUrls"],
+  log: Logger,
+): void {
+  const prefix = port === "peer" ? "--peer-" : "--";
+  const caFlag = `${prefix}trusted-ca-file`;
+  const flags: string[] = [];
+  if (tls.trustedCaFile !== "") flags.push(caFlag);
+  if (tls.allowedCns.length > 0) flags.push(`--${port}-cert-allowed-cn`);
+  if (tls.allowedHostnames.length > 0) flags.push(`--${port}-cert-allowed-hostname`);
+  if (tls.crlFile !== "") flags.push(`--${port}-crl-file`);
+  for (const url of urls) {
+    const fields = { [`${port}-url`]: url.text, flags };
+    if (!isSecure(url)) {
+      if (flags.length > 0)
+        log.warn("access restrictions are ignored on a URL without TLS", fields);
+    } else if (!demandsCertificate(tls)) {
+      if (flags.length > 0) log.warn(`access restrictions are ignored without ${caFlag}`, fields);
+    } else if (tls.trustedCaFile === "") {
+      const text = `certificates from all system CAs are accepted because ${caFlag} is not set`;
+      log.warn(text, { [`${port}-url`]: url.text });
+    }
+  }
 }
 
 function checkPeerListeners({ peerTls, listenPeerUrls }: EtcdConfig, log: Logger): void {

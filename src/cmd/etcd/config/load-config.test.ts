@@ -1,13 +1,18 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { createServer } from "node:tls";
 import { FLAG_CASES } from "../../../../test/compat/flags/table.ts";
 import { Authority } from "../../../../test/net/authority.ts";
 import { ETCD_VERSION } from "../../../base/etcd-version.ts";
-import type { Fields, Level } from "../../../base/log.ts";
+import { type Fields, type Level, silentLogger } from "../../../base/log.ts";
+import { NodeClock } from "../../../io/node-clock.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
+import { dial, peerAddress } from "../../../net/peer/dial.ts";
 import { type LoggerOptions, type ProcessLogger, parseLevel } from "../logging/logger.ts";
 import { logStart } from "../logging/start-log.ts";
 import { environmentName } from "./flag.ts";
@@ -19,6 +24,7 @@ import {
   memberOptions,
   StartRefused,
 } from "./load-config.ts";
+import { peerTransportOptions } from "./port-tls.ts";
 
 interface Line {
   readonly level: Level;
@@ -797,4 +803,68 @@ test("a backup setting of 0 never deletes backups", async () => {
   const noInterval = await load(valid("--backup-dir=/backups", "--backup-interval=0"));
   assert.equal(noInterval.loaded, undefined);
   assert.match(JSON.stringify(noInterval.lines), /--backup-interval must be at least 1s/);
+});
+
+test("access restrictions that have no effect cause a warning", async () => {
+  const authority = new Authority(root, "ineffective");
+  const { certFile, keyFile } = authority.issue("member");
+  authority.revoke();
+  const url = "https://127.0.0.1:21310";
+  const secure = [
+    ...["--listen-client-urls", url, "--advertise-client-urls", url],
+    ...["--cert-file", certFile, "--key-file", keyFile],
+  ];
+  const warnings = async (...flags: string[]): Promise<string[]> => {
+    const { lines, loaded } = await load(valid(...flags));
+    assert.ok(loaded !== undefined);
+    return lines
+      .filter(({ level, message }) => level === "warn" && /restrictions|system CAs/.test(message))
+      .map(({ message, fields }) => `${message}: ${fields["flags"] ?? ""}`);
+  };
+  const noTls = "access restrictions are ignored on a URL without TLS";
+  for (const [flag, value] of [
+    ["--trusted-ca-file", authority.certFile],
+    ["--client-crl-file", authority.crlFile],
+    ["--client-cert-allowed-hostname", "a"],
+    ["--peer-trusted-ca-file", authority.certFile],
+    ["--peer-crl-file", authority.crlFile],
+    ["--peer-cert-allowed-cn", "a"],
+    ["--peer-cert-allowed-hostname", "a"],
+  ] as const) {
+    assert.deepEqual(await warnings(flag, value), [`${noTls}: ${flag}`]);
+  }
+  const names = ["--client-cert-allowed-hostname", "a"];
+  assert.deepEqual(await warnings(...secure, ...names), [
+    "access restrictions are ignored without --trusted-ca-file: --client-cert-allowed-hostname",
+  ]);
+  assert.match(String(await warnings(...secure, "--client-cert-auth")), /all system CAs/);
+  const trusted = ["--trusted-ca-file", authority.certFile];
+  assert.deepEqual(await warnings(...secure, ...names, ...trusted), []);
+});
+
+test("a discovery key without its certificate is rejected instead of connecting without TLS", async () => {
+  const discovery = ["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"];
+  const result = await load([...discovery, "--discovery-key=k"]);
+  assert.match(String(reason(result)), /KeyFile and CertFile must both be present/);
+});
+
+test("a member without a peer certificate verifies https peers with the peer flags", async (t) => {
+  const authority = new Authority(root, "dial-only");
+  const peer = createServer(authority.issue("peer"), (socket) =>
+    socket.on("error", () => {}).end(),
+  );
+  await once(peer.listen(0, "127.0.0.1"), "listening");
+  t.after(() => peer.close());
+  const address = peerAddress(`https://127.0.0.1:${(peer.address() as AddressInfo).port}`);
+  const dialWith = async (...flags: string[]): Promise<string> => {
+    const { loaded } = await load(valid("--peer-trusted-ca-file", authority.certFile, ...flags));
+    const parts = { clock: new NodeClock(), log: silentLogger, expiry: undefined as never };
+    const { tls } = await peerTransportOptions(loaded!.config, parts);
+    return new Promise((resolve) => {
+      const socket = dial(address, { tls, localAddress: undefined }, () => resolve("connected"));
+      socket.on("error", ({ message }) => resolve(message)).resume();
+    });
+  };
+  assert.equal(await dialWith(), "connected");
+  assert.match(await dialWith("--peer-cert-allowed-cn=other"), /authentication failed/);
 });

@@ -146,11 +146,21 @@ export function localAddress(
   return suitable?.hostname;
 }
 
+/**
+ * A member without a certificate can still dial https peers, for example through TLS proxies. It
+ * must then trust only the configured CA and names, not every public CA.
+ */
+function dialOnlyOptions(tls: TlsConfig): PeerTlsOptions | undefined {
+  const { trustedCaFile, allowedCns, allowedHostnames } = tls;
+  const hasRules = trustedCaFile !== "" || allowedCns.length + allowedHostnames.length > 0;
+  return hasRules ? { ...tls, isSelfMade: false } : undefined;
+}
+
 async function peerTls(
   config: EtcdConfig,
   parts: PeerTlsParts & PortTlsParts,
 ): Promise<PeerTls | undefined> {
-  const options = await portTls(config, "peer", parts);
+  const options = (await portTls(config, "peer", parts)) ?? dialOnlyOptions(config.peerTls);
   if (options === undefined) return undefined;
   // Imported on demand: most members have no certificates.
   const { PeerTls } = await import("../../../net/peer/peer-tls.ts");
