@@ -4,7 +4,14 @@ import fc from "fast-check";
 import { kubernetesValue } from "../../../test/kubernetes-value.ts";
 import { differences } from "./differences.ts";
 import { dayText, momentText } from "./figures.ts";
-import { formsOf, indentJson, keyText, showValue, typedKey } from "./value-text.ts";
+import {
+  formsOf,
+  indentJson,
+  isKubernetesSecret,
+  keyText,
+  showValue,
+  typedKey,
+} from "./value-text.ts";
 
 test("each kind of value begins with its most readable form", () => {
   const formsOfText = (text: string) => formsOf(Buffer.from(text));
@@ -15,6 +22,15 @@ test("each kind of value begins with its most readable form", () => {
   const pod = kubernetesValue({ apiVersion: "v1", kind: "Pod", name: "a", fields: {} });
   assert.deepEqual(formsOf(pod), ["YAML", "JSON", "Hex"]);
   assert.match(showValue(pod, "YAML"), /^apiVersion: v1\nkind: Pod\nmetadata:\n {2}name: a\n/);
+});
+
+test("Kubernetes Secrets are recognized in both storage formats", () => {
+  for (const kind of ["Secret", "ConfigMap"]) {
+    const object = { apiVersion: "v1", kind, name: "a", fields: {} };
+    assert.equal(isKubernetesSecret(kubernetesValue(object)), kind === "Secret");
+    assert.equal(isKubernetesSecret(Buffer.from(JSON.stringify(object))), kind === "Secret");
+  }
+  for (const text of ["", "null", "Secret"]) assert.ok(!isKubernetesSecret(Buffer.from(text)));
 });
 
 test("JSON is broken into lines, and nothing else changes", () => {

@@ -19,6 +19,14 @@ export function formsOf(value: Uint8Array): Form[] {
   return withYaml(value, "JSON", "YAML", "Text", "Hex");
 }
 
+/** Reports whether a value is a Kubernetes Secret, stored as protobuf or as JSON. */
+export function isKubernetesSecret(value: Uint8Array): boolean {
+  const text = textOf(value);
+  const object = text === undefined ? kubernetesObject(value) : jsonOf(text);
+  const { apiVersion, kind } = (object ?? {}) as Record<string, unknown>;
+  return apiVersion === "v1" && kind === "Secret";
+}
+
 function withYaml(value: Uint8Array, ...forms: Form[]): Form[] {
   return value.length <= YAML_BYTES_MAX ? forms : forms.filter((form) => form !== "YAML");
 }

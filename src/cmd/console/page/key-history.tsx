@@ -16,6 +16,7 @@ import {
   stream,
 } from "./member.ts";
 import { ConfirmButton, Empty, Problem, Size } from "./parts.tsx";
+import { SecretMask } from "./secret-mask.tsx";
 
 /** Reads one version of a key. Without a revision, the newest. */
 export async function readVersion(key: string, revision?: number): Promise<KeyValue | undefined> {
@@ -171,7 +172,9 @@ function Version(props: {
           (older === undefined && !isOldest ? (
             <p class="note">Show older versions to see what has changed.</p>
           ) : (
-            <Changes kv={kv} older={older} />
+            <SecretMask values={[kv.value, older?.value]}>
+              <Changes kv={kv} older={older} />
+            </SecretMask>
           ))}
         {!isCurrent && mayChange.value && (
           <ConfirmButton

@@ -13,6 +13,7 @@ import {
   useLive,
 } from "./member.ts";
 import { CopyButton, Empty, Loaded, Problem, Size } from "./parts.tsx";
+import { SecretMask } from "./secret-mask.tsx";
 
 const EVERY_MS = 5000;
 /** Browsers need long to break more text into lines. */
@@ -65,7 +66,9 @@ export function KeyView({ name }: { readonly name: string }) {
             )}
             {view === "value" && failure !== undefined && <Problem failure={failure} />}
             {view === "value" && current !== undefined && newest !== undefined && (
-              <Value base64={newest.value} />
+              <SecretMask values={[newest.value]}>
+                <Value base64={newest.value} />
+              </SecretMask>
             )}
           </>
         )}
