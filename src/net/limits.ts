@@ -1,6 +1,6 @@
 // Every limit of the transport with its reason. The operator's settings are in `Limits`.
 
-import { totalmem } from "node:os";
+import { memoryLimitBytes } from "../io/memory-limit.ts";
 
 export interface Limits {
   /** Largest request message: --max-request-bytes and 512 KiB for the envelope, as etcd has it. */
@@ -29,11 +29,6 @@ export interface Limits {
 
 const MIB = 1024 * 1024;
 
-/** The memory of the machine, or of the container if that has less. */
-export function machineMemoryBytes(): number {
-  return Math.min(totalmem(), process.constrainedMemory() || Number.POSITIVE_INFINITY);
-}
-
 /** What an open connection costs; without TLS it is a fifth. */
 const TLS_CONNECTION_BYTES = 64 * 1024;
 
@@ -43,9 +38,9 @@ export const defaultLimits: Limits = {
   keepaliveMinTimeMs: 5000,
   keepaliveIntervalMs: 7_200_000,
   keepaliveTimeoutMs: 20_000,
-  connectionsMax: Math.min(50_000, Math.floor(machineMemoryBytes() / 2 / TLS_CONNECTION_BYTES)),
+  connectionsMax: Math.min(50_000, Math.floor(memoryLimitBytes() / 2 / TLS_CONNECTION_BYTES)),
   largeResponseBytesMax: 32 * MIB,
-  heldBytesMax: Math.min(1024 * MIB, machineMemoryBytes() / 4),
+  heldBytesMax: Math.min(1024 * MIB, memoryLimitBytes() / 4),
 };
 
 /** etcd's default for the flag is "no limit"; this is far above what a client opens. */

@@ -7,7 +7,7 @@ import { runInNewContext } from "node:vm";
 import type { ProcessFacts } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/metrics/exposition.ts";
 import { trimMemory } from "../../io/libc.ts";
-import { machineMemoryBytes } from "../../net/limits.ts";
+import { memoryLimitBytes } from "../../io/memory-limit.ts";
 import type { ProcessStats } from "../../server/care/resources.ts";
 import type { ProcessMemory } from "../../server/space/memory-room.ts";
 import { hideSecrets } from "../flags/hide-secrets.ts";
@@ -32,12 +32,12 @@ export function processFacts(): ProcessFacts {
   };
 }
 
-/** The memory of this process. A measurement takes some 50 µs. */
+/** The memory of this process. A measurement reads a few files in /proc and /sys. */
 export const processMemory: ProcessMemory = {
   read: () => {
     const { used_heap_size: heapUsedBytes, heap_size_limit: heapLimitBytes } = getHeapStatistics();
     const usedBytes = process.memoryUsage.rss() - filePagesBytes();
-    return { usedBytes, limitBytes: machineMemoryBytes(), heapUsedBytes, heapLimitBytes };
+    return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
   },
   collectGarbage: () => {
     if (collect === undefined) {

@@ -111,6 +111,16 @@ test("a deletion of more keys than memory allows is refused", () => {
   }
 });
 
+test("fast growth of the index is noticed before the next scheduled measurement", () => {
+  const bench = new Bench();
+  bench.measure({ usedBytes: 0.1 * GIB });
+  for (let n = 0; n < 1500; n++) bench.applied.put(`${n}${"k".repeat(3000)}`, "1");
+  bench.memory = { ...bench.memory, usedBytes: 0.9 * GIB };
+  bench.clock.pass(100);
+  bench.room.check();
+  assert.ok(bench.refusesPut("new"));
+});
+
 test("V8's heap has a limit of its own", () => {
   const bench = new Bench();
   bench.measure({ heapUsedBytes: 0.95 * GIB });

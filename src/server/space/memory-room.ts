@@ -47,6 +47,8 @@ const EMPTY_LEASE_SHARE = 0.15;
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast clients that write new keys at full speed fill the memory. */
 const FILLED_BYTES_PER_MS = 20_000;
+/** Long keys fill memory faster than that, so this much growth of the index forces a measurement. */
+const REMEASURE_GROWTH_BYTES: number = 2 << 20;
 const PERIOD_MS_MIN = 500;
 const PERIOD_MS_MAX = 10_000;
 /** How long it takes until what clients have lost is garbage. */
@@ -135,6 +137,8 @@ export class MemoryRoom {
   /** True if clients have lost something just before. */
   #isTakenBack = false;
   #nextMs = Number.NEGATIVE_INFINITY;
+  /** The size of the index at the last measurement. */
+  #measuredIndexBytes = 0;
 
   constructor(parts: MemoryRoomParts) {
     this.#parts = parts;
@@ -173,9 +177,14 @@ export class MemoryRoom {
   }
 
   #measureIfDue(): void {
-    const { clock, memory } = this.#parts;
+    const { clock, memory, mvcc } = this.#parts;
     const nowMs = clock.monotonicMs();
-    if (memory === undefined || nowMs < this.#nextMs) return;
+    const indexBytes = mvcc.memoryBytes;
+    // Once new keys are rejected, further growth comes from other members and changes nothing.
+    const hasGrown =
+      !this.isShort && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;
+    if (memory === undefined || (nowMs < this.#nextMs && !hasGrown)) return;
+    this.#measuredIndexBytes = indexBytes;
     let use = this.measure()!;
     const usableBytes = usableOf(use.limitBytes);
     const isSmall = RESERVED_BYTES > CALM_SHARE * usableBytes;

@@ -1,0 +1,50 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { findLimitFiles, lowestLimitBytes } from "./memory-limit.ts";
+
+const V1_UNLIMITED = "9223372036854771712\n";
+const v1Mount = (root: string): string =>
+  `40 36 0:36 ${root} /cg/memory rw - cgroup cgroup rw,memory\n` +
+  "46 36 0:42 / /cg/unified rw - cgroup2 cgroup2 rw\n";
+const V2_MOUNT = "30 23 0:26 / /cg rw shared:4 - cgroup2 cgroup2 rw,nsdelegate\n";
+
+function limitOf(cgroup: string, mountinfo: string, files: Record<string, string>): number {
+  const all = { "/proc/self/cgroup": cgroup, "/proc/self/mountinfo": mountinfo, ...files };
+  const read = (path: string): string => new Map(Object.entries(all)).get(path) ?? "";
+  return lowestLimitBytes(findLimitFiles(read), read);
+}
+
+test("cgroup v1: the soft limit is ignored, and an ancestor's limit counts", () => {
+  const limit = limitOf("4:memory:/a/b\n0::/\n", v1Mount("/"), {
+    "/cg/memory/a/b/memory.soft_limit_in_bytes": "32\n",
+    "/cg/memory/a/b/memory.limit_in_bytes": V1_UNLIMITED,
+    "/cg/memory/a/memory.limit_in_bytes": "192\n",
+  });
+  assert.equal(limit, 192);
+});
+
+test("cgroup v1 in a container: the limit of an ancestor outside the mount counts", () => {
+  const limit = limitOf("4:memory:/pod/a b\n", v1Mount("/pod/a\\040b"), {
+    "/cg/memory/memory.limit_in_bytes": "512\n",
+    "/cg/memory/memory.stat": "cache 1\nhierarchical_memory_limit 256\n",
+  });
+  assert.equal(limit, 256);
+});
+
+test("cgroup v2: memory.high is ignored, and an ancestor's limit counts", () => {
+  const limit = limitOf("0::/etcd.slice/etcd.service\n", V2_MOUNT, {
+    "/cg/etcd.slice/etcd.service/memory.high": "32\n",
+    "/cg/etcd.slice/etcd.service/memory.max": "max\n",
+    "/cg/etcd.slice/memory.max": "192\n",
+  });
+  assert.equal(limit, 192);
+});
+
+test("cgroup v2 in a cgroup namespace", () => {
+  assert.equal(limitOf("0::/\n", V2_MOUNT, { "/cg/memory.max": "64\n" }), 64);
+  assert.equal(limitOf("0::/\n", V2_MOUNT, { "/cg/memory.max": "max\n" }), Infinity);
+});
+
+test("without cgroups there is no limit", () => {
+  assert.equal(limitOf("", "", {}), Infinity);
+});

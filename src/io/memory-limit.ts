@@ -1,0 +1,68 @@
+// Finds the amount of memory at which the kernel OOM-kills this process.
+//
+// `process.constrainedMemory()` is unsuitable. It returns a soft limit if that is lower
+// (memory.soft_limit_in_bytes, memory.high), and it misses limits on ancestor cgroups, such as a
+// systemd slice. Source: the kernel's admin guide, cgroup-v1/memory.rst and cgroup-v2.rst.
+
+import { readFileSync } from "node:fs";
+import { totalmem } from "node:os";
+import { dirname, join, relative } from "node:path/posix";
+
+/** Returns the content of a file, or "" if it cannot be read. */
+type ReadText = (path: string) => string;
+
+let ownLimitFiles: readonly string[] | undefined;
+
+/**
+ * Returns the memory of the host in bytes, or the lowest hard cgroup limit if that is less. The
+ * limits are read on each call, because containers can be resized in place.
+ */
+export function memoryLimitBytes(): number {
+  ownLimitFiles ??= findLimitFiles(readText);
+  return Math.min(totalmem(), lowestLimitBytes(ownLimitFiles, readText));
+}
+
+/** Returns the files that hold the hard limits of this process's cgroup and its ancestors. */
+export function findLimitFiles(read: ReadText): string[] {
+  const groups = read("/proc/self/cgroup");
+  // On hosts with both hierarchies, the memory controller belongs to v1 if it is listed there.
+  const v1Group = /^\d+:(?:[^:]*,)?memory(?:,[^:]*)?:(.*)$/m.exec(groups)?.[1];
+  const group = v1Group ?? /^0::(.*)$/m.exec(groups)?.[1];
+  if (group === undefined) return [];
+  const fileSystem = v1Group === undefined ? / - cgroup2 / : / - cgroup \S+ (\S*,)?memory(,|$)/;
+  const mounts = read("/proc/self/mountinfo").split("\n");
+  const files = new Set<string>();
+  for (const mount of mounts.filter((line) => fileSystem.test(line))) {
+    // A container often has only its own subtree mounted, so paths are relative to the mount's root.
+    const [root = "/", mountPoint = ""] = mount.split(" ").slice(3, 5).map(unescapeMountPath);
+    const inside = relative(root, group);
+    if (inside.startsWith("..")) continue;
+    // In v1, memory.stat also reports the limit inherited from ancestors that are not mounted.
+    if (v1Group !== undefined) files.add(join(mountPoint, inside, "memory.stat"));
+    const name = v1Group === undefined ? "memory.max" : "memory.limit_in_bytes";
+    for (let path = `/${inside}`; ; path = dirname(path)) {
+      files.add(join(mountPoint, path, name));
+      if (path === "/") break;
+    }
+  }
+  return [...files];
+}
+
+/** Returns the lowest limit in the files from `findLimitFiles`, or Infinity if there is none. */
+export function lowestLimitBytes(files: readonly string[], read: ReadText): number {
+  const limits = files.map((file) => /^(?:hierarchical_memory_limit )?(\d+)$/m.exec(read(file)));
+  return Math.min(...limits.map((match) => Number(match?.[1] ?? Number.POSITIVE_INFINITY)));
+}
+
+/** Decodes the octal escapes in a path from /proc/self/mountinfo. */
+function unescapeMountPath(path: string): string {
+  return path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(Number.parseInt(code, 8)));
+}
+
+function readText(path: string): string {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return "";
+  }
+}
