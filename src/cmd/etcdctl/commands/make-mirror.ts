@@ -16,7 +16,7 @@ import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts"
 import { bytesOf } from "../../flags/byte-text.ts";
 import type { Body } from "../../flags/command.ts";
 import type { Flag, FlagSet } from "../../flags/flag-set.ts";
-import { type CtlSession, tlsOptions, userAndPassword } from "../ctl-session.ts";
+import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";
 
 /** Keys per request. */
@@ -58,12 +58,23 @@ function mirrorFlags(set: FlagSet): MirrorFlags {
 async function destinationOptions(
   session: CtlSession,
   flags: MirrorFlags,
-  endpoint: string,
+  destination: string,
 ): Promise<ClientOptions> {
   const config = await session.config();
+  const unreachable = new Set<string>();
   return {
     ...config,
-    endpoints: [endpoint],
+    endpoints: destination.split(",").filter((endpoint) => endpoint.trim() !== ""),
+    // Writes wait for a connection indefinitely, so report each outage once.
+    onState: ({ text }, state, error) => {
+      if (state === "ready") unreachable.delete(text);
+      if (state !== "failed" || unreachable.has(text)) return;
+      unreachable.add(text);
+      const message = "destination is unreachable; retrying";
+      session.console.err(
+        logLine("warn", "", "make-mirror.ts", message, { endpoint: text, error }),
+      );
+    },
     tls: await tlsOptions({ ...flags, skipVerify: false, serverName: undefined }),
     username: undefined,
     password: undefined,
@@ -178,6 +189,7 @@ async function report(session: CtlSession, mirror: Mirror): Promise<void> {
 export const body: Body<CtlSession> = {
   long: `Copies keys to another cluster and follows their changes until it is stopped.
 
+The destination is an endpoint, or a comma-separated list of endpoints of one cluster.
 The number of keys copied so far is printed every 30 seconds.`,
   prepare(set) {
     const flags = mirrorFlags(set);

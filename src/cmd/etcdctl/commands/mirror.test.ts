@@ -93,3 +93,9 @@ test("make-mirror: invalid arguments are refused", async () => {
   const both = await run(["make-mirror", "--no-dest-prefix", "--dest-prefix=x", "b:1"]);
   assert.match(both.err, /^Error: `--dest-prefix` and `--no-dest-prefix` cannot be set/);
 });
+
+test("the destination may be a list of endpoints", async () => {
+  const ran = await run(["make-mirror", "--prefix=src/", "b:1,c:2"], source);
+  assert.deepEqual(ran.options[0]?.endpoints, ["b:1", "c:2"]);
+  assert.deepEqual(keysPut(ran), ["src/1", "src/2"]);
+});
