@@ -127,7 +127,8 @@ function tcpAddress(authority: string): Address {
     return { kind: "bad", reason: `dial tcp: address ${authority}: missing port in address` };
   }
   const port = Number(match[3]);
-  const host = match[1] ?? match[2]!;
+  // A URL escapes the "%" before the zone of a link-local address.
+  const host = match[1]?.replace("%25", "%") ?? match[2]!;
   if (port > PORT_MAX) {
     return { kind: "bad", reason: `dial tcp: address ${match[3]}: invalid port` };
   }

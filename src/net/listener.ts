@@ -4,12 +4,11 @@
 // anything else. Clients that connect in between wait.
 
 import { unlinkSync } from "node:fs";
-import { createServer, type ListenOptions, type Server, type Socket } from "node:net";
+import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
 import { SOCKET_BACKLOG_BYTES_MAX } from "./http2/output-buffer.ts";
 import { WAITING_CONNECTIONS_MAX } from "./limits.ts";
-
-/** Go's value: it detects peers that vanished without closing. */
-const TCP_KEEPALIVE_DELAY_MS = 30_000;
+import { joinHostPort, lookupHost } from "./resolver.ts";
+import { TCP_KEEPALIVE_DELAY_MS } from "./tcp.ts";
 
 /**
  * Limits how many connections the kernel accepts while this thread is busy. As in Go it is as high
@@ -18,16 +17,29 @@ const TCP_KEEPALIVE_DELAY_MS = 30_000;
  */
 const BACKLOG_MAX = 65_535;
 
+export interface BindOptions {
+  /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
+  readonly reusePort?: boolean;
+}
+
+/** Node has had the `reusePort` option since 22.12 and 23.1, and implements it on Linux. */
+export const SUPPORTS_REUSE_PORT: boolean =
+  process.platform === "linux" &&
+  !/^(2[01]\.|22\.(\d|1[01])\.|23\.0\.)/.test(process.versions.node);
+
 /**
  * Binds the addresses of `urls`: all or none. @throws Error (rejects) for a bad URL or an
  * unavailable address
  */
-export async function bindAll(urls: readonly string[]): Promise<Listener[]> {
+export async function bindAll(
+  urls: readonly string[],
+  options: BindOptions = {},
+): Promise<Listener[]> {
   const listeners: Listener[] = [];
   try {
     for (const endpoint of endpointsOf(urls)) {
       const listener = new Listener(endpoint);
-      await listener.bind();
+      await listener.bind(options);
       listeners.push(listener);
     }
   } catch (error) {
@@ -72,17 +84,22 @@ export class Listener {
   }
 
   /** @throws Error (rejects) with Go's text when the address cannot be had */
-  async bind(): Promise<void> {
+  async bind(options: BindOptions = {}): Promise<void> {
     const { path, host, port } = this.endpoint;
+    const tcp = { port, reusePort: SUPPORTS_REUSE_PORT && options.reusePort === true };
     try {
       if (path !== null) {
         removeStaleSocket(path);
         await this.#listen({ path });
-      } else if (WILDCARDS.has(host)) await this.#listenToAll(port);
-      else await this.#listen({ host, port });
+      } else if (WILDCARDS.has(host)) await this.#listenToAll(tcp);
+      else {
+        // Like Go, prefer the IPv4 address of a name.
+        const addresses = await lookupHost(host);
+        await this.#listen({ ...tcp, host: addresses.find(isIPv4) ?? addresses[0] });
+      }
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;
-      const where = path === null ? `tcp ${printHost(host)}:${port}` : `unix ${path}`;
+      const where = path === null ? `tcp ${joinHostPort(host, port)}` : `unix ${path}`;
       throw Object.assign(new Error(`listen ${where}: ${reasons[code ?? ""] ?? message}`), {
         code,
       });
@@ -90,12 +107,12 @@ export class Listener {
   }
 
   /** Binds one socket for IPv6 and IPv4, as Go does, or for IPv4 where there is no IPv6. */
-  async #listenToAll(port: number): Promise<void> {
+  async #listenToAll(tcp: ListenOptions): Promise<void> {
     try {
-      await this.#listen({ host: "::", port });
+      await this.#listen({ ...tcp, host: "::" });
     } catch (error) {
       if (!WITHOUT_IPV6.has((error as NodeJS.ErrnoException).code ?? "")) throw error;
-      await this.#listen({ host: "0.0.0.0", port });
+      await this.#listen({ ...tcp, host: "0.0.0.0" });
     }
   }
 
@@ -128,7 +145,7 @@ export class Listener {
   get address(): string {
     const address = this.#server.address();
     if (address === null || typeof address === "string") return this.endpoint.path ?? "";
-    return `${printHost(address.address)}:${address.port}`;
+    return joinHostPort(address.address, address.port);
   }
 
   close(): void {
@@ -159,10 +176,6 @@ const reasons: Readonly<Record<string, string>> = {
   EADDRNOTAVAIL: "bind: cannot assign requested address",
   ENOENT: "bind: no such file or directory",
 };
-
-function printHost(host: string): string {
-  return host.includes(":") ? `[${host}]` : host;
-}
 
 /** A socket file outlives its process; etcd removes it too. */
 function removeStaleSocket(path: string): void {

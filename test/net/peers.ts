@@ -31,6 +31,8 @@ export interface NodeOptions {
   readonly clusterId?: bigint;
   readonly timeouts?: Partial<PeerTimeouts>;
   readonly tls?: PeerTlsOptions;
+  /** The URL to listen on and advertise, instead of a free TCP port. */
+  readonly url?: string;
   readonly log?: Logger;
   readonly change?: (handlers: RecordingHandlers) => void;
 }
@@ -39,8 +41,8 @@ export interface NodeOptions {
 export async function startNode(id: bigint, options: NodeOptions = {}, port = 0): Promise<Node> {
   const scheme = options.tls === undefined ? "http" : "https";
   const log = options.log ?? silentLogger;
-  const listeners = await bindAll([`${scheme}://127.0.0.1:${port}`]);
-  const url = `${scheme}://${listeners[0]!.address}`;
+  const listeners = await bindAll([options.url ?? `${scheme}://127.0.0.1:${port}`]);
+  const url = options.url ?? `${scheme}://${listeners[0]!.address}`;
   const clock = new NodeClock();
   const transport = new PeerTransport({
     clock,

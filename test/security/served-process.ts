@@ -59,7 +59,7 @@ async function load(args: readonly string[], disk: Disk, lines: Line[]): Promise
       stdout() {},
       stderr() {},
       makeLogger: () => recorder(lines),
-      resolve: async (name) => name,
+      resolve: async (name) => [name],
     });
   } catch (error) {
     if (error instanceof StartRefused)

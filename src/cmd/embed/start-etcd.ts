@@ -22,7 +22,7 @@ import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { bindAll, type Listener } from "../../net/listener.ts";
-import { resolveByDns } from "../etcd/config/initial-cluster.ts";
+import { lookupHost } from "../../net/resolver.ts";
 import { loadConfig, StartRefused, type Surroundings } from "../etcd/config/load-config.ts";
 import type { ProcessLogger } from "../etcd/logging/logger.ts";
 import type { Host } from "../etcd/process.ts";
@@ -258,7 +258,7 @@ function embeddedSurroundings(
       log?.({ level: "error", logger: "", message: text.trimEnd(), fields: {} });
     },
     makeLogger: () => new FunctionLogger(log ?? (() => {}), ""),
-    resolve: resolveByDns,
+    resolve: lookupHost,
   };
 }
 

@@ -320,11 +320,12 @@ export async function bindPorts(
   bind: typeof bindAll = bindAll,
 ): Promise<Ports> {
   const ports: Ports = { peer: [], client: [], clientHttp: [], metrics: [] };
+  const options = { reusePort: config.socketReusePort };
   try {
-    pushAll(ports.peer, await bind(urlTexts(config.listenPeerUrls)));
-    pushAll(ports.client, await bind(urlTexts(config.listenClientUrls)));
-    pushAll(ports.clientHttp, await bind(urlTexts(config.listenClientHttpUrls)));
-    pushAll(ports.metrics, await bind(urlTexts(config.listenMetricsUrls)));
+    pushAll(ports.peer, await bind(urlTexts(config.listenPeerUrls), options));
+    pushAll(ports.client, await bind(urlTexts(config.listenClientUrls), options));
+    pushAll(ports.clientHttp, await bind(urlTexts(config.listenClientHttpUrls), options));
+    pushAll(ports.metrics, await bind(urlTexts(config.listenMetricsUrls), options));
     return ports;
   } catch (error) {
     closePorts(ports);

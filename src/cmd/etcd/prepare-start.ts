@@ -7,6 +7,7 @@
 import type { Socket } from "node:net";
 import type { Clock, Disk, Network } from "../../io/io.ts";
 import type { Listener } from "../../net/listener.ts";
+import { lookupHost } from "../../net/resolver.ts";
 import type { JoinedCluster } from "../../server/options.ts";
 import { initialMembers } from "../../server/start/boot.ts";
 import { forceNewCluster } from "../../server/start/force-new-cluster.ts";
@@ -16,8 +17,8 @@ import type { EtcdConfig } from "./config/flags.ts";
 import {
   type ClusterUrls,
   checkNewCluster,
-  resolveByDns,
   sameUrls,
+  withRetries,
 } from "./config/initial-cluster.ts";
 import type { Loaded } from "./config/load-config.ts";
 import { parseClusterUrls, showClusterUrls, urlTexts } from "./config/urls.ts";
@@ -49,10 +50,11 @@ export async function prepareStart(loaded: Loaded, parts: PrepareParts): Promise
   const own = membersOf(config, loaded.initialCluster);
   const asking = { network: parts.network, log, name: config.name, members: own };
   if (config.initialClusterState === "existing") {
+    const resolve = withRetries(lookupHost, log, parts.clock);
     const joined = await joinCluster({
       ...asking,
       options: config,
-      sameUrls: (a, b) => sameUrls(a, b, resolveByDns),
+      sameUrls: (a, b) => sameUrls(a, b, resolve),
     });
     return { initialCluster: loaded.initialCluster, joined };
   }
@@ -99,7 +101,7 @@ async function rememberedCluster(config: EtcdConfig): Promise<ClusterUrls> {
   if (config.initialClusterState !== "new") return new Map();
   try {
     const cluster = parseClusterUrls(config.initialCluster);
-    const fault = await checkNewCluster(config, cluster, resolveByDns);
+    const fault = await checkNewCluster(config, cluster, lookupHost);
     return fault === undefined ? cluster : new Map();
   } catch (error) {
     if (error instanceof ParseError) return new Map();

@@ -2,15 +2,15 @@
 // environment and the client flags are only checked when a command requests a client, so that
 // `version` or a wrong number of arguments never fail because of a missing certificate.
 
-import { getServers, promises } from "node:dns";
-import { readFileSync } from "node:fs";
 import { FileError } from "../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import type { CallEngine, CallOptions, Failure } from "../../client/call-engine.ts";
 import type { ClientOptions } from "../../client/dial.ts";
 import { failureLogger } from "../../client/failure-logger.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
+import { lookupSrv } from "../../net/resolver.ts";
 import { systemAuthorities } from "../../net/tls/context.ts";
+import { readCredentials } from "../../net/tls/read-credentials.ts";
 import { Code } from "../../wire/status.ts";
 import { applyEnvironment, variableOf } from "../flags/environment.ts";
 import type { Flag, FlagSet } from "../flags/flag-set.ts";
@@ -292,7 +292,7 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
 /** @throws FileError */
 function readPem(path: string): Uint8Array {
   try {
-    return readFileSync(path);
+    return readCredentials(path);
   } catch (error) {
     throw new FileError("open", path, error);
   }
@@ -366,20 +366,12 @@ function stderrLogger(
 // Finds endpoints through DNS: SRV records `_etcd-client-ssl._tcp.<domain>` (https) and
 // `_etcd-client._tcp.<domain>` (http). One of the two is enough.
 
-function reasonOf(error: unknown): string {
-  const { code } = error as NodeJS.ErrnoException;
-  return code === "ETIMEOUT" || code === "ETIMEDOUT" ? "i/o timeout" : "no such host";
-}
-
 async function queryService(name: string, scheme: string): Promise<string[] | string> {
   try {
-    const records = await promises.resolveSrv(name);
-    return records
-      .sort((a, b) => a.priority - b.priority)
-      .map(({ name: host, port }) => `${scheme}://${host.replace(/\.$/, "")}:${port}`);
+    const records = await lookupSrv(name);
+    return records.map(({ name: host, port }) => `${scheme}://${host.replace(/\.$/, "")}:${port}`);
   } catch (error) {
-    const server = getServers()[0] ?? "127.0.0.1";
-    return `lookup ${name} on ${server}:53: ${reasonOf(error)}`;
+    return (error as Error).message;
   }
 }
 

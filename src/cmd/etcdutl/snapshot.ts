@@ -1,10 +1,16 @@
 import { humanSize } from "../../base/human-size.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
+import { lookupHost } from "../../net/resolver.ts";
 import { clusterIdOf, memberIdOf } from "../../server/start/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/snapshot/backup.ts";
 import { createRestoredDataDir, type RestoredMember } from "../../storage/snapshot/restore.ts";
-import { type ClusterUrls, checkNewCluster, resolveByDns } from "../etcd/config/initial-cluster.ts";
+import {
+  type ClusterUrls,
+  checkNewCluster,
+  type Resolve,
+  withRetries,
+} from "../etcd/config/initial-cluster.ts";
 import { parseClusterUrls, parseUrls, urlTexts } from "../etcd/config/urls.ts";
 import { badArguments, Exit } from "../etcdctl/exit.ts";
 import { drawTable, field, type View } from "../etcdctl/printers.ts";
@@ -74,7 +80,8 @@ async function restore(
   session.checkIsFile(path);
   const bumpRevision = bumpOf(flags);
   const name = flags.name.value;
-  const { cluster, own } = await parseMembers(flags);
+  const resolve = withRetries(lookupHost, session.log, session.world.clock);
+  const { cluster, own } = await parseMembers(flags, resolve);
   const token = flags.token.value;
   const ids = new Map([...cluster].map(([one, urls]) => [one, memberIdOf(urlTexts(urls), token)]));
   const members = [...cluster]
@@ -116,12 +123,13 @@ function bumpOf({ bumpRevision, markCompacted }: RestoreFlags): number {
 /** Parses the members of the new cluster. @throws Exit when this member is not one of them */
 async function parseMembers(
   flags: RestoreFlags,
+  resolve: Resolve,
 ): Promise<{ cluster: ClusterUrls; own: readonly EtcdUrl[] }> {
   try {
     const advertisePeerUrls = parseUrls(flags.peerUrls.value.split(","));
     const cluster = parseClusterUrls(flags.cluster.value);
     const member = { name: flags.name.value, advertisePeerUrls };
-    const problem = await checkNewCluster(member, cluster, resolveByDns);
+    const problem = await checkNewCluster(member, cluster, resolve);
     if (problem !== undefined) throw new Exit(1, problem);
     return { cluster, own: cluster.get(member.name)! };
   } catch (error) {

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import type { AddressInfo } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import type { TLSSocket } from "node:tls";
+import { createServer, type TLSSocket } from "node:tls";
 import { Authority } from "../../../test/net/authority.ts";
 import { TestServer } from "../../../test/net/test-server.ts";
 import { dialErrorText } from "./client.ts";
@@ -72,4 +74,26 @@ test("the error for an expired certificate says when it expired", async (t) => {
   const error = await new Promise((resolve) => dialer.connect(where).on("error", resolve));
   const text = dialErrorText(error as Error, { kind: "tcp", ...where }, true);
   assert.match(text, /has expired or is not yet valid: current time \S+Z is after \S+Z$/);
+});
+
+test("the host name is sent as SNI; on a Unix socket it is the file name", async (t) => {
+  const authority = new Authority(root, "sni");
+  const sniFor = async (name: string, listen: object): Promise<unknown> => {
+    const { certFile, keyFile } = authority.issue(name, { hosts: [name] });
+    const server = createServer({ cert: readFileSync(certFile), key: readFileSync(keyFile) });
+    t.after(() => server.close());
+    await once(server.listen(listen), "listening");
+    const address = server.address() as AddressInfo | string;
+    const target =
+      typeof address === "string" ? { path: address } : { host: name, port: address.port };
+    const socket = new TlsDialer({ ca: authority.cert }).connect(target);
+    const [[accepted]] = await Promise.all([
+      once(server, "secureConnection"),
+      once(socket, "secureConnect"),
+    ]);
+    socket.end();
+    return accepted.resume().servername;
+  };
+  assert.equal(await sniFor("localhost", { host: "127.0.0.1", port: 0 }), "localhost");
+  assert.equal(await sniFor("etcd.test", { path: join(root, "etcd.test:2379") }), "etcd.test");
 });

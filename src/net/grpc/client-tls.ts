@@ -5,6 +5,7 @@
 import type { Socket } from "node:net";
 import type { SecureContext } from "node:tls";
 import { nodeCrypto, nodeTls } from "../lazy-node.ts";
+import { sniOption, tcpOptions } from "../tcp.ts";
 import { expiryFault, hostFault } from "../tls/certificate-checks.ts";
 import { hasCertificate, makeContext } from "../tls/context.ts";
 import { tlsErrorText, unverified } from "../tls/tls-error-text.ts";
@@ -53,7 +54,7 @@ export class TlsDialer {
   /** @throws what `readFileSync` throws, and Error for a file without a certificate */
   connect(target: Target): Socket {
     const { servername, rejectUnauthorized = true } = this.#tls;
-    const host = servername ?? ("host" in target ? target.host : "localhost");
+    const host = servername ?? ("host" in target ? target.host : socketHost(target.path));
     const secureContext = contextOf(this.#tls);
     if (this.#last?.context !== secureContext) {
       this.#last = { context: secureContext, session: undefined, certificateEnd: "" };
@@ -63,15 +64,17 @@ export class TlsDialer {
     // OpenSSL would resume the session all the same.
     if (expired() !== null) last.session = undefined;
     const socket = nodeTls().connect({
-      ...target,
+      ...("host" in target ? tcpOptions(target.host, target.port) : target),
       ALPNProtocols: ["h2"],
       secureContext,
       rejectUnauthorized,
-      // An IP address is no server name; Node checks the certificate against the host instead.
-      ...(servername === undefined ? {} : { servername }),
+      ...sniOption(host),
       ...(last.session === undefined ? {} : { session: last.session }),
       checkServerIdentity: (_, { raw }) => {
-        const fault = hostFault(new (nodeCrypto().X509Certificate)(raw), host);
+        const certificate = new (nodeCrypto().X509Certificate)(raw);
+        const isLocal = servername === undefined && "path" in target;
+        if (isLocal && hostFault(certificate, "localhost") === null) return undefined;
+        const fault = hostFault(certificate, host);
         return fault === null ? undefined : new Error(unverified(fault));
       },
     });
@@ -91,6 +94,11 @@ export class TlsDialer {
     });
     return socket;
   }
+}
+
+/** Returns the name that etcd's client verifies on a Unix socket: the file name without a port. */
+function socketHost(path: string): string {
+  return path.slice(path.lastIndexOf("/") + 1).replace(/:\d*$/, "");
 }
 
 interface Made {

@@ -14,6 +14,8 @@
 import { connect as connectSocket, type Socket } from "node:net";
 import { Code, RpcError } from "../../wire/status.ts";
 import { ClientSession } from "../http2/client/client-session.ts";
+import { joinHostPort } from "../resolver.ts";
+import { configureSocket, tcpOptions } from "../tcp.ts";
 import {
   type CallLimits,
   type CallOptions,
@@ -279,9 +281,9 @@ export class Channel implements Connection {
 
   /** @throws Error when certificates cannot be used */
   #openSocket(address: ReachableAddress): Socket {
-    const socket = this.#dialer?.connect(address) ?? connectSocket(address);
-    socket.setNoDelay(true);
-    return socket;
+    if (this.#dialer !== undefined) return configureSocket(this.#dialer.connect(address));
+    const target = address.kind === "tcp" ? tcpOptions(address.host, address.port) : address;
+    return configureSocket(connectSocket(target));
   }
 
   #failed(session: ClientSession | undefined, reason: string, isGraceful = false): void {
@@ -377,7 +379,9 @@ export function dialErrorText(
     return `Error while dialing: dial tcp: lookup ${address.host}: no such host`;
   }
   const target =
-    address.kind === "tcp" ? `tcp ${address.host}:${address.port}` : `unix ${address.path}`;
+    address.kind === "tcp"
+      ? `tcp ${joinHostPort(address.host, address.port)}`
+      : `unix ${address.path}`;
   const text = systemErrors[code];
   if (text === undefined) return first.message;
   return syscall === "read" || syscall === "write"

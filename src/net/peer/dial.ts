@@ -7,10 +7,9 @@
 import { connect, Socket } from "node:net";
 import { parseEtcdUrl } from "../../base/urls.ts";
 import { nodeTls } from "../lazy-node.ts";
+import { joinHostPort } from "../resolver.ts";
+import { configureSocket, tcpOptions } from "../tcp.ts";
 import type { PeerTls } from "./peer-tls.ts";
-
-/** Go's value: it detects peers that vanished without closing. */
-const KEEPALIVE_MS = 30_000;
 
 const PORT_MAX = 65_535;
 /** The port of a URL that ends with its colon, as in Go. */
@@ -20,6 +19,7 @@ interface PeerAddress {
   readonly isSecure: boolean;
   /** Path of the socket file, or null. */
   readonly path: string | null;
+  /** The host to dial, and the name that the peer's certificate must be valid for. */
   readonly host: string;
   readonly port: number;
   /** "127.0.0.1:2380", for logs. */
@@ -37,13 +37,13 @@ export function peerAddress(url: string): PeerAddress {
     const isSecure = scheme === "https" || scheme === "unixs";
     if (scheme === "unix" || scheme === "unixs") {
       const text = host + path;
-      const place = { path: text, host: "", port: 0 };
+      const place = { path: text, host: hostname || "localhost", port: 0 };
       const fault = text === "" ? `no socket file in ${url}` : null;
       return { isSecure, ...place, text, authority: "localhost", fault };
     }
     const port = digits === "" ? DEFAULT_PORTS[scheme] : Number(digits);
     const name = decodeURIComponent(hostname);
-    const text = `${name.includes(":") ? `[${name}]` : name}:${port}`;
+    const text = joinHostPort(name, port);
     const fault = port > PORT_MAX ? `dial tcp: address ${digits}: invalid port` : null;
     return { isSecure, path: null, host: name, port, text, authority: text, fault };
   } catch (error) {
@@ -77,9 +77,7 @@ export function dial(address: PeerAddress, options: DialOptions, onReady: () => 
 function connectTo(address: PeerAddress, options: DialOptions, onReady: () => void): Socket {
   const { host, port, path } = address;
   const { tls, localAddress } = options;
-  const common = { noDelay: true, keepAlive: true, keepAliveInitialDelay: KEEPALIVE_MS };
-  const from = localAddress === undefined ? {} : { localAddress };
-  const where = path === null ? { host, port, ...from } : { path };
-  if (!address.isSecure) return connect({ ...common, ...where }, onReady);
-  return nodeTls().connect({ ...common, ...where, ...tls?.clientOptions(host) }, onReady);
+  const where = path === null ? tcpOptions(host, port, localAddress) : { path };
+  if (!address.isSecure) return configureSocket(connect(where, onReady));
+  return configureSocket(nodeTls().connect({ ...where, ...tls?.clientOptions(host) }, onReady));
 }

@@ -5,6 +5,7 @@ import type { Agent, ClientRequest, IncomingMessage, RequestOptions } from "node
 import type { SecureContext } from "node:tls";
 import type { PeerResponse } from "../../io/io.ts";
 import { nodeHttp, nodeHttps } from "../lazy-node.ts";
+import { tcpOptions } from "../tcp.ts";
 import { tlsErrorText } from "../tls/tls-error-text.ts";
 import { type DialOptions, peerAddress } from "./dial.ts";
 import type { PeerTls } from "./peer-tls.ts";
@@ -60,7 +61,7 @@ export class HttpClient implements DialOptions {
     if (address.fault !== null) throw new Error(address.fault);
     const where =
       address.path === null
-        ? { host: address.host, port: address.port, ...this.#from() }
+        ? { ...tcpOptions(address.host, address.port, this.localAddress), headers: {} }
         : { socketPath: address.path, headers: { Host: address.authority } };
     const options: RequestOptions = {
       ...where,
@@ -75,10 +76,6 @@ export class HttpClient implements DialOptions {
     const tls = this.tls?.clientOptions(address.host);
     const agent = isAlone ? false : this.#secureAgent(tls?.secureContext);
     return nodeHttps().request({ ...options, ...tls, agent });
-  }
-
-  #from(): { localAddress?: string } {
-    return this.localAddress === undefined ? {} : { localAddress: this.localAddress };
   }
 
   close(): void {

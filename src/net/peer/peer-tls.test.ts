@@ -337,3 +337,13 @@ const OPENSSL_CRL =
   "MDEwEwICEAEXDTI2MDEwMTAwMDAwMFowGgIJAKvN7wEjRWeJFw0yNjAxMDEwMDAwMDBaoA8wDTALBgNVHRQEBAIC" +
   "EAAwCgYIKoZIzj0EAwIDRwAwRAIgXKT8QZc5kD0QoxBODq3hNqd4MTJwC/NGPwTCSS63T+cCIF9a4xgJSGrno48k" +
   "GDevDSXqKU5jWSbz2nHc6LChT4Bo";
+
+test("members verify each other's certificates over unixs://", async () => {
+  const own = identity({ hosts: ["localhost"] });
+  const tls = options(own, { trustedCaFile: bundle(own), clientCertAuth: true });
+  const a = await startNode(A, { tls, url: `unixs://${join(directory, "a")}` });
+  const b = await startNode(B, { tls, url: `unixs://${join(directory, "b")}` });
+  nodes.push(a, b);
+  introduce(a, b);
+  await assertTalk(a, b);
+});

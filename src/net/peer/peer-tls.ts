@@ -2,15 +2,16 @@
 // ones it trusts. Incoming connections use the same acceptor as those of clients.
 
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
 import type { ConnectionOptions, SecureContext, TLSSocket } from "node:tls";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { sniOption } from "../tcp.ts";
 import { TlsAcceptor } from "../tls/acceptor.ts";
 import { allowedFault, hostFault, isForClients } from "../tls/certificate-checks.ts";
 import { HandshakeQueue } from "../tls/handshake-queue.ts";
 import { demandsCertificate, type TlsOptions } from "../tls/options.ts";
+import { readCredentials } from "../tls/read-credentials.ts";
 import { unverified } from "../tls/tls-error-text.ts";
 import { WatchedContext } from "../tls/watched-files.ts";
 
@@ -23,7 +24,7 @@ export interface PeerTlsParts {
 
 /** Warns at the start, because otherwise only the logs of other members have the reason. */
 function warnOfUsage({ certFile }: PeerTlsOptions, log: Logger): void {
-  if (isForClients(new X509Certificate(readFileSync(certFile)))) return;
+  if (isForClients(new X509Certificate(readCredentials(certFile)))) return;
   const reason = "its extended key usage lacks clientAuth";
   const fields = { "cert-file": certFile, reason };
   log.warn("other members will refuse this member's certificate", fields);
@@ -68,6 +69,7 @@ export class PeerTls {
   clientOptions(host: string): ConnectionOptions & { readonly secureContext: SecureContext } {
     const { isSelfMade } = this.#options;
     return {
+      ...sniOption(host),
       secureContext: this.#context.current(),
       rejectUnauthorized: !isSelfMade,
       // Node calls this before it sends any data of ours.

@@ -10,7 +10,6 @@
 
 import type { X509Certificate } from "node:crypto";
 import { lookup, reverse } from "node:dns/promises";
-import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import type { Fields, Logger } from "../../base/log.ts";
@@ -31,6 +30,7 @@ import {
 import { ClientHello } from "./client-hello.ts";
 import type { HandshakeQueue } from "./handshake-queue.ts";
 import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts";
+import { readCredentials } from "./read-credentials.ts";
 import { chainErrorText, tlsErrorText, unverified } from "./tls-error-text.ts";
 import { WatchedContext, WatchedFiles } from "./watched-files.ts";
 
@@ -316,7 +316,7 @@ function watchedRevocations(
   log: Logger,
 ): WatchedFiles<RevocationList | undefined> {
   const read = (): RevocationList | undefined =>
-    crlFile === "" ? undefined : new RevocationList(readFileSync(crlFile));
+    crlFile === "" ? undefined : new RevocationList(readCredentials(crlFile));
   return new WatchedFiles([crlFile], read, (error) =>
     log.warn("failed to read certificate revocation list", { "crl-file": crlFile, error }),
   );

@@ -50,7 +50,9 @@ export function commonNameOf(certificate: X509Certificate): string {
  */
 export function hostFault(certificate: X509Certificate, host: string): string | null {
   const isAddress = isIP(host) !== 0;
-  const isFor = isAddress ? certificate.checkIP(host) : checkName(certificate, host);
+  const isFor = isAddress
+    ? certificate.checkIP(host.replace(/%.*/, ""))
+    : checkName(certificate, host);
   if (isFor !== undefined) return null;
   const { ipAddresses, dnsNames } = namesOf(certificate);
   if (certificate.subjectAltName === undefined && commonNameOf(certificate) === host) {
@@ -84,7 +86,10 @@ export function expiryFault(end: string, nowMs: number): string | null {
 /** Returns the name that fits the host, or undefined. OpenSSL's own extensions are off. */
 function checkName(certificate: X509Certificate, host: string): string | undefined {
   if (host.startsWith(".")) return undefined;
-  return certificate.checkHost(host, { subject: "never", partialWildcards: false });
+  return certificate.checkHost(host.replace(/\.$/, ""), {
+    subject: "never",
+    partialWildcards: false,
+  });
 }
 
 function goTime(wallMs: number): string {

@@ -1,11 +1,11 @@
 // Creates OpenSSL's options for one side of a connection from flags and files.
 
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import type { SecureContext, SecureContextOptions } from "node:tls";
 import { nodeTls } from "../lazy-node.ts";
 import { RevocationList } from "./certificate-checks.ts";
 import { checkOptions, demandsCertificate, type TlsOptions } from "./options.ts";
+import { readCredentials } from "./read-credentials.ts";
 
 /** The last line of each part of a PEM file. */
 const PEM_END = /-----END [A-Z0-9 ]+-----/;
@@ -30,7 +30,7 @@ export function checkTlsFiles(tls: TlsOptions): void {
     const pair = { certFile: clientCertFile, keyFile: clientKeyFile };
     checkPair(contextOptions(pair, false), clientCertFile, clientKeyFile);
   }
-  if (crlFile !== "") new RevocationList(readFileSync(crlFile));
+  if (crlFile !== "") new RevocationList(readCredentials(crlFile));
 }
 
 function checkPair(options: ContextOptions, certFile: string, keyFile: string): void {
@@ -94,7 +94,7 @@ function naming(certFile: string, keyFile: string, use: () => void): void {
 
 /** Reads a file that may be half written: OpenSSL would use the complete certificates in it. */
 function readPem(path: string): Buffer {
-  const content = readFileSync(path);
+  const content = readCredentials(path);
   const text = content.toString("latin1");
   const isComplete = text.split("-----BEGIN ").length === text.split(PEM_END).length;
   if (!isComplete) throw new Error(`incomplete PEM data in ${path}`);
@@ -158,7 +158,7 @@ export function systemAuthorities(): Buffer | undefined {
   const chosen = process.env["SSL_CERT_FILE"] ?? "";
   for (const path of chosen === "" ? BUNDLES : [chosen]) {
     try {
-      return readFileSync(path);
+      return readCredentials(path);
     } catch {
       // Try the place of the next distribution.
     }

@@ -8,13 +8,13 @@
 // connected client's.
 
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import type { Socket } from "node:net";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { CERTIFICATES } from "./certificate-checks.ts";
 import type { TlsOptions } from "./options.ts";
+import { readCredentials } from "./read-credentials.ts";
 import { WatchedFiles } from "./watched-files.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -179,7 +179,9 @@ export class ExpiryWatch {
 
 function watchFile(path: string): PemFile {
   const read = (): X509Certificate[] =>
-    (readFileSync(path, "latin1").match(CERTIFICATES) ?? []).map((pem) => new X509Certificate(pem));
+    (readCredentials(path).toString("latin1").match(CERTIFICATES) ?? []).map(
+      (pem) => new X509Certificate(pem),
+    );
   return { path, certificates: new WatchedFiles([path], read, () => {}) };
 }
 

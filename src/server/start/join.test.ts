@@ -35,6 +35,7 @@ interface World {
   configured?: readonly MemberRecord[];
   maxLearners?: number;
   log?: Logger;
+  sameUrls?: () => Promise<boolean>;
 }
 
 function network({ existing = EXISTING, clusterVersion = "3.7.0", ...world }: World) {
@@ -60,7 +61,8 @@ function join(world: World) {
     name: "m3",
     members: world.configured ?? CONFIGURED,
     options: { electionMs: 1000, maxLearners: world.maxLearners ?? 1 },
-    sameUrls: async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`,
+    sameUrls:
+      world.sameUrls ?? (async (a, b) => a.join() === b.join() || `${a.join()} is not ${b.join()}`),
   });
 }
 
@@ -121,4 +123,9 @@ test("a member of a new cluster that has run before does not start with an empty
   });
   await asking({ existing: CONFIGURED });
   await asking({ existing, down: ["http://1", "http://2"] });
+});
+
+test("members with identical URLs are matched without waiting for DNS", async () => {
+  const joined = await join({ sameUrls: () => assert.fail("a name was resolved") });
+  assert.equal(joined.memberId, 3n);
 });

@@ -137,10 +137,14 @@ async function matchMembers(
   };
   if (existing.length !== members.length) fail("member count is unequal");
   const ids = new Map<string, bigint>();
+  // Pair identical URLs first, so that we never wait for a name that need not be resolved.
+  const keyOf = (urls: readonly string[]): string => [...urls].sort().join();
+  const existingKeys = new Set(existing.map(({ peerUrls }) => keyOf(peerUrls)));
+  const unpaired = members.filter(({ peerUrls }) => !existingKeys.has(keyOf(peerUrls)));
   for (const { id, peerUrls } of existing) {
     let reason = "";
-    let found: MemberRecord | undefined;
-    for (const member of members) {
+    let found = members.find((member) => keyOf(member.peerUrls) === keyOf(peerUrls));
+    for (const member of found === undefined ? unpaired : []) {
       const isSame = await sameUrls(peerUrls, member.peerUrls);
       if (isSame === true) {
         found = member;

@@ -1,21 +1,48 @@
 // Compares `--initial-cluster` with this member's own name and URLs. Both are hashed into ids that
 // can never change, so mistakes must be caught here.
 
-import { isIP } from "node:net";
+import { durationText } from "../../../base/duration-text.ts";
+import type { Logger } from "../../../base/log.ts";
 import type { EtcdUrl } from "../../../base/urls.ts";
+import type { Clock } from "../../../io/io.ts";
+import { joinHostPort } from "../../../net/resolver.ts";
 import { quote } from "../../flags/go-text.ts";
 import type { EtcdConfig } from "./flags.ts";
 import { isSocketFile, parseUrls, showClusterUrls } from "./urls.ts";
 
 export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
 
-/** Resolves a host name to an address. @throws Error when there is none */
-export type Resolve = (hostname: string) => Promise<string>;
+/** Returns the canonical addresses of a host. @throws Error (rejects) when there are none */
+export type Resolve = (hostname: string) => Promise<readonly string[]>;
 
-export const resolveByDns: Resolve = async (hostname) => {
-  const { lookup } = await import("node:dns/promises");
-  return (await lookup(hostname)).address;
-};
+/** How long etcd waits for the names of peers to appear in DNS, and how often it asks. */
+const RESOLVE_TIMEOUT_MS = 30_000;
+const RESOLVE_RETRY_MS = 1000;
+
+/**
+ * Returns a resolver that retries failed lookups until 30 seconds after its first one. In a
+ * StatefulSet, a pod's name appears in DNS a few seconds after the pod starts.
+ */
+export function withRetries(
+  resolve: Resolve,
+  log: Logger,
+  clock: Pick<Clock, "monotonicMs" | "after">,
+): Resolve {
+  let deadlineMs: number | undefined;
+  return async (host) => {
+    deadlineMs ??= clock.monotonicMs() + RESOLVE_TIMEOUT_MS;
+    for (;;) {
+      try {
+        return await resolve(host);
+      } catch (error) {
+        if (clock.monotonicMs() >= deadlineMs) throw error;
+        const fields = { host, "retry-interval": durationText(RESOLVE_RETRY_MS), error };
+        log.warn("failed to resolve URL Host", fields);
+        await new Promise<void>((resume) => clock.after(RESOLVE_RETRY_MS, resume));
+      }
+    }
+  };
+}
 
 /** Reports whether two lists of URLs point to the same machines, or why that is unknown. */
 export async function sameUrls(
@@ -103,24 +130,27 @@ async function differ(
   try {
     const left = await Promise.all(advertised.map((url) => resolved(url, resolve)));
     const right = await Promise.all(listed.map((url) => resolved(url, resolve)));
-    left.sort();
-    right.sort();
-    const at = left.findIndex((url, index) => url !== right[index]);
-    if (at < 0) return undefined;
-    return `resolved urls: ${quote(left[at]!)} != ${quote(right[at]!)}`;
+    // A host with several addresses matches a URL with any one of them.
+    const unmatched = left.filter((urls) => {
+      const at = right.findIndex((others) => others.some((url) => urls.includes(url)));
+      if (at >= 0) right.splice(at, 1);
+      return at < 0;
+    });
+    if (unmatched.length === 0) return undefined;
+    const [a, b] = [unmatched, right].map((list) => list.map((urls) => urls[0]!).sort()[0]!);
+    return `resolved urls: ${quote(a!)} != ${quote(b!)}`;
   } catch (error) {
     return (error as Error).message;
   }
 }
 
-async function resolved(url: EtcdUrl, resolve: Resolve): Promise<string> {
+/** Returns the URL once for each address of its host. */
+async function resolved(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
   // `localhost` is not resolved: its address differs between machines and between IPv4 and IPv6.
-  if (isSocketFile(url) || url.hostname === "localhost") return url.text;
+  if (isSocketFile(url) || url.hostname === "localhost") return [url.text];
   try {
-    const literal = isIP(url.hostname) !== 0;
-    const address = literal ? url.hostname : await resolve(url.hostname);
-    const host = address.includes(":") ? `[${address}]` : address;
-    return `${url.scheme}://${host}:${url.port}`;
+    const addresses = await resolve(decodeURIComponent(url.hostname));
+    return addresses.map((address) => `${url.scheme}://${joinHostPort(address, url.port)}`);
   } catch (error) {
     throw new Error(`failed to resolve ${quote(url.text)} (${(error as Error).message})`);
   }

@@ -84,7 +84,7 @@ async function load(
       },
       disk: new NodeDisk(),
       resolve: async (name) => {
-        if (name === "one.test") return "192.0.2.1";
+        if (name === "one.test") return ["192.0.2.1"];
         throw new Error(`lookup ${name}: no such host`);
       },
     });

@@ -13,6 +13,8 @@ import { FileError } from "../../../base/file-error.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { Disk } from "../../../io/io.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
+import { SystemClock } from "../../../io/system-clock.ts";
+import { lookupHost } from "../../../net/resolver.ts";
 import { isJwtMethod, type JwtOptions, JwtTokens } from "../../../server/auth/jwt.ts";
 import type { AuthOptions, MemberOptions } from "../../../server/options.ts";
 import { ParseError, parseDuration, quote } from "../../flags/go-text.ts";
@@ -43,7 +45,7 @@ import {
   checkExistingCluster,
   checkNewCluster,
   type Resolve,
-  resolveByDns,
+  withRetries,
 } from "./initial-cluster.ts";
 import { parseClusterUrls, parseUrls } from "./urls.ts";
 
@@ -82,7 +84,7 @@ export function processSurroundings(args: readonly string[]): Surroundings {
     stdout: (text) => process.stdout.write(text),
     stderr: (text) => process.stderr.write(text),
     makeLogger: createLogger,
-    resolve: resolveByDns,
+    resolve: lookupHost,
     disk: new NodeDisk({ spareCount: SPARE_DESCRIPTORS }),
   };
 }
@@ -334,7 +336,7 @@ async function prepareCluster(
   const fault =
     config.initialClusterState === "existing"
       ? checkExistingCluster(config, cluster)
-      : await checkNewCluster(config, cluster, resolve);
+      : await checkNewCluster(config, cluster, withRetries(resolve, log, new SystemClock()));
   if (fault !== undefined) {
     log.error("bootstrap failed", { error: fault });
     log.fatal("discovery failed", { error: fault });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { isIP } from "node:net";
 import { test } from "node:test";
 import { silentLogger } from "../../../base/log.ts";
 import { parseUrls } from "../config/urls.ts";
@@ -18,10 +19,12 @@ function dns(records: Readonly<Record<string, readonly string[]>>): DnsQuestions
       if (found === undefined) throw new Error(`querySrv ENOTFOUND ${name}`);
       return found.map((host) => ({ name: `${host}.`, port: 2380 }));
     },
-    async address(host) {
+    async addresses(host) {
+      if (isIP(host) !== 0) return [host];
       const address = addresses[host];
       if (address === undefined) throw new Error(`getaddrinfo ENOTFOUND ${host}`);
-      return address;
+      // Every name is dual-stack, and its IPv6 address comes first.
+      return [`fd00::${address.slice(-1)}`, address];
     },
   };
 }
@@ -72,4 +75,10 @@ test("an http record does not match a member that advertises https", async () =>
     clusterFromDns(settings("https://a.example:2380"), silentLogger, only),
     /scheme mismatch with expected peer https:\/\/a\.example:2380/,
   );
+});
+
+test("a member that advertises one address of a dual-stack name finds itself", async () => {
+  const records = dns({ "_etcd-server._tcp.example": ["a.example"] });
+  const found = await clusterFromDns(settings("http://10.0.0.1:2380"), silentLogger, records);
+  assert.equal(found, "m1=http://a.example:2380");
 });

@@ -2,10 +2,10 @@
 // (https) and `_etcd-server._tcp.<domain>` (http). The record that points to this machine gets this
 // member's name; the others are numbered.
 
-import { promises } from "node:dns";
 import { pushAll } from "../../../base/lists.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { EtcdUrl } from "../../../base/urls.ts";
+import { joinHostPort, lookupHost, lookupSrv } from "../../../net/resolver.ts";
 import { quote } from "../../flags/go-text.ts";
 import type { EtcdConfig } from "../config/flags.ts";
 
@@ -18,19 +18,11 @@ interface SrvRecord {
 export interface DnsQuestions {
   /** Returns the SRV records. @throws Error (rejects) when there are none */
   srv(name: string): Promise<readonly SrvRecord[]>;
-  /** Resolves a host to an address. @throws Error (rejects) when there is none */
-  address(host: string): Promise<string>;
+  /** Returns the addresses of a host. @throws Error (rejects) when there are none */
+  addresses(host: string): Promise<readonly string[]>;
 }
 
-const nodeDns: DnsQuestions = {
-  async srv(name) {
-    const records = await promises.resolveSrv(name);
-    return records.sort((a, b) => a.priority - b.priority);
-  },
-  async address(host) {
-    return (await promises.lookup(host)).address;
-  },
-};
+const nodeDns: DnsQuestions = { srv: lookupSrv, addresses: lookupHost };
 
 type Settings = Pick<
   EtcdConfig,
@@ -91,9 +83,10 @@ async function lookUp(
     for (const record of await dns.srv(`_${service}._tcp.${config.discoverySrv}`)) {
       const host = record.name.replace(/\.$/, "");
       try {
-        const address = `${await dns.address(host)}:${record.port}`;
-        const self = own.get(address);
-        const url = `${scheme}://${host.includes(":") ? `[${host}]` : host}:${record.port}`;
+        const self = (await dns.addresses(host))
+          .map((address) => own.get(joinHostPort(address, record.port)))
+          .find((url) => url !== undefined);
+        const url = `${scheme}://${joinHostPort(host, record.port)}`;
         if (self !== undefined && self.scheme !== scheme) {
           failure = new Error(
             `bootstrap at ${url} from DNS for ${service} has scheme mismatch with expected ` +
@@ -120,6 +113,10 @@ async function ownAddresses(
   dns: DnsQuestions,
 ): Promise<Map<string, EtcdUrl>> {
   const own = new Map<string, EtcdUrl>();
-  for (const url of urls) own.set(`${await dns.address(url.hostname)}:${url.port}`, url);
+  for (const url of urls) {
+    for (const address of await dns.addresses(url.hostname)) {
+      own.set(joinHostPort(address, url.port), url);
+    }
+  }
   return own;
 }

@@ -8,13 +8,13 @@
 // If more members register than the size allows, those with the highest create revisions are left
 // out. Failed requests are retried without a limit.
 
-import { readFileSync } from "node:fs";
 import type { Fields, Logger } from "../../../base/log.ts";
 import { bytes, text } from "../../../client/bytes.ts";
 import { Client } from "../../../client/client.ts";
 import { errorText } from "../../../client/error-text.ts";
 import { prefixEnd } from "../../../client/key-range.ts";
 import type { Clock } from "../../../io/io.ts";
+import { readCredentials } from "../../../net/tls/read-credentials.ts";
 import { idText } from "../../../state/members.ts";
 import { EventType, type KeyValue } from "../../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../../wire/generated/messages/rpc-kv.ts";
@@ -203,7 +203,7 @@ class Discovery {
 function connect(config: DiscoveryConfig): Client {
   const { certFile, keyFile, trustedCaFile, insecureSkipVerify, insecureTransport } = config;
   const file = (path: string): Uint8Array | undefined =>
-    path === "" ? undefined : readFileSync(path);
+    path === "" ? undefined : readCredentials(path);
   const isSecure =
     certFile !== "" || trustedCaFile !== "" || insecureSkipVerify || !insecureTransport;
   const colon = config.user.indexOf(":");

@@ -8,6 +8,7 @@ import { ETCD_VERSION, PRODUCT_VERSION } from "../../../base/etcd-version.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { Logger } from "../../../base/log.ts";
 import type { Stall } from "../../../io/stall-meter.ts";
+import { SUPPORTS_REUSE_PORT } from "../../../net/listener.ts";
 import { hideSecrets } from "../../flags/hide-secrets.ts";
 import { retentionNumber } from "../config/auto-compaction.ts";
 import { showGates } from "../config/feature-gates.ts";
@@ -34,6 +35,9 @@ export function logListening(config: EtcdConfig, log: Logger): void {
       "reuse-address": config.socketReuseAddress,
       "reuse-port": config.socketReusePort,
     });
+  }
+  if (config.socketReusePort && !SUPPORTS_REUSE_PORT) {
+    log.warn("ignoring --socket-reuse-port, which requires Linux and Node.js 22.12 or later");
   }
   log.info("configuring peer listeners", { "listen-peer-urls": urlTexts(config.listenPeerUrls) });
   log.info("configuring client listeners", {

@@ -1,12 +1,12 @@
 // The commands `etcd gateway start` and `etcd grpc-proxy start`, with etcd's flags.
 
-import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { SystemClock } from "../../../io/system-clock.ts";
 import { type ClientTls, contextOf } from "../../../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../../../net/lazy-node.ts";
 import { commonNameOf } from "../../../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../../../net/tls/options.ts";
+import { readCredentials } from "../../../net/tls/read-credentials.ts";
 import { selfCertFiles } from "../../../net/tls/self-cert.ts";
 import type { Body, Command } from "../../flags/command.ts";
 import { execute } from "../../flags/execute.ts";
@@ -91,7 +91,7 @@ function clientTls(
     }
     if (cert.value === "" && ca.value === "" && !skips.value) return undefined;
     if (cert.value !== "") refuseName(cert.value);
-    const file = (path: string) => (path === "" ? undefined : () => readFileSync(path));
+    const file = (path: string) => (path === "" ? undefined : () => readCredentials(path));
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
     const tls = { ...files, rejectUnauthorized: !skips.value };
     // Unusable files fail the startup instead of every later connection.
@@ -107,7 +107,7 @@ function clientTls(
 
 /** The members would take the name in the certificate for the user of all clients. */
 function refuseName(certFile: string): void {
-  const name = commonNameOf(new (nodeCrypto().X509Certificate)(readFileSync(certFile)));
+  const name = commonNameOf(new (nodeCrypto().X509Certificate)(readCredentials(certFile)));
   if (name !== "") throw new Error(`cert has non empty Common Name (${name}): ${certFile}`);
 }
 

@@ -1,9 +1,17 @@
 // Forwards TCP connections to the members of a cluster in turn. A member that cannot be reached is
 // left out until a later attempt succeeds, or until no other member is left.
 
-import { lookup } from "node:dns/promises";
-import { type AddressInfo, connect, createServer, type Server, type Socket } from "node:net";
+import { connect, type Socket } from "node:net";
 import type { Logger } from "../../../base/log.ts";
+import { Listener } from "../../../net/listener.ts";
+import { lookupHost } from "../../../net/resolver.ts";
+import { configureSocket, tcpOptions } from "../../../net/tcp.ts";
+
+/**
+ * How long to wait for a member before trying another one. Without a limit, a host that drops
+ * packets holds each new client until the kernel gives up, about two minutes later.
+ */
+const DIAL_TIMEOUT_MS = 2000;
 
 interface GatewayOptions {
   readonly endpoints: readonly string[];
@@ -21,7 +29,7 @@ interface Target {
 export class Gateway {
   readonly #options: GatewayOptions;
   readonly #targets: Target[];
-  readonly #server: Server;
+  #listener: Listener | undefined;
   readonly #sockets = new Set<Socket>();
   readonly #retry: NodeJS.Timeout;
   #next = 0;
@@ -30,8 +38,6 @@ export class Gateway {
     this.#options = options;
     this.#targets = options.endpoints.map(targetOf);
     if (this.#targets.length === 0) throw new Error("no endpoints found");
-    // A client may send its last bytes and wait for the rest of the response.
-    this.#server = createServer({ allowHalfOpen: true }, (client) => this.#accept(client));
     this.#retry = setInterval(() => this.#retryAll(), options.retryDelayMs);
   }
 
@@ -48,20 +54,25 @@ export class Gateway {
       const what = `SRV or endpoint (${target.address}) should not resolve to`;
       throw new Error(`${what} the gateway listen addr (${address})`);
     }
-    await new Promise<void>((resolve, reject) => {
-      this.#server.once("error", reject);
-      this.#server.listen(port, host === "" ? undefined : host, resolve);
+    const listener = new Listener({ path: null, host, port, acceptsPlain: true, acceptsTls: true });
+    await listener.bind();
+    this.#listener = listener;
+    listener.serve({
+      onSocket: (client) => this.#accept(client),
+      onAcceptError: (error) => this.#options.log.warn("failed to accept a connection", { error }),
     });
-    return (this.#server.address() as AddressInfo).port;
+    return targetOf(listener.address).port;
   }
 
   close(): void {
     clearInterval(this.#retry);
-    this.#server.close();
+    this.#listener?.close();
     for (const socket of this.#sockets) socket.destroy();
   }
 
   #accept(client: Socket): void {
+    // A client may send its last bytes and wait for the rest of the response.
+    client.allowHalfOpen = true;
     this.#track(client);
     this.#forward(client, this.#targets);
   }
@@ -75,35 +86,40 @@ export class Gateway {
       client.destroy();
       return;
     }
-    const member = this.#connect(target);
-    const give = (): void => void member.destroy();
-    client.once("close", give);
+    const others = untried.filter((one) => one !== target);
+    // The dial continues if the client gives up, so that impatient clients reveal a dead host too.
+    const member = this.#connect(target, { hasTimeout: others.length > 0 });
+    const failOver = (error: Error): void => {
+      this.#deactivate(target, error);
+      this.#forward(client, others);
+    };
+    member.once("error", failOver);
     member.once("connect", () => {
+      member.off("error", failOver);
+      if (client.destroyed) {
+        member.destroy();
+        return;
+      }
+      member.once("error", (error: NodeJS.ErrnoException) => {
+        if (error.code === "ETIMEDOUT") this.#deactivate(target, error);
+      });
+      client.once("close", () => member.destroy());
       member.once("close", () => client.destroy());
       client.pipe(member).pipe(client);
     });
-    member.once("error", (error) => {
-      if (!member.connecting && member.bytesRead + member.bytesWritten > 0) return;
-      client.off("close", give);
-      if (!target.isDown) {
-        target.isDown = true;
-        const interval = `${this.#options.retryDelayMs}ms`;
-        this.#options.log.warn("deactivated endpoint", {
-          address: target.address,
-          interval,
-          error,
-        });
-      }
-      const others = untried.filter((one) => one !== target);
-      this.#forward(client, others);
-    });
+  }
+
+  #deactivate(target: Target, error: Error): void {
+    if (target.isDown) return;
+    target.isDown = true;
+    const interval = `${this.#options.retryDelayMs}ms`;
+    this.#options.log.warn("deactivated endpoint", { address: target.address, interval, error });
   }
 
   #retryAll(): void {
     for (const target of this.#targets) {
       if (!target.isDown) continue;
-      const member = this.#connect(target);
-      member.once("error", () => {});
+      const member = this.#connect(target, { hasTimeout: true });
       member.once("connect", () => {
         target.isDown = false;
         this.#options.log.info("activated endpoint", { address: target.address });
@@ -112,24 +128,27 @@ export class Gateway {
     }
   }
 
-  #connect({ host, port }: Target): Socket {
-    const socket = connect({ host, port, allowHalfOpen: true });
+  #connect({ host, port, address }: Target, { hasTimeout }: { hasTimeout: boolean }): Socket {
+    const socket = configureSocket(connect({ ...tcpOptions(host, port), allowHalfOpen: true }));
     this.#track(socket);
+    if (hasTimeout) {
+      const expire = () => socket.destroy(new Error(`dial tcp ${address}: i/o timeout`));
+      socket.setTimeout(DIAL_TIMEOUT_MS, expire).once("connect", () => socket.setTimeout(0));
+    }
     return socket;
   }
 
   #track(socket: Socket): void {
     this.#sockets.add(socket);
-    // A small message must not wait until the one before it is acknowledged.
-    socket.setNoDelay(true);
     // The other side of the connection learns of it by "close".
     socket.on("error", () => {});
     socket.once("close", () => this.#sockets.delete(socket));
   }
 }
 
-async function addressesOf(host: string): Promise<string[]> {
-  return (await lookup(host, { all: true })).map(({ address }) => address);
+/** Returns no addresses for a name that does not resolve yet. */
+function addressesOf(host: string): Promise<readonly string[]> {
+  return lookupHost(host || "0.0.0.0").catch(() => []);
 }
 
 /** Splits `host:port` or a URL. @throws Error without a port */

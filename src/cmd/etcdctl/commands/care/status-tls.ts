@@ -4,10 +4,10 @@
 // without verification. It sends no client certificate and no request.
 
 import { X509Certificate } from "node:crypto";
-import { readFileSync } from "node:fs";
 import { connect } from "node:tls";
 import { parseEndpoint } from "../../../../client/dial.ts";
 import { CERTIFICATES } from "../../../../net/tls/certificate-checks.ts";
+import { readCredentials } from "../../../../net/tls/read-credentials.ts";
 
 const HANDSHAKE_TIMEOUT_MS = 2000;
 
@@ -125,7 +125,7 @@ function fetchCertificate(endpoint: string): Promise<X509Certificate | undefined
 
 function readCertificates(path: string): X509Certificate[] {
   if (path === "") return [];
-  const blocks = readFileSync(path, "latin1").match(CERTIFICATES) ?? [];
+  const blocks = readCredentials(path).toString("latin1").match(CERTIFICATES) ?? [];
   return blocks.map((pem) => new X509Certificate(pem));
 }
 

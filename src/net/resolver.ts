@@ -1,0 +1,104 @@
+// Name resolution with the behavior of Go's resolver, where Node's defaults differ from it.
+
+import type { SrvRecord } from "node:dns";
+import { readFileSync } from "node:fs";
+import { isIP, isIPv6 } from "node:net";
+
+// Loaded on first use, because most processes only see IP addresses.
+const nodeDns = () => process.getBuiltinModule("node:dns");
+
+/** Go caps the `ndots` option at this value, as glibc does. */
+const NDOTS_MAX = 15;
+
+const pendingLookups = new Map<string, Promise<readonly string[]>>();
+
+/**
+ * Returns all addresses of a host in canonical form, in the system's order of preference.
+ *
+ * Concurrent lookups of one name share a query (single flight). A lookup occupies a thread of
+ * libuv's pool and cannot be canceled, so redialing a peer whose name server is silent would
+ * otherwise build an unbounded queue ahead of the lookups for healthy peers.
+ *
+ * @throws Error (rejects) with Node's `code`, such as `ENOTFOUND`
+ */
+export function lookupHost(host: string): Promise<readonly string[]> {
+  if (isIP(host) !== 0) return Promise.resolve([canonicalIp(host)]);
+  let pending = pendingLookups.get(host);
+  if (pending === undefined) {
+    pending = nodeDns()
+      .promises.lookup(host, { all: true })
+      .then((found) => found.map(({ address }) => canonicalIp(address)))
+      .finally(() => pendingLookups.delete(host));
+    pendingLookups.set(host, pending);
+  }
+  return pending;
+}
+
+/**
+ * Returns an IPv6 address in the form of RFC 5952, and an IPv4-mapped one as IPv4, like Go's
+ * `IP.String`. Other text is returned unchanged.
+ */
+export function canonicalIp(host: string): string {
+  if (!isIPv6(host) || host.includes("%")) return host;
+  const short = new URL(`http://[${host}]`).hostname.slice(1, -1);
+  const mapped = /^::ffff:(\w+):(\w+)$/.exec(short);
+  if (mapped === null) return short;
+  const words = mapped.slice(1).map((word) => Number.parseInt(word, 16));
+  return words.flatMap((word) => [word >> 8, word & 0xff]).join(".");
+}
+
+/** Returns `host:port`, with brackets around an IPv6 address. */
+export function joinHostPort(host: string, port: number | string): string {
+  return `${host.includes(":") ? `[${host}]` : host}:${port}`;
+}
+
+/**
+ * Returns the SRV records of a name, ordered by priority. Unlike Node's `resolveSrv`, it applies
+ * the search list of /etc/resolv.conf, which short service names in Kubernetes depend on.
+ *
+ * @throws Error (rejects) with Go's text when there are no records
+ */
+export async function lookupSrv(
+  name: string,
+  resolvConf: string = readResolvConf(),
+): Promise<SrvRecord[]> {
+  const dns = nodeDns();
+  let reason = "no such host";
+  for (const candidate of searchCandidates(name, resolvConf)) {
+    try {
+      const records = await dns.promises.resolveSrv(candidate);
+      if (records.length > 0) return records.sort((a, b) => a.priority - b.priority);
+    } catch (error) {
+      const { code } = error as NodeJS.ErrnoException;
+      if (code === "ETIMEOUT" || code === "ETIMEDOUT") reason = "i/o timeout";
+    }
+  }
+  throw new Error(`lookup ${name} on ${dns.getServers()[0] ?? "127.0.0.1"}:53: ${reason}`);
+}
+
+/** Returns the names to query for `name`, in order, as specified in resolv.conf(5). */
+function searchCandidates(name: string, resolvConf: string): string[] {
+  if (name.endsWith(".")) return [name];
+  const { hostname } = process.getBuiltinModule("node:os");
+  let domains = [hostname().replace(/^[^.]*\.?/, "")];
+  let ndots = 1;
+  for (const line of resolvConf.split("\n")) {
+    const [keyword, ...values] = line.trim().split(/\s+/);
+    if (keyword === "search" || keyword === "domain") domains = values;
+    const option = keyword === "options" ? /\bndots:(\d+)/.exec(line) : null;
+    if (option !== null) ndots = Math.min(Number(option[1]), NDOTS_MAX);
+  }
+  const qualified = domains
+    .filter((domain) => domain !== "" && domain !== ".")
+    .map((domain) => `${name}.${domain}`);
+  return name.split(".").length > ndots ? [name, ...qualified] : [...qualified, name];
+}
+
+function readResolvConf(): string {
+  try {
+    return readFileSync("/etc/resolv.conf", "utf8");
+  } catch {
+    // Windows and minimal containers have no such file, and so no search list.
+    return "";
+  }
+}

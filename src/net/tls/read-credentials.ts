@@ -1,0 +1,17 @@
+import { readFileSync, statSync } from "node:fs";
+
+const pipeContents = new Map<string, Buffer>();
+
+/**
+ * Reads a certificate, key or revocation list. These files are read repeatedly to pick up
+ * rotations, but a pipe such as `--cacert <(command)` can be read only once, so its content is kept.
+ *
+ * @throws what `readFileSync` throws
+ */
+export function readCredentials(path: string): Buffer {
+  const kept = pipeContents.get(path);
+  if (kept !== undefined) return kept;
+  const content = readFileSync(path);
+  if (!statSync(path).isFile()) pipeContents.set(path, content);
+  return content;
+}
