@@ -179,7 +179,7 @@ export class MemoryRoom {
   #measureIfDue(): void {
     const { clock, memory, mvcc } = this.#parts;
     const nowMs = clock.monotonicMs();
-    const indexBytes = mvcc.memoryBytes;
+    const indexBytes = mvcc.memoryBytes + mvcc.index.longKeyBytes;
     // Once new keys are rejected, further growth comes from other members and changes nothing.
     const hasGrown =
       !this.isShort && indexBytes - this.#measuredIndexBytes >= REMEASURE_GROWTH_BYTES;

@@ -71,6 +71,11 @@ export class KeyIndex {
     );
   }
 
+  /** The memory of long keys, which are strings in V8's heap. */
+  get longKeyBytes(): number {
+    return this.#texts.longKeyBytes;
+  }
+
   /** The share of the slots that new keys can use again. */
   get spareShare(): number {
     return this.#freeSlots.length / Math.max(1, this.#slotCount);

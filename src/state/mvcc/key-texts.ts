@@ -56,6 +56,8 @@ interface Piece {
 export class KeyTexts {
   readonly #pieces: Piece[] = [];
   readonly #long = new Map<number, string>();
+  /** The total length of the keys that are stored as strings, which `memoryBytes` excludes. */
+  longKeyBytes = 0;
 
   /** Returns the key as a latin1 string. */
   textOf(slot: number): string {
@@ -108,7 +110,7 @@ export class KeyTexts {
     if (at >= piece.slotCount) piece.slotCount = at + 1;
     if (end - start > LENGTH_MAX) {
       piece.lengths[at] = IS_LONG;
-      this.#long.set(slot, latin1(bytes, start, end));
+      this.#setLong(slot, latin1(bytes, start, end));
       return;
     }
     const model = piece.bytes;
@@ -166,14 +168,21 @@ export class KeyTexts {
       starts: fullArray(starts, Uint32Array, PIECE_SLOTS),
       lengths: fullArray(lengths, Uint16Array, PIECE_SLOTS),
     });
-    for (const [slot, text] of long) this.#long.set(slot, text);
+    for (const [slot, text] of long) this.#setLong(slot, text);
+  }
+
+  #setLong(slot: number, text: string): void {
+    this.#long.set(slot, text);
+    this.longKeyBytes += text.length;
   }
 
   clear(slot: number): void {
     const piece = this.#pieces[slot >>> PIECE_BITS]!;
     const at = slot & PIECE_MASK;
-    if (piece.lengths[at] === IS_LONG) this.#long.delete(slot);
-    else piece.deadBytes += piece.lengths[at]!;
+    if (piece.lengths[at] === IS_LONG) {
+      this.longKeyBytes -= this.#long.get(slot)!.length;
+      this.#long.delete(slot);
+    } else piece.deadBytes += piece.lengths[at]!;
     piece.lengths[at] = piece.starts[at] = 0;
   }
 }
