@@ -153,3 +153,14 @@ test("invalid watchers are created and cancelled at once, as in etcd", () => {
   stream.cancel(7);
   assert.equal(stream.watch({ key, watchId: 7 }).id, 7);
 });
+
+test("catch-up responses carry the store's current revision, as in etcd", () => {
+  const member = served();
+  let current = 0;
+  for (let i = 0; i < 1100; i++) current = put(member);
+  const watch = client(member).watch({ key, startRevision: 1 });
+  member.world.runFor(1000);
+  const responses = watch.received.filter(({ response }) => response.events.length > 0);
+  assert.ok(responses.length > 1);
+  for (const { response } of responses) assert.equal(response.header?.revision, current);
+});

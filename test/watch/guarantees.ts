@@ -123,8 +123,8 @@ const resumable: Check = ({ record, events, start, known }) => {
 };
 
 /**
- * When a header names a revision, above all in a progress notification, all events up to it were
- * sent.
+ * All events up to a progress notification's revision were sent before it. The header of a response
+ * with events may be ahead of them during catch-up, but never behind.
  */
 const bookmarkable: Check = ({ record, events, start, known }) => {
   let sent = 0;
@@ -132,9 +132,11 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
     while (sent < events.length && events[sent]!.at <= at) sent++;
     if (response.created || response.canceled || response.fragment) continue;
     const { revision } = response.header!;
-    const due = known.countWantedBy(record.request, start, revision);
-    if (sent < due) return `${revision} is promised after ${sent} of ${due} events`;
-    const isProgress = response.events.length === 0;
+    const last = response.events.at(-1)?.kv?.modRevision;
+    if (last !== undefined && revision < last) return `header ${revision} is behind event ${last}`;
+    const due = known.countWantedBy(record.request, start, last ?? revision);
+    if (sent < due) return `${last ?? revision} is promised after ${sent} of ${due} events`;
+    const isProgress = last === undefined;
     if (isProgress && revision < start - 1) return `progress ${revision} before the start`;
     if (isProgress && sent > due) return `progress ${revision} comes late`;
   }

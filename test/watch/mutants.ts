@@ -174,12 +174,11 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "headers have the current revision instead of the last event's",
-    plant: (run) =>
+    name: "headers are behind their events",
+    plant: () =>
       replace(EventSender.prototype, "prepare", (prepare) => {
-        return function (this: EventSender, batch, column, places, from, to, _header, isShared) {
-          const { revision } = run.member;
-          prepare.call(this, batch, column, places, from, to, revision, isShared);
+        return function (this: EventSender, batch, column, places, from, to, header, isShared) {
+          prepare.call(this, batch, column, places, from, to, header - 1, isShared);
         };
       }),
   },

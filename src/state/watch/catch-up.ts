@@ -10,6 +10,10 @@
 // in the same step, and no revision is added meanwhile: a watcher that has reached the current one
 // is synced again. A watcher whose next revision was compacted is cancelled with that reason.
 //
+// As in etcd, the header of a catch-up response carries the store's current revision, from which
+// clients can tell how far behind they are. Only a progress notification promises that all events
+// up to its revision were sent.
+//
 // A revision with thousands of records is read in several steps (`LargeRevision`), in turn with
 // slices for the other watchers.
 
@@ -95,7 +99,7 @@ export class CatchUp implements Gate {
     try {
       this.#slice ??= { members, throughRevision: this.#read(members) };
       through = this.#slice.throughRevision;
-      this.#fanOut.deliver(this.#sender, this, through, this.#limits.stepCost);
+      this.#fanOut.deliver(this.#sender, this, this.#mvcc.currentRevision, this.#limits.stepCost);
     } catch (error) {
       this.#giveUp(members, error);
       return;
@@ -382,7 +386,7 @@ class LargeRevision {
     const events = this.#events.get(watcher.group!);
     if (events === undefined) return;
     watcher.hasNews = true;
-    sender.sendPieces(watcher, events, this.revision);
+    sender.sendPieces(watcher, events, this.#mvcc.currentRevision);
   }
 
   /** Releases all members. Those that were not sent the revision stay before it. */

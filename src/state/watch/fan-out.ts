@@ -90,17 +90,16 @@ export class FanOut {
 
   /**
    * Sends the pending events, until the responses have cost more than `budget`. Returns what is
-   * left of it; call this again while `isEmpty` is false. The header of a response has the revision
-   * of its last event. The last response to a watcher has `throughRevision` instead, unless that is
-   * 0.
+   * left of it; call this again while `isEmpty` is false. Response headers carry
+   * `headerRevision`, or the revision of their last event if that is 0.
    */
-  deliver(sender: EventSender, gate: Gate, throughRevision: number, budget: number): number {
+  deliver(sender: EventSender, gate: Gate, headerRevision: number, budget: number): number {
     const dirty = this.#dirty;
     if (dirty.length === 0) return budget;
     let left = budget;
     while (this.#at < dirty.length) {
       const group = dirty[this.#at]!;
-      left = this.#deliverTo(group, sender, gate, throughRevision, left);
+      left = this.#deliverTo(group, sender, gate, headerRevision, left);
       if (group.pendingCount > 0) return left;
       this.#at++;
     }
@@ -171,7 +170,7 @@ export class FanOut {
     group: WatcherGroup,
     sender: EventSender,
     gate: Gate,
-    throughRevision: number,
+    headerRevision: number,
     budget: number,
   ): number {
     const { members, pending, pendingCount, wantsPrevious } = group;
@@ -190,9 +189,7 @@ export class FanOut {
         group.unserved = members.length;
       }
       const to = this.#to;
-      const isLast = to === pendingCount;
-      const lastRevision = revisions[pending[to - 1]!]!;
-      const header = isLast && throughRevision > 0 ? throughRevision : lastRevision;
+      const header = headerRevision || revisions[pending[to - 1]!]!;
       sender.prepare(batch, column, pending, from, to, header, members.length > 1);
       while (group.unserved > 0) {
         if (left <= 0) return left;
