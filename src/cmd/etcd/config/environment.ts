@@ -6,6 +6,7 @@ import { ParseError, quote } from "../../flags/go-text.ts";
 import { hideSecrets, hideValue } from "../../flags/hide-secrets.ts";
 import { environmentName } from "./flag.ts";
 import { FLAGS, type FlagValues } from "./flags.ts";
+import { removedFlagAdvice } from "./removed-flags.ts";
 
 export type Environment = Readonly<Record<string, string | undefined>>;
 
@@ -75,6 +76,9 @@ function checkOthers(
       log.warn("unrecognized environment variable", {
         "environment-variable": hideValue(variable, value),
       });
+      const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
+      const advice = removedFlagAdvice(name);
+      if (advice !== undefined) log.warn(advice, { "environment-variable": variable });
     }
   }
 }

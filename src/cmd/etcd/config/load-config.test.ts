@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
-import type { AddressInfo } from "node:net";
+import { type AddressInfo, isIP } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
@@ -84,6 +84,7 @@ async function load(
       },
       disk: new NodeDisk(),
       resolve: async (name) => {
+        if (isIP(name) !== 0) return [name];
         if (name === "one.test") return ["192.0.2.1"];
         throw new Error(`lookup ${name}: no such host`);
       },
@@ -867,4 +868,19 @@ test("a member without a peer certificate verifies https peers with the peer fla
   };
   assert.equal(await dialWith(), "connected");
   assert.match(await dialWith("--peer-cert-allowed-cn=other"), /authentication failed/);
+});
+
+test("a removed flag or variable names its replacement", async () => {
+  for (const [flag, advice] of [
+    ["experimental-initial-corrupt-check", "--feature-gates=InitialCorruptCheck="],
+    ["experimental-watch-progress-notify-interval", "to --watch-progress-notify-interval"],
+    ["enable-v2", "removed together with the v2 API"],
+  ] as const) {
+    const { code, stderr } = await load(valid(`--${flag}=1`));
+    const [first, second] = stderr.split("\n");
+    assert.deepEqual([code, first], [2, `flag provided but not defined: -${flag}`]);
+    assert.ok(second?.includes(advice), second);
+  }
+  const { lines } = await load(valid(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
+  assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
 });

@@ -47,6 +47,7 @@ import {
   type Resolve,
   withRetries,
 } from "./initial-cluster.ts";
+import { removedFlagAdvice } from "./removed-flags.ts";
 import { parseClusterUrls, parseUrls } from "./urls.ts";
 
 export interface Loaded {
@@ -184,6 +185,7 @@ async function readOptions(
       options: ignored,
     });
   }
+  for (const advice of ignored.map(removedFlagAdvice)) if (advice !== undefined) log.warn(advice);
   values.set("config-file", path);
   return "file";
 }
@@ -371,7 +373,9 @@ function parseCommandLine(words: readonly string[], values: FlagValues): ParsedL
     const flag = findFlag(word.name);
     if (flag === undefined) {
       if (word.name === "help" || word.name === "h") return { kind: "help" };
-      return { kind: "error", message: `flag provided but not defined: -${word.name}` };
+      const message = `flag provided but not defined: -${word.name}`;
+      const advice = removedFlagAdvice(word.name);
+      return { kind: "error", message: advice === undefined ? message : `${message}\n${advice}` };
     }
     let value = word.value;
     if (value === undefined) {
