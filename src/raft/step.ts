@@ -240,7 +240,7 @@ export function leaderEnded(core: Core): void {
   core.electionElapsed = electionTicks;
   core.randomizedElectionTicks = electionTicks + Math.min(1 + 2 * rank, electionTicks - 1);
   core.logger.info(
-    `${core.idHex} lost leader ${core.lead.toString(16)} at term ${core.term}: it has ended or was removed`,
+    `${core.idHex} stopped following ${core.lead.toString(16)} at term ${core.term}: it has exited or was removed`,
   );
 }
 

@@ -774,6 +774,7 @@ class LoopCallbacks implements LoopHooks {
       metrics.hasLeader.set(lead === 0n ? 0 : 1);
       metrics.isLeader.set(role === "leader" ? 1 : 0);
       if (role !== "leader") leaseClock.demote();
+      if (lead !== this.#lastLead) this.#logLeader(lead);
       if (lead !== 0n && lead !== this.#lastLead) this.#leaderChanged(lead);
       this.#lastLead = lead;
     }
@@ -875,6 +876,16 @@ class LoopCallbacks implements LoopHooks {
 
   fatal(error: Error): void {
     this.#parts.fatal(error);
+  }
+
+  /** Logs a change of the known leader with etcd's text, which diagnostic tools count. */
+  #logLeader(lead: bigint): void {
+    const { log, memberId, raft } = this.#parts;
+    const [self, from, to] = [memberId, this.#lastLead, lead].map((id) => id.toString(16));
+    let change = `changed leader from ${from} to ${to}`;
+    if (lead === 0n) change = `lost leader ${from}`;
+    else if (this.#lastLead === 0n) change = `elected leader ${to}`;
+    log.named("raft").info(`raft.node: ${self} ${change} at term ${raft.term}`);
   }
 
   #leaderChanged(lead: bigint): void {

@@ -10,6 +10,7 @@ import {
   EntryType,
   type Message,
 } from "../../src/wire/generated/messages/raft.ts";
+import { RecordingLog } from "../net/peers.ts";
 import { contentOf, replaceFile } from "./content-of.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
@@ -113,4 +114,19 @@ test("a log that is older than its database is refused, and so is a database wit
   cluster.world.machine(1n).kill();
   for (const [path, bytes] of older) if (path !== DATABASE) replaceFile(disk, path, bytes);
   assert.throws(() => cluster.start(1), /the log is older than the database/);
+});
+
+test("leader changes are logged with etcd's text", () => {
+  const cluster = new SmallCluster(1, 3);
+  const log = new RecordingLog();
+  cluster.log = log;
+  cluster.startAll();
+  assert.ok(cluster.awaitReady());
+  const count = (pattern: RegExp): number =>
+    log.lines.filter(({ message }) => pattern.test(message)).length;
+  assert.equal(count(/^raft\.node: \w+ elected leader \w+ at term \d+$/), 3);
+  cluster.kill(1);
+  cluster.kill(2);
+  cluster.world.runFor(5000);
+  assert.equal(count(/^raft\.node: \w+ lost leader \w+ at term \d+$/), 1);
 });

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { ManualClock } from "../../../test/manual-clock.ts";
+import { RecordingLog } from "../../../test/net/peers.ts";
 import { silentLogger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { SLICE_STEPS } from "../../io/job-queue.ts";
@@ -41,5 +42,32 @@ test("the reads of a later slice wait for the end of a half applied entry", () =
   assert.deepEqual(
     answered,
     Array.from({ length: count }, (_, at) => at),
+  );
+});
+
+test("a slow ReadIndex is logged with etcd's text", () => {
+  const clock = new ManualClock();
+  const log = new RecordingLog();
+  const reads = new Reads({
+    clock,
+    log,
+    state: { readableIndex: 5 },
+    options: { electionMs: 1000 },
+    wake() {},
+    metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
+    raft: { isOnlyVoterAndLeader: false, commit: 5, term: 1, termAt: () => 1, readIndex() {} },
+  });
+  reads.wait({ ready() {}, fail() {} });
+  reads.begin();
+  for (const delayMs of [400, 100, 7000]) {
+    clock.pass(delayMs);
+    reads.expire();
+  }
+  assert.deepEqual(
+    log.lines.map(({ message }) => message),
+    [
+      "waiting for ReadIndex response took too long, retrying",
+      "timed out waiting for read index response (local node might have slow network)",
+    ],
   );
 });

@@ -8,6 +8,7 @@
 // In a cluster of one the leader confirms itself. Entries are applied in the turn in which they
 // commit, so nearly every read can be served at once, without allocating an object.
 
+import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
@@ -202,7 +203,9 @@ export class Reads {
   }
 
   firstCommitInTerm(): void {
-    if (this.#round !== undefined) this.#ask(this.#round);
+    if (this.#round === undefined) return;
+    this.#log.info("first commit in current term: resending ReadIndex request");
+    this.#ask(this.#round);
   }
 
   /** Called on every tick: asks raft again, and fails reads that have timed out. */
@@ -212,10 +215,17 @@ export class Reads {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - round.startedAtMs > this.#timeoutMs) {
       this.#round = undefined;
+      const message =
+        "timed out waiting for read index response (local node might have slow network)";
+      this.#log.warn(message, { timeout: durationText(this.#timeoutMs) });
       this.#metrics.slowReadIndexes.add();
       this.#failAll(round.waiters, Errors.Timeout);
       this.#startRound();
     } else if (nowMs - round.lastAskedMs >= RETRY_MS) {
+      this.#log.warn("waiting for ReadIndex response took too long, retrying", {
+        "sent-request-id": this.#nextContext - 1n,
+        "retry-timeout": durationText(RETRY_MS),
+      });
       this.#ask(round);
     }
   }
