@@ -50,8 +50,12 @@ export function findLimitFiles(read: ReadText): string[] {
 
 /** Returns the lowest limit in the files from `findLimitFiles`, or Infinity if there is none. */
 export function lowestLimitBytes(files: readonly string[], read: ReadText): number {
-  const limits = files.map((file) => /^(?:hierarchical_memory_limit )?(\d+)$/m.exec(read(file)));
-  return Math.min(...limits.map((match) => Number(match?.[1] ?? Number.POSITIVE_INFINITY)));
+  let lowest = Number.POSITIVE_INFINITY;
+  for (const file of files) {
+    const limit = /^(?:hierarchical_memory_limit )?(\d+)$/m.exec(read(file))?.[1];
+    if (limit !== undefined) lowest = Math.min(lowest, Number(limit));
+  }
+  return lowest;
 }
 
 /** Decodes the octal escapes in a path from /proc/self/mountinfo. */

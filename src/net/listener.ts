@@ -17,7 +17,7 @@ import { TCP_KEEPALIVE_DELAY_MS } from "./tcp.ts";
  */
 const BACKLOG_MAX = 65_535;
 
-export interface BindOptions {
+interface BindOptions {
   /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
   readonly reusePort?: boolean;
 }

@@ -38,7 +38,7 @@ export function lookupHost(host: string): Promise<readonly string[]> {
  * Returns an IPv6 address in the form of RFC 5952, and an IPv4-mapped one as IPv4, like Go's
  * `IP.String`. Other text is returned unchanged.
  */
-export function canonicalIp(host: string): string {
+function canonicalIp(host: string): string {
   if (!isIPv6(host) || host.includes("%")) return host;
   const short = new URL(`http://[${host}]`).hostname.slice(1, -1);
   const mapped = /^::ffff:(\w+):(\w+)$/.exec(short);
