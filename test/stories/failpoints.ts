@@ -19,22 +19,28 @@ const NO_CONTENT = 204;
 
 /** Files that appear in a member's snapshot directory when the moment of a fault has come. */
 const RECEIVED_DATABASE = /\.snap\.db$|^tmp\d+$/;
-const DEFRAGMENTED_DATABASE = /^db\.tmp\.\d/;
+const COMPACTION_METRICS = /^etcd_debugging_mvcc_compact_revision .*$/gm;
+/** Quorate defragments in place, so no temporary file reveals a defragmentation. */
+const DEFRAGMENTATION_METRICS =
+  /^etcd_disk_(defrag_inflight|backend_defrag_duration_seconds_count) .*$/gm;
 
-type Moment = (member: Member) => Promise<void>;
+/** Resolves when the fault is due. `metrics` were scraped before the test could trigger it. */
+type Moment = (member: Member, metrics: string) => Promise<void>;
 
 const atOnce: Moment = () => Promise.resolve();
 const atSnapshot: Moment = (member) => fileAppears(member, RECEIVED_DATABASE);
-const atDefragmentation: Moment = (member) => fileAppears(member, DEFRAGMENTED_DATABASE);
+const atCompaction = whenChanged(COMPACTION_METRICS);
+const atDefragmentation = whenChanged(DEFRAGMENTATION_METRICS);
 
-/** Waits for the next compaction, which the member's metrics show. */
-async function atCompaction({ clientUrl }: Member): Promise<void> {
-  const compacted = async (): Promise<string | undefined> => {
-    const metrics = await (await fetch(`${clientUrl}/metrics`)).text();
-    return /^etcd_debugging_mvcc_compact_revision .*$/m.exec(metrics)?.[0];
+function whenChanged(lines: RegExp): Moment {
+  return async (member, metrics) => {
+    const before = String(metrics.match(lines));
+    while (String((await scrape(member)).match(lines)) === before);
   };
-  const before = await compacted();
-  while ((await compacted()) === before);
+}
+
+async function scrape({ clientUrl }: Member): Promise<string> {
+  return (await fetch(`${clientUrl}/metrics`)).text();
 }
 
 /** The failpoints of etcd that can be replaced, by name. */
@@ -71,7 +77,7 @@ interface Member {
 /**
  * Returns the program to start instead of `program`, so that its process can be found again. The
  * tests partition a member in one direction only and wait until it lags. That needs peers that do
- * not replace a silent stream, and those of etcd 3.7 never do, whatever the flag says.
+ * not replace a silent stream, which is how etcd behaved before 3.7.5.
  */
 export function failpointScript(program: string, folder: string): string {
   return `#!/bin/sh
@@ -115,12 +121,12 @@ async function answer(
   const member = find();
   if (request.method === "DELETE") process.kill(member.processId, "SIGCONT");
   else if (action.startsWith("sleep")) process.kill(member.processId, "SIGSTOP");
-  else void killAt(member, MOMENTS[request.url!.slice(1)]!);
+  else void killAt(member, MOMENTS[request.url!.slice(1)]!, await scrape(member));
   response.writeHead(NO_CONTENT).end();
 }
 
-async function killAt(member: Member, moment: Moment): Promise<void> {
-  await moment(member);
+async function killAt(member: Member, moment: Moment, metrics: string): Promise<void> {
+  await moment(member, metrics);
   await delay(Math.random() * SPREAD_MS);
   process.kill(member.processId, "SIGKILL");
 }
