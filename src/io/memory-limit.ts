@@ -33,7 +33,7 @@ export function findLimitFiles(read: ReadText): string[] {
   const mounts = read("/proc/self/mountinfo").split("\n");
   const files = new Set<string>();
   for (const mount of mounts.filter((line) => fileSystem.test(line))) {
-    // A container often has only its own subtree mounted, so paths are relative to the mount's root.
+    // A container often has only its own subtree mounted, so paths start at the mount's root.
     const [root = "/", mountPoint = ""] = mount.split(" ").slice(3, 5).map(unescapeMountPath);
     const inside = relative(root, group);
     if (inside.startsWith("..")) continue;

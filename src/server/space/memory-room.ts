@@ -47,7 +47,7 @@ const EMPTY_LEASE_SHARE = 0.15;
 export const EMPTY_LEASE_BYTES = 1024;
 /** How fast clients that write new keys at full speed fill the memory. */
 const FILLED_BYTES_PER_MS = 20_000;
-/** Long keys fill memory faster than that, so this much growth of the index forces a measurement. */
+/** Long keys fill memory faster than that, so this much index growth forces a measurement. */
 const REMEASURE_GROWTH_BYTES: number = 2 << 20;
 const PERIOD_MS_MIN = 500;
 const PERIOD_MS_MAX = 10_000;
