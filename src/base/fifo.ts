@@ -8,6 +8,16 @@ export class Fifo<Item> {
     return this.#items.length - this.#next;
   }
 
+  /** The item that `shift` would return; undefined if the queue is empty. */
+  get first(): Item | undefined {
+    return this.#items[this.#next];
+  }
+
+  /** Returns a copy of the items, oldest first. */
+  toArray(): Item[] {
+    return this.#items.slice(this.#next);
+  }
+
   push(item: Item): void {
     this.#items.push(item);
   }

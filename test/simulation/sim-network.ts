@@ -50,6 +50,9 @@ export const CALM: NetworkFaults = {
   snapshotPieceBytes: 65_536,
 };
 
+/** One-way delays for a round-trip time of about 20 ms, as between nearby regions. */
+export const RTT_20_MS: NetworkFaults["delayMs"] = [9.5, 10.5];
+
 /** Returns the URL at which peers reach a machine. */
 export const urlOf = (machine: bigint): string => `http://m${machine}:2380`;
 

@@ -1,10 +1,16 @@
-// Lease.LeaseKeepAlive: each message renews a lease, and the response has its full TTL, or 0 if
-// there is no such lease. Responses keep the order of the requests, though the first may wait until
-// this member has confirmed that it leads, or has asked the leader. A client that sends without
-// reading makes requests queue up. They are charged to it (io/shared-budget.ts).
+// Lease.LeaseKeepAlive: each request renews a lease. The response carries the lease's full TTL, or
+// 0 if the lease does not exist.
 //
-//   onMessage ─► waiting ─► confirmed to lead? ─► renew ─► answer ─► next
-//                   ▲ while a renewal is in progress, or the client does not read
+// A renewal needs a round trip: the leader confirms its leadership with a quorum, and a follower
+// forwards the renewal to the leader. Clients renew all their leases on one stream, so handling one
+// request at a time would cap a client at 50 renewals per second with an RTT of 20 ms. Renewals are
+// therefore pipelined. Concurrent ones share a ReadIndex round (server/requests/reads.ts) or a
+// forwarded batch (server/leases/forwarding.ts).
+//
+//   onMessage ─► queued ─► window: in flight, completing in any order ─► responses in request order
+//
+// Requests stay queued while the window is full or the client is not reading. Their memory is
+// charged to the client (io/shared-budget.ts).
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
@@ -12,6 +18,7 @@ import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
 import type { Member } from "../../server/member.ts";
 import type { ReadWaiter } from "../../server/requests/reads.ts";
 import { LeaseReview } from "../../state/auth/rights.ts";
+import { Errors } from "../../wire/errors.ts";
 import { decodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import { sizeBig, sizeNumber, writeBig, writeNumber } from "../../wire/protobuf/writer.ts";
@@ -50,30 +57,40 @@ const QUEUED_BYTES_MAX = 64 * 1024;
  * again: a million of them make it pause for some 50 ms.
  */
 const WAITING_BYTES = 1024;
+/** Maximum renewals in flight per stream: 10,000 per second with an RTT of 100 ms. */
+const WINDOW_MAX = 2048;
+/** Every stream may have this many renewals in flight, whatever other streams do. */
+const WINDOW_MIN = 64;
+/** While a member has this many renewals in flight, no window grows beyond `WINDOW_MIN`. */
+const MEMBER_IN_FLIGHT_MAX = 32_768;
 
-export class KeepAliveCall implements StreamHandler, Renewal, RemoteRenewal, ReadWaiter {
-  readonly #member: KeepAliveMember;
-  readonly #call: StreamCall;
-  readonly #waiting = new Fifo<bigint>();
+/** Shared by a member's streams. It includes renewals whose stream has been canceled. */
+export interface RenewalsInFlight {
+  count: number;
+}
+
+export class KeepAliveCall implements StreamHandler {
+  readonly member: KeepAliveMember;
+  readonly call: StreamCall;
+  isClosed = false;
+  readonly #inFlight: RenewalsInFlight;
+  readonly #queued = new Fifo<bigint>();
+  /** Renewals that have been started but not answered, in request order. */
+  readonly #window = new Fifo<PipelinedRenewal>();
   #chargedCount = 0;
-  /** The lease that is being renewed; 0n if none. */
-  #id = 0n;
-  #isBusy = false;
   #isPumping = false;
+  #isDraining = false;
+  #isReviewing = false;
   #hasEnded = false;
-  #isClosed = false;
-  /** When the confirmation was requested that this member leads. */
-  #askedMs = 0;
-  /** The header's revision: that of the store before the renewal. */
-  #revision = 0;
 
-  constructor(member: KeepAliveMember, call: StreamCall) {
-    this.#member = member;
-    this.#call = call;
+  constructor(member: KeepAliveMember, call: StreamCall, inFlight: RenewalsInFlight) {
+    this.member = member;
+    this.call = call;
+    this.#inFlight = inFlight;
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
-    this.#waiting.push(decodeLeaseKeepAliveRequest(bytes, start, end).id);
+    this.#queued.push(decodeLeaseKeepAliveRequest(bytes, start, end).id);
     this.#pump();
   }
 
@@ -83,152 +100,211 @@ export class KeepAliveCall implements StreamHandler, Renewal, RemoteRenewal, Rea
   }
 
   onCancel(): void {
-    this.#isClosed = true;
-    this.#waiting.clear();
+    this.isClosed = true;
+    this.#queued.clear();
+    this.#window.clear();
     this.#charge();
   }
 
-  /**
-   * Renews the lease after this member has confirmed that it leads. If that took long, the member
-   * may have been paused, and another one may have ended the lease. So it asks once more.
-   */
-  ready(): void {
-    if (this.#isClosed) return;
-    if (this.#member.isLongAgo(this.#askedMs)) {
-      this.#askedMs = Number.POSITIVE_INFINITY;
-      this.#member.awaitRead(this);
-      return;
-    }
-    const refusal = this.#member.auth.refuseRenewal(this.#call, this.#id);
-    if (refusal !== null) {
-      this.#refuse(refusal);
-      return;
-    }
-    this.#revision = this.#member.revision;
-    this.#member.leaseClock.renew(this.#id, this);
+  /** Records the result of a renewal: its TTL in seconds, or an error. */
+  complete(renewal: PipelinedRenewal, result: number | RpcError): void {
+    if (renewal.result !== undefined) return;
+    renewal.result = result;
+    const isHeldBack = renewal !== this.#window.first;
+    renewal.heldSinceMs = isHeldBack ? this.member.clock.monotonicMs() : Number.POSITIVE_INFINITY;
+    this.#inFlight.count--;
+    if (!isHeldBack) this.#pump();
   }
 
-  fail(error: RpcError): void {
-    if (this.#isClosed) return;
-    this.onCancel();
-    this.#call.fail(error);
-  }
-
-  notPrimary(): void {
-    this.#forward();
-  }
-
-  /** Retries here, because this member became the leader while it asked another one. */
-  here(): void {
-    if (!this.#isClosed) this.#confirm();
-  }
-
-  /**
-   * Forwards the renewal to the leader. If this member's state rejects the user, it catches up and
-   * checks again first.
-   */
-  #forward(): void {
-    if (this.#isClosed) return;
-    const refusal = this.#member.auth.refuseRenewal(this.#call, this.#id);
-    if (refusal === null) this.#forwardNow();
-    else if (!mayBeOutdated(this.#member)) this.#refuse(refusal);
-    else {
-      this.#member.awaitRead({
-        ready: () => {
-          const again = this.#member.auth.refuseRenewal(this.#call, this.#id);
-          if (again === null) this.#forwardNow();
-          else this.#refuse(again);
-        },
-        fail: (error) => this.fail(error),
-      });
-    }
-  }
-
-  /** Ends the stream, unless the many keys of the lease must be checked first. */
-  #refuse(refusal: RpcError): void {
-    if (!(refusal instanceof LeaseReview)) this.fail(refusal);
-    else
-      runForCall(this.#member, this.#call, Paths.Lease.LeaseKeepAlive, refusal, () =>
-        this.#confirm(),
-      );
-  }
-
-  #forwardNow(): void {
-    if (this.#isClosed) return;
-    this.#revision = this.#member.revision;
-    this.#member.leaseForwarding.renew(this.#id, this.#call.remoteAddress, this);
-  }
-
-  #confirm(): void {
-    if (!this.#member.leaseClock.isPrimary) {
-      this.#forward();
-      return;
-    }
-    this.#askedMs = this.#member.clock.monotonicMs();
-    if (this.#member.confirmRead(this)) this.ready();
-  }
-
-  renewed(ttlSeconds: number): void {
-    if (this.#isClosed) return;
-    this.#answer(ttlSeconds);
-    this.#isBusy = false;
-    this.#pump();
-  }
-
-  /**
-   * Processes queued requests in a loop, not recursively, because most renewals finish before
-   * `renew` returns.
-   */
+  /** Loops instead of recursing, because a single member completes renewals synchronously. */
   #pump(): void {
     if (this.#isPumping) return;
     this.#isPumping = true;
-    while (!this.#isBusy && !this.#isClosed && this.#waiting.length > 0) {
-      this.#isBusy = true;
-      if (this.#call.queuedBytes > QUEUED_BYTES_MAX) {
-        this.#call.whenDrained(QUEUED_BYTES_MAX / 2, this.#drained);
-        break;
-      }
-      this.#id = this.#waiting.shift();
-      this.#confirm();
+    try {
+      while (!this.isClosed && (this.#respondToFirst() || this.#startNext()));
+    } finally {
+      this.#isPumping = false;
     }
-    this.#isPumping = false;
     this.#charge();
-    if (!this.#hasEnded || this.#isBusy || this.#isClosed || this.#waiting.length > 0) return;
-    this.#isClosed = true;
-    this.#call.end();
+    if (!this.#hasEnded || this.isClosed || this.#chargedCount > 0) return;
+    this.isClosed = true;
+    this.call.end();
   }
 
-  /** Charges what waits now; usually nothing does. */
-  #charge(): void {
-    const count = this.#waiting.length;
-    if (count !== this.#chargedCount) {
-      this.#call.charge?.((count - this.#chargedCount) * WAITING_BYTES);
-      this.#chargedCount = count;
+  /** Returns false if no queued request can start now. */
+  #startNext(): boolean {
+    const windowMax = this.#inFlight.count < MEMBER_IN_FLIGHT_MAX ? WINDOW_MAX : WINDOW_MIN;
+    if (this.#queued.length === 0 || this.#window.length >= windowMax || this.#isDraining) {
+      return false;
     }
+    if (this.call.queuedBytes > QUEUED_BYTES_MAX) {
+      this.#isDraining = true;
+      this.call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
+        this.#isDraining = false;
+        this.#pump();
+      });
+      return !this.#isDraining;
+    }
+    const renewal = new PipelinedRenewal(this, this.#queued.shift());
+    this.#window.push(renewal);
+    this.#start(renewal);
+    return true;
   }
 
-  readonly #drained = (): void => {
-    this.#isBusy = false;
-    this.#pump();
-  };
+  #start(renewal: PipelinedRenewal): void {
+    renewal.result = undefined;
+    this.#inFlight.count++;
+    renewal.start();
+  }
 
-  #answer(ttlSeconds: number): void {
-    const { header, term } = this.#member;
-    const revision = this.#revision;
+  /** Handles the result of the oldest renewal. Returns false if there is none yet. */
+  #respondToFirst(): boolean {
+    const renewal = this.#window.first;
+    if (renewal?.result === undefined || this.#isReviewing) return false;
+    const { result } = renewal;
+    if (result instanceof LeaseReview) {
+      this.#review(result);
+    } else if (typeof result !== "number") {
+      this.onCancel();
+      this.call.fail(result);
+    } else if (this.#isStale(renewal)) {
+      this.#restart((other) => this.#isStale(other));
+    } else {
+      this.#respond(this.#window.shift(), result);
+    }
+    return true;
+  }
+
+  /**
+   * Clients count the TTL from the arrival of the response, so a response that was held back behind
+   * a slow renewal would promise more time than the lease has left.
+   */
+  #isStale({ result, heldSinceMs }: PipelinedRenewal): boolean {
+    if (typeof result !== "number" || result === 0) return false;
+    return heldSinceMs !== Number.POSITIVE_INFINITY && this.member.isLongAgo(heldSinceMs);
+  }
+
+  /** Checks the user's permissions on a lease with many keys, one lease per stream at a time. */
+  #review(review: LeaseReview): void {
+    this.#isReviewing = true;
+    runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, review, () => {
+      this.#restart(({ result }) => result instanceof LeaseReview);
+      this.#isReviewing = false;
+      this.#pump();
+    });
+  }
+
+  /** Restarts all matching renewals together, so that they share one round trip. */
+  #restart(matches: (renewal: PipelinedRenewal) => boolean): void {
+    for (const renewal of this.#window.toArray().filter(matches)) this.#start(renewal);
+  }
+
+  /** Charges the client for its unanswered requests. */
+  #charge(): void {
+    const count = this.#queued.length + this.#window.length;
+    const change = count - this.#chargedCount;
+    this.#chargedCount = count;
+    if (change !== 0) this.call.charge?.(change * WAITING_BYTES);
+  }
+
+  #respond({ id, revision }: PipelinedRenewal, ttlSeconds: number): void {
+    const { header, term } = this.member;
     let size = header.size(revision, term);
-    if (this.#id !== 0n) size += 1 + sizeBig(this.#id);
+    if (id !== 0n) size += 1 + sizeBig(id);
     if (ttlSeconds !== 0) size += 1 + sizeNumber(ttlSeconds);
-    let at = this.#call.reserve(size);
-    const target = this.#call.buffer;
+    let at = this.call.reserve(size);
+    const target = this.call.buffer;
     at = header.write(target, at, revision, term);
-    if (this.#id !== 0n) {
+    if (id !== 0n) {
       target[at] = ID_TAG;
-      at = writeBig(target, at + 1, this.#id);
+      at = writeBig(target, at + 1, id);
     }
     if (ttlSeconds !== 0) {
       target[at] = TTL_TAG;
       writeNumber(target, at + 1, ttlSeconds);
     }
-    this.#call.sendMessage();
+    this.call.sendMessage();
+  }
+}
+
+/** One renewal, from the start of its round trip to its result. */
+class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
+  readonly id: bigint;
+  /** The TTL in seconds or an error; undefined while the renewal is in flight. */
+  result: number | RpcError | undefined;
+  /** When it completed behind an unanswered renewal; Infinity if it was first in the window. */
+  heldSinceMs: number = Number.POSITIVE_INFINITY;
+  /** The revision for the response header: the store's revision before the renewal. */
+  revision = 0;
+  readonly #stream: KeepAliveCall;
+  #confirmationRequestedMs = 0;
+
+  constructor(stream: KeepAliveCall, id: bigint) {
+    this.#stream = stream;
+    this.id = id;
+  }
+
+  start(): void {
+    const { member } = this.#stream;
+    if (member.leaseClock.isPrimary) this.#confirm();
+    else this.#forward(!mayBeOutdated(member));
+  }
+
+  #confirm(): void {
+    const { member } = this.#stream;
+    this.#confirmationRequestedMs = member.clock.monotonicMs();
+    if (member.confirmRead(this)) this.ready();
+  }
+
+  /**
+   * Called when the ReadIndex round has completed. If it took long, this member may have been
+   * paused and a new leader may have revoked the lease, so it confirms once more.
+   */
+  ready(): void {
+    const { member } = this.#stream;
+    if (!member.leaseClock.isPrimary) {
+      this.#forward(true);
+    } else if (member.isLongAgo(this.#confirmationRequestedMs)) {
+      this.#confirmationRequestedMs = Number.POSITIVE_INFINITY;
+      member.awaitRead(this);
+    } else {
+      const rejection = this.#authorize();
+      if (rejection === null) member.leaseClock.renew(this.id, this);
+      else this.fail(rejection);
+    }
+  }
+
+  /** Unless `isRejectionFinal`, a member that rejects the user catches up and checks again. */
+  #forward(isRejectionFinal: boolean): void {
+    const { member, call, isClosed } = this.#stream;
+    const rejection = this.#authorize();
+    if (rejection === null) member.leaseForwarding.renew(this.id, call.remoteAddress, this);
+    else if (isRejectionFinal || isClosed) this.fail(rejection);
+    else this.#confirm();
+  }
+
+  /** Returns why the renewal must not proceed, or null. Records the header's revision. */
+  #authorize(): RpcError | null {
+    const { member, call, isClosed } = this.#stream;
+    this.revision = member.revision;
+    return isClosed ? Errors.Canceled : member.auth.refuseRenewal(call, this.id);
+  }
+
+  /** Called if this member lost leadership during a local renewal. */
+  notPrimary(): void {
+    this.#forward(!mayBeOutdated(this.#stream.member));
+  }
+
+  /** Called if this member became the leader while the renewal was being forwarded. */
+  here(): void {
+    this.start();
+  }
+
+  renewed(ttlSeconds: number): void {
+    this.#stream.complete(this, ttlSeconds);
+  }
+
+  fail(error: RpcError): void {
+    this.#stream.complete(this, error);
   }
 }

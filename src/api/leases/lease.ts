@@ -85,6 +85,7 @@ const NO_LEASE_TTL = -1;
 
 export function leaseMethods(member: LeaseMember): [string, Method][] {
   const emptyLeases = new EmptyLeaseLimit(member);
+  const renewalsInFlight = { count: 0 };
   return [
     [
       Paths.Lease.LeaseGrant,
@@ -110,7 +111,7 @@ export function leaseMethods(member: LeaseMember): [string, Method][] {
     [Paths.Lease.LeaseLeases, withoutFields((call) => listLeases(member, call))],
     [
       Paths.Lease.LeaseKeepAlive,
-      { kind: "bidi-stream", open: (call) => new KeepAliveCall(member, call) },
+      { kind: "bidi-stream", open: (call) => new KeepAliveCall(member, call, renewalsInFlight) },
     ],
   ];
 }

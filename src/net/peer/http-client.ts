@@ -15,7 +15,9 @@ import type { PeerTls } from "./peer-tls.ts";
  * closing them earlier avoids sending a request to a connection that is being closed.
  */
 const IDLE_MS = 4000;
-const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS };
+/** Enough idle connections for the lease renewals that a follower forwards to an etcd leader. */
+const IDLE_CONNECTIONS_MAX = 512;
+const AGENT_OPTIONS = { keepAlive: true, timeout: IDLE_MS, maxFreeSockets: IDLE_CONNECTIONS_MAX };
 /** Fits a list of members and similar answers. */
 const RESPONSE_BYTES_MAX = 16 * 1024 * 1024;
 

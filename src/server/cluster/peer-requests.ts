@@ -5,6 +5,7 @@
 //   GET  /version              GET /members            POST /members/promote/<id in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
 //   GET  /quorate/marks        ours: see integrity/agreement.ts
+//   POST /quorate/leases       ours: see leases/renewal-batch.ts
 //
 // What a follower fetches of a snapshot is in snapshots/fetched-pieces.ts.
 
@@ -19,7 +20,8 @@ import type { Authentication } from "../auth/authentication.ts";
 import { type Agreement, MARKS_PATH } from "../integrity/agreement.ts";
 import { hashKv } from "../integrity/corruption-check.ts";
 import type { LeaseClock } from "../leases/clock.ts";
-import { answerLeaseRenewal, answerTimeToLive } from "../leases/requests.ts";
+import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
+import { answerLeaseRenewal, answerRenewalBatch, answerTimeToLive } from "../leases/requests.ts";
 import type { AppliedWait, ReadWaiter } from "../requests/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "./ask-peer.ts";
@@ -77,6 +79,11 @@ export class PeerRequests {
         break;
       case MARKS_PATH:
         this.#only("GET", request, respond, () => respond(this.#parts.agreement.answer(request)));
+        break;
+      case RENEWAL_BATCH_PATH:
+        this.#only("POST", request, respond, () =>
+          answerRenewalBatch(this.#parts, request.body, respond),
+        );
         break;
       case "/leases":
       case "/leases/internal":

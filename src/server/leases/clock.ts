@@ -44,8 +44,14 @@ import type { ReadWaiter } from "../requests/reads.ts";
 const REVOKES_PER_SECOND = 1000;
 /** Delay before a renewal is tried again that could not be written to the log. */
 const RESET_RETRY_MS = 50;
-/** Maximum number of revokes pending at the same time. */
-const REVOKES_OUTSTANDING_MAX = 16;
+/** This many revokes may always be pending, as in etcd. */
+const REVOKES_OUTSTANDING_MIN = 16;
+/**
+ * A revoke takes two round trips, so reaching the full rate over a slow link needs more of them in
+ * flight. They may delete only a limited number of keys, because client writes queue behind them.
+ */
+const REVOKES_OUTSTANDING_MAX = 256;
+const REVOKED_KEYS_OUTSTANDING_MAX = 4096;
 /**
  * Minimum time between two checks for expired leases, so that several revokes share a write of the
  * log.
@@ -86,7 +92,9 @@ export class LeaseClock implements LeaseListener {
   /** After a promotion, until all timers run. */
   #start: TimerStart | undefined;
   #isPrimary = false;
-  #outstanding = 0;
+  /** The pending revokes with the number of keys that each deletes, and the sum of those. */
+  readonly #outstanding = new Map<LeaseTimer, number>();
+  #outstandingKeys = 0;
   #timer: Timer | undefined;
   #timerAtMs = Number.POSITIVE_INFINITY;
   #lastPaceMs = Number.NEGATIVE_INFINITY;
@@ -253,19 +261,29 @@ export class LeaseClock implements LeaseListener {
     const nowMs = this.#clock.monotonicMs();
     this.#lastPaceMs = nowMs;
     if (this.isPrimary) this.#checkpoints.run(nowMs);
-    const room = Math.min(REVOKES_PER_PACE, REVOKES_OUTSTANDING_MAX - this.#outstanding);
-    const expired = this.#timers.takeExpired(nowMs, room);
+    const expired: LeaseTimer[] = [];
+    while (expired.length < REVOKES_PER_PACE && this.#mayRevoke) {
+      const [timer] = this.#timers.takeExpired(nowMs, 1);
+      if (timer === undefined) break;
+      expired.push(timer);
+      this.#outstanding.set(timer, timer.lease.slots.size);
+      this.#outstandingKeys += timer.lease.slots.size;
+    }
     if (expired.length > 0) this.#confirm(expired);
     // At the limit, the next response to a revoke arms the timer.
-    if (this.#outstanding < REVOKES_OUTSTANDING_MAX) this.#arm();
+    if (this.#mayRevoke) this.#arm();
   };
+
+  get #mayRevoke(): boolean {
+    const isSmall = this.#outstandingKeys < REVOKED_KEYS_OUTSTANDING_MAX;
+    return this.#outstanding.size < (isSmall ? REVOKES_OUTSTANDING_MAX : REVOKES_OUTSTANDING_MIN);
+  }
 
   /**
    * Confirms leadership before revoking: a deposed leader must not end leases that the new one has
    * renewed.
    */
   #confirm(expired: LeaseTimer[]): void {
-    this.#outstanding += expired.length;
     const waiter: ReadWaiter = {
       ready: () => {
         for (const timer of expired) this.#revoke(timer);
@@ -293,7 +311,7 @@ export class LeaseClock implements LeaseListener {
       fail: (error: RpcError) => {
         const fields = { "lease-id": leaseText(id), error: error.message };
         log.warn("failed to revoke lease", fields);
-        if (mayStillApply(error)) this.#settled();
+        if (mayStillApply(error)) this.#settled(timer);
         else this.#ended(timer);
       },
     };
@@ -305,12 +323,13 @@ export class LeaseClock implements LeaseListener {
     if (this.#timers.find(timer.lease.id) === timer) {
       this.#timers.retryAt(timer, this.#clock.monotonicMs() + this.#parts.retryMs);
     }
-    this.#settled();
+    this.#settled(timer);
   }
 
   /** Called when a pending revoke has ended: there is room for another one. */
-  #settled(): void {
-    this.#outstanding--;
+  #settled(timer: LeaseTimer): void {
+    this.#outstandingKeys -= this.#outstanding.get(timer) ?? 0;
+    this.#outstanding.delete(timer);
     this.#arm();
   }
 }

@@ -3,14 +3,23 @@ import { test } from "node:test";
 import { ManualClock } from "../../../test/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
+import { plainText } from "../cluster/ask-peer.ts";
 import { LeaseForwarding, type LeaseForwardingParts } from "./forwarding.ts";
 
 test("a client with thousands of renewals does not delay those of others", () => {
   const asked: ((response: PeerResponse) => void)[] = [];
-  const network: Pick<Network, "ask"> = { ask: (_url, _request, done) => asked.push(done) };
+  // The leader is etcd, which does not support batches.
+  const network: Pick<Network, "ask"> = {
+    ask: (_url, { path }, done) => {
+      if (path === "/leases") asked.push(done);
+      else done(plainText(404, "404 page not found"));
+    },
+  };
+  const clock = new ManualClock();
   const forwarding = new LeaseForwarding({
-    ...{ clock: new ManualClock(), network },
-    raft: { lead: 2n },
+    clock,
+    network,
+    raft: { lead: 2n, term: 1 },
     members: { find: () => ({ id: 2n, peerUrls: ["http://leader"] }) },
     memberId: 1n,
     options: { electionMs: 1000 },
@@ -24,6 +33,7 @@ test("a client with thousands of renewals does not delay those of others", () =>
     fail: () => refused++,
   };
   for (let count = 0; count < 60_000; count++) forwarding.renew(7n, "stranger:1", renewal);
+  clock.pass(100);
   const atOnce = asked.length;
   assert.ok(atOnce < 1000, `${atOnce} connections to the leader`);
   assert.ok(refused > 0);
@@ -31,6 +41,7 @@ test("a client with thousands of renewals does not delay those of others", () =>
   forwarding.renew(1n, "honest:1", { ...renewal, renewed: (ttl) => ttls.push(ttl) });
   const body = encodeLeaseKeepAliveResponse({ id: 1n, ttl: 10 });
   for (const done of asked.splice(0)) done({ status: 200, headers: {}, body });
+  clock.pass(0);
   for (const done of asked.splice(0)) done({ status: 200, headers: {}, body });
   assert.deepEqual(ttls, [10]);
   assert.equal(renewed, 2 * atOnce - 1);

@@ -2,10 +2,12 @@
 // over the peer port. If the leader changes meanwhile, the new one is asked, until the request
 // times out.
 //
-// Each request in progress has a connection to the leader, so there is a limit, and clients take
-// turns: one that sends thousands of renewals delays its own.
+// The renewals of one event-loop iteration go to a Quorate leader in batches. An etcd leader needs
+// one request, and therefore one connection, per renewal in flight. Requests in flight are limited
+// and clients are served round-robin, so a client with thousands of renewals delays only its own.
 //
-//   renew       POST <leader>/leases            a LeaseKeepAliveRequest
+//   renew       POST <leader>/quorate/leases    see renewal-batch.ts
+//               POST <leader>/leases            a LeaseKeepAliveRequest
 //   timeToLive  POST <leader>/leases/internal   a LeaseInternalRequest
 
 import { FairQueue } from "../../base/fair-queue.ts";
@@ -22,12 +24,23 @@ import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { askPeer } from "../cluster/ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
+import {
+  decodeRenewalBatch,
+  encodeRenewalBatch,
+  RENEWAL_BATCH_MAX,
+  RENEWAL_BATCH_PATH,
+  RETRY_TTL,
+} from "./renewal-batch.ts";
 
 /**
- * Limits the requests in progress. With a leader that is 100 ms away this is enough to renew 15,000
- * leases of 10 s.
+ * Maximum HTTP requests in flight. With an etcd leader that is 100 ms away, this is enough to renew
+ * 15,000 leases with a TTL of 10 s.
  */
 const IN_PROGRESS_MAX = 512;
+/** Bounds the work per event-loop iteration, because each request may open a TLS connection. */
+const REQUESTS_PER_TURN = 16;
+/** Bounds the renewals per event-loop iteration to a few milliseconds. */
+const RENEWALS_PER_TURN = 2 * RENEWAL_BATCH_MAX;
 /** Limits the requests that wait. Above it, the client with the most loses its oldest one. */
 const WAITING_MAX = 50_000;
 /** Delay before a request without a usable response is retried. */
@@ -50,31 +63,39 @@ export interface LeaseForwardingParts {
   readonly isPrimary: () => boolean;
 }
 
-interface Asking<Result> {
-  readonly path: string;
-  readonly body: Uint8Array;
-  readonly read: (response: PeerResponse) => Result;
-  /** Called if this member has become the leader: the caller handles the request locally. */
-  readonly here: () => void;
-  readonly done: (result: Result | RpcError) => void;
-  readonly untilMs: number;
+interface Forwarded {
+  readonly id: bigint;
+  readonly client: string;
+  readonly deadlineMs: number;
 }
 
-interface Waiting {
-  begin(): void;
-  refuse(): void;
+interface ForwardedRenewal extends Forwarded {
+  readonly kind: "renew";
+  readonly caller: RemoteRenewal;
+}
+
+interface ForwardedTimeToLive extends Forwarded {
+  readonly kind: "timeToLive";
+  readonly keys: boolean;
+  readonly caller: RemoteTimeToLive;
+}
+
+type LeaseRequest = ForwardedRenewal | ForwardedTimeToLive;
+
+/** Passes a decoded response to its callers, and returns the requests that must be retried. */
+type Delivery = () => readonly LeaseRequest[];
+
+/** One HTTP request to the leader. */
+interface Exchange {
+  readonly path: string;
+  readonly body: Uint8Array;
+  /** @throws Error if the response is not usable */
+  readonly read: (response: PeerResponse) => Delivery;
 }
 
 /** The only field of LeaseInternalResponse, and the first of LeaseTimeToLiveResponse. */
 const RESPONSE_TAG = (1 << 3) | 2;
 const HEADER_TAG = (1 << 3) | 2;
-
-/** The result for a lease that does not exist. */
-interface NotFound {
-  readonly isMissing: true;
-}
-
-const NOT_FOUND: NotFound = { isMissing: true };
 
 /**
  * Receives the result of a forwarded renewal. One method is called once: `here` if this member has
@@ -100,8 +121,11 @@ interface RemoteTimeToLive {
 export class LeaseForwarding {
   readonly #parts: LeaseForwardingParts;
   /** Requests that wait, by client. */
-  readonly #waiting = new FairQueue<Waiting>();
+  readonly #waiting = new FairQueue<LeaseRequest>();
   #inProgress = 0;
+  #isScheduled = false;
+  /** The last term whose leader turned out not to support batches. */
+  #unbatchedTerm = -1;
   #isStopped = false;
 
   constructor(parts: LeaseForwardingParts) {
@@ -109,94 +133,170 @@ export class LeaseForwarding {
   }
 
   /** `client` is the address of the client's connection. */
-  renew(id: bigint, client: string, renewal: RemoteRenewal): void {
-    this.#start<{ readonly ttl: number } | NotFound>(client, {
-      path: "/leases",
-      body: encodeLeaseKeepAliveRequest({ id }),
-      read: (response) => readResponse(response, decodeLeaseKeepAliveResponse),
-      here: () => renewal.here(),
-      done: (result) => {
-        if ("isMissing" in result) renewal.renewed(0);
-        else if ("ttl" in result) renewal.renewed(result.ttl);
-        else renewal.fail(result);
-      },
-    });
+  renew(id: bigint, client: string, caller: RemoteRenewal): void {
+    this.#enqueue({ kind: "renew", id, client, caller, deadlineMs: this.#newDeadlineMs() });
   }
 
-  timeToLive(id: bigint, keys: boolean, client: string, asked: RemoteTimeToLive): void {
-    this.#start<{ readonly response: Uint8Array } | NotFound>(client, {
-      path: "/leases/internal",
-      body: encodeLeaseInternalRequest({ leaseTimeToLiveRequest: { id, keys } }),
-      read: (response) => readResponse(response, (bytes) => ({ response: timeToLiveIn(bytes) })),
-      here: () => asked.here(),
-      done: (result) => {
-        if ("isMissing" in result) asked.answered(undefined);
-        else if ("response" in result) asked.answered(result.response);
-        else asked.fail(result);
-      },
-    });
+  timeToLive(id: bigint, keys: boolean, client: string, caller: RemoteTimeToLive): void {
+    const deadlineMs = this.#newDeadlineMs();
+    this.#enqueue({ kind: "timeToLive", id, keys, client, caller, deadlineMs });
   }
 
   stop(): void {
     this.#isStopped = true;
   }
 
-  #start<Result extends object>(client: string, asking: Omit<Asking<Result>, "untilMs">): void {
-    const { clock, options } = this.#parts;
-    const untilMs = clock.monotonicMs() + requestTimeoutMs(options);
-    const end = (): void => {
-      this.#inProgress--;
-      this.#next();
-    };
-    const here = (): void => {
-      end();
-      asking.here();
-    };
-    const done = (result: Result | RpcError): void => {
-      end();
-      asking.done(result);
-    };
-    this.#waiting.add(client, {
-      begin: () => this.#ask({ ...asking, here, done, untilMs }),
-      refuse: () => asking.done(Errors.RequestTooManyRequests),
-    });
-    if (this.#waiting.size > WAITING_MAX) this.#waiting.evict()!.refuse();
-    this.#next();
+  #newDeadlineMs(): number {
+    return this.#parts.clock.monotonicMs() + requestTimeoutMs(this.#parts.options);
   }
 
-  #next(): void {
-    while (this.#inProgress < IN_PROGRESS_MAX && this.#waiting.size > 0) {
-      this.#inProgress++;
-      this.#waiting.nextOldest()!.begin();
+  #enqueue(request: LeaseRequest): void {
+    this.#waiting.add(request.client, request);
+    if (this.#waiting.size > WAITING_MAX) {
+      this.#waiting.evict()!.caller.fail(Errors.RequestTooManyRequests);
     }
+    this.#schedule();
   }
 
-  #ask<Result extends object>(asking: Asking<Result>): void {
+  get #canSend(): boolean {
+    return this.#inProgress < IN_PROGRESS_MAX && this.#waiting.size > 0;
+  }
+
+  #schedule(): void {
+    if (this.#isScheduled || !this.#canSend) return;
+    this.#isScheduled = true;
+    this.#parts.clock.endOfTurn(() => {
+      this.#isScheduled = false;
+      this.#dispatch();
+      this.#schedule();
+    });
+  }
+
+  #dispatch(): void {
+    const batchMax = this.#parts.raft.term === this.#unbatchedTerm ? 1 : RENEWAL_BATCH_MAX;
+    let batch: ForwardedRenewal[] = [];
+    let requestCount = 0;
+    for (let count = 0; count < RENEWALS_PER_TURN; count++) {
+      if (!this.#canSend || requestCount === REQUESTS_PER_TURN) break;
+      const request = this.#waiting.nextOldest()!;
+      if (request.kind === "timeToLive") {
+        this.#send([request], () => timeToLiveExchange(request));
+        requestCount++;
+      } else if (batch.push(request) === batchMax) {
+        this.#sendRenewals(batch);
+        batch = [];
+        requestCount++;
+      }
+    }
+    if (batch.length > 0) this.#sendRenewals(batch);
+  }
+
+  #sendRenewals(renewals: readonly ForwardedRenewal[]): void {
+    const { term } = this.#parts.raft;
+    const onUnsupported = (): void => {
+      this.#unbatchedTerm = term;
+    };
+    this.#send(renewals, (live) =>
+      live.length === 1 ? renewalExchange(live[0]!) : batchExchange(live, onUnsupported),
+    );
+  }
+
+  /** Makes one attempt for the requests that have not timed out. */
+  #send<Request extends LeaseRequest>(
+    requests: readonly Request[],
+    exchangeFor: (live: readonly Request[]) => Exchange,
+  ): void {
     const { clock, raft, members, memberId, network, options, isPrimary } = this.#parts;
-    const leftMs = asking.untilMs - clock.monotonicMs();
+    const startMs = clock.monotonicMs();
     const leader = members.find(raft.lead);
-    if (this.#isStopped) asking.done(Errors.Stopped);
-    else if (leftMs <= 0) asking.done(leader === undefined ? Errors.NoLeader : Errors.Timeout);
-    else if (leader === undefined) {
-      clock.after(Math.min(options.electionMs, leftMs), () => this.#ask(asking));
-    } else if (leader.id === memberId) {
-      // This member was elected, but may not have applied all entries of earlier terms yet.
-      if (isPrimary()) asking.here();
-      else clock.after(RETRY_MS, () => this.#ask(asking));
-    } else {
-      const { path, body, read, done } = asking;
+    const live: Request[] = [];
+    for (const request of requests) {
+      if (this.#isStopped) request.caller.fail(Errors.Stopped);
+      else if (request.deadlineMs > startMs) live.push(request);
+      else request.caller.fail(leader === undefined ? Errors.NoLeader : Errors.Timeout);
+    }
+    if (live.length === 0) return;
+    this.#inProgress++;
+    const leftMs = Math.max(...live.map(({ deadlineMs }) => deadlineMs)) - startMs;
+    if (leader === undefined) {
+      this.#finish(live, Math.min(options.electionMs, leftMs));
+    } else if (leader.id !== memberId) {
+      const { path, body, read } = exchangeFor(live);
       const headers = { "content-type": "application/protobuf" };
       const timeoutMs = Math.min(leftMs, ATTEMPT_ELECTIONS * options.electionMs);
       const request = { method: "POST", path, headers, body, timeoutMs } as const;
-      const askedMs = clock.monotonicMs();
-      askPeer({ network, urls: leader.peerUrls, request, read }, (result: Result | Error) => {
-        // A late response came while this member was paused: the lease may have ended since.
-        const isLate = clock.monotonicMs() - askedMs >= timeoutMs;
-        if (isLate || result instanceof Error) clock.after(RETRY_MS, () => this.#ask(asking));
-        else done(result);
+      askPeer({ network, urls: leader.peerUrls, request, read }, (deliver: Delivery | Error) => {
+        // A late response came while this member was paused: the lease may have expired since.
+        const isLate = clock.monotonicMs() - startMs >= timeoutMs;
+        this.#finish(isLate || deliver instanceof Error ? live : deliver());
       });
+    } else if (isPrimary()) {
+      this.#finish([]);
+      for (const { caller } of live) caller.here();
+    } else {
+      // This member was elected, but has not applied all entries of earlier terms yet.
+      this.#finish(live);
     }
   }
+
+  /** Ends an attempt. If there are `retries`, it counts as in progress until they are requeued. */
+  #finish(retries: readonly LeaseRequest[], delayMs = RETRY_MS): void {
+    const release = (): void => {
+      this.#inProgress--;
+      for (const request of retries) this.#enqueue(request);
+      this.#schedule();
+    };
+    if (retries.length === 0) release();
+    else this.#parts.clock.after(delayMs, release);
+  }
+}
+
+function batchExchange(renewals: readonly ForwardedRenewal[], onUnsupported: () => void): Exchange {
+  return {
+    path: RENEWAL_BATCH_PATH,
+    body: encodeRenewalBatch(renewals.map(({ id }) => id)),
+    read: ({ status, body }) => {
+      if (status === 404) onUnsupported();
+      const ttls = status === 200 ? decodeRenewalBatch(body) : undefined;
+      if (ttls?.length !== renewals.length) throw new Error(`lease: unknown answer ${status}`);
+      return () => {
+        const retries: ForwardedRenewal[] = [];
+        for (const [at, renewal] of renewals.entries()) {
+          if (ttls[at] === RETRY_TTL) retries.push(renewal);
+          else renewal.caller.renewed(Number(ttls[at]));
+        }
+        return retries;
+      };
+    },
+  };
+}
+
+function renewalExchange({ id, caller }: ForwardedRenewal): Exchange {
+  return {
+    path: "/leases",
+    body: encodeLeaseKeepAliveRequest({ id }),
+    read: (response) => {
+      const ttl = readResponse(response, decodeLeaseKeepAliveResponse)?.ttl ?? 0;
+      return () => {
+        caller.renewed(ttl);
+        return [];
+      };
+    },
+  };
+}
+
+function timeToLiveExchange({ id, keys, caller }: ForwardedTimeToLive): Exchange {
+  return {
+    path: "/leases/internal",
+    body: encodeLeaseInternalRequest({ leaseTimeToLiveRequest: { id, keys } }),
+    read: (response) => {
+      const timeToLive = readResponse(response, timeToLiveIn);
+      return () => {
+        caller.answered(timeToLive);
+        return [];
+      };
+    },
+  };
 }
 
 /**
@@ -214,13 +314,16 @@ function timeToLiveIn(bytes: Uint8Array): Uint8Array {
   return bytes.subarray(reader.at, reader.end);
 }
 
-/** Decodes the leader's response. @throws Error if it is not usable */
+/**
+ * Decodes the leader's response. Returns undefined if the lease does not exist.
+ * @throws Error if the response is not usable
+ */
 function readResponse<Result>(
   { status, body }: PeerResponse,
   decode: (bytes: Uint8Array) => Result,
-): Result | NotFound {
+): Result | undefined {
   if (status === 404 && Buffer.from(body).toString("latin1").trim() === "lease not found") {
-    return NOT_FOUND;
+    return undefined;
   }
   if (status !== 200) throw new Error(`lease: unknown answer ${status}`);
   return decode(body);

@@ -18,9 +18,15 @@ import { writeUint32 } from "../../wire/protobuf/writer.ts";
 import { plainText } from "../cluster/ask-peer.ts";
 import type { AppliedWait } from "../requests/reads.ts";
 import type { LeaseClock } from "./clock.ts";
+import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";
 
 /** Maximum size of a request, as in etcd. Valid ones only have an id and a flag. */
 const REQUEST_BYTES_MAX = 64 * 1024;
+/**
+ * How long a batch waits for renewals that need a log entry to be applied. An expired lease may
+ * wait much longer for its revocation, and must not hold up the renewals of other clients.
+ */
+const BATCH_WAIT_MS = 250;
 
 const NOT_FOUND = "lease not found";
 const NOT_PRIMARY = "not a primary lessor";
@@ -54,6 +60,44 @@ export function answerLeaseRenewal(
       },
       notPrimary: () => respond(plainText(400, NOT_PRIMARY)),
     });
+  });
+}
+
+/** Answers POST /quorate/leases; see renewal-batch.ts. */
+export function answerRenewalBatch(
+  parts: { readonly clock: Clock; readonly leaseClock: LeaseClock; readonly applied: AppliedWait },
+  body: Body,
+  respond: Respond,
+): void {
+  const ids = body && decodeRenewalBatch(body);
+  if (ids === undefined) {
+    respond(plainText(400, "error unmarshalling request"));
+    return;
+  }
+  parts.applied.wait((isApplied) => {
+    if (!isApplied) {
+      respond(plainText(408, TIMEOUT));
+      return;
+    }
+    const ttls = ids.map(() => RETRY_TTL);
+    let pendingCount = ids.length;
+    const finish = (): void => {
+      pendingCount = 0;
+      timer.cancel();
+      const headers = { "content-type": "application/octet-stream" };
+      respond({ status: 200, headers, body: encodeRenewalBatch(ttls) });
+    };
+    const timer = parts.clock.after(BATCH_WAIT_MS, finish);
+    for (const [at, id] of ids.entries()) {
+      const settle = (ttl: bigint): void => {
+        ttls[at] = ttl;
+        if (--pendingCount === 0) finish();
+      };
+      parts.leaseClock.renew(id, {
+        renewed: (ttl) => settle(BigInt(ttl)),
+        notPrimary: () => settle(RETRY_TTL),
+      });
+    }
   });
 }
 

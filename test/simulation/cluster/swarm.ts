@@ -3,7 +3,7 @@
 // Limits are small, so that rare situations happen often.
 
 import type { MemberOptions } from "../../../src/server/options.ts";
-import { CALM, type NetworkFaults } from "../sim-network.ts";
+import { CALM, type NetworkFaults, RTT_20_MS } from "../sim-network.ts";
 import { SimRandom } from "../sim-random.ts";
 import type { Fate } from "../sim-tree.ts";
 
@@ -233,11 +233,7 @@ function drawNetwork(random: SimRandom, faults: ReadonlySet<FaultKind>): Network
     lossOneIn: faults.has("loss") || faults.has("laggard") ? random.pick([5, 20, 100]) : Infinity,
     doubleOneIn: faults.has("double") ? random.pick([5, 20, 100]) : Infinity,
     snapshotCutOneIn: faults.has("snapshotCut") ? random.pick([2, 4]) : Infinity,
-    delayMs: random.pick([
-      [0.1, 0.3],
-      [0.5, 5],
-      [1, 40],
-    ]),
+    delayMs: random.pick([[0.1, 0.3], [0.5, 5], [1, 40], RTT_20_MS]),
     reorders: faults.has("reorder"),
     snapshotPieceBytes: random.pick([1000, 8192, 65_536]),
   };

@@ -1,0 +1,30 @@
+// The wire format of POST /quorate/leases, which renews many leases in one round trip. etcd's
+// POST /leases takes one lease per request, and etcd responds to this path with 404.
+//
+//   request    lease IDs
+//   response   for each ID: its TTL in seconds, 0 if the lease does not exist, or RETRY_TTL
+//
+// All numbers are signed 64-bit little-endian integers.
+
+export const RENEWAL_BATCH_PATH = "/quorate/leases";
+/** Maximum leases per request. The leader renews this many in about a millisecond. */
+export const RENEWAL_BATCH_MAX = 1024;
+/** The leader could not complete this renewal in time, or is no longer the leader. */
+export const RETRY_TTL = -1n;
+
+const NUMBER_BYTES = 8;
+
+export function encodeRenewalBatch(numbers: readonly bigint[]): Uint8Array {
+  const bytes = new Uint8Array(NUMBER_BYTES * numbers.length);
+  const view = new DataView(bytes.buffer);
+  for (const [at, number] of numbers.entries()) view.setBigInt64(NUMBER_BYTES * at, number, true);
+  return bytes;
+}
+
+/** Returns undefined unless `bytes` holds between 1 and `RENEWAL_BATCH_MAX` numbers. */
+export function decodeRenewalBatch(bytes: Uint8Array): bigint[] | undefined {
+  const length = bytes.length / NUMBER_BYTES;
+  if (!Number.isInteger(length) || length < 1 || length > RENEWAL_BATCH_MAX) return undefined;
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  return Array.from({ length }, (_, at) => view.getBigInt64(NUMBER_BYTES * at, true));
+}

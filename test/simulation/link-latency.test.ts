@@ -1,0 +1,181 @@
+// With 20 ms between members, a path that pays one round trip per item handles 50 items per second.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Api } from "../../src/api/api.ts";
+import { silentLogger } from "../../src/base/log.ts";
+import { plainText } from "../../src/server/cluster/ask-peer.ts";
+import type { Member } from "../../src/server/member.ts";
+import {
+  encodeAuthRoleAddRequest,
+  encodeAuthUserAddRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../../src/wire/generated/messages/rpc-auth.ts";
+import {
+  decodeLeaseKeepAliveResponse,
+  encodeLeaseKeepAliveRequest,
+} from "../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+} from "../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../src/wire/generated/services.ts";
+import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { FakeStream } from "../watch/fake-call.ts";
+import { RTT_20_MS } from "./sim-network.ts";
+import { SmallCluster } from "./small-cluster.ts";
+
+const TTL_SECONDS = 10;
+
+function distantCluster() {
+  const cluster = SmallCluster.started(1, 3);
+  Object.assign(cluster.world.network.faults, { delayMs: RTT_20_MS, reorders: false });
+  const leader = cluster.leader!;
+  const follower = cluster.running.find((member) => member !== leader)!;
+  return { cluster, leader, follower };
+}
+
+function grantLeases(cluster: SmallCluster, count: number, ttlSeconds = TTL_SECONDS): bigint[] {
+  const ids = Array.from({ length: count }, (_, i) => BigInt(i + 1));
+  for (const id of ids) {
+    cluster.grant(cluster.leader!, id, ttlSeconds);
+    if (id % 2000n === 0n) assert.ok(cluster.awaitResponses());
+  }
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+  return ids;
+}
+
+function openStream(member: Member, path: string, onResponse: (bytes: Uint8Array) => void) {
+  const call = new FakeStream(onResponse);
+  const method = new Api(member, silentLogger).methods.get(path);
+  assert.ok(method?.kind === "bidi-stream");
+  const handler = method.open(call);
+  return { call, handler, send: (bytes: Uint8Array) => handler.onMessage(bytes, 0, bytes.length) };
+}
+
+function openKeepAlive(member: Member) {
+  const responses: string[] = [];
+  const { call, handler, send } = openStream(member, Paths.Lease.LeaseKeepAlive, (bytes) => {
+    const { id, ttl } = decodeLeaseKeepAliveResponse(bytes);
+    responses.push(`${id}:${ttl}`);
+  });
+  const renew = (ids: readonly bigint[]): void => {
+    for (const id of ids) send(encodeLeaseKeepAliveRequest({ id }));
+  };
+  return { call, handler, responses, renew };
+}
+
+/** Records the lease requests that a member receives. With `isEtcd` it has only etcd's paths. */
+function interceptLeaseRequests(cluster: SmallCluster, member: Member, isEtcd: boolean): string[] {
+  const paths: string[] = [];
+  const handlers = cluster.world.network.port(BigInt(cluster.numberOf(member)))!.handlers!;
+  const handle = handlers.request.bind(handlers);
+  handlers.request = (request, respond) => {
+    if (request.path.endsWith("/leases")) paths.push(request.path);
+    if (isEtcd && request.path.startsWith("/quorate/"))
+      respond(plainText(404, "404 page not found"));
+    else handle(request, respond);
+  };
+  return paths;
+}
+
+for (const [where, requestsMax] of [
+  ["the leader", 0],
+  ["a follower", 50],
+  ["a follower of an etcd leader", 10_010],
+] as const) {
+  test(`one stream renews 10,000 leases at ${where} within a second, in order`, () => {
+    const { cluster, leader, follower } = distantCluster();
+    const requests = interceptLeaseRequests(cluster, leader, where.includes("etcd"));
+    const ids = grantLeases(cluster, 10_000);
+    const { call, handler, responses, renew } = openKeepAlive(
+      where === "the leader" ? leader : follower,
+    );
+    ids[5000] = -7n;
+    renew(ids);
+    handler.onEnd();
+    cluster.world.runFor(1000);
+    assert.equal(responses.length, ids.length);
+    assert.deepEqual(
+      responses,
+      ids.map((id) => `${id}:${id > 0n ? TTL_SECONDS : 0}`),
+    );
+    assert.ok(requests.length <= requestsMax, `${requests.length} requests to the leader`);
+    assert.deepEqual([call.hasEnded, call.heldBytes], [true, 0]);
+  });
+}
+
+test("no renewed lease expires when the leader fails", () => {
+  const { cluster, leader, follower } = distantCluster();
+  const ids = grantLeases(cluster, 1000);
+  const streams = cluster.running.filter((member) => member !== leader).map(openKeepAlive);
+  const rounds = 7;
+  for (let round = 0; round < rounds; round++) {
+    for (const [at, { renew }] of streams.entries()) renew(ids.slice(500 * at, 500 * (at + 1)));
+    if (round === 1) cluster.crash(cluster.numberOf(leader));
+    // Renewing after more than half the TTL makes each renewal reset a checkpoint in the log.
+    cluster.world.runFor(round === 3 ? 6000 : 3333);
+  }
+  for (const { call, responses } of streams) {
+    assert.equal(call.error, undefined);
+    assert.equal(responses.filter((one) => one.endsWith(`:${TTL_SECONDS}`)).length, 500 * rounds);
+  }
+  assert.equal(follower.state.leases.count, ids.length);
+});
+
+test("a slow renewal neither delays other clients nor makes later responses stale", () => {
+  const { cluster, leader, follower } = distantCluster();
+  const ids = grantLeases(cluster, 3);
+  // The first lease behaves like one that has expired and waits for its revocation.
+  const { leaseClock, clock } = leader;
+  const revokedMs = clock.monotonicMs() + 3000;
+  const renewNow = leaseClock.renew.bind(leaseClock);
+  leaseClock.renew = (id, renewal) => {
+    if (id !== 1n) renewNow(id, renewal);
+    else clock.after(Math.max(0, revokedMs - clock.monotonicMs()), () => renewal.renewed(0));
+  };
+  const [blocked, other] = [openKeepAlive(follower), openKeepAlive(follower)];
+  blocked.renew(ids.slice(0, 2));
+  other.renew([3n]);
+  cluster.world.runFor(500);
+  assert.deepEqual([blocked.responses, other.responses], [[], ["3:10"]]);
+  assert.ok(cluster.until(() => blocked.responses.length === 2));
+  assert.deepEqual(blocked.responses, ["1:0", "2:10"]);
+  const remainingSeconds = leaseClock.remainingSeconds(leader.state.leases.find(2n)!);
+  assert.ok(remainingSeconds > 9.9, `${remainingSeconds} s left`);
+});
+
+test("expired leases are revoked at the full rate of 1,000 per second", () => {
+  const { cluster, leader } = distantCluster();
+  grantLeases(cluster, 2000, 2);
+  cluster.world.runFor(2000 + 2300);
+  assert.equal(leader.state.leases.count, 0);
+});
+
+test("rejected watch requests on one stream share their catch-up with the leader", () => {
+  const { cluster, leader, follower } = distantCluster();
+  for (const [field, body] of [
+    [
+      RequestField.AuthUserAdd,
+      encodeAuthUserAddRequest({ name: "root", options: { noPassword: true } }),
+    ],
+    [RequestField.AuthRoleAdd, encodeAuthRoleAddRequest({ name: "root" })],
+    [
+      RequestField.AuthUserGrantRole,
+      encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }),
+    ],
+    [RequestField.AuthEnable, new Uint8Array(0)],
+  ] as const) {
+    leader.propose(field, body, 0, body.length, { settle() {}, fail: assert.ifError });
+  }
+  assert.ok(cluster.until(() => follower.auth.isEnabled));
+  let rejectedCount = 0;
+  const { send } = openStream(follower, Paths.Watch.Watch, (bytes) => {
+    if (decodeWatchResponse(bytes).canceled) rejectedCount++;
+  });
+  for (let i = 0; i < 100; i++)
+    send(encodeWatchRequest({ createRequest: { key: Buffer.from("k") } }));
+  cluster.world.runFor(200);
+  assert.equal(rejectedCount, 100);
+});
