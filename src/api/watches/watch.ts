@@ -78,6 +78,8 @@ export function watchMethods(member: WatchMember, judged: JudgedCalls): [string,
 interface HeldRequest {
   readonly request: WatchRequest;
   readonly sizeBytes: number;
+  /** How many catch-ups had been started when the request arrived. */
+  readonly catchUpCount: number;
 }
 
 class WatchCall implements StreamHandler, JudgedCall {
@@ -94,6 +96,7 @@ class WatchCall implements StreamHandler, JudgedCall {
   #held: Fifo<HeldRequest> | undefined;
   #heldBytes = 0;
   #isCatchingUp = false;
+  #catchUpCount = 0;
 
   constructor(member: WatchMember, call: StreamCall, judged: JudgedCalls) {
     this.#member = member;
@@ -117,7 +120,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     else {
       const request = parseWatchRequest(bytes.slice(start, end));
       const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
-      this.#held.push({ request, sizeBytes });
+      this.#held.push({ request, sizeBytes, catchUpCount: this.#catchUpCount });
       this.#charge(sizeBytes);
     }
     const tookMs = this.#member.clock.monotonicMs() - beganMs;
@@ -145,11 +148,13 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#call.fail(error);
   }
 
-  #handle(request: WatchRequest): void {
+  /** `isCaughtUp`: this member has applied everything that was committed when `request` arrived. */
+  #handle(request: WatchRequest, isCaughtUp = false): void {
     const { createRequest, cancelRequest } = request;
     if (createRequest !== undefined) {
       const refusal = this.#refuse(createRequest);
-      if (refusal !== null && mayBeOutdated(this.#member)) this.#catchUp(createRequest);
+      if (refusal !== null && !isCaughtUp && mayBeOutdated(this.#member))
+        this.#catchUp(createRequest);
       else this.#create(createRequest, refusal);
     } else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
     else if (request.progressRequest !== undefined) this.#progress();
@@ -161,6 +166,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     request.rangeEnd = request.rangeEnd.slice();
     this.#held ??= new Fifo();
     this.#isCatchingUp = true;
+    this.#catchUpCount++;
     const ready = (): void => {
       this.#isCatchingUp = false;
       if (this.stream.isClosed) return;
@@ -178,9 +184,9 @@ class WatchCall implements StreamHandler, JudgedCall {
         this.#member.clock.endOfTurn(() => this.#replay());
         return;
       } else {
-        const { request, sizeBytes } = this.#held.shift();
+        const { request, sizeBytes, catchUpCount } = this.#held.shift();
         this.#charge(-sizeBytes);
-        this.#handle(request);
+        this.#handle(request, catchUpCount < this.#catchUpCount);
       }
     }
   }
