@@ -2,12 +2,15 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
+import { connect, createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { cpuSeconds, isHealthy, type Kind, type Programs } from "./servers.ts";
 
 const MEMBERS = 3;
+/** With added latency, a member's relay listens this far above its peer port. */
+const RELAY_PORT_OFFSET = 10;
 const START_TIMEOUT_MS = 120_000;
 /** A member without a leader may delay its response for long. */
 const HEALTH_TIMEOUT_MS = 2000;
@@ -19,6 +22,27 @@ interface Status {
   readonly term: number;
 }
 
+interface ClusterOptions {
+  readonly flags?: readonly string[];
+  /** Added round-trip time between members. Client connections are not delayed. */
+  readonly rttMs?: number;
+}
+
+/** Relays connections to `peerPort`, and delays each direction by `delayMs`. */
+function delayingRelay(peerPort: number, delayMs: number): Server {
+  const relay = (from: Socket, to: Socket): void => {
+    from.on("data", (bytes) => setTimeout(() => to.write(bytes), delayMs));
+    from.on("close", () => setTimeout(() => to.destroySoon(), delayMs));
+    // A close event follows every error.
+    from.on("error", () => {});
+  };
+  return createServer({ noDelay: true }, (caller) => {
+    const member = connect({ host: "127.0.0.1", port: peerPort, noDelay: true });
+    relay(caller, member);
+    relay(member, caller);
+  }).listen(peerPort + RELAY_PORT_OFFSET, "127.0.0.1");
+}
+
 export class BenchCluster {
   readonly kind: Kind;
   readonly #program: string;
@@ -26,14 +50,18 @@ export class BenchCluster {
   readonly #directory: string;
   readonly #children: (ChildProcess | undefined)[] = [];
   readonly #flags: readonly string[];
+  readonly #relays: Server[] = [];
 
   static async start(
     kind: Kind,
     programs: Programs,
     firstPort: number,
-    flags: readonly string[] = [],
+    { flags = [], rttMs = 0 }: ClusterOptions = {},
   ): Promise<BenchCluster> {
     const cluster = new BenchCluster(kind, programs, firstPort, flags);
+    for (let at = 0; at < MEMBERS && rttMs > 0; at++) {
+      cluster.#relays.push(delayingRelay(cluster.#portOf(at) + 1, rttMs / 2));
+    }
     for (let at = 0; at < MEMBERS; at++) cluster.startMember(at);
     await cluster.untilHealthy();
     return cluster;
@@ -60,14 +88,16 @@ export class BenchCluster {
   }
 
   startMember(at: number): void {
-    const peer = (of: number): string => `http://127.0.0.1:${this.#firstPort + 2 * of + 1}`;
+    const offset = this.#relays.length > 0 ? RELAY_PORT_OFFSET : 0;
+    const peer = (of: number): string => `http://127.0.0.1:${this.#portOf(of) + 1 + offset}`;
+    const listen = `http://127.0.0.1:${this.#portOf(at) + 1}`;
     const client = `http://${this.endpointOf(at)}`;
     const initial = [0, 1, 2].map((of) => `m${of}=${peer(of)}`).join(",");
     const args = [
       ...["--name", `m${at}`, "--data-dir", join(this.#directory, `m${at}`)],
       ...["--log-level", "error", "--initial-cluster", initial],
       ...["--listen-client-urls", client, "--advertise-client-urls", client],
-      ...["--listen-peer-urls", peer(at), "--initial-advertise-peer-urls", peer(at)],
+      ...["--listen-peer-urls", listen, "--initial-advertise-peer-urls", peer(at)],
       ...this.#flags,
     ];
     // Members log errors while one of them is down, which is what we measure.
@@ -131,6 +161,7 @@ export class BenchCluster {
         child!.exitCode === null && child!.signalCode === null ? this.kill(at) : undefined,
       ),
     );
+    for (const relay of this.#relays) relay.close();
     rmSync(this.#directory, { recursive: true, force: true });
   }
 }

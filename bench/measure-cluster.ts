@@ -1,6 +1,6 @@
 // Compares three members of ours with three of stock etcd: throughput over all endpoints, the time
 // without a leader, and a member that rejoins and has to catch up on 1 GB (`catch-up`, also a group
-// of its own).
+// of its own). The group `latency` adds a round-trip time of 20 ms between members.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { BenchCluster } from "./cluster-servers.ts";
@@ -81,6 +81,48 @@ export async function measureCluster(bench: Bench): Promise<Row[]> {
   const gap = (kind: Kind): number => median(gaps[kind]);
   rows.push(ratioRow("kill -9 of the leader to the next write", " ms", gap, { atMost: 1 }));
   return rows;
+}
+
+const RTT_MS = 20;
+const RENEWED_LEASES = 10_000;
+
+/** Reveals paths that pay one round trip per item, which links without latency hide. */
+export async function measureLatency(bench: Bench): Promise<Row[]> {
+  const loads = [LOADS[1]!, LOADS[3]!];
+  const rates: Record<Kind, number[]> = { stock: [], ours: [] };
+  const lost: Record<Kind, number[]> = { stock: [], ours: [] };
+  for (const kind of KINDS) {
+    process.stderr.write(`cluster of three with an RTT of ${RTT_MS} ms, ${kind} …\n`);
+    const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind], { rttMs: RTT_MS });
+    for (const load of loads) {
+      const result = await runLoad(cluster, loadOf(bench, cluster, load, 100 * load.clients));
+      rates[kind].push(result.requestsPerSecond);
+    }
+    const leader = await cluster.leaderAt();
+    for (const at of [leader, (leader + 1) % 3]) {
+      const args = [
+        `--endpoint=${cluster.endpointOf(at)}`,
+        `--total=${RENEWED_LEASES}`,
+        "--ttl=10",
+      ];
+      const output = await capture(bench.tools.load, ["renew", ...args]);
+      lost[kind].push((JSON.parse(output) as { lost: number }).lost);
+    }
+    await cluster.stop();
+  }
+  return [
+    ...loads.map(({ name }, at) =>
+      ratioRow(`${name}, RTT ${RTT_MS} ms`, "/s", (kind) => rates[kind][at]!, { atLeast: 0.9 }),
+    ),
+    ...["the leader", "a follower"].map((where, at) => ({
+      name: `… leases lost of ${RENEWED_LEASES} that one client renews at ${where}`,
+      stock: `${lost.stock[at]}`,
+      ours: `${lost.ours[at]}`,
+      ratio: Number.NaN,
+      promise: "0",
+      isKept: lost.ours[at] === 0,
+    })),
+  ];
 }
 
 function loadOf(bench: Bench, cluster: BenchCluster, load: ClusterLoad, total: number): Load {

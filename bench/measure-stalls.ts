@@ -153,7 +153,7 @@ interface Terms {
 /** Sends three members what takes longest to apply. Returns the terms before and after. */
 async function termsOfCluster(bench: Bench): Promise<Terms> {
   process.stderr.write(`filling three members with ${KEYS} keys …\n`);
-  const cluster = await BenchCluster.start("ours", bench.programs, PORT, FLAGS);
+  const cluster = await BenchCluster.start("ours", bench.programs, PORT, { flags: FLAGS });
   const at = await cluster.leaderAt();
   const endpoint = cluster.endpointOf(at);
   await fillAt(bench, endpoint);

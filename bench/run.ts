@@ -4,8 +4,8 @@
 // between days.
 //
 // Groups: put txn range tls security watch lease memory compaction self-care stalls calm cold cli
-// client; cluster, which includes catch-up; and maintenance, which includes reads parallel-reads
-// million revisions defragmentation freelist compaction.
+// client; cluster, which includes catch-up and latency; and maintenance, which includes reads
+// parallel-reads million revisions defragmentation freelist compaction.
 //
 // Only when named: kubernetes [--small] [--proxy], which needs micromamba or $KUBERNETES_BIN, and
 // scale [--small] [--keys] [--shrink] [--objects], which takes an hour and up to 70 GB of disk.
@@ -19,7 +19,7 @@ import { median, type Result, runLoad } from "./loads.ts";
 import { measureCalm } from "./measure-calm.ts";
 import { measureCli } from "./measure-cli.ts";
 import { measureClient } from "./measure-client.ts";
-import { measureCatchUp, measureCluster } from "./measure-cluster.ts";
+import { measureCatchUp, measureCluster, measureLatency } from "./measure-cluster.ts";
 import { measureCold } from "./measure-cold.ts";
 import { measureCompaction } from "./measure-compaction.ts";
 import { measureFreelist } from "./measure-freelist.ts";
@@ -61,6 +61,7 @@ async function main(): Promise<void> {
   }
   if (wants("cluster")) rows.push(...(await measureCluster(bench)));
   if (wants("cluster") || wants("catch-up")) rows.push(...(await measureCatchUp(bench)));
+  if (wants("cluster") || wants("latency")) rows.push(...(await measureLatency(bench)));
   if (wants("calm")) rows.push(...(await measureCalm(bench)));
   if (wants("cold")) rows.push(...(await measureCold(bench)));
   if (wants("cli")) rows.push(...(await measureCli(bench)));

@@ -7,6 +7,7 @@
 //	load count  the same, only the count
 //	load put    puts of random keys for --seconds, for latencies while something else goes on
 //	load idle | behind | expire    see watch.go
+//	load renew                     one client keeps --total leases alive, see renew.go
 //	load connect                   --rate new TLS connections a second, see connect.go
 //	load secure | login | strangers    see login.go
 //	load objects | life            a store as Kubernetes fills it, see scale.go
@@ -45,7 +46,7 @@ var (
 	seconds  = flag.Float64("seconds", 5, "put: how long")
 	streams  = flag.Int("streams", 1000, "idle: streams")
 	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: between two responses")
-	ttl      = flag.Int64("ttl", 20, "expire: seconds")
+	ttl      = flag.Int64("ttl", 20, "expire, renew: seconds")
 	rate     = flag.Int("rate", 1000, "connect: connections a second; life: changes a second")
 	compact  = flag.Duration("compact", 0, "life: between two compactions; 0 for none")
 	listing  = flag.Bool("lists", false, "life: a reader lists the objects")
@@ -96,6 +97,9 @@ func main() {
 		return
 	case "pauses":
 		pauses(connections[0])
+		return
+	case "renew":
+		renew(connections[0], *total, *ttl)
 		return
 	case "expire":
 		expire(connections, *total, *ttl, value)
