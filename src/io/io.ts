@@ -121,6 +121,13 @@ export interface File {
    * holds a conflicting lock.
    */
   tryLock(kind: "exclusive" | "shared"): boolean;
+  /** Returns the number of hard links to the file. */
+  linkCount(): number;
+  /**
+   * Returns true if the file is known to be open through another descriptor, as in a program that
+   * copies it. Only Linux reports this, and not on network file systems.
+   */
+  isOpenElsewhere(): boolean;
   close(): void;
 }
 

@@ -165,6 +165,14 @@ class MemoryFile implements File {
     setImmediate(done, null);
   }
 
+  linkCount(): number {
+    return 1;
+  }
+
+  isOpenElsewhere(): boolean {
+    return false;
+  }
+
   tryLock(kind: "exclusive" | "shared"): boolean {
     const { shared, exclusive } = this.#contents;
     if (exclusive !== undefined && exclusive !== this) return false;

@@ -200,7 +200,7 @@ function isLargeAndRemoved(descriptor: number): boolean {
 
 function close(descriptor: number): void {
   if (!isLargeAndRemoved(descriptor)) fs.closeSync(descriptor);
-  else if (removed.length === REMOVED_MAX || !isOnlyUser(descriptor))
+  else if (removed.length === REMOVED_MAX || probeOtherOpens(descriptor) !== "none")
     fs.close(descriptor, () => {});
   else if (removed.push(descriptor) === 1) freeFirst();
 }
@@ -216,21 +216,38 @@ function freeFirst(): void {
   });
 }
 
+const F_SETSIG = 10;
 const F_SETLEASE = 1024;
 const F_WRLCK = 1;
 const F_UNLCK = 2;
 let fcntl: LibcFunction | null | undefined;
 
 /**
- * Reports whether it is certain that the file is open nowhere else, as in a program that copies
- * it. Linux grants a lease for writing only then.
+ * Finds out whether a file is open through another descriptor. Linux grants a write lease only if
+ * it is not; see fcntl(2).
  */
-function isOnlyUser(descriptor: number): boolean {
-  if (process.platform !== "linux") return false;
+function probeOtherOpens(descriptor: number): "none" | "open" | "unknown" {
+  if (process.platform !== "linux") return "unknown";
   if (fcntl === undefined) fcntl = libcFunction("int fcntl(int, int, int)") ?? null;
-  if (fcntl?.(descriptor, F_SETLEASE, F_WRLCK) !== 0) return false;
+  // Opening the file while we hold the lease sends us SIGIO, which would kill this process. SIGURG
+  // is ignored by default.
+  if (fcntl?.(descriptor, F_SETSIG, constants.signals.SIGURG) !== 0) return "unknown";
+  if (fcntl(descriptor, F_SETLEASE, F_WRLCK) !== 0) {
+    return lastErrno() === constants.errno.EAGAIN ? "open" : "unknown";
+  }
   fcntl(descriptor, F_SETLEASE, F_UNLCK);
-  return true;
+  return "none";
+}
+
+/** The statfs(2) types of NFS, CIFS and SMB2, which also deny leases on files that nobody uses. */
+const NETWORK_FILE_SYSTEMS: ReadonlySet<number> = new Set([0x6969, 0xff534d42, 0xfe534d42]);
+
+function isOnNetwork(path: string): boolean {
+  try {
+    return NETWORK_FILE_SYSTEMS.has(fs.statfsSync(dirname(path)).type >>> 0);
+  } catch {
+    return false;
+  }
 }
 
 function shorten(descriptor: number, endBytes: number, done: Done): void {
@@ -371,6 +388,14 @@ class NodeFile implements File {
       this.#inFlight--;
       stallMeter.run(done, named("truncate", this.path, error));
     });
+  }
+
+  linkCount(): number {
+    return attempt("stat", this.path, () => fs.fstatSync(this.#descriptor).nlink);
+  }
+
+  isOpenElsewhere(): boolean {
+    return probeOtherOpens(this.#descriptor) === "open" && !isOnNetwork(this.path);
   }
 
   tryLock(kind: LockKind): boolean {

@@ -356,7 +356,7 @@ export class CommitQueue {
   /** Truncates the file as far as it can be, unless the next commit is due. */
   readonly #shorten = (): void => {
     if (this.#isBusy) return;
-    this.#isShortening = this.#store.shorten(() => {
+    this.#isShortening = this.#store.shorten(this.defragmentation.mayShrink, () => {
       this.#isShortening = false;
       if (this.#state === "failed") this.#closeIfIdle();
       else if (!this.#continue()) this.#shorten();

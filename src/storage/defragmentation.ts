@@ -5,6 +5,11 @@
 // Nothing is copied elsewhere, so it needs no free space on the disk, and a crash at any moment
 // leaves a complete file. What a reader of an older state needs stays; if that is at the end of the
 // file, the file becomes shorter with a commit after the reader has left.
+//
+// etcd defragments into a new file, so a plain copy of an idle member's database is always
+// consistent. Shrinking in place would overwrite and truncate pages that the copy has not read yet.
+// It is therefore postponed while another process has the file open. Checking after each commit is
+// enough, because a commit never overwrites the pages of the state before it.
 
 import { dirname } from "node:path/posix";
 import { durationText } from "../base/duration-text.ts";
@@ -34,6 +39,10 @@ const ALONE_AFTER_MS = 1000;
 const ROOM_BYTES_MIN = 4 * KEPT_FOR_LOG_BYTES;
 /** Limits the pause between two commits that only move pages. */
 const PAUSE_MAX_MS = 50;
+/** How often to check whether another process still has the file open. */
+const POSTPONE_POLL_MS = 500;
+/** A process that keeps the file open for longer is not copying it. */
+const POSTPONE_MAX_MS = 3600_000;
 
 /** The result when the database is closed meanwhile; nothing is wrong. */
 class InterruptedError extends Error {
@@ -71,6 +80,9 @@ export class Defragmentation {
   #lastIndex = 0;
   #commitBeganMs = 0;
   #pause: Timer | undefined;
+  /** Set while shrinking is postponed. */
+  #poll: Timer | undefined;
+  #postponedSinceMs: number | undefined;
   #isClosed = false;
 
   constructor(parts: DefragmentationParts) {
@@ -96,13 +108,13 @@ export class Defragmentation {
       return;
     }
     const { options, metrics, store, commit } = this.#parts;
-    if (!store().db.freelist.isComplete) return;
+    if (!store().db.freelist.isComplete || !this.mayShrink()) return;
     if (this.#requests.length === 0) {
       this.#startedMs = this.#lastChangeMs = options.clock.monotonicMs();
       const { sizeBytes, freeBytes } = store().db;
       this.#before = { sizeBytes, freeBytes };
-      const { path, log, disk } = options;
-      this.#isUrgent = disk.freeBytes(dirname(path)) < ROOM_BYTES_MIN;
+      const { path, log } = options;
+      this.#isUrgent = this.#isDiskNearlyFull;
       log.info("defragmenting", { path, ...sizeFields(sizeBytes, sizeBytes - freeBytes) });
       metrics.defragInflight.set(1);
     }
@@ -114,9 +126,43 @@ export class Defragmentation {
     commit();
   }
 
+  /** Returns false, and resumes later, while another process may be copying the file. */
+  readonly mayShrink = (): boolean => {
+    if (this.#poll !== undefined) return false;
+    const { clock, log, path } = this.#parts.options;
+    if (!this.#parts.store().file.isOpenElsewhere() || this.#isDiskNearlyFull) {
+      this.#postponedSinceMs = undefined;
+      return true;
+    }
+    if (this.#postponedSinceMs === undefined) {
+      this.#postponedSinceMs = clock.monotonicMs();
+      const limit = durationText(POSTPONE_MAX_MS);
+      log.warn("defragmentation is postponed while another process has the database open", {
+        path,
+        limit,
+      });
+    }
+    if (clock.monotonicMs() - this.#postponedSinceMs >= POSTPONE_MAX_MS) return true;
+    this.#poll = clock.after(POSTPONE_POLL_MS, () => {
+      this.#poll = undefined;
+      if (this.#isClosed || !this.mayShrink()) return;
+      // The truncation follows a commit, so request one even if all pages have been moved.
+      this.#isSettled = false;
+      if (this.#joining.length > 0) this.#begin();
+      else if (this.needsCommit) this.#parts.commit();
+    });
+    return false;
+  };
+
+  get #isDiskNearlyFull(): boolean {
+    const { disk, path } = this.#parts.options;
+    return disk.freeBytes(dirname(path)) < ROOM_BYTES_MIN;
+  }
+
   /** True while commits are needed even without changes. */
   get needsCommit(): boolean {
-    return this.#requests.length > 0 && !this.#isSettled && !this.#isClosed;
+    const isRunning = this.#requests.length > 0 && this.#poll === undefined;
+    return isRunning && !this.#isSettled && !this.#isClosed;
   }
 
   /** Moves some pages, as the last change of a commit. */
@@ -140,7 +186,7 @@ export class Defragmentation {
     if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
     this.#lastIndex = batch.appliedIndex;
     // A commit for clients may come before the next one that is only ours.
-    if (!this.needsCommit || this.#pause !== undefined) return;
+    if (!this.needsCommit || !this.mayShrink() || this.#pause !== undefined) return;
     const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitBeganMs, PAUSE_MAX_MS) : 0;
     this.#pause = clock.after(pauseMs, () => {
       this.#pause = undefined;
@@ -150,12 +196,13 @@ export class Defragmentation {
 
   /** Reports the end, when the file is as short as it can be. */
   shortened(): void {
-    if (this.#isSettled) this.#end(null);
+    if (this.#isSettled && this.#poll === undefined) this.#end(null);
   }
 
   /** Ends it, and starts no other. */
   close(): void {
     this.#isClosed = true;
+    this.#poll?.cancel();
     this.#parts.options.clock.endOfTurn(() => {
       if (this.#requests.length + this.#joining.length > 0) this.#end(new InterruptedError());
     });
@@ -172,7 +219,7 @@ export class Defragmentation {
     const requests = error === null ? this.#requests : [...this.#requests, ...this.#joining];
     if (error !== null) this.#joining = [];
     this.#requests = [];
-    this.#store = this.#shrink = undefined;
+    this.#store = this.#shrink = this.#postponedSinceMs = undefined;
     this.#isSettled = false;
     const tookMs = clock.monotonicMs() - this.#startedMs;
     metrics.defragInflight.set(0);

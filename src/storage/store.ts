@@ -129,13 +129,13 @@ export class Store {
 
   /**
    * Frees a part of what the file has behind its last page and reserve. Returns false if that is
-   * little; otherwise `done` follows. No commit may be under way.
+   * little or `isAllowed` returns false; otherwise `done` follows. No commit may be under way.
    */
-  shorten(done: () => void): boolean {
+  shorten(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = lengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Not what the file has just grown by: it would soon grow again.
-    if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES))) return false;
+    if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, SHORTEN_BYTES);
     // An error does no harm: then the file is longer than it needs to be.
     this.file.shorten(this.#fileSizeBytes, () => done());

@@ -419,6 +419,14 @@ class SimFile implements File {
     });
   }
 
+  linkCount(): number {
+    return 1;
+  }
+
+  isOpenElsewhere(): boolean {
+    return false;
+  }
+
   tryLock(kind: "exclusive" | "shared"): boolean {
     this.#check();
     for (const [holder, held] of this.#node.locks) {

@@ -132,6 +132,14 @@ class MemberFile implements File {
     this.#begin(done, (end) => this.#file.shorten(sizeBytes, end));
   }
 
+  linkCount(): number {
+    return this.#open.linkCount();
+  }
+
+  isOpenElsewhere(): boolean {
+    return this.#open.isOpenElsewhere();
+  }
+
   tryLock(kind: LockKind): boolean {
     return this.#open.tryLock(kind);
   }

@@ -343,6 +343,12 @@ class NextSegment {
 
   #reuse(): void {
     this.#file = this.#disk.open(this.path, { mode: "write", durable: this.#durable });
+    // An operator may have archived the segment with a hard link, or may still be copying it.
+    if (this.#file.linkCount() > 1 || this.#file.isOpenElsewhere()) {
+      this.#discard();
+      this.#create();
+      return;
+    }
     this.#isReused = true;
     // Its last record may have made it longer.
     this.#sizeBytes = Math.max(this.#sizeBytes, this.#file.sizeBytes());
