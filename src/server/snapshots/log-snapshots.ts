@@ -215,9 +215,11 @@ export class LogSnapshots {
   }
 
   #schedulePurge(): void {
-    const { clock, wal, dataDir, options } = this.#parts;
+    const { clock, wal, backend, dataDir, options } = this.#parts;
     this.#purgeTimer = clock.after(PURGE_INTERVAL_MS, () => {
       if (options.maxWals > 0) wal.purge(options.maxWals);
+      // Raft ignores a snapshot that arrives too late, which leaves a whole database unused.
+      dataDir.removeDatabasesBefore(backend.durableAppliedIndex);
       if (options.maxSnapshots <= 0) {
         this.#schedulePurge();
         return;

@@ -193,6 +193,41 @@ export function checkEnd(cluster: SimCluster, workload: Workload): void {
     checkDatabase(cluster, node);
     checkLog(node);
   }
+  awaitExpectedFiles(cluster);
+}
+
+/** The files that a member may keep indefinitely, relative to its data directory. */
+const EXPECTED_FILES: readonly RegExp[] = [
+  /^member\/quorate-restored$/,
+  /^member\/snap\/db(\.corrupted)?$/,
+  /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,
+  /^member\/wal\/[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?$/,
+];
+/** The preallocated next WAL segment, of which there is at most one. */
+const NEXT_SEGMENT = /^member\/wal\/(0|1|reused)\.tmp$/;
+
+/** Files of work in progress must disappear, and nothing else may accumulate. */
+function awaitExpectedFiles(cluster: SimCluster): void {
+  const unexpected = (): string[] => cluster.upNodes.flatMap(unexpectedFiles);
+  for (let left = RECOVERY_LIMIT_MS; left > 0 && unexpected().length > 0; left -= RETRY_MS) {
+    cluster.runFor(RETRY_MS);
+  }
+  require(unexpected().length === 0, "the data directory has only expected files", () =>
+    unexpected().join(", "));
+}
+
+function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string[] {
+  const filesUnder = (path: string): string[] =>
+    disk.isDirectory(path)
+      ? disk.list(path).flatMap((name) => filesUnder(`${path}/${name}`))
+      : [path];
+  const files = filesUnder("/data").map((path) => path.slice("/data/".length));
+  const savedIndex = `member/quorate-index-${member!.backend.savedIndex.toString(16).padStart(12, "0")}`;
+  const nextSegment = files.find((file) => NEXT_SEGMENT.test(file));
+  return files
+    .filter((file) => file !== savedIndex && file !== nextSegment)
+    .filter((file) => !EXPECTED_FILES.some((pattern) => pattern.test(file)))
+    .map((file) => `m${number}: ${file}`);
 }
 
 /** Reads all keys from all members; `checkAnswer` verifies the responses. */
