@@ -233,6 +233,7 @@ export class Member {
       ...kit,
       room,
       memoryRoom: this.memory,
+      autoCompactor: this.#autoCompactor,
       watch: this.watch,
       systemUser: () => this.auth.self,
       agreement: () => this.duties.agreement,

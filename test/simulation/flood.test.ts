@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../src/server/member.ts";
+import type { AutoCompaction } from "../../src/server/options.ts";
 import type { Outcome } from "../../src/state/outcome.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
@@ -71,6 +72,45 @@ FLOODS.forEach((flood, at) => {
     assert.ok(!cluster.running.some(hasAlarm));
     assert.ok(fileMax < 3 * QUOTA_BYTES, `the file had ${fileMax} bytes`);
   });
+});
+
+/** Overwrites 20 keys with values of 5 KB, until `count` puts have succeeded or one has failed. */
+function overwrite(cluster: SmallCluster, count: number, pauseMs: number): void {
+  for (let i = 0; i < count && cluster.failures.length === 0; i++) {
+    cluster.put(cluster.running[i % 3]!, `/jobs/${i % 20}`, "v".repeat(5000));
+    assert.ok(cluster.awaitResponses());
+    cluster.world.runFor(pauseMs);
+  }
+}
+
+function clusterWithRetention(autoCompaction: AutoCompaction): SmallCluster {
+  return SmallCluster.started(63, 3, { ...selfCareOptions(QUOTA_BYTES), autoCompaction });
+}
+
+test("history beyond the retention flag is compacted before a write is rejected", () => {
+  const cluster = clusterWithRetention({ mode: "revision", retention: 50 });
+  overwrite(cluster, 600, 0);
+  assert.deepEqual(cluster.failures, []);
+  assert.ok(!cluster.running.some(hasAlarm));
+  const { compactRevision, currentRevision } = cluster.leader!.mvcc;
+  assert.ok(compactRevision <= currentRevision - 50);
+});
+
+test("periodic retention needs a quota for one period of history, not for two", () => {
+  // A period holds 65% of the quota, and the schedule compacts only once per period.
+  const cluster = clusterWithRetention({ mode: "periodic", periodMs: 10_000 });
+  overwrite(cluster, 400, 90);
+  assert.deepEqual(cluster.failures, []);
+});
+
+test("history within the retention flag is kept even if that raises NOSPACE", () => {
+  const cluster = clusterWithRetention({ mode: "periodic", periodMs: 3600_000 });
+  overwrite(cluster, 600, 0);
+  assert.match(cluster.failures[0]!, /database space exceeded/);
+  assert.ok(cluster.until(() => cluster.running.every(hasAlarm)));
+  const { mvcc, backend } = cluster.leader!;
+  assert.equal(mvcc.compactRevision, -1);
+  assert.ok(backend.sizeInUseBytes < 1.2 * QUOTA_BYTES, `${backend.sizeInUseBytes} bytes in use`);
 });
 
 test("live data do not exceed the quota, also if their records fill pages badly", () => {

@@ -21,6 +21,7 @@ import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposals } from "../requests/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { AutoCompactor } from "../space/auto-compactor.ts";
 import type { MemoryRoom } from "../space/memory-room.ts";
 import type { StoreRoom } from "../space/store-room.ts";
 import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
@@ -67,6 +68,7 @@ interface CareParts extends BackupSourceDeps {
   readonly backend: Backend;
   readonly room: Pick<StoreRoom, "usedBytes">;
   readonly memoryRoom: Pick<MemoryRoom, "historyRecordsMax">;
+  readonly autoCompactor: Pick<AutoCompactor, "retainedRevision">;
   readonly raft: Raft;
   readonly watch: WatchableStore;
   readonly network: Pick<Network, "ask">;
@@ -202,7 +204,7 @@ export class Care {
   }
 
   #figures(own: OwnFigures): Figures {
-    const { state, backend, room, watch, raft, memberId, options } = this.#parts;
+    const { state, backend, room, watch, raft, memberId } = this.#parts;
     const { mvcc, alarms } = state;
     const now = this.now();
     this.#writtenLately.note(backend.writtenBytes, now.atMs);
@@ -224,7 +226,7 @@ export class Care {
       watchedRevision: watch.oldestNeeded(),
       readRevision: this.#oldestRead(now.atMs),
       fullest: () => fullestText(mvcc.space),
-      hasRetention: options.autoCompaction !== undefined,
+      retainedRevision: this.#parts.autoCompactor.retainedRevision,
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,
       isNoSpaceMine: noSpace.some((alarm) => alarm.memberID === memberId),

@@ -22,7 +22,7 @@ const quiet: Figures = {
   watchedRevision: Number.POSITIVE_INFINITY,
   readRevision: Number.POSITIVE_INFINITY,
   fullest: () => "/a/ (9 MB)",
-  hasRetention: false,
+  retainedRevision: Number.POSITIVE_INFINITY,
   isLeader: true,
   isNoSpace: false,
   isNoSpaceMine: false,
@@ -50,11 +50,11 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     { revision: 5_000 },
   ],
   ["… and otherwise not", { ...tight, ...waits }, { revision: 7_500 }],
-  ["… not against a retention flag", { ...tight, hasRetention: true }, { action: "none" }],
+  ["… not against a retention flag", { ...tight, retainedRevision: 0 }, { action: "none" }],
   ["… not while it fits", { historyRecordsMax: 8_000 }, { action: "none" }],
   ["first watermark: up to the window", at55, { action: "compact", revision: 9_000 }],
   ["… not on followers", { ...at55, isLeader: false }, { action: "none" }],
-  ["… not against a retention flag", { ...at55, hasRetention: true }, { action: "none" }],
+  ["… not against a retention flag", { ...at55, retainedRevision: 0 }, { action: "none" }],
   ["… not past a watcher", { ...at55, watchedRevision: 8_000 }, { revision: 8_000 }],
   ["… nor past a recent reader", { ...at55, readRevision: 7_000 }, { revision: 7_000 }],
   ["… nothing when it wins nothing", { ...at55, ...waits }, { action: "none" }],
@@ -131,7 +131,9 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     { ...at80, liveBytes: 79 * MB, historyBytes: 0 },
     { action: "warn" },
   ],
-  ["… a retention flag causes a warning", { ...at80, hasRetention: true }, { action: "warn" }],
+  ["… a retention flag causes a warning", { ...at80, retainedRevision: 0 }, { action: "warn" }],
+  ["… up to what a retention flag allows", { ...at80, retainedRevision: 4000 }, { revision: 4000 }],
+  ["… however little, near the quota", { ...at96, retainedRevision: 20 }, { revision: 20 }],
   ["a file with air", bloated, { action: "defragment" }],
   [
     "… that no defragmentation gets rid of",
@@ -154,7 +156,7 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
   ],
   [
     "near the quota air is dearer",
-    { ...at80, fileBytes: 90 * MB, hasRetention: true },
+    { ...at80, fileBytes: 90 * MB, retainedRevision: 0 },
     { action: "defragment" },
   ],
   ["a full member compacts", { ...at96, windowRevision: 0, ...full }, { action: "compact" }],
@@ -220,7 +222,7 @@ const figures: fc.Arbitrary<Figures> = fc.record({
   watchedRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
   readRevision: fc.oneof(fc.constant(Number.POSITIVE_INFINITY), revision),
   fullest: fc.constant(() => ""),
-  hasRetention: fc.boolean(),
+  retainedRevision: fc.constantFrom(0, 300, 5000, Number.POSITIVE_INFINITY),
   isLeader: fc.boolean(),
   isNoSpace: fc.boolean(),
   isNoSpaceMine: fc.boolean(),
@@ -238,7 +240,8 @@ test("for any figures: protected history is kept, and every action has a gain", 
       if (decision.action === "compact") {
         const { isUrgent, leastRevision } = decision;
         const quota = Math.min(given.quotaBytes, 2048 * MB);
-        assert.ok(given.isLeader && !given.hasRetention && !given.isCompacting);
+        assert.ok(given.isLeader && !given.isCompacting);
+        assert.ok(decision.revision <= given.retainedRevision);
         const isWatcherSpared = decision.revision <= given.watchedRevision;
         assert.ok(isWatcherSpared || (isUrgent && given.watchedRevision < leastRevision));
         const latest = given.writtenBytesPerMs === 0 ? LAST_WATERMARK : 0.5;

@@ -16,7 +16,7 @@
 // Above it, every revision that a response has carried stays readable for five minutes, so that a
 // client can fetch the next page of a list, watch from where the list ended, or reconnect. History
 // that a watcher has not received yet is compacted only if nothing else makes room for writes, and
-// no history is when a retention flag is set. During a flood, five minutes would not fit into the
+// history that a retention flag covers never is. During a flood, five minutes would not fit into the
 // quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
 
 /** Share of the quota in use from which old history is compacted. */
@@ -102,7 +102,8 @@ export interface Figures {
   readonly readRevision: number;
   /** Names the prefixes with most of the live data, for a warning. */
   readonly fullest: () => string;
-  readonly hasRetention: boolean;
+  /** The oldest revision that --auto-compaction-retention keeps; Infinity without the flag. */
+  readonly retainedRevision: number;
   readonly isLeader: boolean;
   /** `isNoSpace`: some member has raised NOSPACE. `isNoSpaceMine`: this member has. */
   readonly isNoSpace: boolean;
@@ -137,11 +138,10 @@ const NOTHING: Decision = { action: "none" };
 
 export function decide(figures: Figures): Decision {
   if (figures.isCompacting) return NOTHING;
-  if (figures.isDefragmenting) return decideCompaction(figures);
   const disarm = decideDisarm(figures);
   if (disarm.action !== "none") return disarm;
   const compaction = decideCompaction(figures);
-  if (compaction.action === "compact") return compaction;
+  if (compaction.action === "compact" || figures.isDefragmenting) return compaction;
   const defragmentation = decideDefragmentation(figures);
   return defragmentation.action === "none" ? compaction : defragmentation;
 }
@@ -174,12 +174,13 @@ function decideCompaction(figures: Figures): Decision {
 
 /** Leaves half of the older revisions that the memory can hold. */
 function decideForMemory(figures: Figures): Decision | undefined {
-  const { historyRecords, historyRecordsMax, historyBytes, isLeader, hasRetention } = figures;
-  const mayCompact = isLeader && !hasRetention && !figures.isUrgentCompactionBlocked;
+  const { historyRecords, historyRecordsMax, historyBytes, isLeader, retainedRevision } = figures;
+  const mayCompact = isLeader && !figures.isUrgentCompactionBlocked;
   if (!mayCompact || historyRecords <= historyRecordsMax) return undefined;
   const winBytes = historyBytes * (1 - historyRecordsMax / 2 / historyRecords);
-  const wanted = revisionToWin(figures, winBytes);
+  const wanted = Math.min(retainedRevision, revisionToWin(figures, winBytes));
   const leastRevision = revisionToWin(figures, winBytes / 2);
+  if (wanted < leastRevision) return undefined;
   const decision = urgentCompaction(figures, "memory is nearly full", wanted, leastRevision);
   return decision.revision > figures.compactRevision ? decision : undefined;
 }
@@ -199,30 +200,38 @@ function urgentCompaction(
 }
 
 function decideForQuota(figures: Figures): Decision {
-  const { inUseBytes, historyBytes, watchedRevision, isNoSpace } = figures;
+  const { inUseBytes, historyBytes, watchedRevision, retainedRevision, isNoSpace } = figures;
   const quota = quotaOf(figures);
   const usage = inUseBytes / quota;
   if (!figures.isLeader || (usage < FIRST_WATERMARK && !isNoSpace)) return NOTHING;
   const isHigh = isNoSpace || usage >= SECOND_WATERMARK;
   const used = isNoSpace ? "NOSPACE is raised" : `${percent(usage)} of the quota is in use`;
-  if (figures.hasRetention) {
-    return isHigh ? warning(`${used}; history is kept by --auto-compaction-retention`) : NOTHING;
-  }
   const winMin = COMPACTION_WIN_MIN * quota;
-  const old = Math.min(figures.windowRevision, figures.readRevision);
+  const old = Math.min(figures.windowRevision, figures.readRevision, retainedRevision);
   const reserve = reserveOf(figures);
   const isUrgent = usage >= (isNoSpace ? SECOND_WATERMARK : 1 - reserve);
   const goal = Math.max(winMin, inUseBytes - (1 - reserve - Math.max(URGENT_WIN, reserve)) * quota);
-  const wanted = isUrgent ? Math.max(old, revisionToWin(figures, goal)) : old;
-  const leastRevision = revisionToWin(figures, winMin);
+  const needed = Math.min(retainedRevision, revisionToWin(figures, goal));
+  const wanted = isUrgent ? Math.max(old, needed) : old;
+  // The gain is only an estimate, so just before writes are rejected, compact all the flag allows.
+  const isLastResort = usage >= LAST_WATERMARK;
+  const leastRevision = Math.min(
+    revisionToWin(figures, winMin),
+    isLastResort ? retainedRevision : Infinity,
+  );
   const isWorthIt = (revision: number): boolean =>
-    historyBytes >= winMin && revision >= leastRevision && revision > figures.compactRevision;
+    historyBytes >= winMin &&
+    revision >= leastRevision &&
+    revision > Math.max(0, figures.compactRevision);
   if (isUrgent && !figures.isUrgentCompactionBlocked && isWorthIt(wanted)) {
     return urgentCompaction(figures, used, wanted, leastRevision);
   }
   const revision = Math.min(old, watchedRevision);
   if (!figures.isCompactionBlocked && isWorthIt(revision)) {
     return { action: "compact", reason: used, revision, leastRevision, isUrgent: false };
+  }
+  if (isHigh && historyBytes >= winMin && retainedRevision < revisionToWin(figures, winMin)) {
+    return warning(`${used}; history is kept by --auto-compaction-retention`);
   }
   if (isHigh && historyBytes >= winMin && watchedRevision < wanted) {
     return warning(`${used}; a watcher holds history from revision ${watchedRevision} on`);

@@ -28,7 +28,12 @@ const full: Omit<Figures, keyof OwnFigures> = {
   minuteBytes: 0,
   ...{ watchedRevision: Number.POSITIVE_INFINITY, readRevision: Number.POSITIVE_INFINITY },
   fullest: () => "",
-  ...{ hasRetention: false, isLeader: true, isNoSpace: false, isNoSpaceMine: false },
+  ...{
+    retainedRevision: Number.POSITIVE_INFINITY,
+    isLeader: true,
+    isNoSpace: false,
+    isNoSpaceMine: false,
+  },
   ...{ isCompacting: false, isDefragmenting: false },
 };
 

@@ -31,6 +31,8 @@ interface Plan {
   readonly fields: Fields;
   /** Records the current revision. Must be called at every interval. */
   note(revision: number): void;
+  /** Returns the oldest revision that must stay readable, whether or not a compaction is due. */
+  oldestRetained(currentRevision: number): number;
   /** Returns the revision to compact now, or undefined if it is too early. */
   due(nowMs: number): number | undefined;
   compacted(revision: number, nowMs: number): void;
@@ -61,6 +63,10 @@ class PeriodicPlan implements Plan {
   note(revision: number): void {
     this.#notes.push(revision);
     if (this.#notes.length > this.#notesMax) this.#notes.shift();
+  }
+
+  oldestRetained(): number {
+    return this.#notes.length === this.#notesMax ? this.#notes[0]! : 0;
   }
 
   due(nowMs: number): number | undefined {
@@ -95,8 +101,12 @@ class RevisionPlan implements Plan {
     this.#current = revision;
   }
 
+  oldestRetained(currentRevision: number): number {
+    return Math.max(0, currentRevision - this.#retention);
+  }
+
   due(): number | undefined {
-    const revision = this.#current - this.#retention;
+    const revision = this.oldestRetained(this.#current);
     return revision > 0 && revision !== this.#lastRevision ? revision : undefined;
   }
 
@@ -124,6 +134,14 @@ export class AutoCompactor {
   constructor(parts: AutoCompactorParts) {
     this.#parts = parts;
     this.#plan = planOf(parts.setting, parts.clock.monotonicMs());
+  }
+
+  /**
+   * The oldest revision that the retention flag keeps: 0 if it keeps all, Infinity if it is not
+   * set. Auto-maintenance may compact up to it ahead of the schedule.
+   */
+  get retainedRevision(): number {
+    return this.#plan?.oldestRetained(this.#parts.revision()) ?? Number.POSITIVE_INFINITY;
   }
 
   start(): void {

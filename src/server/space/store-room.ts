@@ -10,6 +10,9 @@
 //                            be slower than the others
 //   used + put > 2 quotas    the put waits for seconds, and then it is refused
 //
+// History that --auto-compaction-retention keeps cannot be compacted, so with that flag a put may
+// exceed the quota only while a compaction is running.
+//
 // Without self-care the size of the file decides, as in etcd.
 
 import type { Logger } from "../../base/log.ts";
@@ -46,13 +49,13 @@ export class StoreRoom {
   readonly #state: State;
   readonly #backend: Backend;
   readonly #isManaged: boolean;
-  readonly #mayCompact: boolean;
+  readonly #hasRetention: boolean;
 
   constructor({ state, backend, options }: StoreRoomParts) {
     this.#state = state;
     this.#backend = backend;
     this.#isManaged = options.selfCare === "on";
-    this.#mayCompact = options.autoCompaction === undefined;
+    this.#hasRetention = options.autoCompaction !== undefined;
     state.quota.spareBytes = () => this.#spareBytes();
   }
 
@@ -63,13 +66,14 @@ export class StoreRoom {
 
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
   has(bytes: number, waitedMs: number): boolean {
-    const { quota, mvcc, alarms } = this.#state;
+    const { quota, mvcc, alarms, compaction } = this.#state;
     const { quotaBytes } = quota;
     const neededBytes = this.usedBytes + bytes;
-    if (!this.#isManaged || !this.#mayCompact || neededBytes < quotaBytes) return true;
+    if (!this.#isManaged || neededBytes < quotaBytes) return true;
     // While the alarm is active, members refuse the put when they apply it.
     if (alarms.isActive(AlarmType.NOSPACE)) return true;
     if (waitedMs < PATIENCE_MS) return false;
+    if (this.#hasRetention && compaction.current === undefined) return false;
     const historyBytes = mvcc.space.total(Column.HistoryBytes);
     return (
       historyBytes >= EXCESS_HISTORY_MIN * quotaBytes &&
@@ -79,8 +83,7 @@ export class StoreRoom {
 
   #spareBytes(): number {
     if (!this.#isManaged) return 0;
-    const neededBytes = this.#mayCompact ? this.#liveBytes() : this.usedBytes;
-    return Math.max(0, this.#backend.sizeBytes - neededBytes);
+    return Math.max(0, this.#backend.sizeBytes - this.#liveBytes());
   }
 
   /** Returns the least that live data can take, so that no put is refused that might fit. */
