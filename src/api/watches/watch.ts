@@ -97,6 +97,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   #heldBytes = 0;
   #isCatchingUp = false;
   #catchUpCount = 0;
+  /** The value of `#catchUpCount` for the last catch-up that succeeded. */
+  #caughtUpCount = 0;
 
   constructor(member: WatchMember, call: StreamCall, judged: JudgedCalls) {
     this.#member = member;
@@ -167,13 +169,17 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#held ??= new Fifo();
     this.#isCatchingUp = true;
     this.#catchUpCount++;
-    const ready = (): void => {
+    const resume = (): void => {
       this.#isCatchingUp = false;
       if (this.stream.isClosed) return;
       this.#create(request, this.#refuse(request));
       this.#replay();
     };
-    this.#member.awaitRead({ ready, fail: ready });
+    const ready = (): void => {
+      this.#caughtUpCount = this.#catchUpCount;
+      resume();
+    };
+    this.#member.awaitRead({ ready, fail: resume });
   }
 
   /** Handles the waiting messages in order, until one of them has to wait again. */
@@ -186,7 +192,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       } else {
         const { request, sizeBytes, catchUpCount } = this.#held.shift();
         this.#charge(-sizeBytes);
-        this.#handle(request, catchUpCount < this.#catchUpCount);
+        this.#handle(request, catchUpCount < this.#caughtUpCount);
       }
     }
   }
