@@ -219,7 +219,7 @@ export class LogSnapshots {
     this.#purgeTimer = clock.after(PURGE_INTERVAL_MS, () => {
       if (options.maxWals > 0) wal.purge(options.maxWals);
       // Raft ignores a snapshot that arrives too late, which leaves a whole database unused.
-      dataDir.removeDatabasesBefore(backend.durableAppliedIndex);
+      dataDir.removeDatabasesBefore(Math.min(this.#lastOnDisk, backend.durableAppliedIndex));
       if (options.maxSnapshots <= 0) {
         this.#schedulePurge();
         return;

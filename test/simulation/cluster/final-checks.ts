@@ -4,7 +4,7 @@
 
 import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
-import { findingRecords } from "../../../src/storage/wal/read-log.ts";
+import { findingRecords, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import {
   encodePutRequest,
   encodeRangeRequest,
@@ -224,8 +224,16 @@ function unexpectedFiles({ number, machine: { disk }, member }: SimNode): string
   const files = filesUnder("/data").map((path) => path.slice("/data/".length));
   const savedIndex = `member/quorate-index-${member!.backend.savedIndex.toString(16).padStart(12, "0")}`;
   const nextSegment = files.find((file) => NEXT_SEGMENT.test(file));
+  // As in etcd, a received database that raft ignored stays until the next snapshot.
+  const mayBeNeeded = (file: string): boolean => {
+    const index = /^member\/snap\/([0-9a-f]{16})\.snap\.db$/.exec(file)?.[1];
+    if (index === undefined) return false;
+    return (
+      Number.parseInt(index, 16) >= (validSnapshots(disk, "/data/member/wal").at(-1)?.index ?? 0)
+    );
+  };
   return files
-    .filter((file) => file !== savedIndex && file !== nextSegment)
+    .filter((file) => file !== savedIndex && file !== nextSegment && !mayBeNeeded(file))
     .filter((file) => !EXPECTED_FILES.some((pattern) => pattern.test(file)))
     .map((file) => `m${number}: ${file}`);
 }
