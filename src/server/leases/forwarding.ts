@@ -217,7 +217,7 @@ export class LeaseForwarding {
     }
     if (live.length === 0) return;
     this.#inProgress++;
-    const leftMs = Math.max(...live.map(({ deadlineMs }) => deadlineMs)) - startMs;
+    const leftMs = live.reduce((ms, { deadlineMs }) => Math.max(ms, deadlineMs - startMs), 0);
     if (leader === undefined) {
       this.#finish(live, Math.min(options.electionMs, leftMs));
     } else if (leader.id !== memberId) {
