@@ -83,7 +83,7 @@ for (const when of ["before", "during"]) {
       });
       if (when === "during") await commit().then(commit);
 
-      // The copy reads the meta pages first, and the rest after the defragmentation has had its turn.
+      // The copy reads the meta pages now, and the rest after the defragmentation has had time.
       const descriptor = fs.openSync(path, "r");
       const metaPages = Buffer.alloc(8192);
       fs.readSync(descriptor, metaPages);

@@ -65,7 +65,7 @@ const WINDOW_MIN = 64;
 const MEMBER_IN_FLIGHT_MAX = 32_768;
 
 /** Shared by a member's streams. It includes renewals whose stream has been canceled. */
-export interface RenewalsInFlight {
+interface RenewalsInFlight {
   count: number;
 }
 

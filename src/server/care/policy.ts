@@ -16,8 +16,8 @@
 // Above it, every revision that a response has carried stays readable for five minutes, so that a
 // client can fetch the next page of a list, watch from where the list ended, or reconnect. History
 // that a watcher has not received yet is compacted only if nothing else makes room for writes, and
-// history that a retention flag covers never is. During a flood, five minutes would not fit into the
-// quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
+// history that a retention flag covers never is. During a flood, five minutes would not fit into
+// the quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
 
 /** Share of the quota in use from which old history is compacted. */
 export const FIRST_WATERMARK = 0.5;
