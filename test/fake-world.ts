@@ -117,7 +117,7 @@ export class MemoryConsole implements Console {
   }
 
   err(text: string): void {
-    this.errors += text;
+    this.errors += Buffer.from(toBytes(text)).toString();
   }
 
   async readLine(): Promise<string> {

@@ -220,6 +220,14 @@ async function readKeys(page: Page): Promise<void> {
   await page.getByLabel("Search keys").fill("/registry/se");
   await page.getByRole("button", { name: "Search inside names, too" }).click();
   await page.getByText("configmaps/shop/settings").waitFor();
+  await show(page, at("/registry/secrets/shop/token"));
+  for (const tab of ["Value", "History"]) {
+    await page.getByRole("tab", { name: tab }).click();
+    await page.getByText("This Kubernetes Secret is hidden.").waitFor();
+    assert.doesNotMatch(await page.evaluate("document.body.innerHTML"), /retries/);
+    await page.getByRole("button", { name: "Reveal" }).click();
+    await page.locator("pre", { hasText: "retries: 3" }).waitFor();
+  }
   await page.getByLabel("Search keys").fill("/odd/<");
   await page.getByText("<img src=x onerror=alert(1)>").click();
   await page.getByText('<script>document.title="broken"</script>').waitFor();

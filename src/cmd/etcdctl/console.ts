@@ -4,8 +4,28 @@
 import { writeSync } from "node:fs";
 import { bytesOf, byteText } from "../flags/byte-text.ts";
 
-/** Output of a command: text or raw bytes. */
+/**
+ * Output of a command. Text has its control characters escaped, because it may quote user agents,
+ * certificate names or key prefixes that another client chose. Bytes are written unchanged.
+ */
 export type Piece = string | Uint8Array;
+
+// Our own terminal controls. They are lone surrogates, which decoding UTF-8 never yields, so no
+// text from a server can contain them.
+export const ESCAPE = "\udc1b";
+export const CARRIAGE_RETURN = "\udc0d";
+
+/** C0 and C1 controls except for tab and newline, and the two placeholders above. */
+const CONTROLS = /[^\P{Cc}\t\n]|[\udc0d\udc1b]/gu;
+
+/** Escapes controls in JSON's notation, so that JSON output keeps its meaning. */
+function escapeControls(text: string): string {
+  return text.replace(CONTROLS, (control) => {
+    if (control === ESCAPE) return "\x1b";
+    if (control === CARRIAGE_RETURN) return "\r";
+    return `\\u${control.charCodeAt(0).toString(16).padStart(4, "0")}`;
+  });
+}
 
 export interface Console {
   out(output: Piece | readonly Piece[]): void;
@@ -48,7 +68,7 @@ function writeAll(descriptor: number, bytes: Uint8Array): void {
 }
 
 export function toBytes(output: Piece | readonly Piece[]): Uint8Array {
-  if (typeof output === "string") return bytesOf(output);
+  if (typeof output === "string") return bytesOf(escapeControls(output));
   if (output instanceof Uint8Array) return output;
   return Buffer.concat(output.map(toBytes));
 }
@@ -118,7 +138,7 @@ export function processConsole(): Console {
   const input = new Input();
   return {
     out: (output) => writeAll(1, toBytes(output)),
-    err: (text) => writeAll(2, bytesOf(text)),
+    err: (text) => writeAll(2, toBytes(text)),
     readLine: () => input.line(),
     readAll: () => input.rest(),
     get isInputTerminal() {

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Console } from "./console.ts";
+import { type Console, toBytes } from "./console.ts";
 import { ProgressLine } from "./progress-line.ts";
 
 function terminal(isErrorTerminal: boolean): { console: Console; text: () => string } {
@@ -8,7 +8,7 @@ function terminal(isErrorTerminal: boolean): { console: Console; text: () => str
   const console: Console = {
     out: () => assert.fail("progress is not output"),
     err: (text) => {
-      written += text;
+      written += Buffer.from(toBytes(text)).toString();
     },
     readLine: async () => "",
     readAll: async () => new Uint8Array(0),

@@ -2,7 +2,7 @@
 // error. Only on a terminal, so that it never ends up in logs or scripts.
 
 import { durationText } from "../../base/duration-text.ts";
-import type { Console } from "./console.ts";
+import { CARRIAGE_RETURN, type Console } from "./console.ts";
 
 /** Shortest interval between redraws: more often would not be visible. */
 const REDRAW_MS = 100;
@@ -37,7 +37,7 @@ export class ProgressLine {
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
     const left = this.#leftText(nowMs, done, total);
     const line = `[${bar}] ${(share * 100).toFixed(0).padStart(3)}% ${text}${left}`;
-    this.#console.err(`\r${line.padEnd(this.#width)}`);
+    this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#width)}`);
     this.#width = line.length;
   }
 
@@ -51,7 +51,8 @@ export class ProgressLine {
 
   /** Erases the line. */
   end(): void {
-    if (this.#width > 0) this.#console.err(`\r${" ".repeat(this.#width)}\r`);
+    if (this.#width > 0)
+      this.#console.err(CARRIAGE_RETURN + " ".repeat(this.#width) + CARRIAGE_RETURN);
     this.#width = 0;
   }
 }

@@ -262,7 +262,8 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
   const keysJson = keys.length === 0 ? "null" : `["${keys.map(base64).join('","')}"]`;
   return {
     ...headerProtobuf(header),
-    simple: () => [simpleText(response, withKeys)],
+    // As bytes, because scripts read the keys exactly as etcd prints them.
+    simple: () => [Buffer.from(simpleText(response, withKeys))],
     json: () => [
       `{${headerMembers(header)}"id":${id},"ttl":${ttl},"granted-ttl":${grantedTTL},` +
         `"keys":${keysJson}}\n`,

@@ -16,6 +16,7 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { bytesOf } from "../../../flags/byte-text.ts";
 import type { Body } from "../../../flags/command.ts";
+import { ESCAPE } from "../../console.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { drawTable, leaseId, messageView, type View } from "../../printers.ts";
@@ -161,7 +162,7 @@ lists known patterns of use that make a store grow.`,
 const ROWS_MAX = 12;
 const TOP_HEADS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
 const WRITER_HEADS = ["writes/s", "bytes/s", "refused", "who"];
-const SCREEN_CLEAR = "\x1b[H\x1b[2J";
+const SCREEN_CLEAR = `${ESCAPE}[H${ESCAPE}[2J`;
 
 interface Sample {
   readonly usage: UsageResponse;

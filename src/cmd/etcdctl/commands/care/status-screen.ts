@@ -18,6 +18,7 @@ import {
   resourceName,
   usageText,
 } from "../../../../wire/health-report.ts";
+import { ESCAPE } from "../../console.ts";
 import { alignedTable } from "../../printers.ts";
 
 const WIDTH = 80;
@@ -33,7 +34,7 @@ const COLORS: Readonly<Record<string, number>> = {
 
 export function statusScreen(report: HealthReport, useColor: boolean): string {
   const paint = (word: string): string =>
-    useColor && word in COLORS ? `\x1b[1;${COLORS[word]}m${word}\x1b[0m` : word;
+    useColor && word in COLORS ? `${ESCAPE}[1;${COLORS[word]}m${word}${ESCAPE}[0m` : word;
   const hasReport = report.members.length > 0;
   const sections = [
     `${paint(report.status)}: ${report.summary}\n`,

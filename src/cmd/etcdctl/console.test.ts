@@ -1,0 +1,34 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { run } from "../../../test/fake-world.ts";
+import { encodeWritersResponse } from "../../wire/generated/messages/quorate.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { CARRIAGE_RETURN, ESCAPE, type Piece, toBytes } from "./console.ts";
+
+/** Sets the clipboard (OSC 52) and erases the line, with both C0 and C1 introducers. */
+const HOSTILE = "\x1b]52;c;ZQ==\x07\r\x9b2K\x7f";
+const ESCAPED = "\\u001b]52;c;ZQ==\\u0007\\u000d\\u009b2K\\u007f";
+
+const written = (piece: Piece): string => Buffer.from(toBytes(piece)).toString();
+
+test("text is escaped, while bytes and our own controls are written as they are", () => {
+  assert.equal(written(`é😀\t\n${HOSTILE}`), `é😀\t\n${ESCAPED}`);
+  assert.equal(written(Buffer.from(HOSTILE)), HOSTILE);
+  assert.equal(written(`${CARRIAGE_RETURN}${ESCAPE}[0m`), "\r\x1b[0m");
+  // The second half of this character's surrogate pair equals ESCAPE.
+  assert.equal(written("\u{1f41b}"), "\u{1f41b}");
+  assert.equal(JSON.parse(written(JSON.stringify(HOSTILE))), HOSTILE);
+});
+
+test("user agents, certificate names and server errors cannot control the terminal", async () => {
+  const writers = [{ certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE, puts: 1 }];
+  const answer = (): Uint8Array => encodeWritersResponse({ header: {}, uptimeMs: 1000, writers });
+  const { out } = await run(["writers"], { answer });
+  assert.equal(out.split(ESCAPED).length, 3, out);
+
+  const fail = (): never => {
+    throw new RpcError(Code.FailedPrecondition, HOSTILE);
+  };
+  const { err } = await run(["put", "a", "b"], { answer: fail });
+  assert.ok(err.includes(ESCAPED) && !err.includes("\x1b"), err);
+});
