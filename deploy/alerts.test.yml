@@ -194,6 +194,23 @@ tests:
               summary: The last backup of n1 failed or is overdue.
               runbook_url: docs/runbooks/backup-failed.md
 
+  - name: a throttle outlives its default expiry
+    interval: 1m
+    input_series:
+      - series: 'quorate_throttles_active{job="etcd", instance="n1"}'
+        values: 1x130
+    alert_rule_test:
+      - alertname: EtcdThrottleLongLived
+        eval_time: 61m
+        exp_alerts: []
+      - alertname: EtcdThrottleLongLived
+        eval_time: 121m
+        exp_alerts:
+          - exp_labels: { job: etcd, severity: warning }
+            exp_annotations:
+              summary: A client has been throttled for more than two hours.
+              runbook_url: docs/runbooks/runaway-client.md
+
   - name: certificates
     interval: 1m
     input_series:

@@ -132,6 +132,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is close to rejecting new keys and leases for lack of memory."
           runbook_url: docs/runbooks/memory.md
+      - alert: EtcdThrottleLongLived
+        expr: max by (job) (quorate_throttles_active) > 0
+        for: 2h
+        labels: { severity: warning }
+        annotations:
+          summary: A client has been throttled for more than two hours.
+          runbook_url: docs/runbooks/runaway-client.md
       - alert: EtcdBackupFailing
         expr: quorate_backup_failing == 1
         labels: { severity: warning }

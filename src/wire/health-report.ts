@@ -1,8 +1,10 @@
 // Helpers for `HealthReport` (proto/quorate.proto) that the server, etcdctl and the console share.
 
+import { spanText } from "../base/duration-text.ts";
 import { countOf, percentOf } from "../base/english.ts";
 import { humanSize } from "../base/human-size.ts";
 import type {
+  BackupHealth,
   HealthReport,
   MemberHealth,
   Problem,
@@ -86,6 +88,16 @@ export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
     writes: sum("writes"),
     failedWrites: sum("failedWrites"),
   };
+}
+
+/** Returns "9s ago, revision 21, 20 keys" for the last good backup, or "none yet". */
+export function backupText({
+  ageMs,
+  revision,
+  keyCount,
+}: Pick<BackupHealth, "ageMs" | "revision" | "keyCount">): string {
+  if (ageMs < 0) return "none yet";
+  return `${spanText(ageMs)} ago, revision ${revision}, ${countOf(keyCount, "key")}`;
 }
 
 /** Returns "backend quota", "memory (RSS)", "disk /var/lib/etcd" and so on. */

@@ -4,6 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { ProcessStats } from "../../src/server/care/resources.ts";
+import { THROTTLE_PREFIX } from "../../src/server/care/throttle-keys.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import {
   AlarmAction,
@@ -11,6 +12,7 @@ import {
   encodeAlarmRequest,
 } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { Origin } from "../../src/wire/rpc.ts";
 import { flipBitIn } from "../simulation/corruption.ts";
 import { force } from "../simulation/restoring.ts";
 import { urlOf } from "../simulation/sim-network.ts";
@@ -29,6 +31,7 @@ interface Condition {
 }
 
 const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
+const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
 const ONLY_M1 = ["--endpoints=http://m1:2379"];
 const EXPIRED =
   "tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
@@ -54,6 +57,11 @@ function corrupt(cluster: StatusCluster, at: number): void {
   flipBitIn(cluster.world.machine(BigInt(at)).disk, "<value>");
   cluster.member(at).scrubber.start();
   cluster.world.runFor(5000);
+}
+
+function throttle(cluster: StatusCluster, selector: string, limit: string): void {
+  cluster.put(cluster.member(1), THROTTLE_PREFIX + selector, limit);
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
 }
 
 function partitionM1(cluster: StatusCluster): void {
@@ -331,6 +339,50 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) =>
       cluster.setStats({ requests: { reads: 0, failedReads: 0, writes: 2, failedWrites: 1 } }),
   },
+  "throttle-blocking": {
+    description: "A throttle blocks all writes of the only client.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
+      throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
+      const origin = new Origin("10.0.0.1:1", "kube-apiserver");
+      for (const { care } of cluster.running) {
+        for (let n = 0; n < 400; n++) assert.ok(!care.throttles.admit("", origin));
+      }
+      cluster.setStats({
+        requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
+      });
+    },
+  },
+  "throttle-forgotten": {
+    description: "A throttle without an expiry is active, and its client is idle.",
+    status: "DEGRADED",
+    inject: (cluster) => throttle(cluster, "user=shop&agent=shop+v2", "rate=10"),
+  },
+  "backup-good": {
+    description: "Every member has taken a backup.",
+    status: "HEALTHY",
+    options: { backup: BACKUP },
+    inject: (cluster) => cluster.world.runFor(2.5 * MINUTE_MS),
+  },
+  "backup-first-failure": {
+    description: "After a good backup, the disk of m2 has no space for the next one.",
+    status: "DEGRADED",
+    options: { backup: { ...BACKUP, intervalMs: 2 * MINUTE_MS } },
+    inject: (cluster) => {
+      cluster.world.runFor(MINUTE_MS);
+      const { disk } = cluster.world.machine(2n);
+      const open = disk.open.bind(disk);
+      disk.open = (path, options) => {
+        if (path.startsWith("/backups/")) throw new Error("no space left on device");
+        return open(path, options);
+      };
+      assert.ok(
+        cluster.world.runUntil(() => cluster.member(2).health.backup()!.failing, 2 * MINUTE_MS),
+      );
+      cluster.world.runFor(10_500);
+    },
+  },
   "backup-failed": {
     description: "The backup directory cannot be created.",
     status: "DEGRADED",
@@ -343,7 +395,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
         if (path === "/backups") throw new Error("mkdir /backups: permission denied");
         makeDirectory(path);
       };
-      cluster.start(1, { backup: { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 } });
+      cluster.start(1, { backup: BACKUP });
       cluster.world.runFor(2 * MINUTE_MS);
     },
   },

@@ -6,6 +6,7 @@ import { test } from "node:test";
 import { DAY_MS, MINUTE_MS, StatusCluster } from "../../../test/status/status-cluster.ts";
 import { evaluateCluster } from "./problems.ts";
 import { evaluateResource } from "./resources.ts";
+import { THROTTLE_PREFIX } from "./throttle-keys.ts";
 
 test("every member of a healthy cluster gives the same report", () => {
   const cluster = new StatusCluster(3);
@@ -75,6 +76,8 @@ test("only administrators see clients, and only authenticated users see addresse
   const cluster = new StatusCluster(3);
   const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };
   cluster.setStats({ certificates: [{ kind: "client", ...client }] });
+  cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
   cluster.failProbes(1, 3, "dial tcp 10.0.0.13:2380: connect: connection refused");
   const visible = (audience: "admin" | "user" | "unauthenticated"): boolean[] => {
     const text = JSON.stringify(cluster.report(1, audience), (_, value) =>
@@ -85,6 +88,10 @@ test("only administrators see clients, and only authenticated users see addresse
   assert.deepEqual(visible("admin"), [true, true, true]);
   assert.deepEqual(visible("user"), [false, true, true]);
   assert.deepEqual(visible("unauthenticated"), [false, false, true]);
+  const { problems } = cluster.report(1, "user");
+  assert.ok(
+    problems.some(({ summary }) => summary === "a throttle is blocking writes from a client"),
+  );
 });
 
 test("projected exhaustion is critical within a day, unless less than half is used", () => {
@@ -145,6 +152,7 @@ test("the status recovers when a failed backup is retried successfully", () => {
   assert.ok(cluster.awaitReady());
   cluster.world.runFor(5000);
   assert.equal(cluster.report(1).problems[0]?.code, "backup-failed");
+  assert.doesNotMatch(cluster.report(1, "user").problems[0]!.details.join(), /permission denied/);
   disk.makeDirectory = makeDirectory;
   cluster.world.runFor(10 * MINUTE_MS);
   assert.equal(cluster.report(1).status, "HEALTHY");

@@ -74,7 +74,7 @@ interface HealthDeps {
   readonly raft: Raft;
   readonly care: Pick<
     Care,
-    "backups" | "history" | "now" | "quotas" | "requests" | "self" | "uptimeMs"
+    "backups" | "history" | "now" | "quotas" | "requests" | "self" | "throttles" | "uptimeMs"
   >;
   readonly quarantine: Pick<Quarantine, "phase">;
   readonly repair: Pick<Repair, "obstacle"> | undefined;
@@ -144,6 +144,7 @@ export class Health {
       walFsyncP99Ms: this.#medianMs("log_p99_us"),
       longestStallMs: this.#medianMs("longest_step_us"),
       backup: this.backup(),
+      throttles: care.throttles.active,
       quarantined: quarantine.phase !== undefined,
       repairError: repair?.obstacle ?? "",
     };
@@ -164,11 +165,17 @@ export class Health {
   backup(): BackupHealth | undefined {
     const { care, options } = this.#deps;
     if (care.backups === undefined || options.backup === undefined) return undefined;
-    const { ageSeconds, lastFailure } = care.backups;
+    const { ageSeconds, lastFailure, latest } = care.backups;
     const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
     const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + BACKUP_DURATION_MAX_MS;
     const isOverdue = (ageMs < 0 ? care.uptimeMs : ageMs) > overdueMs;
-    return { ageMs, lastError: lastFailure ?? "", failing: lastFailure !== null || isOverdue };
+    return {
+      ageMs,
+      lastError: lastFailure ?? "",
+      failing: lastFailure !== null || isOverdue,
+      revision: latest?.revision ?? 0,
+      keyCount: latest?.keyCount ?? 0,
+    };
   }
 
   #cachedReport(audience: Audience): HealthReport {
@@ -380,11 +387,15 @@ const ANONYMOUS_ERROR =
 
 function redact(member: MemberHealth, audience: Audience): MemberHealth {
   if (audience === "admin") return member;
+  const backup = member.report?.backup;
   const report = member.report && {
     ...member.report,
     certificates: member.report.certificates.map((one) =>
       one.kind === "client" ? { ...one, subject: "", source: "" } : one,
     ),
+    throttles: member.report.throttles.map((one) => ({ ...one, selector: undefined })),
+    // A verification error can contain key names and checksums.
+    backup: backup?.lastError ? { ...backup, lastError: "visible to administrators only" } : backup,
   };
   if (audience === "user") return { ...member, report };
   const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";

@@ -24,6 +24,7 @@ import type {
 } from "../../wire/generated/messages/quorate.ts";
 import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import {
+  backupText,
   displayName,
   nameIn,
   newProblem,
@@ -33,6 +34,7 @@ import {
   summarize,
   usageText,
 } from "../../wire/health-report.ts";
+import { selectorText, sumRejections } from "./throttle-keys.ts";
 
 /** What one member knows about the cluster. */
 interface ClusterObservation {
@@ -71,6 +73,7 @@ const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
   replicationProblems,
   certificateProblems,
   resourceProblems,
+  throttleProblems,
   failedRequestProblems,
   voterCountProblems,
   backupProblems,
@@ -506,7 +509,7 @@ function backupProblems(cluster: Cluster): Problem[] {
       summary: lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`,
       details: [
         ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
-        ageMs < 0 ? "It has no good backup." : `Its last good backup is ${spanText(ageMs)} old.`,
+        ageMs < 0 ? "It has no good backup." : `Last good backup: ${backupText(backup)}.`,
       ],
       checks: serviceCommand(cluster, member, "logs"),
       runbook: "backup-failed",
@@ -515,6 +518,29 @@ function backupProblems(cluster: Cluster): Problem[] {
 }
 
 // Performance.
+
+function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
+  const reporter = reporting.filter(({ id }) => id === reporterId);
+  const others = reporting.filter(({ id }) => id !== reporterId);
+  const throttles = sumRejections([...reporter, ...others].map(({ report }) => report.throttles));
+  return throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => {
+    const client = selector === undefined ? "a client" : selectorText(selector);
+    const effect = writesPerSecond === 0 ? "blocking" : "limiting";
+    const rate = `Each member admits ${countOf(writesPerSecond, "write")} per second.`;
+    const expiry = expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`;
+    return newProblem("throttle-active", {
+      severity: "WARNING",
+      summary: `a throttle is ${effect} writes from ${client}`,
+      details: [
+        ...(writesPerSecond === 0 ? [] : [rate]),
+        `It has rejected ${countOf(rejected, "write")} and ${expiry}. Remove it if it is no longer needed.`,
+      ],
+      checks: ["etcdctl throttle list"],
+      fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],
+      runbook: "runaway-client",
+    });
+  });
+}
 
 function failedRequestProblems({ members }: Cluster): Problem[] {
   const { reads, failedReads, writes, failedWrites } = requestTotals(members);

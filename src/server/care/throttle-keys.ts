@@ -5,7 +5,7 @@
 //
 // `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
 
-import type { ClientSelector } from "../../wire/generated/messages/quorate.ts";
+import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 
 export const THROTTLE_PREFIX = "quorate.io/throttles/";
 /** Every write is matched against every throttle, so their number is limited. */
@@ -82,4 +82,18 @@ export function decodeLimit(value: string): ThrottleLimit | undefined {
     writesPerSecond: Number(rate),
     expiresUnixMs: expires === undefined ? Number.POSITIVE_INFINITY : Number(expires),
   };
+}
+
+/** Returns the first member's throttles, with the rejections that all members have counted. */
+export function sumRejections(byMember: readonly (readonly Throttle[])[]): Throttle[] {
+  const totals = new Map<string | number, number>();
+  // Redacted throttles have no selector, but all members list them in the same order.
+  const idOf = ({ selector }: Throttle, at: number) => (selector ? encodeSelector(selector) : at);
+  for (const throttles of byMember) {
+    for (const [at, throttle] of throttles.entries()) {
+      const id = idOf(throttle, at);
+      totals.set(id, (totals.get(id) ?? 0) + throttle.rejected);
+    }
+  }
+  return (byMember[0] ?? []).map((one, at) => ({ ...one, rejected: totals.get(idOf(one, at))! }));
 }

@@ -15,7 +15,7 @@ import { TokenBucket } from "../../base/token-bucket.ts";
 import type { Clock } from "../../io/io.ts";
 import type { Who } from "../../state/auth/rights.ts";
 import type { State } from "../../state/state.ts";
-import type { ClientSelector, ThrottleInit } from "../../wire/generated/messages/quorate.ts";
+import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 import {
   CompareResult,
   CompareTarget,
@@ -44,7 +44,7 @@ interface ThrottlesDeps {
   readonly proposals: Pick<Proposals, "propose">;
 }
 
-interface Throttle extends ThrottleLimit {
+interface ThrottleState extends ThrottleLimit {
   readonly setting: Setting;
   readonly selector: ClientSelector;
   readonly bucket: TokenBucket;
@@ -57,7 +57,7 @@ export class Throttles {
   readonly #deps: ThrottlesDeps;
   readonly #keys: SettingKeys;
   /** Includes expired throttles until their keys are deleted. */
-  #throttles: Throttle[] = [];
+  #throttles: ThrottleState[] = [];
 
   constructor(deps: ThrottlesDeps) {
     this.#deps = deps;
@@ -72,7 +72,7 @@ export class Throttles {
   }
 
   /** The throttles that have not expired, as the API reports them. */
-  get active(): (ThrottleInit & { selector: ClientSelector })[] {
+  get active(): (Throttle & { selector: ClientSelector })[] {
     const wallMs = this.#deps.clock.wallMs();
     return this.#throttles
       .filter(({ expiresUnixMs }) => expiresUnixMs > wallMs)
@@ -97,7 +97,7 @@ export class Throttles {
     }
   }
 
-  #load(setting: Setting): Throttle[] {
+  #load(setting: Setting): ThrottleState[] {
     const { clock, log } = this.#deps;
     const selector = decodeSelector(setting.name);
     const limit = decodeLimit(setting.value);

@@ -4,7 +4,7 @@
 import { signal } from "@preact/signals";
 import { spanText } from "../../../base/duration-text.ts";
 import { countOf } from "../../../base/english.ts";
-import { resourceName, usageText } from "../../../wire/health-report.ts";
+import { backupText, resourceName, usageText } from "../../../wire/health-report.ts";
 import { dayText, momentText } from "../figures.ts";
 import { type Int64, int, type Live, now, useLive } from "./member.ts";
 import { Command, Empty, Loaded, Section, Share, Size, sentence } from "./parts.tsx";
@@ -39,6 +39,11 @@ interface MemberHealth {
     readonly db_size?: Int64;
     readonly resources?: readonly Resource[];
     readonly certificates?: readonly Certificate[];
+    readonly backup?: {
+      readonly age_ms?: Int64;
+      readonly revision?: Int64;
+      readonly key_count?: Int64;
+    };
   };
 }
 
@@ -177,7 +182,25 @@ function Members({ members }: { readonly members: readonly MemberHealth[] }) {
           </tbody>
         </table>
       </div>
+      {members.map((member) => (
+        <LastBackup key={member.id} member={member} />
+      ))}
     </Section>
+  );
+}
+
+function LastBackup({ member }: { readonly member: MemberHealth }) {
+  const backup = member.reachable === true ? member.report?.backup : undefined;
+  if (backup === undefined) return null;
+  const text = backupText({
+    ageMs: int(backup.age_ms),
+    revision: int(backup.revision),
+    keyCount: int(backup.key_count),
+  });
+  return (
+    <p class="note">
+      Last backup of {nameOf(member)}: {text}
+    </p>
   );
 }
 

@@ -28,11 +28,11 @@ export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportReque
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* self_care:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
-export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m quarantined:20t repair_error:21s", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR]);
+export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR]);
 export const Resource_DESCRIPTOR: MessageDescriptor<Resource, ResourceInit> = /* @__PURE__ */ describeMessage("quoratepb.Resource", "proto3", "kind:1s scope:2s unit:3s used:4i limit:5i exhausted_in_ms:6i severity:7s");
 export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateInit> = /* @__PURE__ */ describeMessage("quoratepb.Certificate", "proto3", "kind:1s subject:2s source:3s expires_unix_ms:4i severity:5s");
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
-export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t");
+export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
 export const HistoryRequest_DESCRIPTOR: MessageDescriptor<HistoryRequest, HistoryRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryRequest", "proto3", "window:1s");
 export const HistoryResponse_DESCRIPTOR: MessageDescriptor<HistoryResponse, HistoryResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
@@ -945,6 +945,7 @@ export interface MemberReport {
   walFsyncP99Ms: number;
   longestStallMs: number;
   backup: BackupHealth | undefined;
+  throttles: Throttle[];
   quarantined: boolean;
   repairError: string;
 }
@@ -963,6 +964,7 @@ export interface MemberReportInit {
   readonly walFsyncP99Ms?: number | undefined;
   readonly longestStallMs?: number | undefined;
   readonly backup?: BackupHealthInit | Uint8Array | undefined;
+  readonly throttles?: readonly (ThrottleInit | Uint8Array)[] | undefined;
   readonly quarantined?: boolean | undefined;
   readonly repairError?: string | undefined;
 }
@@ -1117,12 +1119,16 @@ export interface BackupHealth {
   ageMs: number;
   lastError: string;
   failing: boolean;
+  revision: number;
+  keyCount: number;
 }
 
 export interface BackupHealthInit {
   readonly ageMs?: number | undefined;
   readonly lastError?: string | undefined;
   readonly failing?: boolean | undefined;
+  readonly revision?: number | undefined;
+  readonly keyCount?: number | undefined;
 }
 
 export function newBackupHealth(): BackupHealth {

@@ -59,7 +59,7 @@ export function codeOf(error: unknown): Code | undefined {
 }
 
 /** Returns a client for each of --endpoints. */
-async function endpointClients(session: CtlSession): Promise<EndpointClient[]> {
+export async function endpointClients(session: CtlSession): Promise<EndpointClient[]> {
   const { endpoints } = await session.config();
   return endpoints.map((endpoint) => new EndpointClient(session, endpoint));
 }

@@ -2,7 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
 import { bytes } from "../../../../client/bytes.ts";
-import { encodeQuotasResponse } from "../../../../wire/generated/messages/quorate.ts";
+import {
+  encodeQuotasResponse,
+  encodeUsageResponse,
+} from "../../../../wire/generated/messages/quorate.ts";
 import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
 import { encodeDeleteRangeResponse } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
@@ -16,6 +19,7 @@ const header = { clusterId: 1n, memberId: 1n, revision: 5, raftTerm: 2 };
 function cluster(isOtherGo = false): FakeSetup {
   let asked = 0;
   const responses: Record<string, () => Uint8Array> = {
+    Usage: () => encodeUsageResponse({ prefixes: [{ keys: 3, liveBytes: 500 }] }),
     Put: () => new Uint8Array(0),
     DeleteRange: () => encodeDeleteRangeResponse({ header, deleted: 0 }),
     MemberList: () =>
@@ -41,6 +45,8 @@ function cluster(isOtherGo = false): FakeSetup {
   return { answer: ({ path }) => responses[path.split("/").at(-1)!]!() };
 }
 
+const isPut = ({ path }: { path: string }): boolean => path === "/etcdserverpb.KV/Put";
+
 test("quota list shows quotas and why some are not in force", async () => {
   const { out } = await run(["quota", "list"], cluster());
   assert.equal(
@@ -55,11 +61,21 @@ test("quota list shows quotas and why some are not in force", async () => {
 test("quota set puts a key and warns of members that do not enforce it", async () => {
   const ours = await run(["quota", "set", "/a/", "2K:10"], cluster());
   assert.deepEqual([ours.out, ours.err, ours.code], ["OK\n", "", 0]);
-  assert.equal(ours.calls[0]?.path, "/etcdserverpb.KV/Put");
+  assert.equal(ours.calls.filter(isPut).length, 1);
   const mixed = await run(["quota", "set", "/a/", ":10"], cluster(true));
   assert.equal(mixed.out, "OK\n");
   assert.match(mixed.err, /^warning: member m2: it is not Quorate and does not enforce quotas\n$/m);
   assert.doesNotMatch(mixed.err, /member m1/);
+});
+
+test("quota set asks before it sets a quota that is already exceeded", async () => {
+  for (const limits of ["200", ":2"]) {
+    const ran = await run(["quota", "set", "/a/", limits], cluster());
+    assert.deepEqual([ran.code, ran.calls.some(isPut)], [1, false]);
+    assert.match(ran.err, /^\/a\/ already has 3 keys and 500 B/);
+    const confirmed = await run(["quota", "set", "/a/", limits, "--yes"], cluster());
+    assert.deepEqual([confirmed.code, confirmed.calls.some(isPut)], [0, true]);
+  }
 });
 
 test("quota set refuses an invalid quota without sending a request", async () => {

@@ -1,23 +1,28 @@
 // Sets quotas of prefixes. A quota is stored as a key, so setting one is a put. The command
 // validates it before the put, and afterwards warns of members that do not enforce quotas.
 
+import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
-import { latin1 } from "../../../../base/latin1.ts";
+import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
+import { errorText } from "../../../../client/error-text.ts";
 import { Kv } from "../../../../client/kv.ts";
-import { parseQuota, QUOTA_KEYS } from "../../../../server/care/quota-keys.ts";
+import { type PrefixQuota, parseQuota, QUOTA_KEYS } from "../../../../server/care/quota-keys.ts";
 import {
   encodeQuotasResponse,
+  type PrefixUsage,
   type QuotasResponse,
   QuotasResponse_DESCRIPTOR,
   type QuotaUsage,
 } from "../../../../wire/generated/messages/quorate.ts";
+import { Code } from "../../../../wire/status.ts";
 import { bytesOf } from "../../../flags/byte-text.ts";
 import type { Body } from "../../../flags/command.ts";
+import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
 import { drawTable, messageView, type View } from "../../printers.ts";
 import { keyText, warnIfNotEnforced } from "./care.ts";
-import { queryFirst } from "./endpoints.ts";
+import { codeOf, queryFirst } from "./endpoints.ts";
 
 const HEADS = ["prefix", "bytes", "of", "keys", "of", "problem"];
 
@@ -71,6 +76,32 @@ export const quotaRemove: Body<CtlSession> = {
   },
 };
 
+/**
+ * Asks for confirmation if the prefix already exceeds the quota. A missing unit, as in
+ * `quota set /registry/ 200`, would otherwise stop an application's writes immediately.
+ */
+async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promise<void> {
+  const prefix = latin1Bytes(quota.prefix);
+  let usage: PrefixUsage | undefined;
+  try {
+    const request = { prefix, depth: 1 };
+    [usage] = (
+      await queryFirst(session, (care) => care.usage(request, session.callOptions))
+    ).prefixes;
+  } catch (error) {
+    // NotFound means that the prefix is too small to be tracked, or empty.
+    if (codeOf(error) === Code.NotFound) return;
+    session.console.err(`warning: failed to check the current usage: ${errorText(error)}\n`);
+  }
+  if (usage === undefined || (usage.liveBytes <= quota.bytesMax && usage.keys <= quota.keysMax))
+    return;
+  session.console.err(
+    `${keyText(prefix)} already has ${countOf(usage.keys, "key")} and ${humanSize(usage.liveBytes)}, ` +
+      "which exceeds this quota. Puts that make it grow will be rejected.\n",
+  );
+  await confirm(session.console);
+}
+
 export const quotaSet: Body<CtlSession> = {
   long: `Limits the keys below a prefix, for all members: their number, the bytes of their newest
 records, or both. A put that would exceed the quota fails with an error that names the prefix.
@@ -79,17 +110,21 @@ Existing keys stay, and the history does not count.
 The quota is the key "${QUOTA_KEYS}<prefix>": roles, backups and mirrors see it as such.`,
   example: `  etcdctl quota set /events/ 200M:50000
   etcdctl quota set /jobs/ :1000`,
-  prepare: () => async (session, args) => {
-    const [prefix, limits] = args;
-    if (prefix === undefined || limits === undefined || args.length > 2) {
-      throw badArguments("quota set command needs a prefix and BYTES[K|M|G][:KEYS] or :KEYS");
-    }
-    const key = bytesOf(QUOTA_KEYS + prefix);
-    const quota = parseQuota(latin1(key, QUOTA_KEYS.length, key.length), limits);
-    if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
-    const kv = new Kv(await session.caller());
-    await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
-    session.print("OK\n");
-    await warnIfNotEnforced(session, "quotas");
+  prepare(flags) {
+    const yes = flags.boolean("yes", false, "do not ask if the prefix already exceeds the quota");
+    return async (session, args) => {
+      const [prefix, limits] = args;
+      if (prefix === undefined || limits === undefined || args.length > 2) {
+        throw badArguments("quota set command needs a prefix and BYTES[K|M|G][:KEYS] or :KEYS");
+      }
+      const key = bytesOf(QUOTA_KEYS + prefix);
+      const quota = parseQuota(latin1(key, QUOTA_KEYS.length, key.length), limits);
+      if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
+      if (!yes.value) await confirmIfExceeded(session, quota);
+      const kv = new Kv(await session.caller());
+      await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
+      session.print("OK\n");
+      await warnIfNotEnforced(session, "quotas");
+    };
   },
 };

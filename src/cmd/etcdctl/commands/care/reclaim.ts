@@ -27,7 +27,7 @@ import type { Body } from "../../../flags/command.ts";
 import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
-import { drawTable, render } from "../../printers.ts";
+import { alignedTable, render } from "../../printers.ts";
 
 /** Above 90% of the quota the alarm would return almost immediately, so it is left active. */
 const MAX_QUOTA_RATIO = 0.9;
@@ -269,7 +269,7 @@ function memberTable(members: readonly MemberInfo[]): string {
     const quota = dbSizeQuota === 0 ? "-" : humanSize(dbSizeQuota);
     return [name, role, humanSize(dbSize), humanSize(dbSizeInUse), quota];
   });
-  return drawTable(["NAME", "ROLE", "DB SIZE", "IN USE", "QUOTA"], rows);
+  return alignedTable(["NAME", "ROLE", "DB SIZE", "IN USE", "QUOTA"], rows);
 }
 
 export const reclaimCommand: Body<CtlSession> = {

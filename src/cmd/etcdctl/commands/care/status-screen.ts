@@ -12,6 +12,7 @@ import type {
   Resource,
 } from "../../../../wire/generated/messages/quorate.ts";
 import {
+  backupText,
   displayName,
   nameIn,
   requestTotals,
@@ -105,7 +106,7 @@ function facts(report: HealthReport): string {
   const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} reported`;
   const lines = [
     ["Requests:", requestsText(report)],
-    ["Backup:", backupText(report)],
+    ...backupLines(report).map((line, at) => [at === 0 ? "Backup:" : "", line] as const),
     ["Seen from:", `${nameIn(report, report.reporterId)} (${endpoints})`],
   ] as const;
   return lines.map(([label, text]) => (text === "" ? "" : `${label.padEnd(12)}${text}\n`)).join("");
@@ -121,14 +122,11 @@ function requestsText({ members }: HealthReport): string {
   return parts.length === 0 ? "" : `${parts.join(" and ")} failed in the last minute`;
 }
 
-function backupText({ members }: HealthReport): string {
-  const backups = members.flatMap((member) => {
+function backupLines({ members }: HealthReport): string[] {
+  return members.flatMap((member) => {
     const backup = member.reachable ? member.report?.backup : undefined;
-    return backup === undefined ? [] : [{ ...backup, member: displayName(member) }];
+    return backup === undefined ? [] : `${displayName(member)}: ${backupText(backup)}`;
   });
-  if (backups.length === 0) return "";
-  const [newest] = backups.filter(({ ageMs }) => ageMs >= 0).sort((a, b) => a.ageMs - b.ageMs);
-  return newest === undefined ? "none yet" : `${spanText(newest.ageMs)} ago on ${newest.member}`;
 }
 
 function problemText(problem: Problem, paint: (word: string) => string): string {

@@ -58,6 +58,18 @@ test("throttle list sums the rejections of all endpoints, and quotes selectors f
   assert.equal(JSON.parse(json.out).throttles.length, 2);
 });
 
+test("throttle commands work when the first endpoint is down", async () => {
+  const byEndpoint = (endpoint: string): FakeSetup => ({
+    ...cluster,
+    isUp: endpoint.includes("b"),
+  });
+  for (const line of ["add user=a --block", "list", "remove user=a"]) {
+    const ran = await run(["throttle", "--endpoints=a:1,b:2", ...line.split(" ")], { byEndpoint });
+    assert.equal(ran.code, 0, ran.err);
+    assert.match(ran.out, /user=shop/);
+  }
+});
+
 test("throttle remove fails if the server has no such throttle", async () => {
   const answer = (): never => {
     throw new RpcError(Code.NotFound, "etcdserver: no throttle has the selector cn=x");

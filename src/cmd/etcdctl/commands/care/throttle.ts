@@ -2,26 +2,24 @@
 // these commands behave the same.
 
 import { spanText } from "../../../../base/duration-text.ts";
-import { Care } from "../../../../client/care.ts";
-import { errorText } from "../../../../client/error-text.ts";
 import {
   DEFAULT_THROTTLE_MS,
-  encodeSelector,
   selectorFrom,
   selectorText,
+  sumRejections,
 } from "../../../../server/care/throttle-keys.ts";
 import {
   type ClientSelector,
   encodeThrottleResponse,
-  type Throttle,
   type ThrottleResponse,
   ThrottleResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
 import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
-import { drawTable, messageView, type View } from "../../printers.ts";
-import { asked, careOf, warnIfNotEnforced } from "./care.ts";
+import { alignedTable, messageView, type View } from "../../printers.ts";
+import { warnIfNotEnforced } from "./care.ts";
+import { endpointClients, queryAll, queryFirst } from "./endpoints.ts";
 
 const NS_PER_MS = 1e6;
 
@@ -53,7 +51,7 @@ function throttlesView(response: ThrottleResponse): View {
   const table = (): string[] => [
     rows.length === 0
       ? "No throttles are active.\n"
-      : drawTable(["CLIENT", "WRITE LIMIT", "EXPIRES IN", "REJECTED"], rows),
+      : alignedTable(["CLIENT", "WRITE LIMIT", "EXPIRES IN", "REJECTED"], rows),
   ];
   return {
     ...messageView(response, ThrottleResponse_DESCRIPTOR, encodeThrottleResponse),
@@ -96,9 +94,10 @@ and changes to users and roles all count as writes. Reads, watches, logins and l
         block: block.value,
         durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
       };
-      const care = await careOf(session);
       session.show(
-        throttlesView(await asked(session, care.throttleAdd(request, session.callOptions))),
+        throttlesView(
+          await queryFirst(session, (care) => care.throttleAdd(request, session.callOptions)),
+        ),
       );
       await warnIfNotEnforced(session, "throttles");
     };
@@ -111,9 +110,10 @@ fails if there is none. Prints the throttles that remain.`,
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
   prepare: () => async (session, args) => {
     const selector = parseSelector(args);
-    const care = await careOf(session);
     session.show(
-      throttlesView(await asked(session, care.throttleRemove({ selector }, session.callOptions))),
+      throttlesView(
+        await queryFirst(session, (care) => care.throttleRemove({ selector }, session.callOptions)),
+      ),
     );
   },
 };
@@ -123,35 +123,10 @@ export const throttleList: Body<CtlSession> = {
 --endpoints have rejected.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("throttle list command accepts no arguments");
-    const { endpoints } = await session.config();
-    const results = await Promise.allSettled(
-      endpoints.map(async (endpoint, at) =>
-        asked(
-          session,
-          new Care(await session.callerOf(endpoint)).throttleList(session.callOptions),
-          at,
-        ),
-      ),
-    );
-    const responses = results.flatMap((one) => (one.status === "fulfilled" ? [one.value] : []));
-    for (const [at, one] of results.entries()) {
-      if (one.status === "fulfilled") continue;
-      if (responses.length === 0) throw one.reason;
-      session.console.err(`not counted: ${endpoints[at]}: ${errorText(one.reason)}\n`);
-    }
-    session.show(throttlesView(sumRejected(responses)));
+    const clients = await endpointClients(session);
+    const all = await queryAll(session, clients, (care) => care.throttleList(session.callOptions));
+    const responses = [...all.values()];
+    const throttles = sumRejections(responses.map((response) => response.throttles));
+    session.show(throttlesView({ header: responses[0]!.header, throttles }));
   },
 };
-
-/** Merges responses from different members, each of which counts only its own rejections. */
-function sumRejected(responses: readonly ThrottleResponse[]): ThrottleResponse {
-  const merged = new Map<string, Throttle>();
-  for (const throttle of responses.flatMap(({ throttles }) => throttles)) {
-    const name = encodeSelector(throttle.selector!);
-    merged.set(name, {
-      ...throttle,
-      rejected: throttle.rejected + (merged.get(name)?.rejected ?? 0),
-    });
-  }
-  return { header: responses[0]?.header, throttles: [...merged.values()] };
-}
