@@ -170,6 +170,8 @@ export function withAudit(methods: MethodTable, audit: Audit, auth: Authenticati
   return new Map(
     [...methods].map(([path, method]) => {
       assert(METHODS.has(path), "method without a description", path);
+      // Probes touch no data, and each client with a watch sends three per second.
+      if (path === Paths.Health.Check) return [path, method] as const;
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {
         const view = bytes.subarray(start, end);
         // The view is only valid during the call. Stream messages are formatted now instead of

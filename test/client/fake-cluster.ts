@@ -46,6 +46,7 @@ import {
   decodeWatchRequest,
   encodeWatchResponse,
 } from "../../src/wire/generated/messages/rpc-watch.ts";
+import { WatchPaths } from "../../src/wire/generated/paths/watch.ts";
 import { until } from "../until.ts";
 
 interface Change {
@@ -446,7 +447,8 @@ export class FakeConnection implements Connection {
   }
 
   stream(path: string, options: CallOptions): ClientStream {
-    // The responses to all messages are merged. The stream ends with those to the first one.
+    // The stream ends with the responses to its first message. Only a watch stream, which carries
+    // several watchers, also delivers the responses to later ones.
     const steps = new Map<
       Responses,
       Promise<[Responses, IteratorResult<Uint8Array>]> | undefined
@@ -467,6 +469,7 @@ export class FakeConnection implements Connection {
         const call = { path, message, options };
         this.calls.push(call);
         const responses = this.#streamResponse(call);
+        if (steps.size > 0 && path !== WatchPaths.Watch) return;
         const isAsync = Symbol.asyncIterator in responses;
         steps.set(
           isAsync ? responses[Symbol.asyncIterator]() : responses[Symbol.iterator](),

@@ -8,6 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { Client } from "../../src/client/client.ts";
 import { PermissionType } from "../../src/wire/generated/messages/auth.ts";
+import { Paths } from "../../src/wire/generated/services.ts";
 import { isAdmitted } from "../net/admission.ts";
 import { Authority, type Identity } from "../net/authority.ts";
 import { freePorts } from "../ports.ts";
@@ -70,6 +71,8 @@ test("requests leave lines with caller, keys and result, without values or passw
   const range = { key: Buffer.from("a"), rangeEnd: Buffer.from("b") };
   const lines = await linesOf(async (port, client) => {
     const { auth, kv } = client;
+    const probe = { encode: () => new Uint8Array(), decode: () => undefined };
+    await client.caller.unary({ ...probe, path: Paths.Health.Check, effect: "read" }, {});
     await putOverJson(port, admin);
     await auth.userAdd({ name: "root", password: SECRET });
     await auth.userGrantRole({ user: "root", role: "root" });
@@ -113,6 +116,7 @@ test("requests leave lines with caller, keys and result, without values or passw
   assert.deepEqual([refused["request"], refused["code"]], [{ name: "ann" }, "InvalidArgument"]);
   assert.equal(find("/Authenticate", 1)["code"], "OK");
   assert.deepEqual(find("/Put", 1)["request"], { key_base64: "/w==" });
+  assert.deepEqual(find("Health/Check"), {});
   const begin = find("/Watch");
   assert.deepEqual(begin["request"], { create_request: { key: "k" } });
   assert.deepEqual([begin["phase"], begin["watch_id"]], ["begin", 0]);
