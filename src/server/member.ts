@@ -40,6 +40,7 @@ import { Care } from "./care/care.ts";
 import { Health } from "./care/health.ts";
 import type { ProcessStats } from "./care/resources.ts";
 import { NO_NETWORK, plainText } from "./cluster/ask-peer.ts";
+import { guardIncarnation } from "./cluster/incarnation.ts";
 import { Leadership } from "./cluster/leadership.ts";
 import { LearnerPromotion } from "./cluster/learner-promotion.ts";
 import { Membership, ReconfigCheck } from "./cluster/membership.ts";
@@ -187,7 +188,10 @@ export class Member {
     this.#wake = () => this.#loop.wake();
     const appliedIndex = (): number => this.backend.appliedIndex;
     const { clock, log, metrics, members } = this;
-    const { network = NO_NETWORK } = world;
+    const network = guardIncarnation(
+      { ...booted, clock, log, members, disk: world.disk, network: world.network ?? NO_NETWORK },
+      booted.restored?.index === booted.raft.lastIndex,
+    );
     const loop = { raft: this.#raft, appliedIndex, wake: this.#wake };
     const common = { clock, log, metrics, options, ...loop };
     const timeouts = new Timeouts({ ...common, network, members, memberId: this.id });
@@ -211,7 +215,7 @@ export class Member {
       restart,
       fatal: (error) => this.fatal(error),
     });
-    const kit = this.#newKit(booted);
+    const kit = this.#newKit(booted, network);
     this.scrubber = new Scrubber({ ...kit, mvcc: this.mvcc, intervalMs: options.scrubIntervalMs });
     this.#indexSaver = new IndexSaver(kit);
     this.compactor = new Compactor({
@@ -269,9 +273,9 @@ export class Member {
     this.#others = booted;
   }
 
-  #newKit(booted: Booted): Kit {
+  #newKit(booted: Booted, network: Network): Kit {
     const { clock, log, options, metrics } = this;
-    const { disk, random, network = NO_NETWORK } = this.#parts.world;
+    const { disk, random } = this.#parts.world;
     return {
       ...booted,
       ...{ clock, disk, random, network, log, options, metrics },

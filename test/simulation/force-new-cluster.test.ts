@@ -140,3 +140,42 @@ test("a restored member of three, of which the others never come, can go on alon
   assert.equal(cluster.read(member, "old0"), "18");
   assert.equal(member.members.all().length, 1);
 });
+
+test("a forced cluster rejects an old member that joined while the survivor was down", async () => {
+  const cluster = SmallCluster.started(1, 3, { strictReconfigCheck: false });
+  cluster.world.runFor(6000);
+  cluster.kill(1);
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  const { duties, members, clusterId } = cluster.leader!;
+  let memberId = 0n;
+  duties.membership.add([urlOf(4n)], false, (_, added) => {
+    memberId = added.id;
+  });
+  assert.ok(cluster.until(() => memberId !== 0n));
+  const unknown = cluster.start(4, { joined: { memberId, clusterId, members: members.all() } });
+  assert.ok(cluster.awaitReady());
+  for (let count = 0; count < 20; count++) cluster.put(unknown, "k", "old");
+  assert.ok(cluster.awaitResponses());
+  for (const at of [2, 3, 4]) cluster.kill(at);
+
+  await force(cluster, 1);
+  const survivor = cluster.start(1);
+  assert.ok(cluster.awaitReady());
+  cluster.put(survivor, "k", "new");
+  assert.ok(cluster.awaitResponses());
+  const { term } = survivor.raftStatus();
+  // The old side elects a leader with a higher term. The survivor has not removed m4, because it
+  // never knew of it.
+  cluster.world.network.isolate(1n);
+  for (const at of [2, 3, 4]) cluster.start(at);
+  while (cluster.member(4).raftStatus().role !== "leader") {
+    assert.ok(cluster.awaitReady());
+    const leader = [2, 3].find((at) => cluster.member(at).raftStatus().role === "leader");
+    if (leader !== undefined) cluster.kill(leader);
+    if (leader !== undefined) cluster.start(leader);
+    cluster.world.runFor(5000);
+  }
+  cluster.world.network.heal();
+  cluster.world.runFor(30_000);
+  assert.deepEqual([survivor.raftStatus().term, cluster.read(survivor, "k")], [term, "new"]);
+});

@@ -9,8 +9,8 @@
 // any durable entry may have been acknowledged to a client. An entry that was never committed
 // belongs to a request without a response, which may take effect.
 //
-// The other members must never be started again: they would have a different history under the same
-// ids.
+// The other members now have a different history under the same cluster ID, so this member rejects
+// them from now on (cluster/incarnation.ts).
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
@@ -29,6 +29,7 @@ import {
   EntryType,
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
+import { recordForcedIncarnation } from "../cluster/incarnation.ts";
 import { changeOf } from "../cluster/membership.ts";
 import type { MemberOptions } from "../options.ts";
 import {
@@ -83,11 +84,14 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
       const commit = Math.max(state.commit, backend.appliedIndex, snapshot.index);
       const entries = withoutOwnRemoval(contents.entries, nodeID, commit, log);
       const kept = Math.max(commit, entries.at(-1)?.index ?? 0);
-      const changes = changesToOne(membersAt(backend, entries), nodeID, state.term, kept);
+      const members = membersAt(backend, entries);
+      const changes = changesToOne(members, nodeID, state.term, kept);
       const hasRest = entries.length < contents.entries.length;
       const forced = changes.length === 0 && hasRest ? [empty(state.term, kept + 1)] : changes;
       const last = kept + forced.length;
       await append(wal, forced, { ...state, commit: last });
+      const removed = [...members.keys()].filter((id) => id !== nodeID);
+      recordForcedIncarnation(disk, dataDir, removed);
       log.info("forcing restart member", {
         "cluster-id": idText(clusterID),
         "local-member-id": idText(nodeID),

@@ -1,0 +1,339 @@
+// Keeps members of a cluster's previous incarnation out of a restored or forced cluster.
+//
+// Member and cluster IDs are derived from the peer URLs and the token, so a restore with the old
+// token reproduces them, and --force-new-cluster keeps them. A host that missed the recovery then
+// looks like a legitimate member with a higher term. It would win an election and overwrite the new
+// history. Raft cannot detect this, because terms and indexes repeat across incarnations.
+//
+// A new ID or an extra header would shut out stock etcd members restored from the same file. So we
+// use something that etcd already exposes: a restore erases all client URLs from the membership,
+// and each member publishes its own through the log when it starts. A peer whose GET /members shows
+// it as published, although our log has no such entry, took part in some other log.
+//
+//   peer                                  admitted when
+//   restored with us, not yet published   it reports itself as unpublished; or we were restored
+//                                         late and it reports us as unpublished; or it is vouched for
+//   not in our membership                 it is vouched for
+//   removed by --force-new-cluster        never
+//
+// An admitted peer vouches for the members that it lists as published. That covers the case in
+// which we were down while they joined. The price is that such a member must reach one admitted
+// peer before it can follow the others.
+//
+// Only the members that were restored or forced have this guard. It cannot recognize an old member
+// in whose incarnation this member never started, if they meet before this member has published.
+
+import { dirname } from "node:path/posix";
+import type { Logger } from "../../base/log.ts";
+import {
+  type Clock,
+  type Disk,
+  type Network,
+  type PeerHandlers,
+  type PeerRequest,
+  type PeerResponse,
+  readSmall,
+  type SnapshotSource,
+  type Timer,
+  writeSmall,
+} from "../../io/io.ts";
+import { idText, type MemberRecord, type Members } from "../../state/members.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import type { Message } from "../../wire/generated/messages/raft.ts";
+import { RefusingSink } from "../snapshots/receiver.ts";
+import { askAll, askPeer, decodePeerMembers } from "./ask-peer.ts";
+
+/** Short, because restored members cannot elect a leader until they have admitted each other. */
+const PROBE_INTERVAL_MS = 200;
+/** Allows for a TLS handshake between regions. */
+const PROBE_TIMEOUT_MS = 2000;
+const WARNING_INTERVAL_MS = 60_000;
+const PREVIOUS_INCARNATION = "the member belongs to a previous incarnation of the cluster";
+
+/** The content of member/quorate-incarnation. Without that file, the guard is off. */
+interface Admissions {
+  /** Members named in the restore that have not been admitted yet. */
+  readonly unverified: Set<bigint>;
+  /** Members removed by --force-new-cluster. They are still listed until the removal is applied. */
+  readonly excluded: ReadonlySet<bigint>;
+}
+
+interface GuardDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly network: Network;
+  readonly dataDir: DataDir;
+  readonly members: Members;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+}
+
+/** Records that --force-new-cluster has started a new incarnation without the `removed` members. */
+export function recordForcedIncarnation(
+  disk: Disk,
+  dataDir: DataDir,
+  removed: readonly bigint[],
+): void {
+  save(disk, dataDir, { unverified: new Set(), excluded: new Set(removed) });
+}
+
+/**
+ * Returns the network that a member should use: `deps.network` itself, unless the member was
+ * restored or forced. `isJustRestored` means that its log has not grown since the restore.
+ */
+export function guardIncarnation(deps: GuardDeps, isJustRestored: boolean): Network {
+  const { disk, dataDir, members, memberId } = deps;
+  if (isJustRestored && !disk.exists(pathOf(dataDir))) {
+    const others = members.all().filter(({ id }) => id !== memberId);
+    save(disk, dataDir, { unverified: new Set(others.map(({ id }) => id)), excluded: new Set() });
+  }
+  const admissions = load(deps);
+  return admissions === undefined ? deps.network : new IncarnationGuard(deps, admissions);
+}
+
+/** Exchanges raft messages only with admitted peers. */
+class IncarnationGuard implements Network {
+  readonly #deps: GuardDeps;
+  readonly #network: Network;
+  readonly #admissions: Admissions;
+  /** The peer URLs of all other members, admitted or not. */
+  readonly #peers = new Map<bigint, readonly string[]>();
+  /** Admitted peers. These can include vouched-for members that we have not applied yet. */
+  readonly #admitted = new Set<bigint>();
+  /** The last sender since the previous probe that is not in our membership. */
+  #unknownSender: bigint | undefined;
+  #nextWarningMs = 0;
+  /** Set from the time a probe is scheduled until it has finished. */
+  #probeTimer: Timer | undefined;
+  #isClosed = false;
+
+  constructor(deps: GuardDeps, admissions: Admissions) {
+    this.#deps = deps;
+    this.#network = deps.network;
+    this.#admissions = admissions;
+  }
+
+  listen(handlers: PeerHandlers): void {
+    this.#network.listen({
+      memberId: handlers.memberId,
+      clusterId: handlers.clusterId,
+      version: handlers.version,
+      minClusterVersion: handlers.minClusterVersion,
+      peerUrls: () => handlers.peerUrls(),
+      isRemoved: (id) => handlers.isRemoved(id),
+      unreachable: (id) => handlers.unreachable(id),
+      refused: (id) => handlers.refused(id),
+      removed: () => handlers.removed(),
+      request: (request, respond) => handlers.request(request, respond),
+      message: (message) => {
+        if (this.#checkSender(message.from)) handlers.message(message);
+      },
+      snapshot: (message) =>
+        this.#checkSender(message.from)
+          ? handlers.snapshot(message)
+          : new RefusingSink(new Error(PREVIOUS_INCARNATION)),
+    });
+  }
+
+  // We do not even dial a peer before it is admitted, because an old one could answer that we have
+  // been removed, which would stop this member.
+  addPeer(id: bigint, urls: readonly string[]): void {
+    this.#peers.set(id, urls);
+    if (this.#admissions.unverified.has(id)) this.#scheduleProbe(0);
+    else this.#admit(id);
+  }
+
+  updatePeer(id: bigint, urls: readonly string[]): void {
+    this.#peers.set(id, urls);
+    this.#network.updatePeer(id, urls);
+  }
+
+  removePeer(id: bigint): void {
+    this.#peers.delete(id);
+    if (this.#admitted.delete(id)) this.#network.removePeer(id);
+  }
+
+  send(messages: readonly Message[]): void {
+    const { length } = messages;
+    let at = 0;
+    while (at < length && this.#admitted.has(messages[at]!.to)) at++;
+    this.#network.send(at === length ? messages : messages.filter((m) => this.#admitted.has(m.to)));
+  }
+
+  sendSnapshot(message: Message, database: SnapshotSource, done: (isOk: boolean) => void): void {
+    this.#network.sendSnapshot(message, database, done);
+  }
+
+  // Once we are part of the cluster, discard the responses of peers that are not. Otherwise their
+  // checksums would raise the CORRUPT alarm, and they would be reported as healthy.
+  ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
+    this.#network.ask(url, request, (response) => {
+      const { members, memberId } = this.#deps;
+      const isDiscarded =
+        !(response instanceof Error) &&
+        this.#unverifiedPeers().some((id) => this.#peers.get(id)!.includes(url)) &&
+        isPublished(members.find(memberId));
+      done(isDiscarded ? new Error(PREVIOUS_INCARNATION) : response);
+    });
+  }
+
+  activeSinceMs(id: bigint): number | undefined {
+    return this.#network.activeSinceMs(id);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#probeTimer?.cancel();
+    this.#network.close();
+  }
+
+  /** Returns true if the sender is admitted. Otherwise arranges for it to be checked. */
+  #checkSender(id: bigint): boolean {
+    if (this.#admitted.has(id)) return true;
+    if (!this.#peers.has(id) && !this.#deps.members.isRemoved(id)) {
+      this.#unknownSender = id;
+      this.#scheduleProbe(0);
+    }
+    return false;
+  }
+
+  #admit(id: bigint): void {
+    const { disk, dataDir, log } = this.#deps;
+    if (this.#admissions.excluded.has(id)) return;
+    if (this.#admissions.unverified.delete(id)) {
+      try {
+        save(disk, dataDir, this.#admissions);
+      } catch (error) {
+        // The peer is then checked again after a restart.
+        log.warn("failed to record an admitted member", { "remote-peer-id": idText(id), error });
+      }
+    }
+    this.#admitted.add(id);
+    const urls = this.#peers.get(id);
+    if (urls !== undefined) this.#network.addPeer(id, urls);
+  }
+
+  #unverifiedPeers(): bigint[] {
+    return [...this.#admissions.unverified].filter((id) => this.#peers.has(id));
+  }
+
+  #scheduleProbe(delayMs: number): void {
+    if (this.#isClosed) return;
+    this.#probeTimer ??= this.#deps.clock.after(delayMs, () => this.#probe());
+  }
+
+  #probe(): void {
+    const unknown = this.#unknownSender;
+    this.#unknownSender = undefined;
+    askAll(
+      this.#unverifiedPeers(),
+      (id, done: (suspect: bigint | undefined) => void) => this.#verify(id, done),
+      (results) => {
+        const suspects = [...results, unknown].filter((id) => id !== undefined);
+        this.#askForVouches(suspects, () => {
+          this.#probeTimer = undefined;
+          // An idle probe after an unknown sender limits the rate at which it can trigger probes.
+          if (results.length > 0 || unknown !== undefined) this.#scheduleProbe(PROBE_INTERVAL_MS);
+        });
+      },
+    );
+  }
+
+  /** Admits the peer if possible. Passes its ID to `done` if it claims a history that we lack. */
+  #verify(id: bigint, done: (suspect: bigint | undefined) => void): void {
+    const { members, memberId } = this.#deps;
+    if (isPublished(members.find(id))) {
+      this.#admit(id);
+      done(undefined);
+      return;
+    }
+    this.#askMembers(id, (view) => {
+      const [peer, self] = [id, memberId].map((one) => view?.find((member) => member.id === one));
+      const areWeLate =
+        self !== undefined && !isPublished(self) && !isPublished(members.find(memberId));
+      const isSuspect = isPublished(peer) && !areWeLate;
+      if (view !== undefined && !isSuspect) this.#admit(id);
+      done(isSuspect ? id : undefined);
+    });
+  }
+
+  #askForVouches(suspects: readonly bigint[], done: () => void): void {
+    const witnesses = suspects.length === 0 ? [] : [...this.#admitted];
+    askAll(
+      witnesses,
+      (witness, answered: (result: undefined) => void) =>
+        this.#askMembers(witness, (view) => {
+          for (const id of suspects) {
+            const member = view?.find((one) => one.id === id);
+            // A member that we do not know needs no more than to be listed: it may be a new voter
+            // whose vote is required before it can publish.
+            if (this.#admissions.unverified.has(id) ? isPublished(member) : member) this.#admit(id);
+          }
+          answered(undefined);
+        }),
+      () => {
+        this.#warnOfRejected(suspects.filter((id) => !this.#admitted.has(id)));
+        done();
+      },
+    );
+  }
+
+  /** Gets a peer's view of the membership; undefined if it is unreachable or in another cluster. */
+  #askMembers(id: bigint, done: (view: readonly MemberRecord[] | undefined) => void): void {
+    const read = ({ headers, body }: PeerResponse): MemberRecord[] => {
+      const isOurs = headers["x-etcd-cluster-id"] === idText(this.#deps.clusterId);
+      if (!isOurs) throw new Error("cluster ID mismatch");
+      return decodePeerMembers(body);
+    };
+    const request = { method: "GET", path: "/members", timeoutMs: PROBE_TIMEOUT_MS } as const;
+    const urls = this.#peers.get(id) ?? [];
+    askPeer({ network: this.#network, urls, request, read }, (result) => {
+      if (!this.#isClosed) done(result instanceof Error ? undefined : result);
+    });
+  }
+
+  #warnOfRejected(ids: readonly bigint[]): void {
+    const { clock, log, dataDir } = this.#deps;
+    if (ids.length === 0 || clock.monotonicMs() < this.#nextWarningMs) return;
+    this.#nextWarningMs = clock.monotonicMs() + WARNING_INTERVAL_MS;
+    log.warn("rejected members that appear to belong to a previous incarnation of the cluster", {
+      "remote-peer-ids": ids.map(idText),
+      advice:
+        'replace them (see "etcdctl runbook member-down"); if they were in fact restored or added ' +
+        `while this member was down, delete ${pathOf(dataDir)} and restart it`,
+    });
+  }
+}
+
+function isPublished(member: MemberRecord | undefined): boolean {
+  return member !== undefined && member.clientUrls.length > 0;
+}
+
+function pathOf({ snapDirectory }: DataDir): string {
+  return `${dirname(snapDirectory)}/quorate-incarnation`;
+}
+
+function save(disk: Disk, dataDir: DataDir, { unverified, excluded }: Admissions): void {
+  const path = pathOf(dataDir);
+  const temporary = `${path}.tmp`;
+  const content = { unverified: [...unverified].map(idText), excluded: [...excluded].map(idText) };
+  disk.remove(temporary);
+  writeSmall(disk, temporary, `${JSON.stringify(content)}\n`);
+  disk.rename(temporary, path);
+  disk.syncDirectory(dirname(path));
+}
+
+function load({ disk, dataDir, log }: GuardDeps): Admissions | undefined {
+  const path = pathOf(dataDir);
+  if (!disk.exists(path)) return undefined;
+  const parseIds = (ids: readonly string[]): Set<bigint> =>
+    new Set(ids.map((id) => BigInt(`0x${id}`)));
+  try {
+    const { unverified, excluded } = JSON.parse(readSmall(disk, path));
+    return { unverified: parseIds(unverified), excluded: parseIds(excluded) };
+  } catch (error) {
+    log.warn("ignoring an unreadable incarnation file", { path, error });
+    return undefined;
+  }
+}

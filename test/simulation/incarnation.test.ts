@@ -1,0 +1,86 @@
+// A host that missed a restore comes back with its old data, and the cluster token was reused.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { silentLogger } from "../../src/base/log.ts";
+import { backupOf, restoreMember } from "./restoring.ts";
+import { SmallCluster } from "./small-cluster.ts";
+
+function restore(cluster: SmallCluster, at: number): void {
+  const machine = cluster.world.machine(BigInt(at));
+  for (const path of ["/data", "/snapshot.db"]) machine.disk.remove(path);
+  restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at));
+}
+
+function put(cluster: SmallCluster, value: string): void {
+  assert.ok(cluster.until(() => cluster.leader !== undefined));
+  cluster.put(cluster.leader!, "k", value);
+  assert.ok(cluster.awaitResponses());
+  assert.deepEqual(cluster.failures, []);
+}
+
+/** Returns a stopped cluster with a higher term and a longer log than a restored one has. */
+function previousIncarnation(seed: number, isRestored: boolean): SmallCluster {
+  const cluster = new SmallCluster(seed, 3);
+  if (isRestored) for (const at of [1, 2, 3]) restore(cluster, at);
+  for (let term = 0; term < 4; term++) {
+    cluster.startAll();
+    assert.ok(cluster.awaitReady());
+    for (let count = 0; count < 5; count++) put(cluster, "old");
+    cluster.world.runFor(6000);
+    for (const at of [1, 2, 3]) cluster.kill(at);
+  }
+  return cluster;
+}
+
+for (const [isRestored, title] of [
+  [false, "that was never restored"],
+  [true, "from an earlier restore of the same file"],
+] as const) {
+  test(`a restored cluster rejects an old member ${title}`, () => {
+    for (const seed of [1, 2]) {
+      const cluster = previousIncarnation(seed, isRestored);
+      const warnings: string[] = [];
+      cluster.log = { ...silentLogger, warn: (message) => warnings.push(message) };
+      for (const at of [1, 2]) restore(cluster, at);
+      for (const at of [1, 2]) cluster.start(at);
+      assert.ok(cluster.awaitReady());
+      put(cluster, "new");
+      cluster.start(3);
+      cluster.world.runFor(30_000);
+      // While one restored member is down, the old one must not complete a quorum.
+      cluster.kill(2);
+      cluster.kill(1);
+      cluster.start(1);
+      cluster.world.runFor(30_000);
+      assert.equal(cluster.leader, undefined, `seed ${seed}`);
+      cluster.start(2);
+      cluster.world.runFor(30_000);
+
+      const values = [1, 2, 3].map((at) => cluster.read(cluster.member(at), "k"));
+      assert.deepEqual(values, ["new", "new", "old"], `seed ${seed}`);
+      put(cluster, "newer");
+      assert.ok(warnings.some((message) => message.includes("previous incarnation")));
+    }
+  });
+}
+
+test("a member that is restored late joins, even if another one is down meanwhile", () => {
+  const cluster = previousIncarnation(3, false);
+  for (const at of [1, 2, 3]) restore(cluster, at);
+  for (const at of [1, 2]) cluster.start(at);
+  assert.ok(cluster.awaitReady());
+  cluster.kill(1);
+  cluster.start(3);
+  assert.ok(cluster.awaitReady());
+  put(cluster, "new");
+  // m1 has not seen m3 start, and cannot learn that from a log that m3 leads.
+  while (cluster.leader !== cluster.member(3)) {
+    cluster.kill(2);
+    cluster.start(2);
+    put(cluster, "new");
+  }
+  cluster.start(1);
+  assert.ok(cluster.awaitReady() && cluster.awaitEqual());
+  assert.equal(cluster.read(cluster.member(1), "k"), "new");
+});
