@@ -31,6 +31,7 @@ import { join, resolve } from "node:path";
 import { prepare, root } from "./build.mjs";
 import { bundleStandalone, licenceTexts, packageAt } from "./bundle.mjs";
 import { debianPackage } from "./release/debian.mjs";
+import { checkEnvironmentIsIgnored, hardenBun } from "./release/harden-bun.mjs";
 import { Image } from "./release/image.mjs";
 
 /** The processors by Debian's names, with the files of scripts/release/package.json for each. */
@@ -99,6 +100,7 @@ function makePrograms(processor, bundles, folder) {
       throw new Error(`${name} contains the path of this checkout`);
     }
   }
+  if (processor === OWN) checkEnvironmentIsIgnored(join(folder, "etcdctl"));
 }
 
 /** Compiles the tools' bundle, the file-locking addon and the runbooks into a copy of Bun. */
@@ -110,7 +112,9 @@ function makeTools(processor, bundles, target) {
   const files = ["--asset-naming=[name].[ext]", "./etcdctl.cjs", ...assets];
   // Files in the working directory must not change what the program does.
   options.push("--no-compile-autoload-dotenv", "--no-compile-autoload-bunfig");
-  options.push(`--compile-executable-path=${part(processor, "client")}`);
+  const runtime = join(bundles, "bun");
+  writeFileSync(runtime, hardenBun(readFileSync(part(processor, "client"))), { mode: 0o755 });
+  options.push(`--compile-executable-path=${runtime}`);
   run(part(OWN, "client"), ["build", ...options, ...files, `--outfile=${target}`], {
     cwd: bundles,
   });
@@ -208,6 +212,7 @@ async function release(output, bundles, packages) {
     for (const manual of ["docs/operate", "docs/runbooks", "docs/COMPATIBILITY.md", "deploy"]) {
       cpSync(join(root, manual), join(path, manual), { recursive: true });
     }
+    cpSync(part(processor, "addon"), join(path, "lib/quorate/koffi.node"));
     writeFileSync(join(path, "LICENSES.txt"), licenceTexts(all));
     archive(`${path}.tar.gz`, output, folder);
     debianPackage({

@@ -166,6 +166,7 @@ export function debianPackage({ run, version, etcdVersion, processor, files, out
   }
   write(`${documents}/copyright`, COPYRIGHT);
   write(`${documents}/changelog.gz`, gzipSync(changelog(full, date), { level: 9 }));
+  cpSync(join(files, "lib"), join(folder, "usr/lib"), { recursive: true });
   const bin = join(folder, "usr/bin");
   mkdirSync(bin, { recursive: true });
   for (const name of names) linkSync(join(files, name), join(bin, name));

@@ -8,6 +8,7 @@ import { createHash } from "node:crypto";
 import {
   chmodSync,
   copyFileSync,
+  cpSync,
   linkSync,
   mkdirSync,
   readFileSync,
@@ -142,6 +143,7 @@ export class Image {
     for (const name of ["etcd", "etcdctl", "etcdutl"]) {
       linkSync(join(programs, name), join(bin, name));
     }
+    cpSync(join(programs, "lib"), join(folder, "usr/local/lib"), { recursive: true });
     const documents = join(folder, "usr/share/doc/quorate");
     mkdirSync(documents, { recursive: true });
     for (const name of ["LICENSE", "LICENSES.txt"]) {

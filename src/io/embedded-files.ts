@@ -23,13 +23,25 @@ export function embeddedFile(name: string): Uint8Array | undefined {
 }
 
 /**
- * Loads a native addon from its content. It needs a file for a moment, in a directory that is
- * writable and may hold programs. In a container with a read-only root, only `ownFolder` may be
- * such a directory.
- * @throws Error when there is none
+ * Loads an embedded native addon, which the dynamic linker can only read from a file.
+ *
+ * Packages and the container image install a copy in ../lib/quorate next to the binary, because a
+ * hardened host may have no directory that is both writable and executable. A binary that was
+ * copied on its own writes a temporary file, in `ownFolder` as a last resort.
+ * @throws Error if none of these works
  */
-export function loadAddon(content: Uint8Array, ownFolder?: string): unknown {
+export function loadAddon(name: string, content: Uint8Array, ownFolder?: string): unknown {
   const module = { exports: {} };
+  try {
+    const installed = join(process.execPath, "../../lib/quorate", name);
+    // The copy may belong to another release, for example during an upgrade.
+    if (readFileSync(installed).equals(content)) {
+      process.dlopen(module, installed);
+      return module.exports;
+    }
+  } catch {
+    // Fall back to a temporary file.
+  }
   let fault: unknown;
   for (const folder of [tmpdir(), "/dev/shm", ...(ownFolder === undefined ? [] : [ownFolder])]) {
     const path = join(folder, `quorate-${process.pid}.node`);

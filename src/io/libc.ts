@@ -46,7 +46,7 @@ function open(folder: string | undefined): typeof library {
     const koffi =
       native === undefined
         ? (load("koffi") as { default: Koffi }).default
-        : (loadAddon(native, folder) as Koffi);
+        : (loadAddon("koffi.node", native, folder) as Koffi);
     return { koffi, handle: koffi.load(null) };
   } catch {
     return null;
