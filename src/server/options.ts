@@ -106,6 +106,8 @@ export interface MemberOptions extends TestOptions {
   readonly maxRequestBytes: number;
   readonly maxTxnOps: number;
   readonly maxLearners: number;
+  /** Start even if etcd has left keys in the v2 store, which are then lost. */
+  readonly discardsV2Data?: boolean;
   readonly warningApplyMs: number;
 
   /** Time between two progress notifications of an idle watcher. */

@@ -84,20 +84,17 @@ test("requests that etcd 3.5 wrote for its v2 store are ignored", () => {
   const known = [
     legacyRequest("PUT", "/0/members/8e9e05c52164694d/attributes"),
     legacyRequest("PUT", "/0/version"),
+    // Application keys are detected at startup instead, where the operator can decide.
+    ...["PUT", "POST", "DELETE", "QGET"].map((method) => legacyRequest(method, "/1/my/key")),
+    legacyRequest("SYNC", ""),
   ];
   for (const [at, entry] of known.entries()) {
     const outcome = s.applyEntry(at + 1, 1, entry);
     assert.deepEqual([outcome.error, outcome.skipped], [null, null]);
   }
-  const others = [
-    legacyRequest("PUT", "/1/my/key"),
-    legacyRequest("DELETE", "/0/version"),
-    legacyRequest("PUT", "/0/members/8e9e05c52164694d/version"),
-  ];
-  for (const entry of others) {
-    assert.throws(() => s.applyEntry(3, 1, entry), { name: "UnsupportedEntry" });
-  }
-  assert.equal(s.state.appliedIndex, 2);
+  const unknown = legacyRequest("PATCH", "/1/my/key");
+  assert.throws(() => s.applyEntry(known.length + 1, 1, unknown), { name: "UnsupportedEntry" });
+  assert.equal(s.state.appliedIndex, known.length);
   assert.equal(s.put("a", "1").revision, 2);
 });
 

@@ -33,7 +33,7 @@ import {
   readPut,
   readRange,
 } from "../wire/kv-requests.ts";
-import { isLegacyMetadata } from "../wire/legacy-request.ts";
+import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_TEXT, MALFORMED_TEXT, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
 import { ACCOUNT_CHANGES, type AccountChangeKind, isForAdmins } from "./auth/requests.ts";
@@ -86,7 +86,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     if (data.length > 0) applyRequest(state, data, outcome);
   } catch (error) {
     // Ignore requests that etcd 3.5 wrote for its v2 store.
-    if (!(error instanceof ProtoError && isLegacyMetadata(data))) skipUnreadable(error, outcome);
+    if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipUnreadable(error, outcome);
   }
   if (outcome.rest === null) finish(state, outcome);
   else {

@@ -3,36 +3,56 @@
 //
 //   1 id   2 "PUT"   3 "/0/members/8e9e05c52164694d/attributes" or "/0/version"   4 value   5 …
 //
-// The v2 store is gone. What these entries say is repeated when a newer member starts, so they can
-// be skipped.
+// The v2 store is gone, so these entries are not applied. Members republish the cluster metadata at
+// startup, and server/start/v2-data.ts keeps application keys from being dropped unnoticed.
 
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 
 const METHOD_TAG = (2 << 3) | 2;
 const PATH_TAG = (3 << 3) | 2;
+const VALUE_TAG = (4 << 3) | 2;
+const RECURSIVE_TAG = 12 << 3;
 
-const MEMBERS = "/members/";
+const METHODS = new Set(["PUT", "POST", "DELETE", "QGET", "SYNC"]);
 
-/**
- * Reports whether a log entry is one of the two that etcd 3.5 wrote about the cluster: a member's
- * attributes or the cluster version. It may be called with any bytes.
- */
-export function isLegacyMetadata(bytes: Uint8Array): boolean {
-  let method = "";
-  let path = "";
+interface LegacyRequest {
+  readonly method: string;
+  readonly path: string;
+  readonly value: string;
+  readonly isRecursive: boolean;
+}
+
+/** Decodes a request for the v2 store. Returns undefined for any other bytes. */
+export function decodeLegacyRequest(bytes: Uint8Array): LegacyRequest | undefined {
+  const request = { method: "", path: "", value: "", isRecursive: false };
   try {
     const reader = new Reader(bytes, 0, bytes.length);
+    // Unlike Reader.string, etcd accepts invalid UTF-8 here.
+    const text = (): string => {
+      const length = reader.length();
+      reader.at += length;
+      return Buffer.from(bytes.subarray(reader.at - length, reader.at)).toString();
+    };
     while (reader.at < reader.end) {
       const tag = reader.tag();
-      if (tag === METHOD_TAG) method = reader.string();
-      else if (tag === PATH_TAG) path = reader.string();
+      if (tag === METHOD_TAG) request.method = text();
+      // The method comes first. Without it, these fields are requests of the v3 API.
+      else if (request.method === "") reader.skip(tag);
+      else if (tag === PATH_TAG) request.path = text();
+      else if (tag === VALUE_TAG) request.value = text();
+      else if (tag === RECURSIVE_TAG) request.isRecursive = reader.bool();
       else reader.skip(tag);
     }
   } catch (error) {
-    if (error instanceof ProtoError) return false;
+    if (error instanceof ProtoError) return undefined;
     throw error;
   }
-  if (method !== "PUT") return false;
-  const isAboutMember = path.includes(MEMBERS);
-  return path.endsWith(isAboutMember ? "/attributes" : "/version");
+  return METHODS.has(request.method) ? request : undefined;
+}
+
+/** Reports whether an entry sets a member's attributes or the cluster version in the v2 store. */
+export function isLegacyMetadata(bytes: Uint8Array): boolean {
+  const request = decodeLegacyRequest(bytes);
+  if (request?.method !== "PUT") return false;
+  return request.path.endsWith(request.path.includes("/members/") ? "/attributes" : "/version");
 }

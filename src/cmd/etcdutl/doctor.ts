@@ -10,6 +10,7 @@ import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { adviceFor } from "../../server/start/advice.ts";
 import { type BootOptions, boot } from "../../server/start/boot.ts";
 import { loggedMembers } from "../../server/start/logged-members.ts";
+import { V2DataError } from "../../server/start/v2-data.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
@@ -156,7 +157,12 @@ function tryStart(
     Job.finish(boot(parts));
     report.ok("dry-run start");
   } catch (error) {
-    report.damaged(dataDir, error instanceof DamagedError ? error.what : (error as Error).message);
+    if (error instanceof V2DataError) report.bad(dataDir, error.problem, error.advice);
+    else
+      report.damaged(
+        dataDir,
+        error instanceof DamagedError ? error.what : (error as Error).message,
+      );
   }
 }
 

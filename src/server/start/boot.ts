@@ -31,6 +31,7 @@ import { DamagedError } from "../../storage/damaged-error.ts";
 import { checkWritable, DataDir, DiskRoomError, memberPaths } from "../../storage/data-dir.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
 import { Bucket, isOurs, MetaKey, uint64Bytes } from "../../storage/schema.ts";
+import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import {
   parseStorageVersion,
   STORAGE_VERSION,
@@ -69,6 +70,7 @@ import {
 } from "./log-and-database.ts";
 import { correctMembers } from "./logged-members.ts";
 import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
+import { findV2Keys, V2DataError } from "./v2-data.ts";
 
 /** Maximum size of the entries in a message, and of the committed entries in a Ready. */
 const MESSAGE_BYTES_MAX = 1024 * 1024;
@@ -141,6 +143,7 @@ export type BootOptions = Pick<
   | "compactionBatchLimit"
   | "unsafeNoFsync"
   | "maxLearners"
+  | "discardsV2Data"
   | "sliceKeys"
   | "catchupBytes"
   | "maxRequestBytes"
@@ -502,6 +505,14 @@ function* restart(
   if (!isOurs(backend)) {
     const { maxLearners } = options;
     const entries = [...contents.leftOut, ...contents.entries];
+    const v2Keys = findV2Keys(
+      readV2Dump(world.disk, dataDir.snapDirectory, snapshot.index),
+      entries,
+    );
+    if (v2Keys.length > 0) {
+      if (!options.discardsV2Data) throw new V2DataError(v2Keys);
+      log.warn("discarding the keys of the v2 store", { keys: v2Keys.length });
+    }
     const members = { snapshot, entries, appliedIndex, maxLearners };
     correctMembers({ ...members, disk: world.disk, log, state, dataDir });
   }

@@ -19,19 +19,16 @@ import { decodeMemberValue, encodeMember, idText, Members } from "../../state/me
 import type { State } from "../../state/state.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
-import { listSnapshots, parseSnapName, readSnapshot } from "../../storage/snapshot/snapshots.ts";
+import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import { type DumpedMembership, decodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
-import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
+import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
 import { changeOf } from "../cluster/membership.ts";
 
 const NOBODY: DumpedMembership = { members: [], removed: [], version: undefined };
 /** The path of a member's name and client URLs in the v2 store. */
 const ATTRIBUTES = /^\/0\/members\/([0-9a-f]+)\/attributes$/;
-/** Tags of the path and the value in a request for the v2 store. */
-const PATH_TAG = (3 << 3) | 2;
-const VALUE_TAG = (4 << 3) | 2;
 
 interface LoggedMembersParts {
   readonly disk: Disk;
@@ -107,12 +104,9 @@ export function dumpedMembers({
   snapshot,
 }: Pick<LoggedMembersParts, "disk" | "snapDirectory" | "snapshot">): DumpedMembership | undefined {
   if (snapshot.index === 0) return NOBODY;
-  const names = listSnapshots(disk, snapDirectory);
-  const name = names.find((one) => parseSnapName(one)!.index === snapshot.index);
-  if (name === undefined) return undefined;
-  const { data } = readSnapshot(disk, `${snapDirectory}/${name}`);
+  const dump = readV2Dump(disk, snapDirectory, snapshot.index);
   try {
-    return data.length === 0 ? undefined : decodeV2Store(data);
+    return dump === undefined ? undefined : decodeV2Store(dump);
   } catch (error) {
     // The file is sound, so it is of a version that we do not know.
     if (error instanceof SyntaxError) return undefined;
@@ -122,29 +116,13 @@ export function dumpedMembers({
 
 /** Takes a member's name and client URLs from a request for the v2 store; ignores all others. */
 function publish(members: Members, data: Uint8Array): void {
-  let path = "";
-  let value = "";
+  const { path = "", value = "" } = decodeLegacyRequest(data) ?? {};
+  const id = ATTRIBUTES.exec(path)?.[1];
+  if (id === undefined) return;
   try {
-    const reader = new Reader(data, 0, data.length);
-    while (reader.at < reader.end) {
-      const tag = reader.tag();
-      if (tag !== PATH_TAG && tag !== VALUE_TAG) {
-        reader.skip(tag);
-        continue;
-      }
-      const length = reader.length();
-      const text = Buffer.from(data.subarray(reader.at, reader.at + length)).toString();
-      reader.at += length;
-      if (tag === PATH_TAG) path = text;
-      else value = text;
-      if (tag === PATH_TAG && !ATTRIBUTES.test(path)) return;
-    }
-    const id = ATTRIBUTES.exec(path)?.[1];
-    if (id === undefined) return;
     const { name, clientUrls } = decodeMemberValue(JSON.parse(value));
     members.setAttributes(BigInt(`0x${id}`), name, clientUrls);
   } catch (error) {
-    // Other requests need not have this form.
-    if (!(error instanceof ProtoError || error instanceof SyntaxError)) throw error;
+    if (!(error instanceof SyntaxError)) throw error;
   }
 }

@@ -215,7 +215,7 @@ function snapName({ term, index }: { term: number; index: number }): string {
   return `${hex16(term)}-${hex16(index)}.snap`;
 }
 
-export function parseSnapName(name: string): { term: number; index: number } | undefined {
+function parseSnapName(name: string): { term: number; index: number } | undefined {
   const match = NAME.exec(name);
   if (match === null) return undefined;
   return { term: Number.parseInt(match[1]!, 16), index: Number.parseInt(match[2]!, 16) };
@@ -265,4 +265,15 @@ function decode<T>(path: string, what: string, attempt: () => T): T {
   } catch (error) {
     throw new SnapError(path, undefined, `${what} is not valid: ${(error as Error).message}`);
   }
+}
+
+/**
+ * Returns the dump of the v2 store in the `.snap` file for a raft index, or undefined if there is
+ * none. @throws SnapError if the file is corrupted
+ */
+export function readV2Dump(disk: Disk, directory: string, index: number): Uint8Array | undefined {
+  const name = listSnapshots(disk, directory).find((one) => parseSnapName(one)!.index === index);
+  if (name === undefined) return undefined;
+  const { data } = readSnapshot(disk, `${directory}/${name}`);
+  return data.length === 0 ? undefined : data;
 }

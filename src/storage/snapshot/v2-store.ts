@@ -73,6 +73,7 @@ export function encodeV2Store(membership: DumpedMembership): Uint8Array {
 
 /** What we read of a node in a dump. */
 interface DumpedNode {
+  readonly Path?: string;
   readonly Value?: string;
   readonly Children?: Readonly<Record<string, DumpedNode>> | null;
 }
@@ -103,6 +104,19 @@ export function decodeV2Store(bytes: Uint8Array): DumpedMembership {
     removed: removed.map((id) => BigInt(`0x${id}`)),
     version: top["version"]?.Value,
   };
+}
+
+/** Returns the paths of all leaves in a dump, or none if the bytes are not a dump. */
+export function v2KeysOf(bytes: Uint8Array): string[] {
+  const leavesOf = ({ Path = "", Children }: DumpedNode): string[] =>
+    Children ? Object.values(Children).flatMap(leavesOf) : [Path];
+  try {
+    const { Root } = JSON.parse(new TextDecoder().decode(bytes)) as { readonly Root?: DumpedNode };
+    return Root === undefined ? [] : leavesOf(Root);
+  } catch (error) {
+    if (error instanceof SyntaxError) return [];
+    throw error;
+  }
 }
 
 class V2Store {

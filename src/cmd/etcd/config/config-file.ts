@@ -209,8 +209,8 @@ function applyOption(flag: ServerFlag, path: string, value: unknown, values: Fla
 
 function applyText(flag: ServerFlag, value: string, values: FlagValues): void {
   if (flag.name === "v2-deprecation") {
-    // Any value is accepted, because these options have no effect.
-    values.set(flag.name, flag.initial);
+    // Any value is accepted, as in etcd.
+    values.set(flag.name, value.split(","));
   } else if (flag.name === "initial-cluster-state") {
     // Validated with the rest of the configuration. An empty value means "new".
     values.set(flag.name, value === "" ? "new" : value);

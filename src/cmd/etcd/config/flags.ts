@@ -421,11 +421,12 @@ const UNSAFE_FLAGS = {
 
 /** Flags that etcd 3.7 still accepts but ignores. */
 const DEPRECATED_FLAGS = {
-  v2Deprecation: flag(
+  discardsV2Data: flag(
     "v2-deprecation",
     choices("write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
     [] as readonly string[],
-    "Stage in which the old v2 store is removed. Has no effect, as in etcd.",
+    "'write-only-skip-check' starts even if etcd has left v2 keys, and discards them.",
+    (stages) => stages.includes("write-only-skip-check"),
   ),
 };
 
@@ -1006,6 +1007,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     ...FEATURE_FLAGS,
     ...CARE_FLAGS,
     ...UNSAFE_FLAGS,
+    ...DEPRECATED_FLAGS,
   });
   // If the listen URLs are set, the advertise URLs must be set too: their default would be wrong.
   const isGuessed =
