@@ -168,11 +168,14 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   // never knew of it.
   cluster.world.network.isolate(1n);
   for (const at of [2, 3, 4]) cluster.start(at);
-  while (cluster.member(4).raftStatus().role !== "leader") {
+  for (let election = 0; cluster.member(4).raftStatus().role !== "leader"; election++) {
+    assert.ok(election < 20, "m4 never became the leader");
     assert.ok(cluster.awaitReady());
     const leader = [2, 3].find((at) => cluster.member(at).raftStatus().role === "leader");
-    if (leader !== undefined) cluster.kill(leader);
-    if (leader !== undefined) cluster.start(leader);
+    if (leader !== undefined) {
+      cluster.kill(leader);
+      cluster.start(leader);
+    }
     cluster.world.runFor(5000);
   }
   cluster.world.network.heal();

@@ -75,7 +75,8 @@ test("a member that is restored late joins, even if another one is down meanwhil
   assert.ok(cluster.awaitReady());
   put(cluster, "new");
   // m1 has not seen m3 start, and cannot learn that from a log that m3 leads.
-  while (cluster.leader !== cluster.member(3)) {
+  for (let election = 0; cluster.leader !== cluster.member(3); election++) {
+    assert.ok(election < 20, "m3 never became the leader");
     cluster.kill(2);
     cluster.start(2);
     put(cluster, "new");
