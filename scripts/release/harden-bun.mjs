@@ -9,13 +9,15 @@ import { mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-/** Names and prefixes of names. Review this list when upgrading Bun. */
+/**
+ * Names and prefixes of names. Review this list when upgrading Bun. BUN_JSC_* cannot be disabled in
+ * this way; see SECURITY.md.
+ */
 const DISABLED_VARIABLES = [
   "BUN_BE_BUN",
   "BUN_BYTECODE_",
   "BUN_CRASH_REPORT_URL",
   "BUN_INSPECT",
-  "BUN_JSC_",
   "BUN_OPTIONS",
   "BUN_TRACE",
 ];
@@ -49,7 +51,6 @@ export function checkEnvironmentIsIgnored(etcdctl) {
       { BUN_BYTECODE_ORDER_OUT: "order" },
       { BUN_INSPECT: "127.0.0.1:0?wait=1" },
       { BUN_INSPECT_PRELOAD: "./foreign.js" },
-      { BUN_JSC_dumpOptions: "1" },
       { BUN_OPTIONS: "--preload=./foreign.js" },
       { NODE_OPTIONS: "--require=./foreign.js" },
     ]) {

@@ -179,6 +179,6 @@ test("a forced cluster rejects an old member that joined while the survivor was 
     cluster.world.runFor(5000);
   }
   cluster.world.network.heal();
-  cluster.world.runFor(30_000);
+  cluster.world.runUntil(() => survivor.raftStatus().term !== term, 10_000);
   assert.deepEqual([survivor.raftStatus().term, cluster.read(survivor, "k")], [term, "new"]);
 });

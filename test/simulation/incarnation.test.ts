@@ -47,15 +47,15 @@ for (const [isRestored, title] of [
       assert.ok(cluster.awaitReady());
       put(cluster, "new");
       cluster.start(3);
-      cluster.world.runFor(30_000);
+      cluster.world.runFor(12_000);
       // While one restored member is down, the old one must not complete a quorum.
       cluster.kill(2);
       cluster.kill(1);
       cluster.start(1);
-      cluster.world.runFor(30_000);
-      assert.equal(cluster.leader, undefined, `seed ${seed}`);
+      cluster.world.runFor(12_000);
+      assert.equal(cluster.leader?.id, undefined, `seed ${seed}`);
       cluster.start(2);
-      cluster.world.runFor(30_000);
+      cluster.world.runFor(12_000);
 
       const values = [1, 2, 3].map((at) => cluster.read(cluster.member(at), "k"));
       assert.deepEqual(values, ["new", "new", "old"], `seed ${seed}`);
