@@ -188,10 +188,15 @@ export class Member {
     this.#wake = () => this.#loop.wake();
     const appliedIndex = (): number => this.backend.appliedIndex;
     const { clock, log, metrics, members } = this;
-    const network = guardIncarnation(
-      { ...booted, clock, log, members, disk: world.disk, network: world.network ?? NO_NETWORK },
-      booted.restored?.index === booted.raft.lastIndex,
-    );
+    const network = guardIncarnation({
+      ...booted,
+      clock,
+      log,
+      members,
+      disk: world.disk,
+      network: world.network ?? NO_NETWORK,
+      isJustRestored: booted.restored?.index === booted.raft.lastIndex,
+    });
     const loop = { raft: this.#raft, appliedIndex, wake: this.#wake };
     const common = { clock, log, metrics, options, ...loop };
     const timeouts = new Timeouts({ ...common, network, members, memberId: this.id });

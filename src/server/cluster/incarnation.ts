@@ -67,6 +67,8 @@ interface GuardDeps {
   readonly members: Members;
   readonly memberId: bigint;
   readonly clusterId: bigint;
+  /** True if the log has not grown since the restore. */
+  readonly isJustRestored: boolean;
 }
 
 /** Records that --force-new-cluster has started a new incarnation without the `removed` members. */
@@ -80,10 +82,10 @@ export function recordForcedIncarnation(
 
 /**
  * Returns the network that a member should use: `deps.network` itself, unless the member was
- * restored or forced. `isJustRestored` means that its log has not grown since the restore.
+ * restored or forced.
  */
-export function guardIncarnation(deps: GuardDeps, isJustRestored: boolean): Network {
-  const { disk, dataDir, members, memberId } = deps;
+export function guardIncarnation(deps: GuardDeps): Network {
+  const { disk, dataDir, members, memberId, isJustRestored } = deps;
   if (isJustRestored && !disk.exists(pathOf(dataDir))) {
     const others = members.all().filter(({ id }) => id !== memberId);
     save(disk, dataDir, { unverified: new Set(others.map(({ id }) => id)), excluded: new Set() });
@@ -165,15 +167,16 @@ class IncarnationGuard implements Network {
     this.#network.sendSnapshot(message, database, done);
   }
 
-  // Once we are part of the cluster, discard the responses of peers that are not. Otherwise their
-  // checksums would raise the CORRUPT alarm, and they would be reported as healthy.
+  // Discard the responses of unverified peers, so that they are not reported as healthy and their
+  // data is not used for consistency checks or repairs. The exception is the comparison that a
+  // restored member makes before it first takes part.
   ask(url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void): void {
     this.#network.ask(url, request, (response) => {
-      const { members, memberId } = this.#deps;
+      const { members, memberId, isJustRestored } = this.#deps;
       const isDiscarded =
         !(response instanceof Error) &&
         this.#unverifiedPeers().some((id) => this.#peers.get(id)!.includes(url)) &&
-        isPublished(members.find(memberId));
+        (!isJustRestored || isPublished(members.find(memberId)));
       done(isDiscarded ? new Error(PREVIOUS_INCARNATION) : response);
     });
   }
