@@ -22,7 +22,7 @@ import { findRoot } from "../tidy/source-file.ts";
 import { atIntervals, until } from "../until.ts";
 
 export const HOST_NAMES = ["n1", "n2", "n3"] as const;
-type MemberHost = (typeof HOST_NAMES)[number];
+export type MemberHost = (typeof HOST_NAMES)[number];
 /** "ca" holds the CA key and runs no member. */
 type HostName = MemberHost | "ca";
 
@@ -54,9 +54,11 @@ export function hostsFor(t: TestContext, options?: HostsOptions): Hosts {
   return hosts;
 }
 
-class Hosts {
+export class Hosts {
   /** The hosts that play the documents' n1, n2 and n3. Names and addresses are mapped to match. */
   roles: readonly MemberHost[] = HOST_NAMES;
+  /** The hosts in ETCDCTL_ENDPOINTS. */
+  endpoints: readonly MemberHost[] = HOST_NAMES;
   /** Hosts that the operator cannot reach. They run no blocks and are left out of the endpoints. */
   readonly offline: Set<HostName> = new Set();
   readonly #root = mkdtempSync(join(tmpdir(), "quorate-operate-"));
@@ -143,7 +145,7 @@ class Hosts {
 
   /** Runs commands on a host, continuing after failures. */
   tryRun(host: HostName, commands: string): Promise<CommandResult> {
-    const online = HOST_NAMES.filter((name) => !this.offline.has(name));
+    const online = this.endpoints.filter((name) => !this.offline.has(name));
     const pki = this.path(host, "etc/etcd/pki");
     const tls = {
       ETCDCTL_CACERT: `${pki}/ca.crt`,
@@ -233,7 +235,7 @@ class Hosts {
 }
 
 /** Returns a host's address as the documents write it. */
-function addressOf(host: MemberHost): string {
+export function addressOf(host: MemberHost): string {
   return `10.0.0.1${host.slice(1)}`;
 }
 

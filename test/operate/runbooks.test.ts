@@ -1,4 +1,5 @@
-// Injects each runbook's failure, then runs its commands.
+// Injects each runbook's failure, then runs its commands. test/stories/lifecycle.ts combines the
+// runbooks on one cluster, and test/stories/kubeadm-runbooks.ts runs their kubeadm variants.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
