@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
 import { backupOf, restoreMember } from "./restoring.ts";
+import { urlOf } from "./sim-network.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 function restore(cluster: SmallCluster, at: number): void {
@@ -64,6 +65,43 @@ for (const [isRestored, title] of [
     }
   });
 }
+
+test("restored members do not contact an old one with another ID, which could stop them", () => {
+  const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
+  const { duties, members, clusterId } = cluster.member(2);
+  for (const at of [3, 1]) {
+    const { id } = cluster.member(at);
+    assert.ok(cluster.until(() => cluster.leader !== undefined));
+    duties.membership.remove(id, () => {});
+    cluster.world.runFor(5000);
+    assert.ok(members.isRemoved(id));
+    cluster.kill(at);
+  }
+  // m3's URL now belongs to a member with another ID than a restore gives it.
+  let memberId = 0n;
+  duties.membership.add([urlOf(3n)], false, (_, added) => {
+    memberId = added.id;
+  });
+  assert.ok(cluster.until(() => memberId !== 0n));
+  cluster.world.machine(3n).disk.remove("/data");
+  cluster.start(3, { joined: { memberId, clusterId, members: members.all() } });
+  assert.ok(cluster.awaitReady());
+  cluster.world.runFor(6000);
+  for (const at of [2, 3]) cluster.kill(at);
+
+  for (const at of [1, 2]) restore(cluster, at);
+  const restored = [1, 2].map((at) => cluster.start(at));
+  assert.ok(cluster.awaitReady());
+  const recipients = new Set<bigint>();
+  cluster.world.network.onSent = ({ from, to }) => {
+    if (restored.some(({ id }) => id === from)) recipients.add(to);
+  };
+  cluster.start(3);
+  cluster.world.runFor(12_000);
+  assert.deepEqual(recipients, new Set(restored.map(({ id }) => id)));
+  assert.ok(!restored.some((member) => cluster.removed.has(member)));
+  put(cluster, "new");
+});
 
 test("a member that is restored late joins, even if another one is down meanwhile", () => {
   const cluster = previousIncarnation(3, false);

@@ -6,8 +6,8 @@
 // Each order starts a new cluster and uses the next seed. The seed decides the order of the steps
 // and which hosts fail. STEPS is a regular expression that selects steps by name.
 //
-// A step injects a failure, checks that `etcdctl status` reports it, and runs the runbook's commands
-// as written. After every step, on every host:
+// A step injects a failure, checks that `etcdctl status` reports it, and runs the runbook's
+// commands as written. After every step, on every host:
 //
 //   - no acknowledged write is missing, except after the runbook's stated recovery point;
 //   - `etcdutl doctor` passes;
@@ -147,7 +147,9 @@ const STEPS: Readonly<Record<string, Step>> = {
         await client.kv.put({ key: bytes(`/logs/${at}`), value: new Uint8Array(500_000) });
       }
     };
-    await assert.rejects(fill(), /database space exceeded/).finally(() => client.close());
+    await assert
+      .rejects(fill(), { message: /database space exceeded/ })
+      .finally(() => client.close());
     await cluster.expectStatus("CRITICAL", "database-space");
     await cluster.hosts.runRunbook("database-space");
   },
@@ -285,7 +287,7 @@ async function runOrder(seed: number): Promise<void> {
   } catch (error) {
     for (const host of HOST_NAMES) {
       const lines = readFileSync(hosts.path(host, "journal"), "utf8").split("\n");
-      const tail = lines.filter((line) => !line.includes('"level":"info"')).slice(-8);
+      const tail = lines.filter((line) => !line.includes('"level":"info"')).slice(-5);
       console.log(`\n--- last warnings on ${host}\n${tail.join("\n")}`);
     }
     throw error;

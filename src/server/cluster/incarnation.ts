@@ -11,8 +11,8 @@
 // it as published, although our log has no such entry, took part in some other log.
 //
 //   peer                                  admitted when
-//   restored with us, not yet published   it reports itself as unpublished; or we were restored
-//                                         late and it reports us as unpublished; or it is vouched for
+//   restored with us, not yet published   it lists itself as unpublished; or we were restored late
+//                                         and it lists us as unpublished; or it is vouched for
 //   not in our membership                 it is vouched for
 //   removed by --force-new-cluster        never
 //
@@ -252,12 +252,18 @@ class IncarnationGuard implements Network {
       return;
     }
     this.#askMembers(id, (view) => {
-      const [peer, self] = [id, memberId].map((one) => view?.find((member) => member.id === one));
+      if (view === undefined) {
+        done(undefined);
+        return;
+      }
+      // If the ID is missing, a member with another ID has taken over the URL.
+      const [peer, self] = [id, memberId].map((one) => view.find((member) => member.id === one));
+      const hasEmptyLog = view.length === 0;
       const areWeLate =
         self !== undefined && !isPublished(self) && !isPublished(members.find(memberId));
-      const isSuspect = isPublished(peer) && !areWeLate;
-      if (view !== undefined && !isSuspect) this.#admit(id);
-      done(isSuspect ? id : undefined);
+      const isAdmissible = hasEmptyLog || (peer !== undefined && (!isPublished(peer) || areWeLate));
+      if (isAdmissible) this.#admit(id);
+      done(isAdmissible ? undefined : id);
     });
   }
 
