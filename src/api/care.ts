@@ -186,11 +186,21 @@ function sendWriters(
       uptimeMs: Math.round(care.uptimeMs),
       writers: rows.map((row): WriterInit => {
         const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
-        const { certificateName, address, agent, bytes, refused, uncertain } = row;
+        const { user, certificateName, address, agent, bytes, refused, uncertain } = row;
         const idleMs = Math.max(0, Math.round(nowMs - row.lastMs));
         return {
-          ...{ certificateName, address, agent, puts, txns, deletes, leases: leaseCount, bytes },
-          ...{ refused, uncertain, idleMs },
+          user,
+          certificateName,
+          address,
+          agent,
+          puts,
+          txns,
+          deletes,
+          leases: leaseCount,
+          bytes,
+          refused,
+          uncertain,
+          idleMs,
         };
       }),
       writes: care.writers.writes,

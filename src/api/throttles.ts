@@ -73,8 +73,10 @@ export function admitWrite(
   call: UnaryCall,
 ): boolean {
   const { throttles, writers } = care;
-  if (throttles.isEmpty || throttles.admit(auth.whoIs(call).username, call.origin)) return true;
-  writers.refused(call.origin);
+  if (throttles.isEmpty) return true;
+  const { username } = auth.whoIs(call);
+  if (throttles.admit(username, call.origin)) return true;
+  writers.throttled(call.origin, username);
   call.fail(Errors.RequestTooManyRequests);
   return false;
 }

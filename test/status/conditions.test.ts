@@ -164,6 +164,14 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "CRITICAL",
     inject: kill(130, 2, 3),
   },
+  "majority-down-with-auth": {
+    description: "m2 and m3 were killed, so no login is possible and addresses are hidden.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      cluster.audience = "unauthenticated";
+      kill(130, 2, 3)(cluster);
+    },
+  },
   "one-of-two-down": {
     description: "One of two voters was killed.",
     status: "CRITICAL",
@@ -186,6 +194,16 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     status: "DEGRADED",
     flags: [...ONLY_M1, "--cluster"],
     inject: partitionM1,
+  },
+  "partitioned-go-member": {
+    description:
+      "m3 has been partitioned for 31 minutes. Its endpoint responds, but with no report.",
+    status: "DEGRADED",
+    options: { tickMs: 1000, electionMs: 10_000 },
+    inject: (cluster) => {
+      cluster.goMembers.add(3);
+      after(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
+    },
   },
   "partition-of-all": {
     description: "No member can reach any other.",

@@ -24,6 +24,8 @@ export class StatusCluster extends SmallCluster {
   readonly stats: Map<number, Partial<ProcessStats>> = new Map();
   /** Members that run Go etcd, as far as etcdctl can tell. */
   readonly goMembers: Set<number> = new Set();
+  /** How the members regard etcdctl. */
+  audience: Audience = "admin";
   readonly #endpoints: string;
 
   /** Starts the members and makes m1 the leader. */
@@ -93,7 +95,7 @@ export class StatusCluster extends SmallCluster {
       isUp: this.running.some((member) => this.numberOf(member) === at),
       answer: () => {
         if (this.goMembers.has(at)) throw new RpcError(Code.Unimplemented, "unknown service");
-        const report = structuredClone(this.report(at));
+        const report = structuredClone(this.report(at, this.audience));
         for (const { report: own } of report.members) {
           if (own === undefined) continue;
           own.version = "0.1.0";

@@ -1,5 +1,5 @@
 // Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
-// raises no alert, and each rule fires for a trouble that this makes. Prometheus must understand
+// raises no alert, and each rule fires for a fault that is injected. Prometheus must understand
 // all queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its
 // growth for ten minutes before it names a date. Needs Debian's prometheus, promtool and strace.
 //
@@ -11,6 +11,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
+import { connect } from "node:tls";
 import { bytes } from "../../src/client/bytes.ts";
 import { Client } from "../../src/client/client.ts";
 import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
@@ -25,12 +26,15 @@ import { atIntervals, until } from "../until.ts";
 const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */
 const CALM_MS = 5000;
-const TROUBLE_MS = 20 * 60_000;
+const ALERT_TIMEOUT_MS = 20 * 60_000;
+/** Memory pressure needs a memory limit, and so root. Only promtool tests these rules. */
+const NEEDS_CGROUP = ["EtcdMemoryExhausted", "EtcdMemoryHigh"];
 const QUOTA = "--quota-backend-bytes=50000000";
 
 const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const port = await freePort();
+const tlsPort = await freePort();
 const cluster = await ProcessCluster.make(folder, Array(3).fill(OUR_ETCD));
 const client = new Client({ endpoints: cluster.endpoints });
 const authority = new Authority(folder, "authority");
@@ -57,15 +61,15 @@ async function firing(): Promise<string[]> {
 }
 
 /** `worsen` is called again and again until the alert fires. */
-async function untilFiring(
-  alert: string,
-  trouble: string,
-  worsen = () => sleep(200),
-): Promise<void> {
+async function untilFiring(alert: string, fault: string, worsen = () => sleep(200)): Promise<void> {
   const isFiring = async (): Promise<boolean> => (await firing()).includes(alert);
-  await until(isFiring, { next: worsen, waitMs: TROUBLE_MS, what: `${alert} after ${trouble}` });
+  await until(isFiring, {
+    next: worsen,
+    waitMs: ALERT_TIMEOUT_MS,
+    what: `${alert} after ${fault}`,
+  });
   seen.add(alert);
-  console.log(`${trouble}: ${alert}`);
+  console.log(`${fault}: ${alert}`);
 }
 
 function startPrometheus(): void {
@@ -115,7 +119,7 @@ async function leaderFirst(): Promise<ClusterMember[]> {
 async function grow(stop: AbortSignal): Promise<void> {
   for (let n = 0; !stop.aborted; n++) {
     const put = { key: bytes(`/events/${n}`), value: new Uint8Array(500) };
-    // The other troubles make some puts fail.
+    // The other faults make some puts fail.
     await client.kv.put(put, { timeoutMs: 5000 }).catch(() => {});
     await sleep(200);
   }
@@ -124,7 +128,20 @@ async function grow(stop: AbortSignal): Promise<void> {
 /** The first member's certificate, for a port that Prometheus does not use. */
 function issueCertificate(days: number): string[] {
   const { certFile, keyFile } = authority.issue("m1", { days });
-  return [`--cert-file=${certFile}`, `--key-file=${keyFile}`];
+  return [
+    `--cert-file=${certFile}`,
+    `--key-file=${keyFile}`,
+    `--trusted-ca-file=${authority.certFile}`,
+  ];
+}
+
+/** Keeps a connection open with a client certificate that expires in two days. */
+async function connectExpiringClient(): Promise<void> {
+  const { cert, key } = authority.issue("app", { days: 2 });
+  const socket = connect({ host: "127.0.0.1", port: tlsPort, ca: authority.cert, cert, key });
+  socket.write("GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
+  await untilFiring("EtcdClientCertificateExpiring", "a client's certificate expires in two days");
+  socket.destroy();
 }
 
 async function slowDisk(member: ClusterMember): Promise<void> {
@@ -132,7 +149,7 @@ async function slowDisk(member: ClusterMember): Promise<void> {
   const words = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
   const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
   const tracer = spawn("strace", [...words, ...delay], { stdio: "inherit" });
-  await untilFiring("EtcdDiskSlow", "each sync of a member takes 0.3 s").finally(() =>
+  await untilFiring("EtcdSlowDisk", "each sync of a member takes 0.3 s").finally(() =>
     tracer.kill(),
   );
 }
@@ -141,7 +158,7 @@ async function slowDisk(member: ClusterMember): Promise<void> {
 async function slowRequests(member: ClusterMember): Promise<void> {
   const own = new Client({ endpoints: [member.endpoint] });
   const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
-  await untilFiring("EtcdRequestsSlow", "a member halts for 0.5 s in a request", async () => {
+  await untilFiring("EtcdEventLoopStalls", "a member halts for 0.5 s in a request", async () => {
     const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
     await sleep(10 * Math.random());
     member.signal("SIGSTOP");
@@ -153,7 +170,7 @@ async function slowRequests(member: ClusterMember): Promise<void> {
 }
 
 async function changeLeaders(): Promise<void> {
-  await untilFiring("EtcdLeaderChanges", "the leader changes again and again", async () => {
+  await untilFiring("EtcdFrequentLeaderChanges", "the leader changes again and again", async () => {
     const [leader, next] = await leaderFirst();
     const own = new Client({ endpoints: [leader!.endpoint] });
     await own.maintenance.moveLeader({ targetID: next!.place.id }).finally(() => own.close());
@@ -165,16 +182,17 @@ async function leaveBehind(): Promise<void> {
   const [leader, follower] = await leaderFirst();
   const own = new Client({ endpoints: [leader!.endpoint] });
   cluster.cut(leader!, follower!);
-  await untilFiring("EtcdMemberBehind", "a member is cut off while clients write", async () => {
+  await untilFiring("EtcdMemberLagging", "a member is cut off while clients write", async () => {
     await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
   });
+  await untilFiring("EtcdMemberWithoutLeader", "a member is cut off from the leader");
   own.close();
   cluster.heal();
   await cluster.untilHealthy(START_MS);
 }
 
-/** These troubles leave the cluster working. */
-async function mildTroubles(): Promise<void> {
+/** These faults leave the cluster working. */
+async function warningFaults(): Promise<void> {
   const growth = new AbortController();
   const grown = grow(growth.signal);
   await slowDisk(cluster.members[2]!);
@@ -182,38 +200,52 @@ async function mildTroubles(): Promise<void> {
   await changeLeaders();
   await leaveBehind();
   issueCertificate(10);
-  await untilFiring("EtcdCertificateEndsSoon", "a certificate ends in ten days");
-  issueCertificate(0.5);
-  await untilFiring("EtcdLimitWithinADay", "a certificate ends today");
+  await untilFiring("EtcdCertificateExpiring", "a certificate expires in ten days");
+  issueCertificate(0.25);
+  await untilFiring("EtcdCertificateExpiryImminent", "a certificate expires in six hours");
+  await connectExpiringClient();
   await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
   await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
-  await untilFiring("EtcdLimitNear", "the quota of a prefix is full");
+  await untilFiring("EtcdResourceUsageHigh", "the quota of a prefix is full");
   await cluster.members[1]!.stop("SIGTERM");
   cluster.members[1]!.start([QUOTA, "--backup-dir=/proc", "--backup-interval=1s"]);
-  await untilFiring("EtcdBackupOld", "a member cannot write its backups");
-  await untilFiring("EtcdSpaceEndsSoon", "new keys come for ten minutes");
+  await untilFiring("EtcdBackupFailing", "a member cannot write its backups");
+  await untilFiring("EtcdResourceExhaustionProjected", "new keys come for ten minutes");
   growth.abort();
   await grown;
 }
 
-async function graveTroubles(): Promise<void> {
+async function criticalFaults(): Promise<void> {
   // The store must really be full: a member that has room disarms the alarm before it is scraped.
   await assert.rejects(fillStore, { message: /database space exceeded/ });
   await untilFiring("EtcdNoSpace", "the store is full");
+  await untilFiring("EtcdResourceExhaustionImminent", "the store is full");
+  const rejectedWrites = async (): Promise<void> => {
+    const put = () => client.kv.put({ key: bytes("a"), value: new Uint8Array(1000) });
+    await Promise.allSettled(Array.from({ length: 500 }, put));
+  };
+  await untilFiring("EtcdRequestsFailing", "writes are rejected", rejectedWrites);
+  await untilFiring("EtcdMostRequestsFailing", "most writes are rejected", rejectedWrites);
   const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.place.id };
   await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
-  await untilFiring("EtcdMembersDiffer", "the alarm CORRUPT");
+  await untilFiring("EtcdMemberDiverged", "the alarm CORRUPT");
   await cluster.members[1]!.stop();
   await untilFiring("EtcdMembersDown", "a member is killed");
   await cluster.members[2]!.stop();
-  await untilFiring("EtcdNoLeader", "another one is killed");
+  await untilFiring("EtcdNoQuorum", "another one is killed");
+  await untilFiring("EtcdNoLeader", "the last member steps down");
+  for (const member of cluster.members.slice(1)) {
+    for (const other of cluster.members) if (other !== member) cluster.cut(member, other);
+    member.start([QUOTA, "--force-new-cluster"]);
+  }
+  await untilFiring("EtcdSplitBrain", "two members are forced into new clusters");
 }
 
 try {
   for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
     execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
   }
-  const secure = `--listen-metrics-urls=https://127.0.0.1:${await freePort()}`;
+  const secure = `--listen-metrics-urls=https://127.0.0.1:${tlsPort}`;
   cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
   for (const member of cluster.members.slice(1)) member.start([QUOTA]);
   await cluster.untilHealthy(START_MS);
@@ -225,16 +257,18 @@ try {
   await client.kv.put({ key: bytes("a"), value: bytes("1") });
   await sleep(CALM_MS);
   // A busy machine is slow, and may miss a scrape.
-  const isCalm = async (): Promise<boolean> => (await firing()).every((name) => /Slow$/.test(name));
+  const isCalm = async (): Promise<boolean> =>
+    (await firing()).every((name) => /Slow|Stalls/.test(name));
   await until(isCalm, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
   console.log("a healthy cluster: no alert");
   await checkDashboard();
 
-  await mildTroubles();
-  await graveTroubles();
+  await warningFaults();
+  await criticalFaults();
   const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
-  assert.deepEqual([...seen].sort(), rules.sort(), "each rule needs a trouble in this story");
-  console.log(`all ${rules.length} rules have fired`);
+  const unfired = rules.filter((rule) => !seen.has(rule));
+  assert.deepEqual(unfired, NEEDS_CGROUP, "each rule needs a fault in this test");
+  console.log(`${seen.size} of ${rules.length} rules have fired`);
 } finally {
   client.close();
   await cluster.close();

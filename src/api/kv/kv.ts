@@ -102,7 +102,13 @@ export class KvService {
     });
     const member = this.#member;
     const { writers } = member.care;
-    writers.note(call.origin, WriteKind.Put, end - start, member.nowMs);
+    writers.note(
+      call.origin,
+      member.auth.whoIs(call).username,
+      WriteKind.Put,
+      end - start,
+      member.nowMs,
+    );
     const cost = putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
     const refusal = error ?? member.refuseOverQuota(cost);
     if (refusal !== null) {
@@ -187,7 +193,13 @@ export class KvService {
       return;
     }
     const member = this.#member;
-    member.care.writers.note(call.origin, WriteKind.Delete, end - start, member.nowMs);
+    member.care.writers.note(
+      call.origin,
+      member.auth.whoIs(call).username,
+      WriteKind.Delete,
+      end - start,
+      member.nowMs,
+    );
     const response = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
     proposeFor(member, call, RequestField.DeleteRange, bytes, start, end, response);
   };

@@ -112,7 +112,13 @@ function propose(
   if (!admitWrite(member, call)) return;
   const { writers } = member.care;
   const refusal = member.refuseOverQuota(costBytes);
-  writers.note(call.origin, WriteKind.Txn, end - start, member.nowMs);
+  writers.note(
+    call.origin,
+    member.auth.whoIs(call).username,
+    WriteKind.Txn,
+    end - start,
+    member.nowMs,
+  );
   if (refusal !== null) {
     writers.refused(call.origin);
     member.refuse(call, refusal);

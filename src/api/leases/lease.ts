@@ -146,7 +146,13 @@ function grant(
   end: number,
 ): void {
   const { writers } = member.care;
-  writers.note(call.origin, WriteKind.Lease, end - start, member.nowMs);
+  writers.note(
+    call.origin,
+    member.auth.whoIs(call).username,
+    WriteKind.Lease,
+    end - start,
+    member.nowMs,
+  );
   const refusal = member.refuseOverQuota(LEASE_COST_BYTES);
   if (refusal !== null) {
     writers.refused(call.origin);

@@ -622,9 +622,10 @@ function* writerSamples({ care }: Member, readsNames: boolean): Iterable<Sample>
   let shown = 0;
   for (const row of writers.top(readsNames ? WRITERS_MAX : 0)) {
     shown += row.writes;
-    const { certificateName, address, agent, writes } = row;
+    const { user, certificateName, address, agent, writes } = row;
     yield {
       labels: [
+        ["user", printable(user)],
         ["certificate", printable(certificateName)],
         ["address", address],
         ["agent", printable(agent)],
@@ -633,6 +634,7 @@ function* writerSamples({ care }: Member, readsNames: boolean): Iterable<Sample>
     };
   }
   const labels = [
+    ["user", ""],
     ["certificate", ""],
     ["address", OTHER],
     ["agent", ""],

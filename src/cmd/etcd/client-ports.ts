@@ -203,6 +203,8 @@ export class ClientPorts {
 
   serve(): void {
     this.#guard!.isJoining = false;
+    // The data directory of a new member did not exist yet when it was first measured.
+    this.#disks.look();
     this.#serve?.();
     for (const server of this.#servers) server.admitAll();
     this.#logTraffic();

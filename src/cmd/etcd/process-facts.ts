@@ -2,6 +2,7 @@
 
 import { readdirSync, readFileSync } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
+import { resolve } from "node:path";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessFacts } from "../../api/http/endpoints.ts";
@@ -195,7 +196,7 @@ async function fillingOf(directories: readonly string[]): Promise<ProcessStats["
       const { blocks, bavail, bfree, bsize } = await statfs(path);
       // As df does: what is reserved for the system counts for neither.
       const usedBytes = (blocks - bfree) * bsize;
-      const disk = { path, usedBytes, totalBytes: usedBytes + bavail * bsize };
+      const disk = { path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
       if (!disks.has(dev)) disks.set(dev, disk);
     } catch {
       // It does not exist yet, or its file system does not tell.

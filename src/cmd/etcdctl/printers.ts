@@ -242,6 +242,13 @@ export function alignedTable(
   return lines.map((line) => `${line.map(pad).join("  ").trimEnd()}\n`).join("");
 }
 
+/** Returns the views of output with tables: aligned columns by default, boxes with `-w table`. */
+export function tableView(
+  pieces: (table: typeof drawTable) => readonly Piece[],
+): Required<Pick<View, "simple" | "table">> {
+  return { simple: () => pieces(alignedTable), table: () => pieces(drawTable) };
+}
+
 // Shows changes of users and roles: one sentence in the simple format, else the response itself.
 
 export function changeView<M extends { header: ResponseHeader | undefined }>(

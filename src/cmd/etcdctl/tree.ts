@@ -533,13 +533,13 @@ export const care: readonly Command<CtlSession>[] = [
     arguments: "[prefix]",
     short: "Shows live which prefixes and clients change the store most",
     ...ours,
-    load: async () => (await import("./commands/care/du.ts")).topCommand,
+    load: async () => (await import("./commands/care/top.ts")).topCommand,
   },
   {
     name: "writers",
     short: "Shows which clients write most",
     ...ours,
-    load: async () => (await import("./commands/care/du.ts")).writersCommand,
+    load: async () => (await import("./commands/care/writers.ts")).writersCommand,
   },
   {
     name: "forecast",

@@ -7,11 +7,11 @@ test("a caller is identified by certificate, address and agent, not by its port"
   const writers = new Writers();
   for (let port = 1; port <= 5; port++) {
     const origin = new Origin(`10.0.0.1:${port}`, "", "etcdctl");
-    writers.note(origin, WriteKind.Put, 100, port);
-    writers.note(origin, WriteKind.Txn, 10, port);
+    writers.note(origin, "", WriteKind.Put, 100, port);
+    writers.note(origin, "", WriteKind.Txn, 10, port);
   }
   const other = new Origin("10.0.0.1:9", "kube-apiserver", "etcdctl");
-  writers.note(other, WriteKind.Delete, 7, 6);
+  writers.note(other, "", WriteKind.Delete, 7, 6);
   writers.refused(other);
   assert.deepEqual(
     writers.top(9).map(({ address, certificateName, counts, bytes, refused, lastMs }) => ({
@@ -45,10 +45,22 @@ test("among many callers the busiest stay listed, and none counts for more than 
   const heavy = new Origin("1.1.1.1:1", "", "heavy");
   let heavyWrites = 0;
   for (let i = 0; i < 5000; i++) {
-    writers.note(new Origin(`2.0.${i >> 8}.${i & 255}:1`, "", "passer-by"), WriteKind.Put, 1, i);
+    writers.note(
+      new Origin(`2.0.${i >> 8}.${i & 255}:1`, "", "passer-by"),
+      "",
+      WriteKind.Put,
+      1,
+      i,
+    );
     // This caller comes when all rows are taken, and keeps opening new connections.
     if (i < 1000 || i % 4 !== 0) continue;
-    writers.note(i % 8 === 0 ? heavy : new Origin("1.1.1.1:7", "", "heavy"), WriteKind.Put, 1, i);
+    writers.note(
+      i % 8 === 0 ? heavy : new Origin("1.1.1.1:7", "", "heavy"),
+      "",
+      WriteKind.Put,
+      1,
+      i,
+    );
     heavyWrites++;
   }
   const row = writers.top(10).find(({ agent }) => agent === "heavy");
@@ -57,4 +69,15 @@ test("among many callers the busiest stay listed, and none counts for more than 
   assert.ok(row.writes + row.uncertain >= heavyWrites);
   assert.equal(writers.writes, 5000 + heavyWrites);
   assert.ok(writers.top(99).length <= 10);
+});
+
+test("users that share a connection are counted separately, even if they are only throttled", () => {
+  const writers = new Writers();
+  const origin = new Origin("10.0.0.1:1", "", "proxy");
+  for (const user of ["alice", "bob", "alice"]) writers.note(origin, user, WriteKind.Put, 1, 0);
+  writers.throttled(origin, "carol");
+  assert.deepEqual(
+    writers.top(9).map(({ user, writes, refused }) => `${user} ${writes} ${refused}`),
+    ["alice 2 0", "bob 1 0", "carol 0 1"],
+  );
 });

@@ -1,6 +1,6 @@
-// Counts requests and bytes per caller, in bounded memory. A caller is identified by certificate,
-// address and agent, so a client that opens a connection per request is still one caller. The
-// connection's `Origin` caches the caller's row, so that a put costs a few additions.
+// Counts requests and bytes per caller, in bounded memory. A caller is identified by user,
+// certificate, address and agent, so a client that opens a connection per request is still one
+// caller. The connection's `Origin` caches the caller's row, so that a put costs a few additions.
 //
 // The number of rows is fixed. When a new caller appears and all rows are taken, it replaces the
 // caller with the fewest writes and inherits that count as uncertainty ("space saving", Metwally
@@ -18,6 +18,8 @@ export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
 
 class WriterRow {
   readonly key: string;
+  /** Not shortened, because the cached row is compared with it. Administrators choose it. */
+  readonly user: string;
   readonly certificateName: string;
   /** The client's address without the port. */
   readonly address: string;
@@ -34,8 +36,9 @@ class WriterRow {
    */
   isGone = false;
 
-  constructor(key: string, origin: Origin, uncertain: number) {
+  constructor(key: string, origin: Origin, user: string, uncertain: number) {
     this.key = key;
+    this.user = user;
     this.certificateName = shortText(origin.commonName);
     this.address = hostOf(origin.remoteAddress);
     this.agent = shortText(origin.agent);
@@ -65,12 +68,8 @@ export class Writers {
     this.#rowsMax = rowsMax;
   }
 
-  note(origin: Origin, kind: WriteKind, bytes: number, nowMs: number): void {
-    let row = origin.memo as WriterRow | null;
-    if (row === null || row.isGone) {
-      row = this.#rowOf(origin);
-      origin.memo = row;
-    }
+  note(origin: Origin, user: string, kind: WriteKind, bytes: number, nowMs: number): void {
+    const row = this.#cachedRow(origin, user);
     row.counts[kind]!++;
     row.bytes += bytes;
     row.lastMs = nowMs;
@@ -85,6 +84,12 @@ export class Writers {
     if (row !== null) row.refused++;
   }
 
+  /** Counts a write that was rejected before `note`, so that a blocked client is still listed. */
+  throttled(origin: Origin, user: string): void {
+    this.#cachedRow(origin, user);
+    this.refused(origin);
+  }
+
   /** Returns the callers with the most writes, busiest first. */
   top(limit: number): WriterRow[] {
     const rows = [...this.#rows.values()];
@@ -92,9 +97,18 @@ export class Writers {
     return rows.slice(0, limit);
   }
 
-  #rowOf(origin: Origin): WriterRow {
+  #cachedRow(origin: Origin, user: string): WriterRow {
+    const cached = origin.memo as WriterRow | null;
+    // Credentials belong to a request, so one connection can carry several users.
+    if (cached !== null && !cached.isGone && cached.user === user) return cached;
+    const row = this.#rowOf(origin, user);
+    origin.memo = row;
+    return row;
+  }
+
+  #rowOf(origin: Origin, user: string): WriterRow {
     const { commonName, agent } = origin;
-    const key = `${commonName}\n${hostOf(origin.remoteAddress)}\n${agent}`;
+    const key = `${user}\n${commonName}\n${hostOf(origin.remoteAddress)}\n${agent}`;
     const known = this.#rows.get(key);
     if (known !== undefined) return known;
     let uncertain = 0;
@@ -104,7 +118,7 @@ export class Writers {
       least.isGone = true;
       this.#rows.delete(least.key);
     }
-    const row = new WriterRow(key, origin, uncertain);
+    const row = new WriterRow(key, origin, user, uncertain);
     this.#rows.set(key, row);
     return row;
   }

@@ -222,7 +222,7 @@ function Leases({ data }: { readonly data: Writers }) {
   const empty = int(data.empty_lease_count);
   const note = `${countText(int(data.lease_count))} in all, ${countText(empty)} without a key`;
   return (
-    <Section title="Leases that write most" note={note}>
+    <Section title="Busiest leases" note={note}>
       {leases.length === 0 ? (
         <Empty>No key was written with a lease.</Empty>
       ) : (

@@ -16,7 +16,7 @@ import {
 import { Paths } from "../../../wire/generated/services.ts";
 import { isError } from "../../../wire/status.ts";
 import type { Body } from "../../flags/command.ts";
-import type { Piece } from "../console.ts";
+import { type Piece, toBytes } from "../console.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit } from "../exit.ts";
 import { messageView, type PermissionRange, rangePieces } from "../printers.ts";
@@ -186,7 +186,11 @@ command or of an RPC: get, put, del, watch, defrag, member-add, KV/Txn.`,
       const auth = new Auth(await session.caller());
       const range = keys.length === 0 ? undefined : rangeOf(keys);
       const { isAllowed, reason } = await judge(auth, session, name, path, range);
-      session.print([isAllowed ? "yes: " : "no: ", ...reason, "\n"]);
+      const json = { allowed: isAllowed, reason: Buffer.from(toBytes(reason)).toString() };
+      session.show({
+        simple: () => [isAllowed ? "yes: " : "no: ", ...reason, "\n"],
+        json: () => [`${JSON.stringify(json)}\n`],
+      });
       if (!isAllowed) throw new Exit(1);
     };
   },

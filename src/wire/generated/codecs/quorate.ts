@@ -13,7 +13,7 @@ export const KeyUsage_DESCRIPTOR: MessageDescriptor<KeyUsage, KeyUsageInit> = /*
 export const Finding_DESCRIPTOR: MessageDescriptor<Finding, FindingInit> = /* @__PURE__ */ describeMessage("quoratepb.Finding", "proto3", "pattern:1s subject:2b text:3s advice:4s");
 export const UsageResponse_DESCRIPTOR: MessageDescriptor<UsageResponse, UsageResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.UsageResponse", "proto3", "header:1m uptime_ms:2i prefixes:3m* largest:4m* most_written:5m* findings:6m* db_size:7i db_size_in_use:8i db_size_quota:9i compact_revision:10i", () => [ResponseHeader_DESCRIPTOR, PrefixUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, Finding_DESCRIPTOR]);
 export const WritersRequest_DESCRIPTOR: MessageDescriptor<WritersRequest, WritersRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersRequest", "proto3", "limit:1n");
-export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i refused:9i uncertain:10i idle_ms:11i");
+export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i refused:9i uncertain:10i idle_ms:11i user:12s");
 export const LeaseWriter_DESCRIPTOR: MessageDescriptor<LeaseWriter, LeaseWriterInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseWriter", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
 export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseWriter_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
@@ -309,6 +309,7 @@ export interface Writer {
   refused: number;
   uncertain: number;
   idleMs: number;
+  user: string;
 }
 
 export interface WriterInit {
@@ -323,6 +324,7 @@ export interface WriterInit {
   readonly refused?: number | undefined;
   readonly uncertain?: number | undefined;
   readonly idleMs?: number | undefined;
+  readonly user?: string | undefined;
 }
 
 export function newWriter(): Writer {

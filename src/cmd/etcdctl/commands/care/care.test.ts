@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
+import { type FakeSetup, plainErrors, type Ran, run } from "../../../../../test/fake-world.ts";
 import { bytes } from "../../../../client/bytes.ts";
 import {
   encodeActionsResponse,
@@ -58,7 +58,7 @@ const usage = byMethod({
       header,
       uptimeMs: 10_000,
       writers: [
-        { address: "10.0.0.1", agent: "etcdctl", puts: 30, deletes: 5, bytes: 3500 },
+        { user: "alice", address: "10.0.0.1", agent: "etcdctl", puts: 30, deletes: 5, bytes: 3500 },
         { certificateName: "api", address: "10.0.0.2", txns: 10, bytes: 100, uncertain: 2 },
       ],
       writes: 50,
@@ -81,6 +81,9 @@ const usage = byMethod({
       quotaOfLiveInMs: -1,
       selfCare: "on",
     }),
+  Quotas: () => new Uint8Array(0),
+  ThrottleList: () => new Uint8Array(0),
+  ThrottleRemove: () => new Uint8Array(0),
   Actions: () =>
     encodeActionsResponse({
       header,
@@ -104,11 +107,16 @@ test("du lists larger children first, then the file and an explanation", async (
   assert.equal(code, 0);
   assert.equal(
     out,
-    "   3.9 kB    3.0 kB live     900 B history        3 keys  (all)\n" +
-      "   3.8 kB    2.9 kB live     900 B history        2 keys  · /b/ …\n" +
-      "    100 B     100 B live       0 B history        1 keys  · /a/\n" +
-      "file 8.2 kB, in use 4.1 kB, quota 2.1 GB, compacted at revision 0\n" +
-      "polled-lock /b/: keys came and went\n  → wait\n",
+    `TOTAL   LIVE    HISTORY  KEYS  REVISIONS  TOMBSTONES  LARGEST  PREFIX
+3.9 kB  3.0 kB  900 B    3     12         0           0 B      (all)
+3.8 kB  2.9 kB  900 B    2     2          0           0 B      · /b/ …
+100 B   100 B   0 B      1     1          0           0 B      · /a/
+
+DB size 8.2 kB, 4.1 kB in use, quota 2.1 GB. Compacted at revision 0.
+
+polled-lock /b/: keys came and went
+  → wait
+`,
   );
   const json = JSON.parse((await run(["du", "-w", "json"], usage)).out);
   assert.equal(json.prefixes.length, 3);
@@ -148,16 +156,103 @@ test("writers, forecast and care print their reports", async () => {
   const writers = await run(["writers"], usage);
   assert.equal(
     writers.out,
-    "35, 3.5, 30, 0, 5, 0, 3.5 kB, 0, 10.0.0.1 etcdctl\n" +
-      "≥10, 1.0, 0, 10, 0, 0, 100 B, 0, CN=api 10.0.0.2 (no agent)\n" +
-      "lease 0000000000006f1a, 30s, 1, 7, 70 B\n" +
-      "50 writes, 4.0 kB in 10s; 5 of callers not listed; 4 leases, 3 without keys\n",
+    `WRITES  PER SEC  PUTS  TXNS  DELETES  LEASES  BYTES   REJECTED  USER   CN   ADDRESS   AGENT
+35      3.5      30    0     5        0       3.5 kB  0         alice  -    10.0.0.1  etcdctl
+≥10     1.0      0     10    0        0       100 B   0         -      api  10.0.0.2  -
+
+LEASE             TTL  KEYS  WRITES  BYTES
+0000000000006f1a  30s  1     7       70 B
+
+50 writes (4.0 kB) in 10s, 5 of them by clients not listed. 4 leases, 3 without keys.
+`,
   );
-  const forecast = await run(["forecast"], usage);
-  assert.match(forecast.out, /^quota reached: +in 4d 4h$/m);
-  assert.match(forecast.out, /^… by live data alone: +not at this rate$/m);
-  const care = await run(["care"], usage);
-  assert.match(care.out, /^2023-11-14T22:13:20, compact 40, done, 9\.0 kB, 1\.0 kB, 12ms, 50 % of/);
+  assert.equal(
+    (await run(["forecast"], usage)).out,
+    `DATA     SIZE    GROWTH     QUOTA FULL IN
+in use   4.1 kB  +2.0 kB/h  4d 4h
+live     100 B   +0 B/h     -
+history  50 B    +0 B/h     -
+
+DB size 8.2 kB, quota 1.0 MB. 0 revisions/h, measured over 1h.
+This member runs with --self-care=on.
+`,
+  );
+  assert.equal(
+    (await run(["care"], usage)).out,
+    `TIME                  ACTION      RESULT  BEFORE  AFTER   TOOK  REASON
+2023-11-14T22:13:20Z  compact 40  done    9.0 kB  1.0 kB  12ms  50 % of the quota is in use
+
+This member runs with --self-care=on.
+`,
+  );
+});
+
+const READ_COMMANDS = ["du", "top", "writers", "forecast", "care", "quota list", "throttle list"];
+
+/** Runs a command on two endpoints, of which the second works. */
+function withFirst(first: FakeSetup, command: string): Promise<Ran> {
+  return run([...command.split(" "), "--endpoints=a:1,b:2"], {
+    byEndpoint: (endpoint) => (endpoint === "a:1" ? first : usage),
+  });
+}
+
+test("every command fails over if the first endpoint is down or is not Quorate", async () => {
+  for (const first of [{ isUp: false }, byMethod({})]) {
+    for (const command of [...READ_COMMANDS, "throttle remove user=a"]) {
+      const { code, out, err } = await withFirst(first, command);
+      assert.equal(code, 0, `${command}: ${err}`);
+      assert.notEqual(out, "");
+      assert.match(err, /^warning: .*a:1.*: (connection refused|not a Quorate server)$/m);
+    }
+  }
+});
+
+test("an endpoint that hangs does not hold up the next one", async () => {
+  const { code, err } = await withFirst({ answer: () => new Promise(() => {}) }, "du");
+  assert.deepEqual([code, err], [0, "warning: using b:2 instead of a:1: no response\n"]);
+});
+
+test("a write whose outcome is unknown is not repeated on another endpoint", async () => {
+  const timesOut = byMethod({
+    Actions: () => new Uint8Array(0),
+    ThrottleRemove: () => {
+      throw new RpcError(Code.Unavailable, "etcdserver: request timed out");
+    },
+  });
+  const { code, err, calls } = await withFirst(timesOut, "throttle remove user=a");
+  assert.notEqual(code, 0);
+  assert.match(err, /request timed out/);
+  assert.equal(calls.filter(({ path }) => path.endsWith("ThrottleRemove")).length, 1);
+});
+
+test("if all endpoints are down, the error names each", async () => {
+  const { code, err } = await run(["du", "--endpoints=a:1,b:2"], { isUp: false });
+  assert.equal(code, 2);
+  assert.match(err, /^Error: .*a:1: connection refused; b:2: connection refused/);
+});
+
+test("every command supports -w json", async () => {
+  for (const command of READ_COMMANDS) {
+    const { out } = await run([...command.split(" "), "-w", "json"], usage);
+    assert.equal(typeof JSON.parse(out), "object", command);
+  }
+});
+
+test("top computes rates only between samples of the same member", async () => {
+  let samples = 0;
+  const member = (revision: number, lastSample: number): FakeSetup =>
+    byMethod({
+      Usage: () => {
+        if (++samples > lastSample) throw new RpcError(Code.Internal, "gone");
+        const now = { ...header, revision: revision + 10 * samples };
+        return encodeUsageResponse({ header: now, uptimeMs: 1000 * samples });
+      },
+      Writers: () => new Uint8Array(0),
+    });
+  const { out } = await run(["top", "-w", "json", "--endpoints=a:1,b:2"], {
+    byEndpoint: (endpoint) => (endpoint === "a:1" ? member(0, 1) : member(5000, 99)),
+  });
+  assert.equal(JSON.parse(out).revisions_per_second, 10);
 });
 
 test("writers names the member that is not Quorate, and counts the others", async () => {
@@ -169,18 +264,18 @@ test("writers names the member that is not Quorate, and counts the others", asyn
   };
   const ran = await run(["writers", "--endpoints=a:1,b:2"], { answer });
   assert.equal(ran.code, 0);
-  assert.match(ran.err, /^not counted: b:2: this command requires a Quorate .*\n$/);
+  assert.match(ran.err, /^warning: b:2 is not included: not a Quorate server\n$/);
 });
 
 test("top shows the changes between two samples", async () => {
   const { out, sleptMs } = await run(["top", "--interval=1s", "--count=2"], usage);
   assert.equal(sleptMs, 2000);
-  assert.equal(out.match(/revisions\/s {3}file 8\.2 kB/g)?.length, 2);
+  assert.equal(out.match(/revisions\/s\. DB size 8\.2 kB/g)?.length, 2);
   assert.match(out, /polled-lock/);
 });
 
 test("a server that is not Quorate gets another error than one that is down", async () => {
-  for (const command of ["du", "top", "writers", "forecast", "care", "quota list"]) {
+  for (const command of READ_COMMANDS) {
     const ran = await run(command.split(" "), byMethod({}));
     assert.equal(ran.code, 4, command);
     assert.match(plainErrors(ran), /^Error: this command requires a Quorate server /);

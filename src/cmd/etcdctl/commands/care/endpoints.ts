@@ -73,7 +73,7 @@ type Request<Response> = (care: Care) => Promise<Response>;
  * Returns the first response, trying the endpoints in order, and the client that gave it.
  * @throws Exit or RpcError if every endpoint fails
  */
-async function queryAny<Response>(
+export async function queryAny<Response>(
   session: CtlSession,
   clients: readonly EndpointClient[],
   request: Request<Response>,
@@ -106,6 +106,24 @@ export async function queryFirst<Response>(
   request: Request<Response>,
 ): Promise<Response> {
   return (await queryAny(session, await endpointClients(session), request)).response;
+}
+
+/**
+ * Sends a write to exactly one member, because a write whose outcome is unknown must not be
+ * repeated elsewhere. The member is the first Quorate endpoint that responds to a read and has a
+ * leader.
+ * @throws Exit or RpcError
+ */
+export async function writeOnce<Response>(
+  session: CtlSession,
+  request: Request<Response>,
+): Promise<Response> {
+  const { client } = await queryAny(session, await endpointClients(session), (care) =>
+    care.actions({ ...session.callOptions, requireLeader: true }),
+  );
+  return client.call(request).catch((error: unknown) => {
+    throw allFailed(new Map([[client, error]]));
+  });
 }
 
 /**
@@ -150,5 +168,8 @@ function allFailed(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
         ExitCode.BadFeature,
         `this command requires a Quorate server (${reasons.join("; ")})`,
       )
-    : new Exit(ExitCode.BadConnection, `no endpoint responded (${reasons.join("; ")})`);
+    : new Exit(
+        ExitCode.BadConnection,
+        `no endpoint could serve the request (${reasons.join("; ")})`,
+      );
 }

@@ -51,11 +51,13 @@ test("quota list shows quotas and why some are not in force", async () => {
   const { out } = await run(["quota", "list"], cluster());
   assert.equal(
     out,
-    "/a/: 500 B of 2.0 kB, 3 keys of any\n" +
-      "/b: not in force: a prefix with a quota ends with a slash\n",
+    `PREFIX  SIZE   SIZE LIMIT  KEYS  KEY LIMIT  STATUS
+/a/     500 B  2.0 kB      3     -          enforced
+/b      0 B    -           0     -          not enforced: a prefix with a quota ends with a slash
+`,
   );
   const table = (await run(["quota", "list", "-w", "table"], cluster())).out;
-  assert.match(table, /│ +\/a\/ │ +500 B │ 2\.0 kB │ +3 │ any │/);
+  assert.match(table, /│ +\/a\/ │ +500 B │ +2\.0 kB │ +3 │ +- │/);
 });
 
 test("quota set puts a key and warns of members that do not enforce it", async () => {

@@ -14,27 +14,33 @@ import {
   QuotasResponse_DESCRIPTOR,
   type QuotaUsage,
 } from "../../../../wire/generated/messages/quorate.ts";
+import {
+  DeleteRangeResponse_DESCRIPTOR,
+  encodeDeleteRangeResponse,
+  encodePutResponse,
+  PutResponse_DESCRIPTOR,
+} from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
 import { bytesOf } from "../../../flags/byte-text.ts";
 import type { Body } from "../../../flags/command.ts";
 import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
-import { drawTable, messageView, type View } from "../../printers.ts";
+import { changeView, messageView, tableView, type View } from "../../printers.ts";
 import { keyText, warnIfNotEnforced } from "./care.ts";
 import { codeOf, queryFirst } from "./endpoints.ts";
 
-const HEADS = ["prefix", "bytes", "of", "keys", "of", "problem"];
+const HEADS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
 function cells({ prefix, bytesMax, keysMax, bytes, keys, problem }: QuotaUsage): string[] {
-  const isNone = problem !== "";
+  const isEnforced = problem === "";
   return [
     keyText(prefix),
     humanSize(bytes),
-    isNone ? "" : bytesMax < 0 ? "any" : humanSize(bytesMax),
-    `${keys}`,
-    isNone ? "" : keysMax < 0 ? "any" : `${keysMax}`,
-    problem,
+    isEnforced && bytesMax >= 0 ? humanSize(bytesMax) : "-",
+    String(keys),
+    isEnforced && keysMax >= 0 ? String(keysMax) : "-",
+    isEnforced ? "enforced" : `not enforced: ${problem}`,
   ];
 }
 
@@ -42,13 +48,7 @@ function quotasView(response: QuotasResponse): View {
   const rows = response.quotas.map(cells);
   return {
     ...messageView(response, QuotasResponse_DESCRIPTOR, encodeQuotasResponse),
-    simple: () =>
-      rows.map(([prefix, bytes, bytesMax, keys, keysMax, problem]) =>
-        problem === ""
-          ? `${prefix}: ${bytes} of ${bytesMax}, ${keys} keys of ${keysMax}\n`
-          : `${prefix}: not in force: ${problem}\n`,
-      ),
-    table: () => [drawTable(HEADS, rows)],
+    ...tableView((table) => [rows.length === 0 ? "No quotas are set.\n" : table(HEADS, rows)]),
   };
 }
 
@@ -70,9 +70,11 @@ export const quotaRemove: Body<CtlSession> = {
     }
     const kv = new Kv(await session.caller());
     const key = bytesOf(QUOTA_KEYS + prefix);
-    const { deleted } = await kv.deleteRange({ key }, session.callOptions);
-    if (deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
-    session.print("OK\n");
+    const response = await kv.deleteRange({ key }, session.callOptions);
+    if (response.deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
+    session.show(
+      changeView(response, DeleteRangeResponse_DESCRIPTOR, encodeDeleteRangeResponse, "OK"),
+    );
   },
 };
 
@@ -122,8 +124,8 @@ The quota is the key "${QUOTA_KEYS}<prefix>": roles, backups and mirrors see it 
       if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
       if (!yes.value) await confirmIfExceeded(session, quota);
       const kv = new Kv(await session.caller());
-      await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
-      session.print("OK\n");
+      const response = await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
+      session.show(changeView(response, PutResponse_DESCRIPTOR, encodePutResponse, "OK"));
       await warnIfNotEnforced(session, "quotas");
     };
   },

@@ -51,11 +51,16 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   if (!hasQuorum(best))
     merged.problems = best.problems.map((one) => refineNoQuorum(one, reports, failed));
   for (const other of others) compareWith(merged, other);
-  const unexplained = failed.filter(({ endpoint, failure }) => {
-    // A Go member, or a learner that cannot process logins, is covered by the other reports.
-    if (failure.kind === "unsupported" || failure.kind === "auth") return false;
-    return failure.kind === "tls" || memberAt(best, endpoint)?.reachable !== false;
-  });
+  // A member whose endpoint gave any answer, even an error, is running and must not be replaced.
+  const running = failed
+    .filter(({ failure }) => failure.kind !== "connection")
+    .map(({ endpoint }) => memberAt(best, endpoint)?.id);
+  merged.problems = merged.problems.map((problem) =>
+    problem.code === "member-unreachable" && running.includes(problem.memberId)
+      ? partitioned(best, problem.memberId, "responds to this client")
+      : problem,
+  );
+  const unexplained = unexplainedFailures(best, failed);
   const problems = [...merged.problems, ...endpointProblems(unexplained, "WARNING")];
   return { ...merged, ...summarize({ ...merged, problems }) };
 }
@@ -192,8 +197,6 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
 
 /** Updates `merged` with what the report of another member adds to it. */
 function compareWith(merged: HealthReport, other: HealthReport): void {
-  const name = reporterName(other);
-  const observer = reporterName(merged);
   const memberId = other.reporterId;
   if (!includes(merged, other)) {
     merged.problems = [...merged.problems, staleMember(merged, other)];
@@ -204,19 +207,8 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
     merged.problems = [...merged.problems, ...brokenLinks(merged, other)];
     return;
   }
-  // It is running, so the reporter's guess that it may be down, and any advice to replace it, is
-  // moot.
-  const isolated = newProblem("member-partitioned", {
-    severity: "WARNING",
-    memberId,
-    summary: `${name} is running but cannot be reached by ${observer}`,
-    details: [
-      `From ${observer}: ${member.probeError || "no response"}.`,
-      `${name} responds to this client and ${hasQuorum(other) ? "still has a quorum" : "cannot reach a quorum"}.`,
-      "Check the network and firewall between the peer URLs.",
-    ],
-    runbook: "member-down",
-  });
+  const state = hasQuorum(other) ? "still has a quorum" : "cannot reach a quorum";
+  const isolated = partitioned(merged, memberId, `responds to this client and ${state}`);
   const isUnreachable = (problem: Problem): boolean =>
     problem.code === "member-unreachable" && problem.memberId === memberId;
   // Only the member itself can report its certificates, disks and so on now.
@@ -232,6 +224,24 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
   merged.members = merged.members.map((one) =>
     one === member ? { ...member, status, report: own?.report } : one,
   );
+}
+
+/** Supersedes the reporter's guess that a member may be down, and any advice to replace it. */
+function partitioned(report: HealthReport, memberId: bigint, evidence: string): Problem {
+  const name = nameIn(report, memberId);
+  const observer = reporterName(report);
+  const { probeError } = report.members.find(({ id }) => id === memberId)!;
+  return newProblem("member-partitioned", {
+    severity: "WARNING",
+    memberId,
+    summary: `${name} is running but cannot be reached by ${observer}`,
+    details: [
+      `From ${observer}: ${probeError || "no response"}.`,
+      `${name} ${evidence}.`,
+      "Check the network and firewall between the peer URLs.",
+    ],
+    runbook: "member-down",
+  });
 }
 
 function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
@@ -312,6 +322,21 @@ function refineNoQuorum(
 }
 
 // Endpoints that gave no report.
+
+/** Returns the failures that the report does not already account for. */
+function unexplainedFailures(
+  report: HealthReport,
+  failed: readonly FailedEndpoint[],
+): FailedEndpoint[] {
+  // A report that was obtained without a login has no URLs, so any endpoint may be such a member's.
+  const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
+  const hasUnreachable = report.members.some(({ reachable }) => !reachable);
+  return failed.filter(({ endpoint, failure }) => {
+    // A Go member, or a learner that cannot process logins, is covered by the report.
+    if (failure.kind !== "connection") return failure.kind === "tls";
+    return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
+  });
+}
 
 /** Returns one problem per distinct cause, the most specific first. */
 function endpointProblems(

@@ -61,14 +61,18 @@ function memberTable(members: readonly MemberHealth[]): string {
   return alignedTable(["name", "role", "status", "version", "db size", "raft lag"], rows);
 }
 
+/** Errors are chains of causes, of which the last is usually the most telling. */
+function shortError(error: string): string {
+  return error.includes("tls: ") ? "TLS error" : error.replace(/^.*: /, "");
+}
+
 /** Shows what each endpoint said, unless they all agree. */
 function endpointTable(endpoints: readonly EndpointStatus[]): string {
   const rows = endpoints.map(({ endpoint, member, leader, hasQuorum, error }) => [
     endpoint,
     member || "-",
     leader || "-",
-    // Errors are chains of causes, of which the last is the most specific.
-    error === "" ? (hasQuorum ? "has quorum" : "no quorum") : error.replace(/^.*: /, ""),
+    error === "" ? (hasQuorum ? "has quorum" : "no quorum") : shortError(error),
   ]);
   const answers = new Set(rows.map((row) => row.slice(2).join()));
   return answers.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);

@@ -19,7 +19,9 @@ const cluster: FakeSetup = {
 test("throttle add expires after one hour unless told otherwise", async () => {
   const requestOf = async (...words: string[]) => {
     const { calls } = await run(["throttle", "add", ...words], cluster);
-    return decodeThrottleAddRequest(calls[0]!.message);
+    return decodeThrottleAddRequest(
+      calls.find(({ path }) => path.endsWith("ThrottleAdd"))!.message,
+    );
   };
   assert.deepEqual(await requestOf("cn=a=b", "address=::1", "--rate=5"), {
     selector: { user: "", certificateName: "a=b", address: "::1", agent: "" },

@@ -17,9 +17,9 @@ import {
 import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
-import { alignedTable, messageView, type View } from "../../printers.ts";
+import { messageView, tableView, type View } from "../../printers.ts";
 import { warnIfNotEnforced } from "./care.ts";
-import { endpointClients, queryAll, queryFirst } from "./endpoints.ts";
+import { endpointClients, queryAll, writeOnce } from "./endpoints.ts";
 
 const NS_PER_MS = 1e6;
 
@@ -48,15 +48,12 @@ function throttlesView(response: ThrottleResponse): View {
     expiresInMs < 0 ? "never" : spanText(expiresInMs),
     String(rejected),
   ]);
-  const table = (): string[] => [
-    rows.length === 0
-      ? "No throttles are active.\n"
-      : alignedTable(["CLIENT", "WRITE LIMIT", "EXPIRES IN", "REJECTED"], rows),
-  ];
+  const heads = ["client", "write limit", "expires in", "rejected"];
   return {
     ...messageView(response, ThrottleResponse_DESCRIPTOR, encodeThrottleResponse),
-    simple: table,
-    table,
+    ...tableView((table) => [
+      rows.length === 0 ? "No throttles are active.\n" : table(heads, rows),
+    ]),
   };
 }
 
@@ -94,11 +91,10 @@ and changes to users and roles all count as writes. Reads, watches, logins and l
         block: block.value,
         durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
       };
-      session.show(
-        throttlesView(
-          await queryFirst(session, (care) => care.throttleAdd(request, session.callOptions)),
-        ),
+      const response = await writeOnce(session, (care) =>
+        care.throttleAdd(request, session.callOptions),
       );
+      session.show(throttlesView(response));
       await warnIfNotEnforced(session, "throttles");
     };
   },
@@ -110,11 +106,10 @@ fails if there is none. Prints the throttles that remain.`,
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
   prepare: () => async (session, args) => {
     const selector = parseSelector(args);
-    session.show(
-      throttlesView(
-        await queryFirst(session, (care) => care.throttleRemove({ selector }, session.callOptions)),
-      ),
+    const response = await writeOnce(session, (care) =>
+      care.throttleRemove({ selector }, session.callOptions),
     );
+    session.show(throttlesView(response));
   },
 };
 

@@ -1,0 +1,214 @@
+// `etcdctl top`: the prefixes and clients that are writing most. The server only has counters, so
+// rates are the differences between two samples from the same member.
+
+import { humanSize } from "../../../../base/human-size.ts";
+import type {
+  Finding,
+  PrefixUsage,
+  UsageResponse,
+  WritersResponse,
+} from "../../../../wire/generated/messages/quorate.ts";
+import { bytesOf } from "../../../flags/byte-text.ts";
+import type { Body } from "../../../flags/command.ts";
+import { ESCAPE } from "../../console.ts";
+import type { CtlSession } from "../../ctl-session.ts";
+import { badArguments } from "../../exit.ts";
+import { tableView, type View } from "../../printers.ts";
+import { keyText, rateText } from "./care.ts";
+import { databaseText, findingText } from "./du.ts";
+import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
+import { CLIENT_HEADS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
+
+const ROWS_MAX = 12;
+/** More than are shown, because a client with few writes in total may be the busiest now. */
+const SAMPLED_WRITERS = 100;
+const PREFIX_HEADS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
+const WRITER_HEADS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADS];
+const CLEAR_SCREEN = `${ESCAPE}[H${ESCAPE}[2J`;
+
+interface Sample {
+  /** The member that reported `usage`. */
+  readonly source: EndpointClient;
+  readonly usage: UsageResponse;
+  readonly writers: ReadonlyMap<EndpointClient, WritersResponse>;
+}
+
+async function sample(
+  session: CtlSession,
+  clients: readonly EndpointClient[],
+  prefix: string,
+): Promise<Sample> {
+  const { client: source, response: usage } = await queryAny(session, clients, (care) =>
+    care.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
+  );
+  const writers = await queryAll(session, clients, (care) =>
+    care.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
+  );
+  return { source, usage, writers };
+}
+
+const PREFIX_COUNTS = [
+  "keys",
+  "liveBytes",
+  "historyBytes",
+  "creates",
+  "updates",
+  "deletes",
+  "writtenBytes",
+] as const;
+
+/** Subtracts the children from each prefix, so that a busy leaf is not hidden by its parents. */
+function exclusiveUsage(rows: readonly PrefixUsage[]): Map<string, PrefixUsage> {
+  const exclusive = new Map<string, PrefixUsage>();
+  const path: PrefixUsage[] = [];
+  for (const row of rows) {
+    const copy = { ...row };
+    exclusive.set(Buffer.from(row.prefix).toString("latin1"), copy);
+    path[row.depth] = copy;
+    const parent = path[row.depth - 1];
+    if (row.depth === 0 || parent === undefined) continue;
+    for (const name of PREFIX_COUNTS) parent[name] -= row[name];
+  }
+  return exclusive;
+}
+
+function changesOf(row: PrefixUsage | undefined): number {
+  return row === undefined ? 0 : row.creates + row.updates + row.deletes;
+}
+
+function prefixRates(before: UsageResponse, after: UsageResponse, seconds: number) {
+  const earlier = exclusiveUsage(before.prefixes);
+  return [...exclusiveUsage(after.prefixes)]
+    .map(([prefix, row]) => ({
+      row,
+      revisions: (changesOf(row) - changesOf(earlier.get(prefix))) / seconds,
+      bytes: Math.round((row.writtenBytes - (earlier.get(prefix)?.writtenBytes ?? 0)) / seconds),
+    }))
+    .sort((a, b) => b.revisions - a.revisions || b.row.historyBytes - a.row.historyBytes)
+    .slice(0, ROWS_MAX);
+}
+
+function writerRates(before: Sample, after: Sample, seconds: number) {
+  // A member that is missing from one sample, or has restarted in between, has no difference.
+  const members = [...after.writers]
+    .filter(
+      ([client, { uptimeMs }]) =>
+        uptimeMs >= (before.writers.get(client)?.uptimeMs ?? Number.POSITIVE_INFINITY),
+    )
+    .map(([client]) => client);
+  if (members.length === 0) return [];
+  const writersIn = ({ writers }: Sample) =>
+    sumWriters(
+      members.map((client) => writers.get(client)!),
+      0,
+    ).writers;
+  const earlier = new Map(writersIn(before).map((writer) => [clientKey(writer), writer]));
+  return writersIn(after)
+    .map((writer) => {
+      const last = earlier.get(clientKey(writer));
+      return {
+        writer,
+        writes: (writesOf(writer) - (last === undefined ? 0 : writesOf(last))) / seconds,
+        bytes: Math.round((writer.bytes - (last?.bytes ?? 0)) / seconds),
+      };
+    })
+    .sort((a, b) => b.writes - a.writes)
+    .slice(0, ROWS_MAX);
+}
+
+function findingJson({ subject, ...finding }: Finding): object {
+  return { ...finding, subject: keyText(subject) };
+}
+
+function frameView(before: Sample, after: Sample): View {
+  const { usage } = after;
+  const seconds = Math.max(1, usage.uptimeMs - before.usage.uptimeMs) / 1000;
+  const revisions =
+    ((usage.header?.revision ?? 0) - (before.usage.header?.revision ?? 0)) / seconds;
+  const prefixes = prefixRates(before.usage, usage, seconds);
+  const writers = writerRates(before, after, seconds);
+  const prefixRows = prefixes.map(({ row, revisions, bytes }) => [
+    rateText(revisions),
+    ...[bytes, row.liveBytes, row.historyBytes].map(humanSize),
+    String(row.keys),
+    row.prefix.length === 0 ? "(no prefix)" : keyText(row.prefix),
+  ]);
+  const writerRows = writers.map(({ writer, writes, bytes }) => [
+    rateText(writes),
+    humanSize(bytes),
+    String(writer.refused),
+    ...clientCells(writer),
+  ]);
+  const json = {
+    revisions_per_second: revisions,
+    db_size: usage.dbSize,
+    db_size_in_use: usage.dbSizeInUse,
+    db_size_quota: usage.dbSizeQuota,
+    prefixes: prefixes.map(({ row, revisions, bytes }) => ({
+      prefix: keyText(row.prefix),
+      revisions_per_second: revisions,
+      bytes_per_second: bytes,
+      live_bytes: row.liveBytes,
+      history_bytes: row.historyBytes,
+      keys: row.keys,
+    })),
+    writers: writers.map(({ writer, writes, bytes }) => ({
+      user: writer.user,
+      certificate_name: writer.certificateName,
+      address: writer.address,
+      agent: writer.agent,
+      writes_per_second: writes,
+      bytes_per_second: bytes,
+      refused: writer.refused,
+    })),
+    findings: usage.findings.map(findingJson),
+  };
+  return {
+    json: () => [`${JSON.stringify(json)}\n`],
+    ...tableView((table) => [
+      `${rateText(revisions)} revisions/s. ${databaseText(usage)}.\n\n`,
+      table(PREFIX_HEADS, prefixRows),
+      "\n",
+      table(WRITER_HEADS, writerRows),
+      ...usage.findings.map(findingText),
+    ]),
+  };
+}
+
+export const topCommand: Body<CtlSession> = {
+  long: `Shows the prefixes and clients that are writing most, and refreshes until it is interrupted. If
+the output is not a terminal, it prints once. With -w json, each refresh is one line.`,
+  prepare(flags) {
+    const interval = flags.durationNs("interval", 2e9, "time between refreshes");
+    const count = flags.unsigned(
+      "count",
+      0n,
+      "number of refreshes; 0 means unlimited on a terminal, otherwise 1",
+    );
+    return async (session, args) => {
+      if (args.length > 1) throw badArguments("top command accepts at most one argument, a prefix");
+      const [prefix = ""] = args;
+      const { console, sleep } = session.world;
+      const interrupted = session.world.interrupted().then(() => undefined);
+      const isTerminal = console.isOutputTerminal;
+      let left = count.value > 0n ? Number(count.value) : isTerminal ? Number.POSITIVE_INFINITY : 1;
+      const clients = await Promise.race([endpointClients(session), interrupted]);
+      if (clients === undefined) return;
+      const next = async (source: EndpointClient): Promise<Sample> => {
+        await sleep(interval.value / 1e6);
+        return sample(session, [...new Set([source, ...clients])], prefix);
+      };
+      let before = await Promise.race([sample(session, clients, prefix), interrupted]);
+      while (before !== undefined && left > 0) {
+        const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
+        // After a failover or a restart the counters are unrelated, so this is a new baseline.
+        if (after?.source === before.source && after.usage.uptimeMs >= before.usage.uptimeMs) {
+          if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
+          session.show(frameView(before, after));
+          left--;
+        }
+        before = after;
+      }
+    };
+  },
+};

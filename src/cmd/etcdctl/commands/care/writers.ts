@@ -1,0 +1,120 @@
+// `etcdctl writers`. Each member counts only the requests that it receives, so the counts of all
+// endpoints are added up.
+
+import { spanText } from "../../../../base/duration-text.ts";
+import { countOf } from "../../../../base/english.ts";
+import { humanSize } from "../../../../base/human-size.ts";
+import { largest } from "../../../../base/lists.ts";
+import {
+  encodeWritersResponse,
+  type LeaseWriter,
+  type Writer,
+  type WritersResponse,
+  WritersResponse_DESCRIPTOR,
+} from "../../../../wire/generated/messages/quorate.ts";
+import type { Body } from "../../../flags/command.ts";
+import type { CtlSession } from "../../ctl-session.ts";
+import { badArguments } from "../../exit.ts";
+import { leaseId, messageView, tableView, type View } from "../../printers.ts";
+import { rateText } from "./care.ts";
+import { endpointClients, queryAll } from "./endpoints.ts";
+
+const LIMIT_DEFAULT = 20n;
+
+/** Named like the selectors of `etcdctl throttle`. */
+export const CLIENT_HEADS: readonly string[] = ["user", "cn", "address", "agent"];
+const COUNT_HEADS = ["writes", "per sec", "puts", "txns", "deletes", "leases", "bytes", "rejected"];
+const LEASE_HEADS = ["lease", "ttl", "keys", "writes", "bytes"];
+
+export function clientCells({ user, certificateName, address, agent }: Writer): string[] {
+  // Clients choose these names, so they must not reach the terminal with control characters.
+  return [user, certificateName, address, agent].map((one) => one.replace(/\p{Cc}/gu, "?") || "-");
+}
+
+export function clientKey({ user, certificateName, address, agent }: Writer): string {
+  return JSON.stringify([user, certificateName, address, agent]);
+}
+
+export function writesOf({ puts, txns, deletes, leases }: Writer): number {
+  return puts + txns + deletes + leases;
+}
+
+const COUNTS = ["puts", "txns", "deletes", "leases", "bytes", "refused", "uncertain"] as const;
+
+/**
+ * Adds up the responses of one or more members, and keeps the `limit` busiest clients, or all if it
+ * is 0.
+ */
+export function sumWriters(responses: Iterable<WritersResponse>, limit: number): WritersResponse {
+  const all = [...responses];
+  const writers = new Map<string, Writer>();
+  for (const writer of all.flatMap((response) => response.writers)) {
+    const known = writers.get(clientKey(writer)) ?? { ...writer };
+    if (writers.has(clientKey(writer))) for (const name of COUNTS) known[name] += writer[name];
+    known.idleMs = Math.min(known.idleMs, writer.idleMs);
+    writers.set(clientKey(writer), known);
+  }
+  const busiest = [...writers.values()].sort((a, b) => writesOf(b) - writesOf(a));
+  return {
+    // Leases are replicated, so those of the first response are those of the cluster.
+    ...all[0]!,
+    uptimeMs: largest(all.map(({ uptimeMs }) => uptimeMs)),
+    writes: all.reduce((sum, { writes }) => sum + writes, 0),
+    bytes: all.reduce((sum, { bytes }) => sum + bytes, 0),
+    writers: limit > 0 ? busiest.slice(0, limit) : busiest,
+  };
+}
+
+function writerCells(writer: Writer, uptimeMs: number): string[] {
+  const { puts, txns, deletes, leases, bytes, refused, uncertain } = writer;
+  const writes = writesOf(writer);
+  return [
+    `${uncertain > 0 ? "≥" : ""}${writes}`,
+    rateText((1000 * writes) / Math.max(1, uptimeMs)),
+    ...[puts, txns, deletes, leases].map(String),
+    humanSize(bytes),
+    String(refused),
+    ...clientCells(writer),
+  ];
+}
+
+function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseWriter): string[] {
+  return [leaseId(lease), `${ttl}s`, String(keys), String(writes), humanSize(bytes)];
+}
+
+function writersView(response: WritersResponse): View {
+  const { writers, leases, uptimeMs, writes, bytes, leaseCount, emptyLeaseCount } = response;
+  const rows = writers.map((writer) => writerCells(writer, uptimeMs));
+  const unlisted = writers.reduce((rest, writer) => rest - writesOf(writer), writes);
+  const others = unlisted > 0 ? `, ${unlisted} of them by clients not listed` : "";
+  return {
+    ...messageView(response, WritersResponse_DESCRIPTOR, encodeWritersResponse),
+    ...tableView((table) => [
+      table([...COUNT_HEADS, ...CLIENT_HEADS], rows),
+      ...(leases.length === 0 ? [] : ["\n", table(LEASE_HEADS, leases.map(leaseCells))]),
+      `\n${countOf(writes, "write")} (${humanSize(bytes)}) in ${spanText(uptimeMs)}${others}. `,
+      `${countOf(leaseCount, "lease")}, ${emptyLeaseCount} without keys.\n`,
+    ]),
+  };
+}
+
+export const writersCommand: Body<CtlSession> = {
+  long: `Lists the clients that have written most since the members started, and the busiest leases.
+
+A client is identified by its user, the common name of its certificate, its address and its user agent.
+LEASES counts lease grants. REJECTED counts writes that a quota, a limit or a throttle rejected. Each
+member counts the requests that it receives, so all endpoints are queried and added up.
+
+To slow down a client, see "etcdctl throttle --help".`,
+  prepare(flags) {
+    const limitFlag = flags.unsigned("limit", LIMIT_DEFAULT, "maximum number of clients to show");
+    return async (session, args) => {
+      if (args.length > 0) throw badArguments("writers command accepts no arguments");
+      const limit = Number(limitFlag.value);
+      const responses = await queryAll(session, await endpointClients(session), (care) =>
+        care.writers({ limit }, session.callOptions),
+      );
+      session.show(writersView(sumWriters(responses.values(), limit)));
+    };
+  },
+};
