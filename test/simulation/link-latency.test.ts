@@ -124,9 +124,46 @@ test("no renewed lease expires when the leader fails", () => {
   assert.equal(follower.state.leases.count, ids.length);
 });
 
-test("a slow renewal neither delays other clients nor makes later responses stale", () => {
+test("a client that repeats unanswered renewals does not overload a slow etcd leader", () => {
+  const { cluster, leader, follower } = distantCluster();
+  const ids = grantLeases(cluster, 5000);
+  const requests = interceptLeaseRequests(cluster, leader, true);
+  // 512 connections with an RTT of 400 ms carry 1,280 renewals per second.
+  cluster.world.network.clog(
+    BigInt(cluster.numberOf(follower)),
+    BigInt(cluster.numberOf(leader)),
+    380,
+    60_000,
+  );
+  const { call, responses, renew } = openKeepAlive(follower);
+  // Like etcd's Go client, repeat every unanswered renewal twice a second.
+  let sentCount = 0;
+  for (let left = ids; left.length > 0 && call.error === undefined; ) {
+    renew(left);
+    sentCount += left.length;
+    cluster.world.runFor(500);
+    const answered = new Set(responses.map((one) => BigInt(one.split(":")[0]!)));
+    left = left.filter((id) => !answered.has(id));
+  }
+  assert.ok(
+    cluster.until(() => responses.length === sentCount),
+    call.error?.message,
+  );
+  assert.deepEqual(
+    responses.filter((one) => one.endsWith(":0")),
+    [],
+  );
+  assert.ok(
+    requests.length < 2.1 * ids.length,
+    `${requests.length} requests for ${sentCount} renewals`,
+  );
+});
+
+test("a slow renewal neither delays other clients nor overstates the TTL of later ones", () => {
   const { cluster, leader, follower } = distantCluster();
   const ids = grantLeases(cluster, 3);
+  cluster.grant(leader, 4n, 2);
+  assert.ok(cluster.awaitResponses());
   // The first lease behaves like one that has expired and waits for its revocation.
   const { leaseClock, clock } = leader;
   const revokedMs = clock.monotonicMs() + 3000;
@@ -136,14 +173,13 @@ test("a slow renewal neither delays other clients nor makes later responses stal
     else clock.after(Math.max(0, revokedMs - clock.monotonicMs()), () => renewal.renewed(0));
   };
   const [blocked, other] = [openKeepAlive(follower), openKeepAlive(follower)];
-  blocked.renew(ids.slice(0, 2));
+  blocked.renew([...ids.slice(0, 2), 4n]);
   other.renew([3n]);
   cluster.world.runFor(500);
   assert.deepEqual([blocked.responses, other.responses], [[], ["3:10"]]);
-  assert.ok(cluster.until(() => blocked.responses.length === 2));
-  assert.deepEqual(blocked.responses, ["1:0", "2:10"]);
-  const remainingSeconds = leaseClock.remainingSeconds(leader.state.leases.find(2n)!);
-  assert.ok(remainingSeconds > 9.9, `${remainingSeconds} s left`);
+  assert.ok(cluster.until(() => blocked.responses.length === 3));
+  // The other two were renewed almost 3 s ago, and the short one has expired since.
+  assert.deepEqual(blocked.responses, ["1:0", "2:8", "4:0"]);
 });
 
 test("expired leases are revoked at the full rate of 1,000 per second", () => {

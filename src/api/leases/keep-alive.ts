@@ -11,6 +11,10 @@
 //
 // Requests stay queued while the window is full or the client is not reading. Their memory is
 // charged to the client (io/shared-budget.ts).
+//
+// etcd's Go client repeats every unanswered renewal twice a second, so a backlog multiplies the
+// load until leases expire. Queued requests for the same lease therefore share one renewal. That is
+// linearizable, because the renewal starts after all of them have arrived.
 
 import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
@@ -74,7 +78,10 @@ export class KeepAliveCall implements StreamHandler {
   readonly call: StreamCall;
   isClosed = false;
   readonly #inFlight: RenewalsInFlight;
-  readonly #queued = new Fifo<bigint>();
+  /** One item per request; requests for the same lease may refer to the same renewal. */
+  readonly #queued = new Fifo<PipelinedRenewal>();
+  /** The renewals that wait in `#queued` and have not been started, by lease. */
+  readonly #unstarted = new Map<bigint, PipelinedRenewal>();
   /** Renewals that have been started but not answered, in request order. */
   readonly #window = new Fifo<PipelinedRenewal>();
   #chargedCount = 0;
@@ -90,8 +97,11 @@ export class KeepAliveCall implements StreamHandler {
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
-    this.#queued.push(decodeLeaseKeepAliveRequest(bytes, start, end).id);
+    const { id } = decodeLeaseKeepAliveRequest(bytes, start, end);
+    const renewal = this.#unstarted.get(id) ?? new PipelinedRenewal(this, id);
+    this.#queued.push(renewal);
     this.#pump();
+    if (!renewal.isStarted && !this.isClosed) this.#unstarted.set(id, renewal);
   }
 
   onEnd(): void {
@@ -102,6 +112,7 @@ export class KeepAliveCall implements StreamHandler {
   onCancel(): void {
     this.isClosed = true;
     this.#queued.clear();
+    this.#unstarted.clear();
     this.#window.clear();
     this.#charge();
   }
@@ -110,10 +121,9 @@ export class KeepAliveCall implements StreamHandler {
   complete(renewal: PipelinedRenewal, result: number | RpcError): void {
     if (renewal.result !== undefined) return;
     renewal.result = result;
-    const isHeldBack = renewal !== this.#window.first;
-    renewal.heldSinceMs = isHeldBack ? this.member.clock.monotonicMs() : Number.POSITIVE_INFINITY;
+    renewal.completedMs = this.member.clock.monotonicMs();
     this.#inFlight.count--;
-    if (!isHeldBack) this.#pump();
+    if (renewal === this.#window.first) this.#pump();
   }
 
   /** Loops instead of recursing, because a single member completes renewals synchronously. */
@@ -145,9 +155,13 @@ export class KeepAliveCall implements StreamHandler {
       });
       return !this.#isDraining;
     }
-    const renewal = new PipelinedRenewal(this, this.#queued.shift());
+    const renewal = this.#queued.shift();
     this.#window.push(renewal);
-    this.#start(renewal);
+    if (!renewal.isStarted) {
+      renewal.isStarted = true;
+      this.#unstarted.delete(renewal.id);
+      this.#start(renewal);
+    }
     return true;
   }
 
@@ -167,21 +181,12 @@ export class KeepAliveCall implements StreamHandler {
     } else if (typeof result !== "number") {
       this.onCancel();
       this.call.fail(result);
-    } else if (this.#isStale(renewal)) {
-      this.#restart((other) => this.#isStale(other));
     } else {
-      this.#respond(this.#window.shift(), result);
+      const nowMs = this.member.clock.monotonicMs();
+      if (renewal.isUsedUp(nowMs)) this.#restart((other) => other.isUsedUp(nowMs));
+      else this.#respond(this.#window.shift(), renewal.remainingSeconds(nowMs));
     }
     return true;
-  }
-
-  /**
-   * Clients count the TTL from the arrival of the response, so a response that was held back behind
-   * a slow renewal would promise more time than the lease has left.
-   */
-  #isStale({ result, heldSinceMs }: PipelinedRenewal): boolean {
-    if (typeof result !== "number" || result === 0) return false;
-    return heldSinceMs !== Number.POSITIVE_INFINITY && this.member.isLongAgo(heldSinceMs);
   }
 
   /** Checks the user's permissions on a lease with many keys, one lease per stream at a time. */
@@ -196,7 +201,7 @@ export class KeepAliveCall implements StreamHandler {
 
   /** Restarts all matching renewals together, so that they share one round trip. */
   #restart(matches: (renewal: PipelinedRenewal) => boolean): void {
-    for (const renewal of this.#window.toArray().filter(matches)) this.#start(renewal);
+    for (const renewal of new Set(this.#window.toArray().filter(matches))) this.#start(renewal);
   }
 
   /** Charges the client for its unanswered requests. */
@@ -232,8 +237,8 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   readonly id: bigint;
   /** The TTL in seconds or an error; undefined while the renewal is in flight. */
   result: number | RpcError | undefined;
-  /** When it completed behind an unanswered renewal; Infinity if it was first in the window. */
-  heldSinceMs: number = Number.POSITIVE_INFINITY;
+  isStarted = false;
+  completedMs = 0;
   /** The revision for the response header: the store's revision before the renewal. */
   revision = 0;
   readonly #stream: KeepAliveCall;
@@ -242,6 +247,20 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   constructor(stream: KeepAliveCall, id: bigint) {
     this.#stream = stream;
     this.id = id;
+  }
+
+  /**
+   * Returns the TTL to report. Clients count it from the arrival of the response, so whole seconds
+   * for which the response was held back behind slower renewals are deducted.
+   */
+  remainingSeconds(nowMs: number): number {
+    if (typeof this.result !== "number") return 0;
+    return Math.max(0, this.result - Math.floor((nowMs - this.completedMs) / 1000));
+  }
+
+  /** True if the response was held back for the whole TTL, so that the lease's state is unknown. */
+  isUsedUp(nowMs: number): boolean {
+    return typeof this.result === "number" && this.result > 0 && this.remainingSeconds(nowMs) === 0;
   }
 
   start(): void {
