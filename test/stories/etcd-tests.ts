@@ -35,6 +35,9 @@ const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
   [/^TestNoMetricsMissing/, "it wants the metrics of Go's runtime as well"],
 ];
 
+/** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
+const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPLivezReadyzHandler)$/;
+
 /** A second address beside loopback's, which a few tests want. No packet leaves the namespace. */
 const NETWORK = `ip link set lo up
 ip link add outer type veth peer name inner
@@ -96,9 +99,10 @@ class Runner {
     const [program, ...before] = this.#ownNetwork ? ["unshare", "-n", "sh"] : ["sh"];
     // The names are short because sockets lie there, whose paths have at most 107 characters.
     const temporary = mkdtempSync(join(tmpdir(), "qt-"));
+    const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_SELF_CARE: "off" } : {};
     const child = spawn(program!, [...before, "-c", shell], {
       cwd: join(this.#sources, suite),
-      env: { E2E_TEST_MINIMAL: "true", ...process.env, TMPDIR: temporary },
+      env: { E2E_TEST_MINIMAL: "true", ...maintenance, ...process.env, TMPDIR: temporary },
       stdio: ["ignore", "pipe", "pipe"],
       detached: true,
     });
