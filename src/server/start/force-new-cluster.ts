@@ -64,6 +64,14 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
   const recorded = dataDir.hasWal ? validSnapshots(disk, dataDir.walDirectory) : [];
   // Without it the members would be those of an older database, or none.
   takeReceivedDatabase(walOptions, dataDir, recorded);
+  // Opening the backend would create an empty database, which ends the quarantine.
+  if (dataDir.isQuarantined) {
+    throw new Error(
+      "cannot force a new cluster: this member is quarantined, and its corrupted database was " +
+        `moved to ${dataDir.corruptedPath}; use --force-new-cluster on a healthy member, or see ` +
+        '"etcdctl runbook corrupted-member"',
+    );
+  }
   const backend = Job.finish(openingBackend({ ...parts, path: dataDir.databasePath, onFatal }));
   try {
     const snapshot = recorded.at(-1);
