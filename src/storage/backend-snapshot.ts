@@ -7,6 +7,7 @@ import type { Clock } from "../io/io.ts";
 import type { BackendMetrics } from "./backend-options.ts";
 import type { View } from "./bolt/db.ts";
 import { encodeMetaPage } from "./bolt/meta.ts";
+import { fallbackMeta } from "./checksum.ts";
 import { contentsOf, type Store } from "./store.ts";
 
 export class BackendSnapshot {
@@ -43,7 +44,7 @@ export class BackendSnapshot {
     this.sizeBytes = meta.pageCount * meta.pageSize;
     this.#metaPages = new Uint8Array(2 * meta.pageSize);
     this.#metaPages.set(encodeMetaPage(meta, 0));
-    this.#metaPages.set(encodeMetaPage({ ...meta, txid: meta.txid - 1 }, 1), meta.pageSize);
+    this.#metaPages.set(encodeMetaPage(fallbackMeta(this.#view), 1), meta.pageSize);
   }
 
   /** Fills `target` from `position` on and returns the number of bytes read. */

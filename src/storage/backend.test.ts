@@ -536,7 +536,7 @@ test("a snapshot is a complete database, and does not change while others are wr
   const metaPages = new Uint8Array(2 * 4096);
   snapshot.read(0, metaPages);
   const [first, second] = [decodeMeta(metaPages) as Meta, decodeMeta(metaPages, 4096) as Meta];
-  assert.deepEqual(second, { ...first, txid: first.txid - 1 });
+  assert.deepEqual(second, { ...first, txid: first.txid - 1, sequence: first.sequence - 1 });
   copy.close();
   snapshot.close();
   snapshot.close();

@@ -19,6 +19,7 @@ import { crc32 } from "node:zlib";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { View } from "./bolt/db.ts";
+import type { Meta } from "./bolt/meta.ts";
 import { viewOf } from "./bolt/page.ts";
 import { ReusedMemory, scanBucket } from "./bolt/scan.ts";
 import type { Tx } from "./bolt/tx.ts";
@@ -107,6 +108,15 @@ function metadataChecksum(view: View): number {
 /** Reports whether the commit that produced this state stored up-to-date sums. */
 export function hasChecksums({ meta }: View): boolean {
   return meta.sequence === meta.txid && meta.txid > 0;
+}
+
+/**
+ * Returns the second meta page of a copy, which names the same state under the previous transaction
+ * ID. Its sequence number must not make stale sums look valid, or valid ones stale.
+ */
+export function fallbackMeta(view: View): Meta {
+  const txid = view.meta.txid - 1;
+  return { ...view.meta, txid, sequence: hasChecksums(view) ? txid : 0 };
 }
 
 /**

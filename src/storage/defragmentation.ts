@@ -23,7 +23,7 @@ import { encodeMetaPage } from "./bolt/meta.ts";
 import type { Run } from "./bolt/output.ts";
 import { Shrink } from "./bolt/shrink.ts";
 import type { Tx } from "./bolt/tx.ts";
-import { hasChecksums } from "./checksum.ts";
+import { fallbackMeta, hasChecksums } from "./checksum.ts";
 import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./data-dir.ts";
 import { createStore, type Store } from "./store.ts";
 
@@ -304,10 +304,8 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
 
 /** Writes both metas, because one of them still names the empty database. */
 function writeMetas({ file, db }: Store): void {
-  const { meta } = db.view;
-  for (const txid of [meta.txid, meta.txid - 1]) {
-    const page = txid % 2;
-    file.writeNow(encodeMetaPage({ ...meta, txid }, page), page * meta.pageSize);
+  for (const meta of [db.view.meta, fallbackMeta(db.view)]) {
+    file.writeNow(encodeMetaPage(meta), (meta.txid % 2) * meta.pageSize);
     file.syncNow();
   }
 }

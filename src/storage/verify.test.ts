@@ -151,3 +151,23 @@ test("copying the database for a defragmentation does not hide corruption", () =
   Job.finish(database.backend.defragmentNow());
   assert.match(database.backend.problems().join(), /checksum mismatch in keys and values/);
 });
+
+test("a snapshot's second meta page has valid checksums exactly if its first one has", () => {
+  const database = new Database();
+  const fallbackOfSnapshot = (): View => {
+    let bytes = Buffer.alloc(0);
+    database.wait((done) =>
+      database.backend.snapshot((snapshot) => {
+        bytes = Buffer.alloc(snapshot.sizeBytes);
+        snapshot.read(0, bytes);
+        snapshot.close();
+        done();
+      }, assert.ifError),
+    );
+    return new Db(sourceOf(bytes.fill(0, 0, PAGE_BYTES))).view;
+  };
+  database.write(20);
+  const ours = hasChecksums(fallbackOfSnapshot());
+  database.writeAsEtcd();
+  assert.deepEqual([ours, hasChecksums(fallbackOfSnapshot())], [true, false]);
+});
