@@ -221,6 +221,7 @@ function snapshotMethod(member: MaintenanceMember): Method {
       member.snapshot(
         (image) => stream.start(image),
         (error) => call.fail(faultOf(member.log, error)),
+        () => stream.isCanceled,
       );
       return { onCancel: () => stream.cancel() };
     },
@@ -237,7 +238,7 @@ class SnapshotStream {
   #image: BackendSnapshot | undefined;
   #sentBytes = 0;
   #fetchedBytes = 0;
-  #isCancelled = false;
+  isCanceled = false;
 
   constructor(member: MaintenanceMember, call: StreamCall) {
     this.#member = member;
@@ -246,10 +247,6 @@ class SnapshotStream {
   }
 
   start(image: BackendSnapshot): void {
-    if (this.#isCancelled) {
-      image.close();
-      return;
-    }
     this.#image = image;
     const fields = { "total-bytes": image.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
@@ -258,7 +255,7 @@ class SnapshotStream {
   }
 
   cancel(): void {
-    this.#isCancelled = true;
+    this.isCanceled = true;
     this.#image?.close();
     this.#image = undefined;
   }

@@ -24,7 +24,6 @@ import type { Mvcc } from "../state/mvcc/mvcc.ts";
 import type { ConfChangeOutcome, State } from "../state/state.ts";
 import { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
-import type { BackendSnapshot } from "../storage/backend-snapshot.ts";
 import type { DataDir } from "../storage/data-dir.ts";
 import type { Wal, WalMetrics } from "../storage/wal/wal.ts";
 import { Errors } from "../wire/errors.ts";
@@ -251,7 +250,8 @@ export class Member {
     this.leaseClock = newLeaseClock(kit, this.auth);
     this.#leaseIds = new RequestIds(this.id, this.clock.wallMs());
     this.#spaceAlarm = new SpaceAlarm(kit);
-    this.#leadership = new Leadership({ ...kit, members });
+    const isQuarantined = (id: bigint): boolean => this.duties.agreement.isQuarantined(id);
+    this.#leadership = new Leadership({ ...kit, members, isQuarantined });
     const isPrimary = (): boolean => this.leaseClock.isPrimary;
     this.leaseForwarding = new LeaseForwarding({ ...kit, members, isPrimary });
     this.health = newHealth(kit, this, program);
@@ -463,8 +463,8 @@ export class Member {
   }
 
   /** See `Backend.snapshot`. */
-  snapshot(ready: (snapshot: BackendSnapshot) => void, failed: (error: Error) => void): void {
-    this.backend.snapshot(ready, failed);
+  snapshot(...args: Parameters<Backend["snapshot"]>): void {
+    this.backend.snapshot(...args);
   }
 
   /** Transfers leadership to another member. Call it on the leader. */

@@ -320,9 +320,14 @@ export class Backend {
   /**
    * Commits, pins the resulting state and verifies it, so that corruption is never passed on. Calls
    * `failed` instead of `ready` with a CorruptionError or an I/O error. Neither is called if the
-   * backend is frozen before the commit.
+   * backend is frozen before the commit, or once `isCanceled` returns true, which also ends the
+   * verification.
    */
-  snapshot(ready: (snapshot: BackendSnapshot) => void, failed: (error: Error) => void): void {
+  snapshot(
+    ready: (snapshot: BackendSnapshot) => void,
+    failed: (error: Error) => void,
+    isCanceled: () => boolean = () => false,
+  ): void {
     const { clock } = this.#options;
     this.commit(() => {
       let snapshot: BackendSnapshot;
@@ -333,9 +338,14 @@ export class Backend {
         return;
       }
       const { job, finish } = this.verify();
-      JobQueue.of(clock).own.run(job, { what: "snapshot verification", peer: null }, () => {
+      const cancelable = {
+        step: () => isCanceled() || job.step(),
+        whenReady: (task: () => void) => job.whenReady(task),
+      };
+      JobQueue.of(clock).own.run(cancelable, { what: "snapshot verification", peer: null }, () => {
         const error = finish();
-        if (error === null) ready(snapshot);
+        if (isCanceled()) snapshot.close();
+        else if (error === null) ready(snapshot);
         else {
           snapshot.close();
           failed(error);

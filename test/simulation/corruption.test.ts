@@ -8,9 +8,12 @@ import { silentLogger } from "../../src/base/log.ts";
 import type { Member } from "../../src/server/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { FREELIST_ABSENT, readMetas } from "../../src/storage/bolt/meta.ts";
+import { DataDir } from "../../src/storage/data-dir.ts";
+import { Verification } from "../../src/storage/verify.ts";
 import type { HttpRequest } from "../../src/wire/rpc.ts";
 import { hashOf } from "../model/hash-of.ts";
 import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "./corruption.ts";
+import { backupOf, force, restoreMember } from "./restoring.ts";
 import type { SimDisk } from "./sim-disk.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
@@ -169,12 +172,93 @@ test("a quarantined member votes and stores entries, but never leads", () => {
   assertRepaired(cluster, at);
 });
 
+test("a leader that stops does not hand over to a quarantined member", () => {
+  const { cluster, at } = withQuarantined();
+  const leader = cluster.leader!;
+  const healthy = [1, 2, 3].find((one) => one !== at && cluster.member(one) !== leader)!;
+  // Make the quarantined member the one that has been connected longest.
+  cluster.world.runFor(1000);
+  cluster.stop(healthy);
+  cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
+  cluster.world.runFor(15_000);
+  assert.ok(cluster.member(at).isQuarantined);
+  const beganMs = cluster.world.nowMs;
+  cluster.stop(cluster.numberOf(leader));
+  assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
+  assert.equal(cluster.leader, cluster.member(healthy));
+});
+
 test("the quarantine survives a power failure", () => {
   const { cluster, at, allowRepair } = withQuarantined();
   cluster.crash(at);
   assert.ok(cluster.start(at).isQuarantined);
   allowRepair();
   assertRepaired(cluster, at);
+});
+
+test("--force-new-cluster is rejected on a quarantined member, which stays repairable", async () => {
+  const { cluster, at, allowRepair } = withQuarantined();
+  cluster.stop(at);
+  await assert.rejects(force(cluster, at), /quarantined/);
+  assert.ok(cluster.start(at).isQuarantined);
+  allowRepair();
+  assertRepaired(cluster, at);
+});
+
+test("a quarantined member with the longest log is repaired without a leader", () => {
+  const { cluster, at, allowRepair } = withQuarantined();
+  const leader = cluster.numberOf(cluster.leader!);
+  const lagging = [1, 2, 3].find((one) => one !== at && one !== leader)!;
+  cluster.stop(lagging);
+  cluster.put(cluster.leader!, "acknowledged", "by two");
+  assert.ok(cluster.awaitResponses());
+  cluster.crash(leader);
+  cluster.start(lagging);
+  allowRepair();
+  assertRepaired(cluster, at);
+  assert.equal(cluster.read(cluster.member(lagging), "acknowledged"), "by two");
+});
+
+test("a .snap file that fails after the member has stopped does not kill its successor", (t) => {
+  const cluster = filled(1);
+  // The next startup in the same process removes the temporary file that is still being written.
+  const save = t.mock.method(DataDir.prototype, "saveSnapshot", () => {});
+  cluster.putMany(cluster.leader!, 60, "more");
+  assert.ok(cluster.until(() => save.mock.callCount() > 0));
+  cluster.stop(1);
+  assert.doesNotThrow(() => save.mock.calls[0]!.arguments[2]!(new Error("ENOENT")));
+});
+
+test("a canceled snapshot is not verified to its end", (t) => {
+  const cluster = filled(1);
+  const { backend } = cluster.member(1);
+  const step = t.mock.method(Verification.prototype, "step");
+  const unexpected = (): void => assert.fail("a canceled snapshot has no result");
+  backend.snapshot(unexpected, unexpected, () => step.mock.callCount() > 0);
+  cluster.world.runFor(1000);
+  assert.equal(step.mock.callCount(), 1);
+  assert.equal(backend.readTxCount, 1);
+});
+
+test("a restore with a revision bump causes no quarantine, however a member is restarted", () => {
+  const cluster = new SmallCluster(1, 3, LARGE);
+  for (const at of [1, 2, 3]) {
+    const machine = cluster.world.machine(BigInt(at));
+    restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at), {
+      bumpRevision: 1000,
+    });
+  }
+  cluster.startAll();
+  assert.ok(cluster.awaitReady());
+  cluster.put(cluster.leader!, "a", "b");
+  cluster.world.runFor(5000);
+  cluster.stop(1);
+  cluster.start(1);
+  cluster.crash(2);
+  cluster.start(2);
+  cluster.world.runFor(30_000);
+  assert.equal(new Set(cluster.running.map(({ mvcc }) => mvcc.checksums.sum)).size, 1);
+  for (const at of [1, 2, 3]) assert.ok(!diskOf(cluster, at).exists(`${DATABASE}.corrupted`));
 });
 
 async function probe(member: Member, path: string): Promise<number> {

@@ -40,6 +40,9 @@ const BOOT_SLICE_MS = 10;
 /** How long calls in progress may take to finish after a signal. */
 const STOP_GRACE_MS = 1000;
 
+/** One per process, because its thread never exits and would leak with every in-process restart. */
+let hasher: BcryptHasher | undefined;
+
 export async function start(loaded: Loaded, host: Host): Promise<Running> {
   logListening(loaded.config, loaded.log);
   // Bind the ports first: a member that cannot be reached must not leave a data directory behind.
@@ -135,7 +138,7 @@ export class Running {
       options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
       testRestore,
       whenReachable: (path, done) => stat(path, () => done()),
-      hasher: new BcryptHasher(),
+      hasher: (hasher ??= new BcryptHasher()),
       program: () => this.#clients.processStats(),
       memory: {
         ...processMemory,

@@ -21,6 +21,7 @@ function stoppingLeader() {
     transferLeadership: (to: bigint) => targets.push(to),
   };
   const leadership = new Leadership({
+    isQuarantined: () => false,
     clock: cluster.clock,
     log: silentLogger,
     network: { activeSinceMs: (id) => cluster.activeSinceMs.get(id) },

@@ -30,6 +30,8 @@ interface LeadershipParts {
     MemberOptions,
     "electionMs" | "tickMs" | "initialElectionTickAdvance" | "name"
   >;
+  /** Reports whether a peer was quarantined at the last contact. It would ignore a transfer. */
+  readonly isQuarantined: (id: bigint) => boolean;
   /** Tells the loop that raft has work. */
   readonly wake: () => void;
 }
@@ -144,7 +146,9 @@ export class Leadership {
       done();
     };
     const moveToNext = (): void => {
-      const target = this.#longestConnected(voters);
+      // The quarantine may have ended since the last contact, so such a voter is a last resort.
+      const healthy = voters.filter((id) => !this.#parts.isQuarantined(id));
+      const target = this.#longestConnected(healthy) ?? this.#longestConnected(voters);
       if (target === undefined) ended(Errors.Unhealthy);
       else this.#move(target, ended, moveToNext);
     };

@@ -126,6 +126,12 @@ export class Agreement {
     return this.#checksums.hasDiverged(id) || this.#hashes.hasDiverged(id);
   }
 
+  /** Reports whether a peer said in its last response that it is quarantined. */
+  isQuarantined(id: bigint): boolean {
+    const response = this.heard.get(id)?.response;
+    return typeof response === "object" && response.isQuarantined;
+  }
+
   start(): void {
     const { clock, everyMs } = this.#parts;
     if (everyMs === 0 || this.#isStopped) return;

@@ -159,12 +159,12 @@ export class SnapshotInstall {
     log.info("applying snapshot", fields);
     const base = { index, term, confState: confState! };
     dataDir.saveSnapshot(base, snapshot.data, (error) => {
+      // A quarantine has shut the member down, and the restart may have removed the temporary file.
+      if (wal.isClosed) return;
       if (error !== null) {
         done(error);
         return;
       }
-      // A quarantine has shut the member down in the meantime.
-      if (wal.isClosed) return;
       wal.startOver(base, hardState, (walError) => {
         if (walError !== null) {
           done(walError);

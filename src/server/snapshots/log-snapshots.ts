@@ -194,6 +194,8 @@ export class LogSnapshots {
     if (isOutdated()) return;
     const beganMs = clock.monotonicMs();
     dataDir.saveSnapshot(snapshot, membership, (error) => {
+      // The member has stopped, and a restart in this process may have removed the temporary file.
+      if (wal.isClosed) return;
       if (error !== null) {
         fatal(error);
         return;

@@ -124,9 +124,7 @@ export class SnapshotSender {
     };
     const ready = (database: BackendSnapshot): void => {
       const index = database.appliedIndex;
-      if (this.#isStopped) {
-        database.close();
-      } else if (this.#configurationIndex > index && attempts > 1) {
+      if (this.#configurationIndex > index && attempts > 1) {
         // A configuration change came after this commit, and the previous configuration is no
         // longer known.
         database.close();
@@ -138,7 +136,7 @@ export class SnapshotSender {
         this.#transfer(message, index, database);
       }
     };
-    backend.snapshot(ready, failed);
+    backend.snapshot(ready, failed, () => this.#isStopped);
   }
 
   /** Fills in the metadata. Returns false if the snapshot can no longer be sent. */
