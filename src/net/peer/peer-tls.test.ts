@@ -347,3 +347,15 @@ test("members verify each other's certificates over unixs://", async () => {
   introduce(a, b);
   await assertTalk(a, b);
 });
+
+test("a member dials only peers with an allowed name", () => {
+  const peer = identity({ commonName: "other" });
+  const errorWith = (allowedCns: string[]): string | undefined => {
+    const parts = { clock: new NodeClock(), log: silentLogger };
+    const tls = new PeerTls(options(peer, { trustedCaFile: peer.certFile, allowedCns }), parts);
+    const { raw } = new X509Certificate(read(peer.certFile));
+    return tls.clientOptions("127.0.0.1").checkServerIdentity!("", { raw } as never)?.message;
+  };
+  assert.equal(errorWith(["other"]), undefined);
+  assert.equal(errorWith(["member"]), "client certificate authentication failed");
+});

@@ -5,7 +5,14 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { findRoot } from "../../../test/tidy/source-file.ts";
-import { allowedFault, commonNameOf, hostFault, isForClients } from "./certificate-checks.ts";
+import {
+  allowedFault,
+  commonNameOf,
+  hostFault,
+  isForClients,
+  type RevocationList,
+  revokedFault,
+} from "./certificate-checks.ts";
 import { makeSelfCert } from "./self-cert.ts";
 
 /** Made with `openssl req -x509 -subj "/CN=ann/CN=root"`. */
@@ -69,4 +76,10 @@ test("a certificate for servers only is recognised", () => {
     ["any", "encrypts", "serves"].map((name) => isForClients(read(name))),
     [false, true, false],
   );
+});
+
+test("a serial number is looked up without its leading zeros", () => {
+  const list = { has: (serial: string) => serial === "abc" } as unknown as RevocationList;
+  const certificate = { serialNumber: "0ABC" } as X509Certificate;
+  assert.equal(revokedFault(certificate, list), "transport: certificate serial abc revoked");
 });

@@ -3,7 +3,9 @@
 
 import assert from "node:assert/strict";
 import { generateKeyPairSync, X509Certificate } from "node:crypto";
+import dns from "node:dns/promises";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { syncBuiltinESMExports } from "node:module";
 import {
   type AddressInfo,
   createServer,
@@ -20,6 +22,7 @@ import { Authority, type Identity } from "../../../test/net/authority.ts";
 import { findRoot } from "../../../test/tidy/source-file.ts";
 import { until } from "../../../test/until.ts";
 import { silentLogger } from "../../base/log.ts";
+import { clientNameOf } from "../remote-address.ts";
 import { TlsAcceptor } from "./acceptor.ts";
 import { checkTlsFiles } from "./context.ts";
 import { HandshakeQueue } from "./handshake-queue.ts";
@@ -43,7 +46,7 @@ class TestPort {
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
 
-  constructor(options: Partial<TlsOptions> = {}) {
+  constructor(options: Partial<TlsOptions> = {}, checksCaller = false) {
     const tls = { certFile: server.certFile, keyFile: server.keyFile, ...options };
     const refuse = (_: string, { error = "" }: Readonly<Record<string, unknown>> = {}): void => {
       this.refusals.push(String(error));
@@ -54,7 +57,7 @@ class TestPort {
         ...{ ...silentLogger, debug: refuse, warn: refuse },
         error: (_, fields) => void this.errors.push(String(fields?.["error"])),
       },
-      ...{ tls, endpoint: "client", checksCaller: false },
+      ...{ tls, endpoint: "client", checksCaller },
       handshakes: this.handshakes,
       onSecure: (socket) => this.serve(socket),
       onRejected() {},
@@ -256,6 +259,88 @@ test("a client certificate cannot act as a CA", async () => {
     notAfterMs: Date.now() + 1e9,
   });
   assert.equal(await testPort.connect({ ...client, cert: cert + client.cert, key }), undefined);
+});
+
+test("a port that demands certificates admits only the allowed names, and reports them", async () => {
+  const trustedCaFile = authority.certFile;
+  const named = authority.issue("named", { hosts: ["app.example"] });
+  for (const rule of [{ allowedCns: ["named"] }, { allowedHostnames: ["app.example"] }]) {
+    const testPort = await new TestPort({ trustedCaFile, ...rule }).open();
+    const names: string[] = [];
+    testPort.serve = (socket) =>
+      void socket.write("welcome", () => names.push(clientNameOf(socket)));
+    assert.equal(await testPort.connect(undefined), undefined);
+    assert.equal(await testPort.connect(client), undefined);
+    assert.ok(await testPort.connect(named));
+    assert.deepEqual(names, ["named"]);
+  }
+});
+
+test("a caller's address must match an IP address or a DNS name of its certificate", async (t) => {
+  let pointer = "";
+  t.mock.method(dns, "reverse", async () => [pointer]);
+  t.mock.method(dns, "lookup", async (name: string) => [
+    { address: name === "here.example" ? "127.0.0.1" : "192.0.2.1", family: 4 },
+  ]);
+  syncBuiltinESMExports();
+  t.after(() => {
+    t.mock.restoreAll();
+    syncBuiltinESMExports();
+  });
+  const testPort = await new TestPort({ trustedCaFile: authority.certFile }, true).open();
+  for (const [host, reverseName, isAdmitted] of [
+    ["127.0.0.1", "", true],
+    ["192.0.2.1", "", false],
+    ["here.example", "other.example", true],
+    ["there.example", "other.example", false],
+    ["there.example", "there.example", true],
+    ["*.pods.example", "a.pods.example", true],
+    ["*.pods.example", "evilpods.example", false],
+  ] as const) {
+    pointer = reverseName;
+    const admitted = await testPort.connect(authority.issue("caller", { hosts: [host] }));
+    assert.equal(admitted !== undefined, isAdmitted, `${host} from ${reverseName}`);
+  }
+});
+
+test("revoking an intermediate CA rejects its clients", async () => {
+  const top = new Authority(root, "top");
+  const middle = new Authority(root, "revoked-middle", top);
+  const leaf = middle.issue("leaf", { hosts: [] });
+  const chain = { ...leaf, cert: leaf.cert + middle.cert };
+  top.revoke();
+  const testPort = await new TestPort({ trustedCaFile: top.certFile, crlFile: top.crlFile }).open();
+  const first = await testPort.connect(chain);
+  assert.ok(first);
+  top.revoke({ ...leaf, cert: middle.cert });
+  assert.equal(await testPort.connect(chain), undefined);
+  // A resumed session does not present the intermediate again.
+  assert.equal(await testPort.connect(chain, { session: first.session }), undefined);
+});
+
+test("an unusable revocation list is rejected at startup", () => {
+  const files = { certFile: server.certFile, keyFile: server.keyFile };
+  assert.throws(() => checkTlsFiles({ ...files, crlFile: server.keyFile }), /malformed crl/);
+});
+
+test("TLS versions and cipher suites are enforced", async () => {
+  const modern = await new TestPort({ minVersion: "TLS1.3" }).open();
+  assert.equal(await modern.connect(undefined, { maxVersion: "TLSv1.2" }), undefined);
+  assert.ok(await modern.connect(undefined));
+  const cipherSuites = ["TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"];
+  const old = await new TestPort({ maxVersion: "TLS1.2", cipherSuites }).open();
+  assert.equal(await old.connect(undefined, { minVersion: "TLSv1.3" }), undefined);
+  const other = { ciphers: "ECDHE-ECDSA-AES128-GCM-SHA256" };
+  assert.equal(await old.connect(undefined, other), undefined);
+  assert.ok(await old.connect(undefined));
+});
+
+test("a replaced server certificate is used for the next connection", async () => {
+  const { certFile, keyFile } = authority.issue("rotated");
+  const testPort = await new TestPort({ certFile, keyFile }).open();
+  const next = authority.issue("rotated");
+  const admitted = await testPort.connect(undefined);
+  assert.equal(admitted?.socket.getPeerX509Certificate()?.toString().trim(), next.cert.trim());
 });
 
 test("a client cannot negotiate a second time", async () => {

@@ -95,3 +95,22 @@ test("keys that do not match the algorithm or each other are refused", () => {
   assert.throws(make({ method: "ES256", privateKey: pem(ec("P-384").privateKey) }), /for ES256/);
   assert.throws(make({ method: "EdDSA", privateKey }), /for EdDSA/);
 });
+
+test("a correctly signed token is rejected if its header, times or size are wrong", () => {
+  const tokens = tokensOf("HS256");
+  const find = (alg: string, more: object) => {
+    const signed = `${part({ alg })}.${part({ username: "ann", revision: 7, ...more })}`;
+    const signature = createHmac("sha256", secret).update(signed).digest("base64url");
+    return tokens.find(`${signed}.${signature}`, 0);
+  };
+  assert.deepEqual(find("HS256", {}), ANN);
+  assert.equal(find("none", {}), undefined);
+  assert.equal(find("HS256", { exp: "9999999999" }), undefined);
+  assert.equal(find("HS256", { nbf: "0" }), undefined);
+  assert.equal(find("HS256", { padding: "x".repeat(20_000) }), undefined);
+});
+
+test("an empty HMAC secret is rejected, because anyone could sign with it", () => {
+  const options = { method: "HS256", privateKey: new Uint8Array(0), ttlMs: 1 };
+  assert.throws(() => new JwtTokens(options), /missing key data/);
+});

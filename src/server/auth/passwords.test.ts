@@ -148,3 +148,11 @@ test("users without a password and passwords that are too long get etcd's errors
   });
   assert.match((result as unknown as RpcError).message, /password length exceeds 72 bytes/);
 });
+
+test("an unknown user fails even if the password matches the dummy hash", () => {
+  const { hasher, passwords } = new Bench();
+  hasher.matches = (_password, _hash, done) => done(true);
+  const results: unknown[] = [];
+  passwords.check("nobody", "guess", "host", (error) => results.push(error));
+  assert.deepEqual(results, [Errors.AuthFailed]);
+});

@@ -51,3 +51,11 @@ test("a user who logs in without end loses only own tokens, the least recently u
   }
   assert.ok(tokens.count <= 1000 + 30 * 100);
 });
+
+test("an evicted token is not served from the cache of the last lookup", () => {
+  const tokens = new SimpleTokens(1000, 1);
+  tokens.add("a.0", "ann", 0);
+  assert.ok(tokens.find("a.0", 1, 0));
+  for (let n = 1; n <= 100; n++) tokens.add(`a.${n}`, "ann", 0);
+  assert.equal(tokens.find("a.0", 1, 0), undefined);
+});

@@ -240,3 +240,12 @@ test("names are limited to the length of a database key", () => {
   const { RequestTooLarge } = Errors;
   assert.deepEqual(add("\u00e9".repeat(16_385)), [RequestTooLarge, RequestTooLarge]);
 });
+
+test("a login entry for a user without a password yields no token", () => {
+  const s = new WithAccounts();
+  const { accounts } = s.state;
+  const request = encodeAuthUserAddRequest({ name: "bo", options: { noPassword: true } });
+  s.apply(RequestField.AuthUserAdd, request);
+  accounts.isEnabled = true;
+  assert.equal(accounts.logIn("bo", "token"), Errors.AuthFailed);
+});

@@ -1,0 +1,121 @@
+// Access must end when its basis does: most tests change something after access was granted.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { bytes, GuardedMember } from "../../../test/auth/guarded-member.ts";
+import { FakeUnary } from "../../../test/watch/fake-call.ts";
+import { Accounts } from "../../state/auth/accounts.ts";
+import { Errors } from "../../wire/errors.ts";
+import { PermissionType } from "../../wire/generated/messages/auth.ts";
+import {
+  encodeAuthenticateRequest,
+  encodeAuthRoleDeleteRequest,
+  encodeAuthRoleRevokePermissionRequest,
+  encodeAuthUserRevokeRoleRequest,
+} from "../../wire/generated/messages/rpc-auth.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseRevokeRequest,
+} from "../../wire/generated/messages/rpc-lease.ts";
+import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../wire/generated/services.ts";
+
+const { Auth, KV, Lease } = Paths;
+const DENIED = Errors.PermissionDenied.message;
+const LEASE = 7n;
+
+const revokePermission = (key: string, rangeEnd: string): Uint8Array =>
+  encodeAuthRoleRevokePermissionRequest({
+    role: "ann",
+    key: bytes(key),
+    rangeEnd: bytes(rangeEnd),
+  });
+
+test("a watch ends however its user loses the permission", () => {
+  for (const [path, request] of [
+    [Auth.UserRevokeRole, encodeAuthUserRevokeRoleRequest({ name: "ann", role: "ann" })],
+    [Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" })],
+    [Auth.RoleRevokePermission, revokePermission("a", "b")],
+  ] as const) {
+    const guarded = new GuardedMember();
+    const { call, responses } = guarded.watch("ann", { key: bytes("a") });
+    assert.equal(responses[0]?.canceled, false);
+    guarded.done("root", path, request);
+    assert.match(String(call.error?.message), /of the user have changed/, path);
+  }
+});
+
+test("installing a snapshot ends all tokens, and watches that lost their permission", () => {
+  const guarded = new GuardedMember();
+  const { call } = guarded.watch("ann", { key: bytes("a") });
+  const { accounts } = guarded.served.member.state;
+  const records = { get: () => undefined, put() {}, delete() {}, forEach() {} };
+  const installed = new Accounts(records as never);
+  installed.isEnabled = true;
+  installed.revision = accounts.revision + 1;
+  accounts.adopt(installed);
+  accounts.restored();
+  assert.notEqual(call.error, undefined);
+  assert.equal(guarded.put("ann", "a"), Errors.InvalidAuthToken.message);
+});
+
+test("an administrator's token with an outdated auth revision is rejected", () => {
+  const { auth } = new GuardedMember().served.member;
+  assert.equal(auth.refuseNonAdmin(auth.self), null);
+  const outdated = { ...auth.self, authRevision: auth.self.authRevision - 1 };
+  assert.equal(auth.refuseNonAdmin(outdated), Errors.AuthOldRevision);
+});
+
+test("a login fails if the password changes before its log entry is applied", () => {
+  const { served } = new GuardedMember();
+  const { accounts } = served.member.state;
+  const { logIn } = accounts;
+  accounts.logIn = (name, token) => {
+    accounts.changePassword({ name, password: "", hashedPassword: btoa("$2a$04$changed") });
+    return logIn.call(accounts, name, token);
+  };
+  const request = encodeAuthenticateRequest({ name: "ann", password: "ann-password" });
+  const call = served.call(Auth.Authenticate, request, new FakeUnary());
+  assert.ok(served.world.runUntil(() => call.isDone, 60_000));
+  assert.equal(call.error?.message, Errors.AuthFailed.message);
+});
+
+test("a lagging or leaderless member still rejects calls without the required role", (t) => {
+  const guarded = new GuardedMember();
+  const { member } = guarded.served;
+  t.mock.getter(member, "isReadReady", () => false);
+  t.mock.method(member, "awaitRead", (waiter: { ready(): void }) => waiter.ready());
+  assert.equal(guarded.refusal("ann", Paths.Care.Writers), DENIED);
+  t.mock.getter(member, "hasLeader", () => false);
+  assert.equal(guarded.refusal("ann", Paths.Care.Writers), DENIED);
+  assert.equal(guarded.refusal("", Paths.Care.Writers), Errors.UserEmpty.message);
+});
+
+/** Returns a member whose lease has `count` keys that ann may write, and then the key "z". */
+function withLease(count: number): GuardedMember {
+  const guarded = new GuardedMember();
+  guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+  for (let from = 0; from < count; from += 100) {
+    const success = Array.from({ length: Math.min(100, count - from) }, (_, at) => ({
+      requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
+    }));
+    guarded.done("root", KV.Txn, encodeTxnRequest({ success }));
+  }
+  assert.equal(guarded.put("root", "z", { lease: LEASE }), "");
+  return guarded;
+}
+
+test("a lease cannot be revoked if its last key is forbidden, however many keys it has", () => {
+  for (const count of [2, 1500]) {
+    const request = encodeLeaseRevokeRequest({ id: LEASE });
+    assert.equal(withLease(count).refusal("ann", Lease.LeaseRevoke, request), DENIED, `${count}`);
+  }
+});
+
+test("the cached check of a lease's keys ends with the permission", () => {
+  const guarded = withLease(100);
+  guarded.permit("ann", PermissionType.READWRITE, ["z", "zz"]);
+  assert.equal(guarded.put("ann", "a", { lease: LEASE }), "");
+  guarded.done("root", Auth.RoleRevokePermission, revokePermission("z", "zz"));
+  assert.equal(guarded.put("ann", "a", { lease: LEASE }), DENIED);
+});
