@@ -186,7 +186,7 @@ async function fromTheArchive(system: string): Promise<void> {
       >/etc/default/etcd
     systemctl restart etcd; rm /usr/local/bin/etcd /usr/local/bin/etcdutl
     etcdctl put changed 1; etcdctl user add ann:secret
-    until journalctl -u etcd | grep "restored it as a test"; do sleep 1; done`);
+    until journalctl -u etcd | grep "saved a backup and verified it"; do sleep 1; done`);
   machine.stop();
 }
 
