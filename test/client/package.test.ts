@@ -26,8 +26,8 @@ interface Packed {
   readonly files: readonly { readonly path: string }[];
 }
 
-/** Nine tenths are the programs, which contain their packages. */
-const SIZE_MAX_BYTES = 1_450_000;
+/** Nine tenths are the programs, which contain their dependencies and the runbooks. */
+const SIZE_MAX_BYTES = 1_600_000;
 /** The package has two entries, each as a module and as CommonJS. */
 const CLIENT_SIZE_MAX_BYTES = 270_000;
 const repository = findRoot();

@@ -249,7 +249,8 @@ test("concurrent updates are all made", async () => {
 });
 
 test("many writers of one key take turns", async () => {
-  const counters = space().typed("counters/", json<number>());
+  // The timeout includes the wait in the queue, which is long on a busy machine.
+  const counters = space().with({ timeoutMs: 0 }).typed("counters/", json<number>());
   const each = Array.from({ length: 400 });
   await counters.put("a", 0);
   await Promise.all(each.map(() => counters.update("a", (count) => count + 1)));

@@ -198,7 +198,7 @@ export function checkEnd(cluster: SimCluster, workload: Workload): void {
 
 /** The files that a member may keep indefinitely, relative to its data directory. */
 const EXPECTED_FILES: readonly RegExp[] = [
-  /^member\/quorate-restored$/,
+  /^member\/quorate-(restored|incarnation)$/,
   /^member\/snap\/db(\.corrupted)?$/,
   /^member\/snap\/[0-9a-f]{16}-[0-9a-f]{16}\.snap(\.broken)?$/,
   /^member\/wal\/[0-9a-f]{16}-[0-9a-f]{16}\.wal(\.broken)?$/,
