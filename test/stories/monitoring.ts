@@ -1,5 +1,5 @@
 // Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
-// raises no alert, and each rule fires for a fault that is injected. Prometheus must understand
+// raises no alert, and rules fire for the faults that are injected. Prometheus must understand
 // all queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its
 // growth for ten minutes before it names a date. Needs Debian's prometheus, promtool and strace.
 //
@@ -27,8 +27,14 @@ const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */
 const CALM_MS = 5000;
 const ALERT_TIMEOUT_MS = 20 * 60_000;
-/** Memory pressure needs a memory limit, and so root. Only promtool tests these rules. */
-const NEEDS_CGROUP = ["EtcdMemoryExhausted", "EtcdMemoryHigh"];
+/** Only promtool tests these rules, which need a cgroup, a corrupted database or a long wait. */
+const NOT_INJECTED = [
+  "EtcdDataMismatch",
+  "EtcdMemberQuarantined",
+  "EtcdMemoryExhausted",
+  "EtcdMemoryHigh",
+  "EtcdThrottleLongLived",
+];
 const QUOTA = "--quota-backend-bytes=50000000";
 
 const deploy = join(findRoot(), "deploy");
@@ -267,7 +273,7 @@ try {
   await criticalFaults();
   const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
   const unfired = rules.filter((rule) => !seen.has(rule));
-  assert.deepEqual(unfired, NEEDS_CGROUP, "each rule needs a fault in this test");
+  assert.deepEqual(unfired.sort(), NOT_INJECTED, "each rule needs a fault in this test");
   console.log(`${seen.size} of ${rules.length} rules have fired`);
 } finally {
   client.close();
