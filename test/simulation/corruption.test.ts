@@ -179,6 +179,7 @@ test("a leader that stops does not hand over to a quarantined member", () => {
   // Make the quarantined member the one that has been connected longest.
   cluster.world.runFor(1000);
   cluster.stop(healthy);
+  cluster.world.runFor(10_000);
   cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
   cluster.world.runFor(15_000);
   assert.ok(cluster.member(at).isQuarantined);
