@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes, GuardedMember } from "../../../test/auth/guarded-member.ts";
-import { FakeUnary } from "../../../test/watch/fake-call.ts";
+import { FakeStream, FakeUnary } from "../../../test/watch/fake-call.ts";
 import { Accounts } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";
@@ -13,11 +13,14 @@ import {
   encodeAuthRoleRevokePermissionRequest,
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
+import { encodePutRequest, encodeRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
   encodeLeaseGrantRequest,
   encodeLeaseRevokeRequest,
 } from "../../wire/generated/messages/rpc-lease.ts";
+import { encodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
+import { encodeLockRequest } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
 
 const { Auth, KV, Lease } = Paths;
@@ -89,6 +92,28 @@ test("a lagging or leaderless member still rejects calls without the required ro
   t.mock.getter(member, "hasLeader", () => false);
   assert.equal(guarded.refusal("ann", Paths.Care.Writers), DENIED);
   assert.equal(guarded.refusal("", Paths.Care.Writers), Errors.UserEmpty.message);
+});
+
+test("forbidden reads, locks and alarm changes are rejected before they reach the log", () => {
+  const guarded = new GuardedMember();
+  guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+  guarded.permit("ann", PermissionType.WRITE, ["w", "x"]);
+  const key = bytes("z");
+  const entryCount = guarded.entries.length;
+  for (const [path, request] of [
+    [KV.Txn, encodeTxnRequest({ success: [{ requestRange: { key } }] })],
+    [KV.Put, encodePutRequest({ key })],
+    [Paths.Lock.Lock, encodeLockRequest({ name: bytes("w"), lease: LEASE })],
+    [Paths.Maintenance.Alarm, encodeAlarmRequest({ action: 1, alarm: 1 })],
+  ] as const) {
+    assert.equal(guarded.refusal("ann", path, request), DENIED, path);
+  }
+  assert.equal(guarded.entries.length, entryCount);
+
+  const stream = new FakeStream(() => assert.fail("keys were sent"), guarded.metadata("ann"));
+  guarded.served.listen(KV.RangeStream, encodeRangeRequest({ key }), stream);
+  guarded.run(100);
+  assert.equal(stream.error?.message, DENIED);
 });
 
 /** Returns a member whose lease has `count` keys that ann may write, and then the key "z". */
