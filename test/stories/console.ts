@@ -223,6 +223,7 @@ async function readKeys(page: Page): Promise<void> {
   await show(page, at("/registry/secrets/shop/token"));
   for (const tab of ["Value", "History"]) {
     await page.getByRole("tab", { name: tab }).click();
+    if (tab === "History") await page.locator("summary", { hasText: "Revision" }).click();
     await page.getByText("This Kubernetes Secret is hidden.").waitFor();
     assert.doesNotMatch(await page.evaluate("document.body.innerHTML"), /retries/);
     await page.getByRole("button", { name: "Reveal" }).click();
