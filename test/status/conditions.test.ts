@@ -14,7 +14,7 @@ import {
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { Origin } from "../../src/wire/rpc.ts";
 import { flipBitIn } from "../simulation/corruption.ts";
-import { force } from "../simulation/restoring.ts";
+import { backupOf, force, restoreMember } from "../simulation/restoring.ts";
 import { urlOf } from "../simulation/sim-network.ts";
 import { assertGolden } from "./golden.ts";
 import { DAY_MS, MINUTE_MS, StatusCluster } from "./status-cluster.ts";
@@ -203,6 +203,22 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       cluster.goMembers.add(3);
       after(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
+    },
+  },
+  "previous-incarnation": {
+    description: "m1 and m2 were restored with the old token. m3 returned with its old data.",
+    status: "DEGRADED",
+    inject(cluster) {
+      after(cluster, 6, () => {});
+      for (const at of [1, 2, 3]) cluster.kill(at);
+      for (const at of [1, 2]) {
+        const machine = cluster.world.machine(BigInt(at));
+        machine.disk.remove("/data");
+        restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at));
+        cluster.start(at);
+      }
+      assert.ok(cluster.awaitReady());
+      after(cluster, 20, () => cluster.start(3));
     },
   },
   "partition-of-all": {

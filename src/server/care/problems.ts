@@ -34,6 +34,7 @@ import {
   summarize,
   usageText,
 } from "../../wire/health-report.ts";
+import { PREVIOUS_INCARNATION } from "../cluster/incarnation.ts";
 import { selectorText, sumRejections } from "./throttle-keys.ts";
 
 /** What one member knows about the cluster. */
@@ -189,6 +190,18 @@ function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
     lastContactMs < 0
       ? `no contact since ${reporter} started ${spanText(uptimeMs)} ago`
       : `last contact ${spanText(lastContactMs)} ago`;
+  if (probeError === PREVIOUS_INCARNATION) {
+    return newProblem("member-previous-incarnation", {
+      severity: "WARNING",
+      memberId: id,
+      summary: `${name} appears to have data from before the last restore`,
+      details: [
+        `${reporter} rejects it, because it could overwrite newer writes.`,
+        "It can still serve stale serializable reads. Stop it, then replace it.",
+      ],
+      runbook: "member-down",
+    });
+  }
   const problem = newProblem("member-unreachable", {
     severity: "WARNING",
     memberId: id,

@@ -48,7 +48,8 @@ const PROBE_INTERVAL_MS = 200;
 /** Allows for a TLS handshake between regions. */
 const PROBE_TIMEOUT_MS = 2000;
 const WARNING_INTERVAL_MS = 60_000;
-const PREVIOUS_INCARNATION = "the member belongs to a previous incarnation of the cluster";
+/** The error of a request to a peer that is not admitted. */
+export const PREVIOUS_INCARNATION = "the member belongs to a previous incarnation of the cluster";
 
 /** The content of member/quorate-incarnation. Without that file, the guard is off. */
 interface Admissions {

@@ -216,11 +216,11 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
     (problem) => problem.memberId === memberId && !/^no-(quorum|leader)$/.test(problem.code),
   );
   const own = other.members.find(({ id }) => id === memberId);
+  const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;
   merged.problems = [
     ...merged.problems.map((one) => (isUnreachable(one) ? isolated : one)),
     ...local,
   ];
-  const status = member.status === "unreachable" ? "partitioned" : member.status;
   merged.members = merged.members.map((one) =>
     one === member ? { ...member, status, report: own?.report } : one,
   );
