@@ -203,7 +203,7 @@ async function asContainer(): Promise<void> {
   config.process.args = ["etcd", "--data-dir=/var/lib/etcd", "--name=node1"];
   config.root.readonly = true;
   delete config.linux.resources;
-  const mount = { type: "bind", source: data, options: ["rbind", "rw"] };
+  const mount = { type: "bind", source: data, options: ["rbind", "rw", "noexec"] };
   config.mounts = config.mounts.filter(({ type }: { type: string }) => type !== "cgroup");
   config.mounts.push({ ...mount, destination: "/var/lib/etcd" });
   writeFileSync(file, JSON.stringify(config));
@@ -225,7 +225,7 @@ async function asContainer(): Promise<void> {
   }
   run("runc", "kill", name, "TERM");
   assert.equal(await ended, 0);
-  console.log("\nthe image runs with a read-only root, and stops when it is told to");
+  console.log("\nthe image runs with a read-only root and a noexec volume, and stops on SIGTERM");
 }
 
 const system = cleanSystem();
