@@ -39,6 +39,7 @@ export const Bucket = {
 } as const;
 export type BucketName = (typeof Bucket)[keyof typeof Bucket];
 
+/** A checksummed database must have all of these (checksum.ts): a new bucket needs a migration. */
 export const ALL_BUCKETS: readonly BucketName[] = Object.values(Bucket);
 
 export const MetaKey: {

@@ -3,7 +3,7 @@ import { createHash } from "node:crypto";
 import { describe, it } from "node:test";
 import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimWorld } from "../../../test/simulation/world.ts";
-import { silentLogger } from "../../base/log.ts";
+import { type Logger, silentLogger } from "../../base/log.ts";
 import type { World } from "../../io/io.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 import { decodeConfChange } from "../../wire/generated/messages/raft.ts";
@@ -210,6 +210,24 @@ describe("createRestoredDataDir", () => {
     await bench.restore({ skipHashCheck: true });
     const store = openDatabase(bench.disk.open("/r/member/snap/db", { mode: "read" }));
     assert.equal(backupStatus(store).revision, 4);
+  });
+
+  it("warns about corrupted values that --skip-hash-check lets through", async () => {
+    const bench = new Bench();
+    bench.makeBackup("/b/backup", { hash: false });
+    const warnings: unknown[] = [];
+    const log: Logger = { ...silentLogger, warn: (_, fields) => warnings.push(fields?.["error"]) };
+    await bench.restore({ skipHashCheck: true, log, dataDir: "/intact" });
+    assert.deepEqual(warnings, []);
+
+    const file = bench.disk.open("/b/backup", { mode: "read" });
+    const content = Buffer.alloc(openDatabase(file).db.sizeBytes);
+    file.read(content, 0);
+    // Field 5 (value) of the first KeyValue: tag, length, "1".
+    const valueAt = content.indexOf(Buffer.of(0x2a, 1, 0x31)) + 2;
+    bench.disk.flipBit("/b/backup", valueAt * 8);
+    await bench.restore({ skipHashCheck: true, log });
+    assert.match(String(warnings), /^checksum mismatch in keys and values/);
   });
 
   it("accepts volumes, whose roots exist, and leaves them empty if it fails", async () => {

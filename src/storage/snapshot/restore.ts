@@ -155,8 +155,13 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   // To find the free pages of a large file would mean to read it again.
   const batch = { ...BATCH, findsFreeBelowBytes: LARGE_BYTES };
   const backend = Backend.open({ ...common, ...batch, onFatal: done });
-  // This is how an operator salvages a database that fails its checksum.
-  if (options.skipHashCheck) backend.discardChecksum();
+  if (options.skipHashCheck) {
+    // This is how an operator salvages a database that fails its checksum. The flag is also needed
+    // for every plain copy of `db`, so the operator may not know about the corruption.
+    const [error] = backend.problems();
+    if (error !== undefined) log.warn("restoring a corrupted database as it is", { error });
+    backend.discardChecksum();
+  }
   log.info("Trimming membership information from the backend...");
   for (const bucket of [Bucket.members, Bucket.membersRemoved]) {
     const keys: Uint8Array[] = [];
