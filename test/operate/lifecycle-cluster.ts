@@ -236,7 +236,7 @@ export class LifecycleCluster {
       `etcdutl snapshot restore /var/backups/etcd/${name} --data-dir restored/m1`,
     );
     await using etcd = await startEtcd({ dataDir: hosts.path(host, "restored") });
-    const login = { username: "auditor", password: "secret" };
+    const login = { username: "auditor", password: "secret", dialTimeoutMs: POLLING.waitMs };
     const content = await readContent(new Client({ endpoints: [...etcd.endpoints], ...login }));
     assert.ok(name!.includes(`-r${content.revision}-`), `${name} has revision ${content.revision}`);
     const expected = [...this.writer.acknowledged].filter(([, at]) => at <= content.revision);
