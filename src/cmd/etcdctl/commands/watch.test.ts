@@ -69,6 +69,14 @@ test("events are printed in each format until the watch ends", async () => {
   assert.deepEqual([table.code, table.out], [4, ""]);
 });
 
+test("progress notifications are announced in each format", async () => {
+  const setup = answers({ created: true, header }, { header }, compacted);
+  for (const format of ["simple", "json", "fields"]) {
+    const { out } = await run(["-w", format, "watch", "w1"], setup);
+    assert.match(out, /^progress notify: 9\n/, format);
+  }
+});
+
 test("the arguments select a key or a range", async () => {
   const setup = answers(compacted);
   const cases: [string[], string, string][] = [

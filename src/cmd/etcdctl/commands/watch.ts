@@ -66,6 +66,8 @@ async function follow(
 ): Promise<void> {
   for (let next = await watcher.next(); next !== undefined; next = await watcher.next()) {
     if (next.canceled) session.console.err(`watch was canceled (${cancelText(next)})\n`);
+    // etcd prints this line in every output format.
+    if (isProgress(next)) session.print(`progress notify: ${next.header?.revision ?? 0}\n`);
     session.show(watchView(next));
     if (program.length > 0) await runFor(session, next, program);
   }
@@ -267,10 +269,7 @@ function watchJson({ header, events, compactRevision, canceled, created }: Watch
 function watchView(response: WatchResponse): View {
   const { header, canceled, compactRevision, events } = response;
   return {
-    simple: (style) =>
-      isProgress(response)
-        ? [`progress notify: ${header?.revision ?? 0}\n`]
-        : events.flatMap((event) => eventLines(event, style)),
+    simple: (style) => events.flatMap((event) => eventLines(event, style)),
     json: () => [watchJson(response)],
     fields: (style) => [
       headerFields(header, style),
