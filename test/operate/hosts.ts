@@ -87,10 +87,15 @@ export class Hosts {
     for (const host of HOST_NAMES) {
       for (const file of ["kubelet.pid", "pid", "side.pid"]) {
         const path = this.path(host, file);
-        try {
-          if (existsSync(path)) process.kill(Number(readFileSync(path, "utf8")), "SIGKILL");
-        } catch {
-          // It has already exited.
+        if (!existsSync(path)) continue;
+        const pid = Number(readFileSync(path, "utf8"));
+        // The process group includes a member's test restore, which would keep creating files.
+        for (const target of pid > 0 ? [-pid, pid] : []) {
+          try {
+            process.kill(target, "SIGKILL");
+          } catch {
+            // It has already exited, or does not lead a group.
+          }
         }
       }
     }
