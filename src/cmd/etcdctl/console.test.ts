@@ -23,8 +23,11 @@ test("text is escaped, while bytes and our own controls are written as they are"
 test("user agents, certificate names and server errors cannot control the terminal", async () => {
   const writers = [{ certificateName: HOSTILE, address: "10.0.0.1", agent: HOSTILE, puts: 1 }];
   const answer = (): Uint8Array => encodeWritersResponse({ header: {}, uptimeMs: 1000, writers });
-  const { out } = await run(["writers"], { answer });
-  assert.equal(out.split(ESCAPED).length, 3, out);
+  for (const format of ["simple", "json"]) {
+    const { out } = await run(["writers", "-w", format], { answer });
+    assert.equal(out.split("]52;c;ZQ==").length, 3, out);
+    assert.doesNotMatch(out, /[^\P{Cc}\n]/u);
+  }
 
   const fail = (): never => {
     throw new RpcError(Code.FailedPrecondition, HOSTILE);
