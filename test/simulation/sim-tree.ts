@@ -183,7 +183,7 @@ function applyTo(image: SimBytes, change: Change): void {
 function applyWithFate(image: SimBytes, change: Change, fate: Fate, random: SimRandom): void {
   const { bytes, position } = change;
   if (fate === "lost") return;
-  if (bytes === undefined || fate === "kept") {
+  if (bytes === undefined || bytes.length === 0 || fate === "kept") {
     applyTo(image, change);
     return;
   }
