@@ -20,6 +20,7 @@ function keptEntries(dataBytes: number, neededAfter = Infinity, memoryBytes?: nu
   let compacted = 0;
   const raft = {
     status: () => ({ confState }),
+    termAt: log.term.bind(log),
     neededAfter,
     createSnapshot() {},
     firstWithin: log.firstWithin.bind(log),
@@ -84,4 +85,25 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
     snapshots.recordIfDue(index!);
   }
   assert.deepEqual(saved, [101, 102]);
+});
+
+test("no snapshot is recorded at an index that a snapshot from the leader has superseded", () => {
+  const confState = {
+    voters: [1n, 2n, 3n],
+    learners: [],
+    votersOutgoing: [],
+    learnersNext: [],
+    autoLeave: false,
+  };
+  const log = new RaftLog({ index: 115, term: 9, confState }, []);
+  const parts = {
+    clock: new ManualClock(),
+    wal: { sizeBytes: 0, purge() {} },
+    raft: { termAt: log.term.bind(log) },
+    options: { snapshotCount: 10, maxWals: 5 },
+    snapshotIndex: 47,
+  };
+  const snapshots = new LogSnapshots(parts as unknown as LogSnapshotParts);
+  snapshots.saveNow = (index, term) => assert.fail(`recorded index ${index} with term ${term}`);
+  snapshots.recordIfDue(59);
 });

@@ -116,9 +116,12 @@ export class LogSnapshots {
    */
   recordIfDue(index: number): void {
     const { raft, wal } = this.#parts;
-    if (this.#isReplacing) return;
+    const term = raft.termAt(index);
+    // Raft discards its log as soon as it accepts a snapshot from the leader, which can be before
+    // the older entries are applied. Their terms and configuration are then unknown.
+    if (this.#isReplacing || term < 0) return;
     const isDue = !this.#isSaving && !this.isSuspended && this.#isDue(index);
-    if (isDue) this.saveNow(index, raft.termAt(index));
+    if (isDue) this.saveNow(index, term);
     const count = index - this.#lastInMemory;
     const isLarge = count > 0 && wal.sizeBytes - this.#cutSizeBytes > MEMORY_SNAPSHOT_BYTES;
     if (isDue || isLarge || count > MEMORY_SNAPSHOT_ENTRIES) this.#cutMemory(index);
