@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { connect, type Socket } from "node:net";
-import { test } from "node:test";
+import { after, test } from "node:test";
 import { SteppedClock } from "../../test/manual-clock.ts";
 import { frame, grpcHeaders, headerBlock } from "../../test/net/raw-client.ts";
 import { TestServer } from "../../test/net/test-server.ts";
@@ -135,11 +135,16 @@ function measure(): number {
   return heldBytes();
 }
 
+// Every case keeps its memory until the end. A closed connection becomes garbage at an
+// unpredictable time, possibly during the next case's measurement, which would then be too low.
+const finished: { readonly input: Buffer; readonly close: () => Promise<void> }[] = [];
+after(() => Promise.all(finished.map(({ close }) => close())));
+
 for (const [name, connections, build] of CASES) {
   test(`the budget charges what unfinished requests hold: ${name}`, async (t) => {
     const { held, send, close } = await serve(Number.MAX_SAFE_INTEGER);
-    t.after(close);
     const input = build();
+    finished.push({ input, close });
     await import("ws");
     const beforeBytes = measure();
     await send(connections, input);
