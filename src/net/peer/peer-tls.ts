@@ -45,7 +45,10 @@ export class PeerTls {
     const canServe = options.certFile !== "" || options.keyFile !== "";
     if (canServe)
       this.#acceptor = new TlsAcceptor({
-        ...{ clock, log, tls: options, endpoint: "peer" },
+        clock,
+        log,
+        tls: options,
+        endpoint: "peer",
         checksCaller: !options.skipClientSanVerification,
         handshakes: handshakes ?? new HandshakeQueue(clock),
         onSecure: (socket) => this.#onSecure(socket),
