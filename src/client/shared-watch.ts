@@ -122,7 +122,7 @@ class SharedStream {
   readonly #subscriptions = new Set<WatchSubscription>();
   readonly #byWatchId = new Map<number, WatchSubscription>();
   readonly #unsent = new Set<WatchSubscription>();
-  /** Creates without a response, including those of subscriptions that have ended. */
+  /** Create requests that await a response, even if their subscription has ended. */
   readonly #inFlight = new Fifo<WatchSubscription>();
   #inFlightMax = 1;
   #nextWatchId = FIRST_WATCH_ID;

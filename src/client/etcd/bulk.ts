@@ -15,7 +15,7 @@ import {
 } from "./scope.ts";
 import { type Pairs, pairsOf, Writes } from "./writes.ts";
 
-/** A value that is left out as invalid is undefined, like that of a missing key. */
+/** The value is undefined if the key is missing or its value was skipped as invalid. */
 export interface GetManyOptions extends ReadOptions, ManyOptions {}
 
 export interface BulkOptions extends WriteOptions {

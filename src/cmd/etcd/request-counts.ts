@@ -25,7 +25,7 @@ export const FAILURE_CODES: readonly (keyof typeof Code)[] = [
   "DataLoss",
 ];
 
-/** Returns the requests that have completed since startup, including those of the JSON gateway. */
+/** Returns the requests that have completed since startup, including JSON gateway requests. */
 export function countRequests({ methods, handled }: GrpcMetrics): RequestTotals {
   const count = (names: readonly string[]): [total: number, failed: number] => {
     let total = 0;
