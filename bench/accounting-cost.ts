@@ -1,7 +1,7 @@
 // Measures what the space accounting adds to a put, inside one process: runs the same puts
 // alternately with and without it, and returns the median difference.
 
-import { WriteKind, Writers } from "../src/server/care/writers.ts";
+import { WriteKind, Writers } from "../src/server/usage/writers.ts";
 import { SpaceAccount } from "../src/state/accounting/space-account.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";

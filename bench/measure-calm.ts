@@ -7,7 +7,7 @@ import { connect } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
-import { Client } from "../src/client/client.ts";
+import { Client } from "../src/client/rpc/client.ts";
 import { median, runLoad } from "./loads.ts";
 import { type Bench, type Row, ratioRow } from "./rows.ts";
 import { put as putLoad, WARM_REQUESTS } from "./scenarios.ts";

@@ -14,7 +14,7 @@ import { existsSync, mkdtempSync, readdirSync, rmSync, statfsSync, statSync } fr
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Client } from "../src/client/client.ts";
+import { Client } from "../src/client/rpc/client.ts";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
 import { type Kind, type Server, serverArguments, startServer } from "./servers.ts";

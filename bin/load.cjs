@@ -30,7 +30,7 @@ process.env.UV_THREADPOOL_SIZE ??= "8";
 
 /** Size of the first line of the cache file: the program's digest and the names of the commands. */
 const NAMES_BYTES = 2048;
-/** Length of the digest that scripts/bundle.mjs appends to the program. */
+/** Length of the digest that tools/bundle.mjs appends to the program. */
 const DIGEST_LENGTH = 16;
 
 /** Runs `program`. */
@@ -52,7 +52,7 @@ function holdSignals(program) {
     // is idle for the first time; only then Node delivers a signal.
     if (program !== "etcd") process.on(signal, () => {});
     // The kernel delivers signals to process 1 of a container only if they have a handler. The
-    // server replaces these when it is loaded (src/cmd/etcd/process/stop-signals.ts).
+    // server replaces these when it is loaded (src/daemon/process/stop-signals.ts).
     else if (process.pid === 1) process.on(signal, () => process.exit(0));
   }
 }
@@ -110,7 +110,7 @@ function run(script, file) {
 
 const FUNCTION_HEAD = "(function (exports, require, module, __filename, __dirname) {";
 
-/** Adds the function wrapper to the server; the commands already have it (scripts/bundle.mjs). */
+/** Adds the function wrapper to the server; the commands already have it (tools/bundle.mjs). */
 function wrapped(source) {
   return source.startsWith(FUNCTION_HEAD) ? source : `${FUNCTION_HEAD}${source}\n})`;
 }

@@ -5,7 +5,7 @@
 #
 # For contributors: a number followed by "# threshold: NAME" is generated from
 # src/base/health-thresholds.ts, which `etcdctl status` and the console use too. Change it there and
-# run `REWRITE=1 npm test -- test/operate/alerts`, then `promtool test rules deploy/alerts.test.yml`.
+# run `REWRITE=1 npm test -- test/integration/operate/alerts`, then `promtool test rules deploy/alerts.test.yml`.
 groups:
   - name: etcd
     rules:

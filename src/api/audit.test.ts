@@ -1,10 +1,10 @@
-// The audit log against clients that choose their bytes. test/security/audit.test.ts covers
-// ordinary requests over real connections.
+// The audit log against clients that choose their bytes. test/integration/security/audit.test.ts
+// covers ordinary requests over real connections.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bytes, GuardedMember } from "../../test/auth/guarded-member.ts";
-import { FakeUnary } from "../../test/watch/fake-call.ts";
+import { bytes, GuardedMember } from "../../test/integration/auth/guarded-member.ts";
+import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { Errors } from "../wire/errors.ts";
 import { encodeThrottleAddRequest } from "../wire/generated/messages/quorate.ts";
 import {

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../test/watch/fake-call.ts";
-import { Writers } from "../server/care/writers.ts";
+import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { Writers } from "../server/usage/writers.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, Origin, type UnaryCall } from "../wire/rpc.ts";
 import { type CallerLimits, LimitedCallers } from "./caller-limits.ts";

@@ -8,7 +8,7 @@ import { Counter } from "../base/metrics.ts";
 import { TokenBucket } from "../base/token-bucket.ts";
 import type { Clock } from "../io/io.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
-import type { Writers } from "../server/care/writers.ts";
+import type { Writers } from "../server/usage/writers.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import type { Method, MethodTable, Origin, UnaryCall, UnaryHandler } from "../wire/rpc.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { memberOptions } from "../../test/simulation/member-options.ts";
+import { ServedMember } from "../../test/simulation/watch/served-member.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
-import { ServedMember } from "../../test/watch/served-member.ts";
 import type { MemberOptions } from "../server/options.ts";
 import {
   decodeActionsResponse,

@@ -4,8 +4,9 @@
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
-import type { Audience } from "../server/care/health.ts";
-import { copyBytesOf } from "../server/care/policy.ts";
+import type { Audience } from "../server/health/health.ts";
+import { copyBytesOf } from "../server/maintenance/policy.ts";
+import type { Member } from "../server/member.ts";
 import {
   findPatterns,
   type KeySurvey,
@@ -13,8 +14,7 @@ import {
   reachedInMs,
   type SurveyedKey,
   usageOf,
-} from "../server/care/usage.ts";
-import type { Member } from "../server/member.ts";
+} from "../server/usage/usage.ts";
 import { Column } from "../state/accounting/prefix-tree.ts";
 import type { Lease } from "../state/lease/leases.ts";
 import {

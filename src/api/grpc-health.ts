@@ -23,7 +23,7 @@ const encoder: Encoder<HealthCheckResponseInit> = {
 const unknownService = new RpcError(Code.NotFound, "unknown service");
 
 /**
- * Clients ask this way whether a member is of use (client/member-checks.ts). So the leader must
+ * Clients ask this way whether a member is of use (client/rpc/member-checks.ts). So the leader must
  * have been heard, too.
  */
 const check = (member: Pick<Member, "hearsLeader">): Method =>

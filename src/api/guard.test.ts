@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../test/manual-clock.ts";
+import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { Errors } from "../wire/errors.ts";
 import type { StreamCall } from "../wire/rpc.ts";

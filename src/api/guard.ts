@@ -7,7 +7,7 @@ import type { Timer } from "../io/io.ts";
 import { JobQueue } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Member } from "../server/member.ts";
-import { quarantined } from "../server/requests/fault.ts";
+import { quarantined } from "../server/replication/fault.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";

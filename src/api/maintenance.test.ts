@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../test/watch/fake-call.ts";
-import { served } from "../../test/watch/served-member.ts";
+import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { served } from "../../test/simulation/watch/served-member.ts";
 import { KeyValueHashJob } from "../state/mvcc/hash.ts";
 import { HashJob } from "../storage/backend.ts";
 import { encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";

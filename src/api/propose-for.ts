@@ -4,7 +4,7 @@
 // a prefix is.
 
 import type { Member } from "../server/member.ts";
-import type { Waiter } from "../server/requests/proposals.ts";
+import type { Waiter } from "../server/replication/proposals.ts";
 import { LeaseReview } from "../state/auth/rights.ts";
 import { Errors } from "../wire/errors.ts";
 import type { Caller, UnaryCall } from "../wire/rpc.ts";

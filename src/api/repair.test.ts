@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { served } from "../../test/watch/served-member.ts";
+import { served } from "../../test/simulation/watch/served-member.ts";
 import { encodeCompactionEntry } from "../wire/generated/messages/quorate.ts";
 import { decodePutResponse, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { encodeLeaseGrantRequest } from "../wire/generated/messages/rpc-lease.ts";

@@ -1,8 +1,8 @@
 // Sends responses outside the hot path.
 
 import type { Member } from "../server/member.ts";
-import { faultOf } from "../server/requests/fault.ts";
-import type { Waiter } from "../server/requests/proposals.ts";
+import { faultOf } from "../server/replication/fault.ts";
+import type { Waiter } from "../server/replication/proposals.ts";
 import type { Outcome } from "../state/outcome.ts";
 import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
 import {

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SmallCluster } from "../../test/simulation/small-cluster.ts";
-import { FakeUnary } from "../../test/watch/fake-call.ts";
-import { served } from "../../test/watch/served-member.ts";
+import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { served } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
-import { THROTTLE_PREFIX } from "../server/care/throttle-keys.ts";
+import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
 import {
   type ClientSelectorInit,
   decodeThrottleResponse,

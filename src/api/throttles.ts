@@ -1,4 +1,4 @@
-// Enforces throttles (server/care/throttles.ts) and serves the RPCs that manage them.
+// Enforces throttles (server/admission/throttles.ts) and serves the RPCs that manage them.
 
 import { latin1Bytes } from "../base/latin1.ts";
 import {
@@ -8,7 +8,7 @@ import {
   MAX_THROTTLES,
   selectorText,
   THROTTLE_PREFIX,
-} from "../server/care/throttle-keys.ts";
+} from "../server/admission/throttle-keys.ts";
 import type { Member } from "../server/member.ts";
 import { Errors } from "../wire/errors.ts";
 import {

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { served } from "../../test/watch/served-member.ts";
+import { served } from "../../test/simulation/watch/served-member.ts";
 import { decodePutResponse, encodePutRequest } from "../wire/generated/messages/rpc-kv.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import { Code } from "../wire/status.ts";

@@ -1,9 +1,10 @@
 // The thresholds at which a cluster is reported as DEGRADED or CRITICAL. This is their only
 // definition: the server evaluates them, `etcdctl status` and the console display the result, and
-// the numbers in deploy/alerts.yml are generated from them (test/operate/alerts.test.ts).
+// the numbers in deploy/alerts.yml are generated from them
+// (test/integration/operate/alerts.test.ts).
 //
 // Memory pressure is not listed because it is a state of admission control, which has its own
-// watermarks (server/space/memory-room.ts). Health reports and alerts read that state.
+// watermarks (server/admission/memory-room.ts). Health reports and alerts read that state.
 
 const HOUR_SECONDS = 3600;
 const DAY_SECONDS = 24 * HOUR_SECONDS;

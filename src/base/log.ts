@@ -1,6 +1,6 @@
 // Structured logs in the format of zap, which etcd's operators and their tools parse. This file
 // only has the interface. The implementation, which needs clocks and files, is
-// `cmd/etcd/logging/logger.ts`.
+// `daemon/telemetry/logger.ts`.
 
 export type Level = "debug" | "info" | "warn" | "error" | "panic" | "fatal";
 

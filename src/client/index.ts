@@ -5,10 +5,16 @@ export type { Fields, Logger } from "../base/log.ts";
 export type { ClientTls, Pem, PemText } from "../net/grpc/client-tls.ts";
 /** The messages and enums of `etcd.raw`. */
 export * as messages from "../wire/generated/api-messages.ts";
-export type { Auth } from "./auth.ts";
-export type { CallOptions, MessageStream } from "./call-engine.ts";
-export type { Cluster } from "./cluster.ts";
-export type { BulkOptions, GetManyOptions } from "./etcd/bulk.ts";
+export type { Auth } from "./rpc/auth.ts";
+export type { CallOptions, MessageStream } from "./rpc/call-engine.ts";
+export type { Cluster } from "./rpc/cluster.ts";
+export type { Kv } from "./rpc/kv.ts";
+export type { Lease } from "./rpc/lease.ts";
+export type { Maintenance } from "./rpc/maintenance.ts";
+export type { Isolation } from "./rpc/stm.ts";
+export type { Watch, WatchCreate } from "./rpc/watch.ts";
+export type { Watcher } from "./rpc/watcher.ts";
+export type { BulkOptions, GetManyOptions } from "./store/bulk.ts";
 export {
   binary,
   type Codec,
@@ -17,21 +23,21 @@ export {
   type SchemaIssue,
   type SchemaResult,
   utf8,
-} from "./etcd/codec.ts";
-export type { Emitter } from "./etcd/emitter.ts";
-export { type ConnectOptions, connect, Etcd, type EtcdEvents } from "./etcd/etcd.ts";
+} from "./store/codec.ts";
+export type { Emitter } from "./store/emitter.ts";
+export { type ConnectOptions, connect, Etcd, type EtcdEvents } from "./store/etcd.ts";
 export {
   type ClientErrorName,
   EtcdError,
   type EtcdErrorCode,
   type EtcdErrorOptions,
   isEtcdError,
-} from "./etcd/etcd-error.ts";
-export type { Held, Lead, Leadership, Lock } from "./etcd/holding.ts";
-export type { Listing, ListOptions } from "./etcd/listing.ts";
-export type { Mirror, MirrorEvents, MirrorOptions } from "./etcd/mirror.ts";
-export type { RawApi } from "./etcd/raw-api.ts";
-export type { RegisterOptions, Registration } from "./etcd/registration.ts";
+} from "./store/etcd-error.ts";
+export type { Held, Lead, Leadership, Lock } from "./store/holding.ts";
+export type { Listing, ListOptions } from "./store/listing.ts";
+export type { Mirror, MirrorEvents, MirrorOptions } from "./store/mirror.ts";
+export type { RawApi } from "./store/raw-api.ts";
+export type { RegisterOptions, Registration } from "./store/registration.ts";
 export type {
   Entry,
   InvalidEntry,
@@ -43,15 +49,9 @@ export type {
   RequestOptions,
   StoreOptions,
   WriteOptions,
-} from "./etcd/scope.ts";
-export type { Store } from "./etcd/store.ts";
-export type { Transaction, TransactionOptions } from "./etcd/transaction.ts";
-export type { HoldOptions, SharedLease } from "./etcd/ttl.ts";
-export type { Change, Watching, WatchOptions } from "./etcd/watching.ts";
-export type { Changes, Pairs, PutOptions, UpdateOptions } from "./etcd/writes.ts";
-export type { Kv } from "./kv.ts";
-export type { Lease } from "./lease.ts";
-export type { Maintenance } from "./maintenance.ts";
-export type { Isolation } from "./stm.ts";
-export type { Watch, WatchCreate } from "./watch.ts";
-export type { Watcher } from "./watcher.ts";
+} from "./store/scope.ts";
+export type { Store } from "./store/store.ts";
+export type { Transaction, TransactionOptions } from "./store/transaction.ts";
+export type { HoldOptions, SharedLease } from "./store/ttl.ts";
+export type { Change, Watching, WatchOptions } from "./store/watching.ts";
+export type { Changes, Pairs, PutOptions, UpdateOptions } from "./store/writes.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../test/manual-clock.ts";
+import { ManualClock } from "../../test/support/manual-clock.ts";
 import { every } from "./every.ts";
 
 test("tasks of the same period run together, until they are cancelled", () => {

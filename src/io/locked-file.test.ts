@@ -3,7 +3,7 @@ import { appendFileSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { ManualClock } from "../../test/manual-clock.ts";
+import { ManualClock } from "../../test/support/manual-clock.ts";
 import { LockedFile } from "./locked-file.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-locked-"));

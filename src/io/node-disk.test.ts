@@ -4,7 +4,7 @@ import { syncBuiltinESMExports } from "node:module";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
-import { until } from "../../test/until.ts";
+import { until } from "../../test/support/until.ts";
 import { NodeDisk } from "./node-disk.ts";
 
 /** Returns how often the device was waited for while `run` used the disk in all ways. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../test/manual-clock.ts";
+import { ManualClock } from "../../test/support/manual-clock.ts";
 import { JobQueue } from "./job-queue.ts";
 import { type Account, type Holder, SharedBudget } from "./shared-budget.ts";
 

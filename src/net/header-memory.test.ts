@@ -5,11 +5,11 @@
 import assert from "node:assert/strict";
 import { connect, type Socket } from "node:net";
 import { after, test } from "node:test";
-import { SteppedClock } from "../../test/manual-clock.ts";
-import { frame, grpcHeaders, headerBlock } from "../../test/net/raw-client.ts";
-import { TestServer } from "../../test/net/test-server.ts";
-import { heldBytes } from "../../test/net/work-meter.ts";
-import { until } from "../../test/until.ts";
+import { SteppedClock } from "../../test/support/manual-clock.ts";
+import { frame, grpcHeaders, headerBlock } from "../../test/support/net/raw-client.ts";
+import { TestServer } from "../../test/support/net/test-server.ts";
+import { heldBytes } from "../../test/support/net/work-meter.ts";
+import { until } from "../../test/support/until.ts";
 import { silentLogger } from "../base/log.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
 import { Paths } from "../wire/generated/services.ts";

@@ -7,10 +7,16 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, type TestContext, test } from "node:test";
 import { connect as connectTls } from "node:tls";
-import { Authority } from "../../test/net/authority.ts";
-import { frame, grpcHeaders, headerBlock, message, RawClient } from "../../test/net/raw-client.ts";
-import { TestServer } from "../../test/net/test-server.ts";
-import { freePort } from "../../test/ports.ts";
+import { Authority } from "../../test/support/net/authority.ts";
+import {
+  frame,
+  grpcHeaders,
+  headerBlock,
+  message,
+  RawClient,
+} from "../../test/support/net/raw-client.ts";
+import { TestServer } from "../../test/support/net/test-server.ts";
+import { freePort } from "../../test/support/ports.ts";
 import type { HttpExchange } from "./http1/exchange.ts";
 import { ErrorCode, Flag, FrameType, PREFACE, readUint32 } from "./http2/frames.ts";
 import { DRAIN_PING_TIMEOUT_MS, HEADER_LIST_BYTES_MAX, TICK_MS } from "./limits.ts";

@@ -1,11 +1,11 @@
-// Runs the text scripts of testdata/ (see test/raft/script-cluster.ts for the commands).
+// Runs the text scripts of testdata/ (see test/simulation/raft/script-cluster.ts for the commands).
 
 import { existsSync, readdirSync } from "node:fs";
 import { dirname, join } from "node:path";
 import test from "node:test";
 import { fileURLToPath } from "node:url";
-import { ScriptCluster } from "../../test/raft/script-cluster.ts";
-import { runScript } from "../../test/script/script.ts";
+import { ScriptCluster } from "../../test/simulation/raft/script-cluster.ts";
+import { runScript } from "../../test/support/script.ts";
 
 /** Scripts are not compiled: find them in the sources, also when the tests run from elsewhere. */
 function directoryOfScripts(): string {

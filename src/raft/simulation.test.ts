@@ -1,10 +1,10 @@
-// Runs the simulation of test/raft/simulation.ts on many seeds, and checks that it finds planted
-// bugs. SIM_SEEDS=2000 runs that many; SIM_FROM=42 SIM_SEEDS=1 repeats one.
+// Runs the simulation of test/simulation/raft/simulation.ts on many seeds, and checks that it finds
+// planted bugs. SIM_SEEDS=2000 runs that many; SIM_FROM=42 SIM_SEEDS=1 repeats one.
 
 import assert from "node:assert/strict";
 import test from "node:test";
-import { mutants } from "../../test/raft/mutants.ts";
-import { type Mutation, Simulation } from "../../test/raft/simulation.ts";
+import { mutants } from "../../test/simulation/raft/mutants.ts";
+import { type Mutation, Simulation } from "../../test/simulation/raft/simulation.ts";
 
 const { SIM_SEEDS, SIM_FROM } = process.env;
 const FIRST_SEED = Number(SIM_FROM ?? 1);

@@ -1,5 +1,5 @@
 // The options of a member: etcd's flags after parsing and validation. Their defaults are in
-// cmd/etcd/config/flags.ts.
+// daemon/config/flags.ts.
 
 import type { MemberRecord } from "../state/members.ts";
 import type { JwtOptions } from "./auth/jwt.ts";

@@ -8,7 +8,7 @@
 //   name/0b  created 19   waits for the deletion of name/2a, then looks again
 //
 // Here are the requests, and the waiting: `awaitTurn` and `awaitLeader`. A client reads the queue
-// for them with calls (client/candidate.ts), a member in its store (api/locks/lock-queue.ts).
+// for them with calls (client/rpc/candidate.ts), a member in its store (api/locks/lock-queue.ts).
 
 import { type RangeRequestInit, SortOrder, SortTarget } from "./generated/messages/rpc-kv.ts";
 import {

@@ -7,8 +7,8 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import fc from "fast-check";
-import { parseProto } from "../../scripts/gen/parse-proto.ts";
-import { generate } from "../../scripts/gen-messages.ts";
+import { parseProto } from "../../tools/gen/parse-proto.ts";
+import { generate } from "../../tools/gen-messages.ts";
 import {
   decodePutRequest,
   encodePutRequest,

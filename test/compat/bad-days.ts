@@ -10,7 +10,7 @@ import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { Bucket, MetaKey } from "../../src/storage/schema.ts";
-import type { Ports } from "../ports.ts";
+import type { Ports } from "../support/ports.ts";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
 
 /** Far longer than a refusal takes; a process that still runs then is killed. */

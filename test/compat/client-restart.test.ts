@@ -6,11 +6,11 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { bytes, text } from "../../src/client/bytes.ts";
-import { Candidate } from "../../src/client/candidate.ts";
-import { Client } from "../../src/client/client.ts";
-import { Session } from "../../src/client/session.ts";
-import { freePorts } from "../ports.ts";
+import { bytes, text } from "../../src/client/rpc/bytes.ts";
+import { Candidate } from "../../src/client/rpc/candidate.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import { Session } from "../../src/client/rpc/session.ts";
+import { freePorts } from "../support/ports.ts";
 import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 

@@ -9,9 +9,9 @@ import { basename, join, relative } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { ETCD_VERSION } from "../../src/base/etcd-version.ts";
-import { freePorts, type Ports } from "../ports.ts";
+import { freePorts, type Ports } from "../support/ports.ts";
+import { within } from "../support/until.ts";
 import { findRoot } from "../tidy/source-file.ts";
-import { within } from "../until.ts";
 import { memberFlags } from "./member-process.ts";
 
 /** Includes installing and compiling. */

@@ -2,7 +2,7 @@
 
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
-import { within } from "../until.ts";
+import { within } from "../support/until.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 
 /** Returns the path of the program. @throws Error without a Go toolchain */

@@ -8,9 +8,9 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { bytes } from "../../src/client/bytes.ts";
-import type { Client } from "../../src/client/client.ts";
-import { freePorts } from "../ports.ts";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import type { Client } from "../../src/client/rpc/client.ts";
+import { freePorts } from "../support/ports.ts";
 import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 import { Lcg } from "./mixed-load.ts";
 

@@ -17,8 +17,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { freePort } from "../ports.ts";
-import { programPath } from "../programs.ts";
+import { freePort } from "../support/ports.ts";
+import { programPath } from "../support/programs.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "./member-process.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 

@@ -1,5 +1,5 @@
-// A large transaction refuses itself with an error (src/client/commit-once.ts). Every member must
-// come to that result, also one that skips the reads of a transaction that it does not answer.
+// A large transaction refuses itself with an error (src/client/rpc/commit-once.ts). Every member
+// must come to that result, also one that skips the reads of a transaction that it does not answer.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -7,8 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../../src/client/index.ts";
-import { checkLargeTransactions } from "../client/large-transactions.ts";
-import { ProcessCluster } from "../cluster/process-cluster.ts";
+import { checkLargeTransactions } from "../integration/client/large-transactions.ts";
+import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "./member-process.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 

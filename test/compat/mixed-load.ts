@@ -1,8 +1,8 @@
 // A reproducible, varied history: puts, overwrites, deletes of keys and ranges, transactions,
 // compactions. The same seed gives the same requests, so two servers must end with the same store.
 
-import { bytes } from "../../src/client/bytes.ts";
-import type { Client } from "../../src/client/client.ts";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import type { Client } from "../../src/client/rpc/client.ts";
 import type { RequestOpInit } from "../../src/wire/generated/messages/rpc-txn.ts";
 
 const KEYS = 500;

@@ -8,9 +8,9 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { Candidate } from "../../src/client/candidate.ts";
-import { Session } from "../../src/client/session.ts";
-import { freePorts } from "../ports.ts";
+import { Candidate } from "../../src/client/rpc/candidate.ts";
+import { Session } from "../../src/client/rpc/session.ts";
+import { freePorts } from "../support/ports.ts";
 import { GoProgram, goProgram } from "./go-program.ts";
 import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 

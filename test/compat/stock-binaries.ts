@@ -1,4 +1,4 @@
-// Returns the paths of the reference programs, and builds missing ones (scripts/stock.mjs).
+// Returns the paths of the reference programs, and builds missing ones (tools/stock.mjs).
 
 import { spawnSync } from "node:child_process";
 import { join } from "node:path";

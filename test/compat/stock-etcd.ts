@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
-import { freePorts, type Ports } from "../ports.ts";
+import { freePorts, type Ports } from "../support/ports.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 
 interface StockPrograms {

@@ -5,7 +5,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { makeTracedCalls, TestCollector, TRACES } from "../process/collector.ts";
+import { makeTracedCalls, TestCollector, TRACES } from "../integration/process/collector.ts";
 import { StockEtcd, stockPrograms } from "./stock-etcd.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-stock-traces-"));

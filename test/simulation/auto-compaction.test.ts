@@ -4,11 +4,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, type Logger, silentLogger } from "../../src/base/log.ts";
-import { autoCompaction } from "../../src/cmd/etcd/config/auto-compaction.ts";
+import { autoCompaction } from "../../src/daemon/config/auto-compaction.ts";
+import { AutoCompactor } from "../../src/server/maintenance/auto-compactor.ts";
 import { Member } from "../../src/server/member.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
-import type { Waiter } from "../../src/server/requests/proposals.ts";
-import { AutoCompactor } from "../../src/server/space/auto-compactor.ts";
+import type { Waiter } from "../../src/server/replication/proposals.ts";
 import type { Outcome } from "../../src/state/outcome.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";

@@ -10,7 +10,7 @@ import {
   EntryType,
   type Message,
 } from "../../src/wire/generated/messages/raft.ts";
-import { RecordingLog } from "../net/peers.ts";
+import { RecordingLog } from "../support/net/peers.ts";
 import { contentOf, replaceFile } from "./content-of.ts";
 import { SmallCluster } from "./small-cluster.ts";
 

@@ -3,9 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, silentLogger } from "../../src/base/log.ts";
+import { boot } from "../../src/server/bootstrap/boot.ts";
 import type { MemberParts } from "../../src/server/member.ts";
 import { Member } from "../../src/server/member.ts";
-import { boot } from "../../src/server/start/boot.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { SmallCluster } from "./small-cluster.ts";

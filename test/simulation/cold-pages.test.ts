@@ -10,9 +10,9 @@ import * as txn from "../../src/wire/generated/messages/rpc-txn.ts";
 import * as watch from "../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { ResponseSource, ResponseStream } from "../../src/wire/rpc.ts";
-import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
-import { ServedMember } from "../watch/served-member.ts";
 import { memberOptions } from "./member-options.ts";
+import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
+import { ServedMember } from "./watch/served-member.ts";
 import { SimWorld } from "./world.ts";
 
 const NOTHING = new Uint8Array(0);

@@ -21,9 +21,9 @@ import {
 } from "../../src/wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { FakeStream } from "../watch/fake-call.ts";
 import { RTT_20_MS } from "./sim-network.ts";
 import { SmallCluster } from "./small-cluster.ts";
+import { FakeStream } from "./watch/fake-call.ts";
 
 const TTL_SECONDS = 10;
 

@@ -19,10 +19,10 @@ import { decodeLockResponse, encodeLockRequest } from "../../src/wire/generated/
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { MethodTable } from "../../src/wire/rpc.ts";
 import type { RpcError } from "../../src/wire/status.ts";
-import { FakeStream } from "../watch/fake-call.ts";
 import { SimCall } from "./cluster/sim-call.ts";
 import { CALM } from "./sim-network.ts";
 import { SmallCluster } from "./small-cluster.ts";
+import { FakeStream } from "./watch/fake-call.ts";
 
 type Result = Uint8Array | RpcError;
 

@@ -1,6 +1,6 @@
 // The options of members in the simulated world, unless a test wants others.
 
-import { buildConfig, FlagValues } from "../../src/cmd/etcd/config/flags.ts";
+import { buildConfig, FlagValues } from "../../src/daemon/config/flags.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 
 const DEFAULTS = buildConfig(new FlagValues(), "flags");

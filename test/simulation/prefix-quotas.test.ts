@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { QUOTA_KEYS } from "../../src/server/care/quota-keys.ts";
+import { QUOTA_KEYS } from "../../src/server/admission/quota-keys.ts";
 import type { Member } from "../../src/server/member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";

@@ -5,8 +5,8 @@ import { test } from "node:test";
 import { Job } from "../../src/base/job.ts";
 import { type Fields, silentLogger } from "../../src/base/log.ts";
 import type { World } from "../../src/io/io.ts";
+import { boot } from "../../src/server/bootstrap/boot.ts";
 import { Member } from "../../src/server/member.ts";
-import { boot } from "../../src/server/start/boot.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import {
   encodeDeleteRangeRequest,

@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
-import type { ProcessStats } from "../../src/server/care/resources.ts";
+import type { ProcessMemory } from "../../src/server/admission/memory-room.ts";
+import type { ProcessStats } from "../../src/server/health/resources.ts";
 import { Member } from "../../src/server/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
-import type { ProcessMemory } from "../../src/server/space/memory-room.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { validSnapshots } from "../../src/storage/wal/read-log.ts";
 import { decodeKeyValue } from "../../src/wire/generated/messages/kv.ts";

@@ -23,7 +23,16 @@ export function checkBans(file: SourceFile): Violation[] {
   ];
 }
 
-const DOORS = ["src/io/", "src/net/", "src/cmd/"];
+const DOORS = [
+  "src/io/",
+  "src/net/",
+  "src/cli/",
+  "src/console/",
+  "src/daemon/",
+  "src/proxy/",
+  "src/embed/",
+  "src/cmd/",
+];
 
 /**
  * Code reaches time, randomness, files and sockets through io/; only net/ and cmd/ may use them
@@ -96,8 +105,9 @@ function callAround(code: string, position: number): string {
 
 /** The only files that may re-export names: the exports of `package.json`, and generated ones. */
 const FRONT_DOORS = [
+  "src/cmd/etcd/bundle.ts",
   "src/client/index.ts",
-  ...["client", "index", "program"].map((name) => `src/cmd/embed/${name}.ts`),
+  ...["client", "index", "program"].map((name) => `src/embed/${name}.ts`),
 ];
 
 function checkExports(file: SourceFile): Violation[] {

@@ -62,9 +62,9 @@ const allowed: readonly (readonly [string, string])[] = [
   ["src/state/mvcc/a.ts", "../b.ts"],
   ["src/api/kv.ts", "../server/member.ts"],
   ["src/client/a.ts", "../net/grpc-client.ts"],
-  ["src/cmd/etcd/start.ts", "../../net/server.ts"],
-  ["src/raft/raft.test.ts", "../../test/simulation/world.ts"],
-  ["src/cmd/etcd/config/config-file.ts", "yaml"],
+  ["src/daemon/start.ts", "../net/server.ts"],
+  ["src/raft/raft.test.ts", "../simulation/world.ts"],
+  ["src/daemon/config/config-file.ts", "yaml"],
   ["src/state/x.test.ts", "fast-check"],
 ];
 
@@ -88,7 +88,7 @@ const forbidden: readonly (readonly [string, string])[] = [
   ["src/wire/a.ts", "../base/b.js"],
   ["src/wire/a.ts", "../base/b"],
   ["src/wire/a.ts", "../base/b.test.ts"],
-  ["src/wire/a.ts", "../../test/simulation/world.ts"],
+  ["src/wire/a.ts", "../simulation/world.ts"],
   ["src/wire/a.ts", "../other/b.ts"],
   ["src/wire/a.ts", "yaml"],
   ["src/cmd/etcd/a.ts", "express"],

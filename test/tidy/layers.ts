@@ -11,7 +11,7 @@ import { isTest, type SourceFile, type Violation, violation } from "./source-fil
 
 const LAYERS = [
   ...["base", "wire", "io", "net", "raft", "storage", "state", "server", "api", "client"],
-  "cmd",
+  ...["cli", "console", "daemon", "proxy", "embed", "cmd"],
 ];
 
 /** Layers that may import only themselves and these, instead of everything below. */
@@ -24,14 +24,14 @@ const NARROW: Readonly<Record<string, readonly string[]>> = {
 
 /** npm packages, and the folders that may import them. */
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {
-  yaml: ["src/cmd/etcd/", "src/cmd/console/"],
-  bcryptjs: ["src/cmd/etcd/passwords/"],
+  yaml: ["src/daemon/", "src/console/"],
+  bcryptjs: ["src/daemon/passwords/"],
   koffi: ["src/io/"],
   ws: ["src/net/gateway/"],
-  diff: ["src/cmd/console/"],
-  preact: ["src/cmd/console/page/"],
-  "@preact": ["src/cmd/console/page/"],
-  "@opentelemetry": ["src/cmd/etcd/tracing.ts"],
+  diff: ["src/console/"],
+  preact: ["src/console/page/"],
+  "@preact": ["src/console/page/"],
+  "@opentelemetry": ["src/daemon/telemetry/tracing.ts"],
 };
 
 interface Import {

@@ -23,7 +23,7 @@ export function checkGenerated(files: readonly SourceFile[]): Violation[] {
 const EXPORT = /^export (?:async )?(?:const|function\*?|class|interface|type) (\w+)/gm;
 
 /** Users import the one folder, and bin/load.cjs the programs. */
-const ENTRIES = /^src\/cmd\/(?:embed\/|\w+\/main\.ts$)/;
+const ENTRIES = /^src\/(?:embed\/|cmd\/\w+\/main\.ts$)/;
 
 /** Reports what no file names that imports its file. */
 export function checkExports(files: readonly SourceFile[]): Violation[] {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { FLAGS } from "../../src/cmd/etcd/config/flags.ts";
+import { FLAGS } from "../../src/daemon/config/flags.ts";
 import { FLAG_CASES } from "../compat/flags/table.ts";
 import { checkBans, checkLockFile, checkText } from "./bans.ts";
 import { checkCycles, checkImports } from "./layers.ts";
@@ -21,7 +21,7 @@ import {
 } from "./source-file.ts";
 
 const root = findRoot();
-const sources = readSources(root, ["src", "test", "bench", "scripts"]);
+const sources = readSources(root, ["src", "test", "bench", "tools"]);
 
 function none(violations: readonly Violation[]): void {
   assert.equal(show(violations), "");

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { served } from "../../../test/watch/served-member.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
 import {
   decodeAuthStatusResponse,
   encodeAuthenticateRequest,

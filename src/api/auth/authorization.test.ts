@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { bytes, GuardedMember } from "../../../test/auth/guarded-member.ts";
-import { FakeStream, FakeUnary } from "../../../test/watch/fake-call.ts";
+import { bytes, GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
 import { Accounts } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";

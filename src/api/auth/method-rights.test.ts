@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/auth/guarded-member.ts";
-import { FakeStream } from "../../../test/watch/fake-call.ts";
+import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
 import type { RpcError } from "../../wire/status.ts";

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/auth/guarded-member.ts";
-import { ManualClock } from "../../../test/manual-clock.ts";
-import { served } from "../../../test/watch/served-member.ts";
+import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Member } from "../../server/member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";

@@ -5,7 +5,7 @@
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
 import type { Member } from "../../server/member.ts";
-import { quarantined } from "../../server/requests/fault.ts";
+import { quarantined } from "../../server/replication/fault.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";

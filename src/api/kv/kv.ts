@@ -2,10 +2,10 @@
 // read buffer and write their responses in place; one small object per request keeps the call while
 // it waits. All other methods use the generated codecs.
 
-import { WriteKind } from "../../server/care/writers.ts";
 import type { Member } from "../../server/member.ts";
-import type { Waiter } from "../../server/requests/proposals.ts";
-import type { ReadWaiter } from "../../server/requests/reads.ts";
+import type { Waiter } from "../../server/replication/proposals.ts";
+import type { ReadWaiter } from "../../server/replication/reads.ts";
+import { WriteKind } from "../../server/usage/writers.ts";
 import type { Outcome } from "../../state/outcome.ts";
 import { putCostOf } from "../../state/quota.ts";
 import { RangeResult, range } from "../../state/range/range.ts";

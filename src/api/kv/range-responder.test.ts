@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeStream, FakeUnary } from "../../../test/watch/fake-call.ts";
-import { served } from "../../../test/watch/served-member.ts";
+import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
 import { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";

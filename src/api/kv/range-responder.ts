@@ -4,7 +4,7 @@
 
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
-import { faultOf } from "../../server/requests/fault.ts";
+import { faultOf } from "../../server/replication/fault.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
 import { Errors } from "../../wire/errors.ts";

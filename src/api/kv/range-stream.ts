@@ -5,7 +5,7 @@
 import { writeLatin1 } from "../../base/latin1.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
-import { faultOf } from "../../server/requests/fault.ts";
+import { faultOf } from "../../server/replication/fault.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
 import { openRange, type RangeReader, RangeResult } from "../../state/range/range.ts";
 import { RangeCursor } from "../../state/range/range-cursor.ts";

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { served } from "../../../test/watch/served-member.ts";
-import { bytes } from "../../client/bytes.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
+import { bytes } from "../../client/rpc/bytes.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   decodeRangeResponse,

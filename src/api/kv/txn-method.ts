@@ -6,9 +6,9 @@
 
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
-import { WriteKind } from "../../server/care/writers.ts";
 import type { Member } from "../../server/member.ts";
-import type { Waiter } from "../../server/requests/proposals.ts";
+import type { Waiter } from "../../server/replication/proposals.ts";
+import { WriteKind } from "../../server/usage/writers.ts";
 import { READ_BYTES_MAX, TxnJob, type TxnOptions } from "../../state/mvcc/txn.ts";
 import { hasKey, txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import { TxnPieces, type TxnResult, writeTxnBody } from "../../state/mvcc/txn-result.ts";

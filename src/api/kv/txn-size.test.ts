@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { served } from "../../../test/watch/served-member.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";

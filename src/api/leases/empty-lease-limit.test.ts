@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GuardedMember } from "../../../test/auth/guarded-member.ts";
-import { heldBytes } from "../../../test/net/work-meter.ts";
-import { FakeUnary } from "../../../test/watch/fake-call.ts";
-import { served } from "../../../test/watch/served-member.ts";
-import { EMPTY_LEASE_BYTES } from "../../server/space/memory-room.ts";
+import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
+import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
+import { heldBytes } from "../../../test/support/net/work-meter.ts";
+import { EMPTY_LEASE_BYTES } from "../../server/admission/memory-room.ts";
 import {
   encodeLeaseGrantRequest,
   encodeLeaseRevokeRequest,

@@ -8,8 +8,8 @@
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while it is above the threshold.
 
-import { hostOf } from "../../server/care/writers.ts";
 import type { Member } from "../../server/member.ts";
+import { hostOf } from "../../server/usage/writers.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 

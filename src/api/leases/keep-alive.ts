@@ -4,7 +4,7 @@
 // A renewal needs a round trip: the leader confirms its leadership with a quorum, and a follower
 // forwards the renewal to the leader. Clients renew all their leases on one stream, so handling one
 // request at a time would cap a client at 50 renewals per second with an RTT of 20 ms. Renewals are
-// therefore pipelined. Concurrent ones share a ReadIndex round (server/requests/reads.ts) or a
+// therefore pipelined. Concurrent ones share a ReadIndex round (server/replication/reads.ts) or a
 // forwarded batch (server/leases/forwarding.ts).
 //
 //   onMessage ─► queued ─► window: in flight, completing in any order ─► responses in request order
@@ -20,7 +20,7 @@ import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
 import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
 import type { Member } from "../../server/member.ts";
-import type { ReadWaiter } from "../../server/requests/reads.ts";
+import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { LeaseReview } from "../../state/auth/rights.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";

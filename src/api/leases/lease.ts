@@ -3,8 +3,8 @@
 
 import type { Job } from "../../base/job.ts";
 import { StepSort } from "../../base/step-sort.ts";
-import { WriteKind } from "../../server/care/writers.ts";
 import type { Member } from "../../server/member.ts";
+import { WriteKind } from "../../server/usage/writers.ts";
 import { LeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
 import type { Outcome } from "../../state/outcome.ts";

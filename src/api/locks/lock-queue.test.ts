@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../../test/watch/fake-call.ts";
-import { served } from "../../../test/watch/served-member.ts";
+import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
 import { encodeDeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import {

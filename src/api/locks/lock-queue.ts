@@ -7,7 +7,7 @@ import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
-import type { Waiter } from "../../server/requests/proposals.ts";
+import type { Waiter } from "../../server/replication/proposals.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import type { Outcome } from "../../state/outcome.ts";

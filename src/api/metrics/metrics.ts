@@ -5,10 +5,10 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, Gauge } from "../../base/metrics.ts";
 import { JobQueue } from "../../io/job-queue.ts";
-import type { Backups } from "../../server/care/backups.ts";
-import { RESOURCE_ADVICE } from "../../server/care/problems.ts";
-import { usageOf } from "../../server/care/usage.ts";
+import type { Backups } from "../../server/backup/backups.ts";
+import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member.ts";
+import { usageOf } from "../../server/usage/usage.ts";
 import { COLUMNS, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeStream } from "../../../test/watch/fake-call.ts";
-import { served } from "../../../test/watch/served-member.ts";
+import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
+import { served } from "../../../test/simulation/watch/served-member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { decodeTxnResponse, encodeTxnRequest } from "../../wire/generated/messages/rpc-txn.ts";
 import {

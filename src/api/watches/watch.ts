@@ -10,7 +10,7 @@ import { Fifo } from "../../base/fifo.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
 import type { Member } from "../../server/member.ts";
-import { faultOf } from "../../server/requests/fault.ts";
+import { faultOf } from "../../server/replication/fault.ts";
 import { type Watcher, WatchFlag, type WatchStream } from "../../state/watch/watcher.ts";
 import { Errors } from "../../wire/errors.ts";
 import {

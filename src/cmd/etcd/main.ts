@@ -6,11 +6,11 @@ import {
   loadConfig,
   processSurroundings,
   StartRefused,
-} from "./config/load-config.ts";
-import { keepHeapGrowth } from "./heap-growth.ts";
-import { faultText } from "./logging/fault-text.ts";
-import { createLogger } from "./logging/logger.ts";
-import { processHost, proxyReady, StopSignals } from "./process.ts";
+} from "../../daemon/config/load-config.ts";
+import { keepHeapGrowth } from "../../daemon/heap-growth.ts";
+import { processHost, proxyReady, StopSignals } from "../../daemon/process.ts";
+import { faultText } from "../../daemon/telemetry/fault-text.ts";
+import { createLogger } from "../../daemon/telemetry/logger.ts";
 
 /** Starts the member. Resolves when it serves clients. */
 export async function main(): Promise<void> {
@@ -27,7 +27,7 @@ export async function main(): Promise<void> {
 async function run(signals: StopSignals): Promise<void> {
   const words = process.argv.slice(2);
   if (words[0] === "gateway" || words[0] === "grpc-proxy") {
-    const { runProxy } = await import("./proxy/commands.ts");
+    const { runProxy } = await import("../../proxy/commands.ts");
     const log = (level: string) => createLogger({ level, format: "json", outputs: ["stderr"] });
     const code = await runProxy(words, { log, ready: (to, stop) => proxyReady(signals, to, stop) });
     if (code !== 0) throw new StartRefused(code);
@@ -61,7 +61,7 @@ async function run(signals: StopSignals): Promise<void> {
   async function launch(settings: Loaded): Promise<void> {
     try {
       // Imported on demand: --version, --help and invalid flags do not need it.
-      const { start } = await import("./start.ts");
+      const { start } = await import("../../daemon/start.ts");
       await start(settings, host);
     } catch (error) {
       log.fatal("discovery failed", { error: faultText(error as Error) });

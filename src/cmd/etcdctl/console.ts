@@ -2,7 +2,7 @@
 // classes.
 
 import { writeSync } from "node:fs";
-import { bytesOf, byteText } from "../flags/byte-text.ts";
+import { bytesOf, byteText } from "../../cli/byte-text.ts";
 
 /**
  * Output of a command. Text has its control characters escaped, because it may quote user agents,

@@ -4,17 +4,17 @@
 
 import { FileError } from "../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
-import type { CallEngine, CallOptions, Failure } from "../../client/call-engine.ts";
-import type { ClientOptions } from "../../client/dial.ts";
-import { failureLogger } from "../../client/failure-logger.ts";
+import { applyEnvironment, variableOf } from "../../cli/environment.ts";
+import type { Flag, FlagSet } from "../../cli/flag-set.ts";
+import { hideSecrets } from "../../cli/hide-secrets.ts";
+import type { CallEngine, CallOptions, Failure } from "../../client/rpc/call-engine.ts";
+import type { ClientOptions } from "../../client/rpc/dial.ts";
+import { failureLogger } from "../../client/rpc/failure-logger.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
-import { lookupSrv } from "../../net/resolver.ts";
+import { discoverEndpoints } from "../../net/srv-endpoints.ts";
 import { systemAuthorities } from "../../net/tls/context.ts";
 import { readCredentials } from "../../net/tls/read-credentials.ts";
 import { Code } from "../../wire/status.ts";
-import { applyEnvironment, variableOf } from "../flags/environment.ts";
-import type { Flag, FlagSet } from "../flags/flag-set.ts";
-import { hideSecrets } from "../flags/hide-secrets.ts";
 import type { Console, Piece } from "./console.ts";
 import { badArguments, Exit, ExitCode } from "./exit.ts";
 import type { CtlGlobals } from "./globals.ts";
@@ -104,7 +104,7 @@ export class CtlSession {
   }
 
   async openCaller(config: ClientOptions, name: string): Promise<CallEngine> {
-    const caller = "client/call-engine.ts";
+    const caller = "client/rpc/call-engine.ts";
     const log = stderrLogger((text) => this.console.err(text), { name, caller });
     try {
       const logFailure = failureLogger(log, config.endpoints);
@@ -118,7 +118,7 @@ export class CtlSession {
       await opened.authenticate();
       return opened;
     } catch (error) {
-      const { errorText } = await import("../../client/error-text.ts");
+      const { errorText } = await import("../../client/rpc/error-text.ts");
       throw new Exit(ExitCode.BadConnection, errorText(error), { cause: error });
     }
   }
@@ -164,7 +164,7 @@ export class CtlSession {
       this.world.environment,
       this.alsoKnown,
     );
-    const caller = "flags/environment.ts";
+    const caller = "cli/environment.ts";
     for (const name of report.conflicts) {
       const message =
         "conflicting environment variable is shadowed by corresponding command-line flag " +
@@ -226,7 +226,12 @@ export function serverNameOf({ discoverySrv, insecureDiscovery }: CtlGlobals): s
 }
 
 async function discover(console: Console, globals: CtlGlobals): Promise<readonly string[]> {
-  const found = await discoverEndpoints(globals.discoverySrv.value, globals.discoverySrvName.value);
+  const found = await discoverEndpoints(
+    globals.discoverySrv.value,
+    globals.discoverySrvName.value,
+  ).catch((error: Error) => {
+    throw new Exit(ExitCode.Error, error.message);
+  });
   if (globals.insecureDiscovery.value) return found;
   return found.filter((endpoint) => {
     const isSecure = endpoint.startsWith("https:");
@@ -365,23 +370,3 @@ function stderrLogger(
 
 // Finds endpoints through DNS: SRV records `_etcd-client-ssl._tcp.<domain>` (https) and
 // `_etcd-client._tcp.<domain>` (http). One of the two is enough.
-
-async function queryService(name: string, scheme: string): Promise<string[] | string> {
-  try {
-    const records = await lookupSrv(name);
-    return records.map(({ name: host, port }) => `${scheme}://${host.replace(/\.$/, "")}:${port}`);
-  } catch (error) {
-    return (error as Error).message;
-  }
-}
-
-/** @throws Exit when there are no records */
-export async function discoverEndpoints(domain: string, serviceName: string): Promise<string[]> {
-  const suffix = serviceName === "" ? "" : `-${serviceName}`;
-  const secure = await queryService(`_etcd-client-ssl${suffix}._tcp.${domain}`, "https");
-  const open = await queryService(`_etcd-client${suffix}._tcp.${domain}`, "http");
-  if (typeof secure === "string" && typeof open === "string") {
-    throw new Exit(ExitCode.Error, `dns lookup errors: ${secure} and ${open}`);
-  }
-  return [...(typeof secure === "string" ? [] : secure), ...(typeof open === "string" ? [] : open)];
-}

@@ -1,7 +1,7 @@
 // Flags that every etcdctl command accepts. `etcdctl options` lists them; the help of a command
 // does not.
 
-import { type Flag, FlagSet } from "../flags/flag-set.ts";
+import { type Flag, FlagSet } from "../../cli/flag-set.ts";
 
 export interface CtlGlobals {
   readonly flags: FlagSet;

@@ -1,11 +1,11 @@
 // The program `etcdctl`, with all commands.
 
-import type { CallEngine } from "../../client/call-engine.ts";
-import type { ClientOptions } from "../../client/dial.ts";
+import { restoreArguments } from "../../cli/byte-text.ts";
+import { commandName } from "../../cli/command.ts";
+import { hideSecrets } from "../../cli/hide-secrets.ts";
+import type { CallEngine } from "../../client/rpc/call-engine.ts";
+import type { ClientOptions } from "../../client/rpc/dial.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
-import { restoreArguments } from "../flags/byte-text.ts";
-import { commandName } from "../flags/command.ts";
-import { hideSecrets } from "../flags/hide-secrets.ts";
 import { processConsole } from "./console.ts";
 import type { CtlWorld } from "./ctl-session.ts";
 import { Interrupts } from "./interrupts.ts";
@@ -25,7 +25,7 @@ export function main(): Promise<void> {
 export { hideSecrets, restoreArguments };
 
 async function open(options: ClientOptions): Promise<CallEngine> {
-  const { dial } = await import("../../client/dial.ts");
+  const { dial } = await import("../../client/rpc/dial.ts");
   return dial(options);
 }
 

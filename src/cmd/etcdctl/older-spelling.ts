@@ -1,10 +1,10 @@
 // Commands on files that moved from etcdctl to etcdutl. Manuals and scripts still use the old
 // names.
 
+import type { Body } from "../../cli/command.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { runEtcdutl } from "../etcdutl/root.ts";
-import type { Body } from "../flags/command.ts";
 import type { CtlSession } from "./ctl-session.ts";
 import { Exit } from "./exit.ts";
 

@@ -3,7 +3,8 @@
 // effect, as in etcd.
 
 import { largest } from "../../base/lists.ts";
-import { prefixEnd } from "../../client/key-range.ts";
+import { quote } from "../../cli/go-text.ts";
+import { prefixEnd } from "../../client/rpc/key-range.ts";
 import {
   type Permission,
   PermissionType,
@@ -17,7 +18,6 @@ import {
   encodeAuthRoleGetResponse,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import type { FieldDescriptor, MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
-import { quote } from "../flags/go-text.ts";
 import type { Piece } from "./console.ts";
 import { Exit, ExitCode } from "./exit.ts";
 

@@ -1,7 +1,7 @@
 // The tree of all commands. tree.ts has their names, one-line descriptions, and the modules that
 // implement them.
 
-import type { Command, CommandGroup } from "../flags/command.ts";
+import type { Command, CommandGroup } from "../../cli/command.ts";
 import type { CtlSession } from "./ctl-session.ts";
 import { type CtlGlobals, defineGlobals } from "./globals.ts";
 import {

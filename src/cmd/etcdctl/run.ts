@@ -1,6 +1,6 @@
 // Runs one command line of etcdctl in the given world. Loads only the module of that command.
 
-import { execute } from "../flags/execute.ts";
+import { execute } from "../../cli/execute.ts";
 import { CtlSession, type CtlWorld } from "./ctl-session.ts";
 import { Exit, ExitCode } from "./exit.ts";
 import type { CtlRoot } from "./root.ts";
@@ -38,7 +38,7 @@ async function explain(error: unknown, world: CtlWorld): Promise<number> {
   }
   const { RpcError } = await import("../../wire/status.ts");
   if (!(error instanceof RpcError)) throw error;
-  const { errorText } = await import("../../client/error-text.ts");
+  const { errorText } = await import("../../client/rpc/error-text.ts");
   world.console.err(`Error: ${errorText(error)}\n`);
   return ExitCode.Error;
 }

@@ -1,7 +1,7 @@
 // The commands that scripts call most.
 
-import type { Command } from "../flags/command.ts";
-import { FlagSet } from "../flags/flag-set.ts";
+import type { Command } from "../../cli/command.ts";
+import { FlagSet } from "../../cli/flag-set.ts";
 import type { CtlSession } from "./ctl-session.ts";
 
 export const kv: readonly Command<CtlSession>[] = [

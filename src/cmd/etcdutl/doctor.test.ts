@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MemoryConsole } from "../../../test/fake-world.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { backupOf, restoreMember } from "../../../test/simulation/restoring.ts";
 import type { SimDisk } from "../../../test/simulation/sim-disk.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
+import { MemoryConsole } from "../../../test/support/fake-world.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { boot } from "../../server/start/boot.ts";
+import { boot } from "../../server/bootstrap/boot.ts";
 import { summarize } from "../../state/mvcc/content-summary.ts";
 import { runEtcdutl } from "./root.ts";
 

@@ -4,13 +4,14 @@ import { humanSize } from "../../base/human-size.ts";
 import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
+import type { Body } from "../../cli/command.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
-import { adviceFor } from "../../server/start/advice.ts";
-import { type BootOptions, boot } from "../../server/start/boot.ts";
-import { loggedMembers } from "../../server/start/logged-members.ts";
-import { V2DataError } from "../../server/start/v2-data.ts";
+import { adviceFor } from "../../server/bootstrap/advice.ts";
+import { type BootOptions, boot } from "../../server/bootstrap/boot.ts";
+import { loggedMembers } from "../../server/bootstrap/logged-members.ts";
+import { V2DataError } from "../../server/bootstrap/v2-data.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { idText, Members } from "../../state/members.ts";
 import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
@@ -33,7 +34,6 @@ import { decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { Exit } from "../etcdctl/exit.ts";
 import type { View } from "../etcdctl/printers.ts";
-import type { Body } from "../flags/command.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 const DIRECTORIES_MAX = 10;

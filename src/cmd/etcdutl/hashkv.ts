@@ -1,6 +1,7 @@
 // Computes the checksum of `etcdctl endpoint hashkv` from a file, which is only read. An unfinished
 // compaction counts as finished, as on a server.
 
+import type { Body } from "../../cli/command.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
 import { loadFile } from "../../state/mvcc/content-summary.ts";
@@ -16,7 +17,6 @@ import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Exit } from "../etcdctl/exit.ts";
 import { drawTable, field, type View } from "../etcdctl/printers.ts";
-import type { Body } from "../flags/command.ts";
 import { PANIC_EXIT, type UtlSession } from "./utl-session.ts";
 
 const STEP = 10_000;

@@ -1,11 +1,11 @@
 // The program `etcdutl`: works on data files, without a server.
 
+import { commandName } from "../../cli/command.ts";
+import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { processConsole } from "../etcdctl/console.ts";
 import { Interrupts } from "../etcdctl/interrupts.ts";
-import { commandName } from "../flags/command.ts";
-import { hideSecrets } from "../flags/hide-secrets.ts";
 import { rootCommand, runEtcdutl } from "./root.ts";
 
 export function commandOf(words: readonly string[]): string {

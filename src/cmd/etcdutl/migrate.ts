@@ -2,6 +2,8 @@
 // field of the database that does not exist before 3.6. Downgrading is only possible while the log
 // contains no entries that the older version cannot read.
 
+import type { Body } from "../../cli/command.ts";
+import { ParseError, parseInt64 } from "../../cli/go-text.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { Bucket, MetaKey } from "../../storage/schema.ts";
@@ -15,8 +17,6 @@ import { readLog, validSnapshots } from "../../storage/wal/read-log.ts";
 import { decodeInternalRaftRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { isLegacyMetadata } from "../../wire/legacy-request.ts";
 import { badArguments, Exit } from "../etcdctl/exit.ts";
-import type { Body } from "../flags/command.ts";
-import { ParseError, parseInt64 } from "../flags/go-text.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 const MINIMUM: StorageVersion = { major: 3, minor: 5 };

@@ -1,11 +1,11 @@
 // The tree of commands: names, one-line descriptions, and the module that implements each command.
 
 import { ETCD_API_VERSION, ETCD_VERSION } from "../../base/etcd-version.ts";
+import type { Body, Command } from "../../cli/command.ts";
+import { completionBody } from "../../cli/completion.ts";
+import { execute } from "../../cli/execute.ts";
+import { FlagSet } from "../../cli/flag-set.ts";
 import { Exit, ExitCode } from "../etcdctl/exit.ts";
-import type { Body, Command } from "../flags/command.ts";
-import { completionBody } from "../flags/completion.ts";
-import { execute } from "../flags/execute.ts";
-import { FlagSet } from "../flags/flag-set.ts";
 import { type UtlGlobals, UtlSession, type UtlWorld } from "./utl-session.ts";
 
 const SECOND_NS = 1e9;

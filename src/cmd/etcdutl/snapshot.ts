@@ -1,23 +1,23 @@
 import { humanSize } from "../../base/human-size.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
-import { lookupHost } from "../../net/resolver.ts";
-import { clusterIdOf, memberIdOf } from "../../server/start/identity.ts";
-import { encodeMember } from "../../state/members.ts";
-import { type BackupStatus, backupStatus } from "../../storage/snapshot/backup.ts";
-import { createRestoredDataDir, type RestoredMember } from "../../storage/snapshot/restore.ts";
+import type { Body } from "../../cli/command.ts";
+import type { Flag, FlagSet } from "../../cli/flag-set.ts";
+import { ParseError } from "../../cli/go-text.ts";
 import {
   type ClusterUrls,
   checkNewCluster,
   type Resolve,
   withRetries,
-} from "../etcd/config/initial-cluster.ts";
-import { parseClusterUrls, parseUrls, urlTexts } from "../etcd/config/urls.ts";
+} from "../../daemon/config/initial-cluster.ts";
+import { parseClusterUrls, parseUrls, urlTexts } from "../../daemon/config/urls.ts";
+import { lookupHost } from "../../net/resolver.ts";
+import { clusterIdOf, memberIdOf } from "../../server/bootstrap/identity.ts";
+import { encodeMember } from "../../state/members.ts";
+import { type BackupStatus, backupStatus } from "../../storage/snapshot/backup.ts";
+import { createRestoredDataDir, type RestoredMember } from "../../storage/snapshot/restore.ts";
 import { badArguments, Exit } from "../etcdctl/exit.ts";
 import { drawTable, field, type View } from "../etcdctl/printers.ts";
 import { ProgressLine } from "../etcdctl/progress-line.ts";
-import type { Body } from "../flags/command.ts";
-import type { Flag, FlagSet } from "../flags/flag-set.ts";
-import { ParseError } from "../flags/go-text.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 /** Default of a flag without effect, which is only accepted so that scripts keep working. */

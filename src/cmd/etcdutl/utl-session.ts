@@ -2,6 +2,7 @@
 
 import { statSync } from "node:fs";
 import type { Fields, Level, Logger } from "../../base/log.ts";
+import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/snapshot/backup.ts";
@@ -9,7 +10,6 @@ import { DatabaseDamagedError, DatabaseLockedError, type Store } from "../../sto
 import type { Console } from "../etcdctl/console.ts";
 import { Exit } from "../etcdctl/exit.ts";
 import { jsonString, parseFormat, render, type View } from "../etcdctl/printers.ts";
-import type { Flag, FlagSet } from "../flags/flag-set.ts";
 
 export interface UtlWorld {
   readonly console: Console;

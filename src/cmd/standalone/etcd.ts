@@ -20,7 +20,7 @@ async function start(): Promise<void> {
     return main();
   }
   if (isNohup()) process.on("SIGHUP", () => {});
-  const { hideSecrets, main } = await import("../embed/program.ts");
+  const { hideSecrets, main } = await import("../etcd/bundle.ts");
   setTitle("etcd", hideSecrets(words));
   return main();
 }

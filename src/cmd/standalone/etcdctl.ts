@@ -1,7 +1,7 @@
 // The entry of the released etcdctl. Under the name etcdutl it is that program.
 
 import { basename } from "node:path";
-import { restoreArguments } from "../flags/byte-text.ts";
+import { restoreArguments } from "../../cli/byte-text.ts";
 import { prepareRuntime, setTitle } from "./runtime.ts";
 
 async function start(): Promise<void> {

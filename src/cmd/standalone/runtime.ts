@@ -1,5 +1,5 @@
 // What bin/load.cjs does for programs that run on an installed Node, for those that contain their
-// runtime (scripts/release.mjs).
+// runtime (tools/release.mjs).
 
 import { writeFileSync } from "node:fs";
 

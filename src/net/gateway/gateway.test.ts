@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { type AddressInfo, connect, createServer, type Socket } from "node:net";
 import { after, before, test } from "node:test";
-import { atIntervals, until } from "../../../test/until.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SteppedClock } from "../../../test/manual-clock.ts";
-import { until } from "../../../test/until.ts";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import {

@@ -6,8 +6,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { createServer, type TLSSocket } from "node:tls";
-import { Authority } from "../../../test/net/authority.ts";
-import { TestServer } from "../../../test/net/test-server.ts";
+import { Authority } from "../../../test/support/net/authority.ts";
+import { TestServer } from "../../../test/support/net/test-server.ts";
 import { dialErrorText } from "./client.ts";
 import { contextOf, TlsDialer } from "./client-tls.ts";
 

@@ -9,9 +9,9 @@ import {
 } from "node:http2";
 import type { AddressInfo } from "node:net";
 import { after, test } from "node:test";
-import { TestServer } from "../../../test/net/test-server.ts";
-import { freePort } from "../../../test/ports.ts";
-import { atIntervals, until } from "../../../test/until.ts";
+import { TestServer } from "../../../test/support/net/test-server.ts";
+import { freePort } from "../../../test/support/ports.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { ErrorCode } from "../http2/frames.ts";
 import { tlsErrorText } from "../tls/tls-error-text.ts";

@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { type ClientHttp2Session, connect } from "node:http2";
 import { after, before, test } from "node:test";
 import { gzipSync } from "node:zlib";
-import { grpcHeaders, message, RawClient } from "../../../test/net/raw-client.ts";
-import { TestServer } from "../../../test/net/test-server.ts";
+import { grpcHeaders, message, RawClient } from "../../../test/support/net/raw-client.ts";
+import { TestServer } from "../../../test/support/net/test-server.ts";
 import { CODE_COUNT } from "./metrics.ts";
 
 const MESSAGE_BYTES_MAX = 100_000;

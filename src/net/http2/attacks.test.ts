@@ -10,8 +10,8 @@ import {
   message,
   RawClient,
   uint32,
-} from "../../../test/net/raw-client.ts";
-import { TestServer } from "../../../test/net/test-server.ts";
+} from "../../../test/support/net/raw-client.ts";
+import { TestServer } from "../../../test/support/net/test-server.ts";
 import {
   CONNECTION_STREAMS_MAX,
   CONTROL_FRAMES_PER_SECOND_MAX,

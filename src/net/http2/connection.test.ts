@@ -5,9 +5,15 @@ import { EventEmitter } from "node:events";
 import type { Socket } from "node:net";
 import { test } from "node:test";
 import fc from "fast-check";
-import { SteppedClock } from "../../../test/manual-clock.ts";
-import { frame, grpcHeaders, headerBlock, message, uint32 } from "../../../test/net/raw-client.ts";
-import { answer, sendBytes } from "../../../test/net/test-server.ts";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import {
+  frame,
+  grpcHeaders,
+  headerBlock,
+  message,
+  uint32,
+} from "../../../test/support/net/raw-client.ts";
+import { answer, sendBytes } from "../../../test/support/net/test-server.ts";
 import { silentLogger } from "../../base/log.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";

@@ -1,7 +1,13 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { frame, grpcHeaders, message, RawClient, uint32 } from "../../../test/net/raw-client.ts";
-import { sendBytes, TestServer } from "../../../test/net/test-server.ts";
+import {
+  frame,
+  grpcHeaders,
+  message,
+  RawClient,
+  uint32,
+} from "../../../test/support/net/raw-client.ts";
+import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
 import { STREAM_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType, readUint32, Setting } from "./frames.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { frame } from "../../../test/net/raw-client.ts";
+import { frame } from "../../../test/support/net/raw-client.ts";
 import { FrameReader } from "./frame-reader.ts";
 import { ConnectionError, ErrorCode } from "./frames.ts";
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { RawClient } from "../../../test/net/raw-client.ts";
-import { TestServer } from "../../../test/net/test-server.ts";
+import { RawClient } from "../../../test/support/net/raw-client.ts";
+import { TestServer } from "../../../test/support/net/test-server.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import {
   LARGE_RESPONSE_PART_BYTES,

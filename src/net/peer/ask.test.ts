@@ -6,8 +6,13 @@ import { type AddressInfo, createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { type Node, portOf, RecordingHandlers, startNode } from "../../../test/net/peers.ts";
-import { freePort } from "../../../test/ports.ts";
+import {
+  type Node,
+  portOf,
+  RecordingHandlers,
+  startNode,
+} from "../../../test/support/net/peers.ts";
+import { freePort } from "../../../test/support/ports.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";

@@ -6,8 +6,14 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { introduce, type Node, portOf, RecordingLog, startNode } from "../../../test/net/peers.ts";
-import { atIntervals, until } from "../../../test/until.ts";
+import {
+  introduce,
+  type Node,
+  portOf,
+  RecordingLog,
+  startNode,
+} from "../../../test/support/net/peers.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
-import { type Node, peerHeaders, raw, startNode } from "../../../test/net/peers.ts";
+import { type Node, peerHeaders, raw, startNode } from "../../../test/support/net/peers.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { encodeRaftMessage } from "./streams/raft-message.ts";
 

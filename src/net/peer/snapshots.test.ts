@@ -10,7 +10,7 @@ import {
   raw,
   sendBytes,
   startNode,
-} from "../../../test/net/peers.ts";
+} from "../../../test/support/net/peers.ts";
 import type { SnapshotSource } from "../../io/io.ts";
 import {
   type Message,

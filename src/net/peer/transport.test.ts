@@ -2,8 +2,14 @@ import assert from "node:assert/strict";
 import { createServer } from "node:http";
 import { type AddressInfo, connect } from "node:net";
 import { after, test } from "node:test";
-import { introduce, type Node, type NodeOptions, raw, startNode } from "../../../test/net/peers.ts";
-import { until } from "../../../test/until.ts";
+import {
+  introduce,
+  type Node,
+  type NodeOptions,
+  raw,
+  startNode,
+} from "../../../test/support/net/peers.ts";
+import { until } from "../../../test/support/until.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 
 const A = 0xaaaaaaaaaaaaaaaan;

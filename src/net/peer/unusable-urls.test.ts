@@ -3,7 +3,12 @@
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
-import { type Node, type NodeOptions, RecordingLog, startNode } from "../../../test/net/peers.ts";
+import {
+  type Node,
+  type NodeOptions,
+  RecordingLog,
+  startNode,
+} from "../../../test/support/net/peers.ts";
 import { MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
 import { peerAddress } from "./dial.ts";
 

@@ -67,7 +67,7 @@ test("a certificate is valid for the hosts that Go accepts", () => {
 /** Reads a certificate that make.sh has made; its name tells what is special. */
 function read(name: string): X509Certificate {
   return new X509Certificate(
-    readFileSync(join(findRoot(), `test/security/certificates/${name}.pem`)),
+    readFileSync(join(findRoot(), `test/integration/security/certificates/${name}.pem`)),
   );
 }
 

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { Authority } from "../../../test/net/authority.ts";
+import { Authority } from "../../../test/support/net/authority.ts";
 import { checkTlsFiles } from "./context.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-context-"));

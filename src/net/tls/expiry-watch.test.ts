@@ -6,8 +6,8 @@ import { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { SteppedClock } from "../../../test/manual-clock.ts";
-import { Authority } from "../../../test/net/authority.ts";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { Authority } from "../../../test/support/net/authority.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "./expiry-watch.ts";
 

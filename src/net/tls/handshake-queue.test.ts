@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { Socket } from "node:net";
 import { test } from "node:test";
-import { SteppedClock } from "../../../test/manual-clock.ts";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { type Handshake, HandshakeQueue } from "./handshake-queue.ts";
 
 const LIMITS = { waiting: 4, underWay: 2 };

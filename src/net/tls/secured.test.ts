@@ -17,10 +17,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { type ConnectionOptions, connect, type TLSSocket } from "node:tls";
-import { SteppedClock } from "../../../test/manual-clock.ts";
-import { Authority, type Identity } from "../../../test/net/authority.ts";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { Authority, type Identity } from "../../../test/support/net/authority.ts";
+import { until } from "../../../test/support/until.ts";
 import { findRoot } from "../../../test/tidy/source-file.ts";
-import { until } from "../../../test/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { clientNameOf } from "../remote-address.ts";
 import { TlsAcceptor } from "./acceptor.ts";
@@ -228,7 +228,7 @@ test("an authority in the bundle is trusted even if another one has signed it", 
 });
 
 test("OpenSSL's verdict on a certificate's usage is final", async () => {
-  const certificates = join(findRoot(), "test/security/certificates");
+  const certificates = join(findRoot(), "test/integration/security/certificates");
   const testPort = await new TestPort({ trustedCaFile: join(certificates, "trusted.pem") }).open();
   for (const name of ["encrypts", "any", "serves"]) {
     const pem = readFileSync(join(certificates, `${name}.pem`), "latin1");

@@ -20,7 +20,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
-import type { Proposals } from "../requests/proposals.ts";
+import type { Proposals } from "../replication/proposals.ts";
 import { JwtTokens } from "./jwt.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../../test/manual-clock.ts";
 import { WithAccounts } from "../../../test/model/with-accounts.ts";
 import { SimHasher } from "../../../test/simulation/sim-hasher.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { noPasswordUser } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import {

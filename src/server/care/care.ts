@@ -18,19 +18,26 @@ import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import type { MemberOptions } from "../options.ts";
-import type { Proposals } from "../requests/proposals.ts";
-import type { ServerMetrics } from "../server-metrics.ts";
-import type { AutoCompactor } from "../space/auto-compactor.ts";
-import type { MemoryRoom } from "../space/memory-room.ts";
-import type { StoreRoom } from "../space/store-room.ts";
-import { BackupSource, type BackupSourceDeps } from "./backup-source.ts";
-import { Backups, type TestRestore, testRestoreInProcess, type WhenReachable } from "./backups.ts";
-import { History, type Note } from "./history.ts";
-import { FIRST_WATERMARK, type Figures, HISTORY_WINDOW_MS, HistoryWindow } from "./policy.ts";
-import { PrefixQuotas } from "./prefix-quotas.ts";
-import { RequestWindow } from "./request-window.ts";
-import type { ProcessStats } from "./resources.ts";
+import type { MemoryRoom } from "../admission/memory-room.ts";
+import { PrefixQuotas } from "../admission/prefix-quotas.ts";
+import type { StoreRoom } from "../admission/store-room.ts";
+import { Throttles } from "../admission/throttles.ts";
+import { BackupSource, type BackupSourceDeps } from "../backup/backup-source.ts";
+import {
+  Backups,
+  type TestRestore,
+  testRestoreInProcess,
+  type WhenReachable,
+} from "../backup/backups.ts";
+import { RequestWindow } from "../health/request-window.ts";
+import type { ProcessStats } from "../health/resources.ts";
+import type { AutoCompactor } from "../maintenance/auto-compactor.ts";
+import {
+  FIRST_WATERMARK,
+  type Figures,
+  HISTORY_WINDOW_MS,
+  HistoryWindow,
+} from "../maintenance/policy.ts";
 import {
   answerNeeds,
   askNeeds,
@@ -38,10 +45,13 @@ import {
   type OwnFigures,
   SelfCare,
   WriteRate,
-} from "./self-care.ts";
-import { Throttles } from "./throttles.ts";
-import { fullestText, KeySurvey } from "./usage.ts";
-import { Writers } from "./writers.ts";
+} from "../maintenance/self-care.ts";
+import type { MemberOptions } from "../options.ts";
+import type { Proposals } from "../replication/proposals.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import { History, type Note } from "../usage/history.ts";
+import { fullestText, KeySurvey } from "../usage/usage.ts";
+import { Writers } from "../usage/writers.ts";
 
 const CHECK_INTERVAL_MS = 10_000;
 /** The interval between checks while the NOSPACE alarm is active. */

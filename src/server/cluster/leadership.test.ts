@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipBench, OWN } from "../../../test/membership-bench.ts";
+import { MembershipBench, OWN } from "../../../test/support/membership-bench.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { Leadership } from "./leadership.ts";

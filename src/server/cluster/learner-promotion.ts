@@ -17,7 +17,7 @@ import { idText, type MemberRecord, type Members } from "../../state/members.ts"
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
-import type { AppliedWait } from "../requests/reads.ts";
+import type { AppliedWait } from "../replication/reads.ts";
 import { decodePeerMembers } from "./ask-peer.ts";
 import type { MembersDone, Membership, ReconfigCheck } from "./membership.ts";
 

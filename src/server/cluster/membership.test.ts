@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { MembershipBench, newResponse, OWN } from "../../../test/membership-bench.ts";
+import { MembershipBench, newResponse, OWN } from "../../../test/support/membership-bench.ts";
 import { decodeMember } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
-import { memberIdOf } from "../start/identity.ts";
+import { memberIdOf } from "../bootstrap/identity.ts";
 
 const TWO = 0x22n;
 const THREE = 0x33n;

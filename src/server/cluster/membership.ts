@@ -30,9 +30,9 @@ import {
 } from "../../wire/generated/messages/raft.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import { memberIdOf } from "../bootstrap/identity.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { RequestIds } from "../requests/proposals.ts";
-import { memberIdOf } from "../start/identity.ts";
+import { RequestIds } from "../replication/proposals.ts";
 
 /**
  * Called once, with the members after the change in ascending order of their ids, or with the

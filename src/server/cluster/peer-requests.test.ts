@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { CLUSTER, MembershipBench, OWN } from "../../../test/membership-bench.ts";
 import { hashOf } from "../../../test/model/hash-of.ts";
+import { CLUSTER, MembershipBench, OWN } from "../../../test/support/membership-bench.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
@@ -17,7 +17,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { LeaseClock } from "../leases/clock.ts";
-import type { ReadWaiter } from "../requests/reads.ts";
+import type { ReadWaiter } from "../replication/reads.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { PeerRequests } from "./peer-requests.ts";
 

@@ -4,7 +4,7 @@
 //
 //   GET  /version              GET /members            POST /members/promote/<id in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
-//   GET  /quorate/marks        ours: see integrity/agreement.ts
+//   GET  /quorate/marks        ours: see health/agreement.ts
 //   POST /quorate/leases       ours: see leases/renewal-batch.ts
 //
 // What a follower fetches of a snapshot is in snapshots/fetched-pieces.ts.
@@ -17,12 +17,12 @@ import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { Authentication } from "../auth/authentication.ts";
-import { type Agreement, MARKS_PATH } from "../integrity/agreement.ts";
-import { hashKv } from "../integrity/corruption-check.ts";
+import { type Agreement, MARKS_PATH } from "../health/agreement.ts";
+import { hashKv } from "../health/corruption-check.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { answerLeaseRenewal, answerRenewalBatch, answerTimeToLive } from "../leases/requests.ts";
-import type { AppliedWait, ReadWaiter } from "../requests/reads.ts";
+import type { AppliedWait, ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "./ask-peer.ts";
 import { type LearnerPromotion, NOT_LEARNER_TEXT } from "./learner-promotion.ts";

@@ -15,7 +15,7 @@ import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { MemberOptions } from "../options.ts";
-import type { Proposals, Waiter } from "../requests/proposals.ts";
+import type { Proposals, Waiter } from "../replication/proposals.ts";
 import { NO_NETWORK } from "./ask-peer.ts";
 import { VersionMonitor } from "./version-monitor.ts";
 

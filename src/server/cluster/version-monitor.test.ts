@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../../test/manual-clock.ts";
 import { AppliedState } from "../../../test/model/applied-state.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import {

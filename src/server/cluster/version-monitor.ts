@@ -19,7 +19,7 @@ import {
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
-import type { Proposals, Waiter } from "../requests/proposals.ts";
+import type { Proposals, Waiter } from "../replication/proposals.ts";
 import { askAll, askPeer } from "./ask-peer.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../../test/manual-clock.ts";
 import { AppliedState } from "../../../test/model/applied-state.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import { NO_USER } from "../../state/auth/rights.ts";
 import { Outcome } from "../../state/outcome.ts";
@@ -13,7 +13,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
-import { proposalDropped, type Waiter } from "../requests/proposals.ts";
+import { proposalDropped, type Waiter } from "../replication/proposals.ts";
 import { LeaseClock, type LeaseTimer, LeaseTimers, TimerStart } from "./clock.ts";
 
 const ID = 7n;

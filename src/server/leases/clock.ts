@@ -37,8 +37,8 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { mayStillApply, type Proposals, type Waiter } from "../requests/proposals.ts";
-import type { ReadWaiter } from "../requests/reads.ts";
+import { mayStillApply, type Proposals, type Waiter } from "../replication/proposals.ts";
+import type { ReadWaiter } from "../replication/reads.ts";
 
 /** Maximum number of revokes per second, as in etcd. */
 const REVOKES_PER_SECOND = 1000;

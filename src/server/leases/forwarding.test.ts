@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../../test/manual-clock.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
 import { plainText } from "../cluster/ask-peer.ts";

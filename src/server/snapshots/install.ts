@@ -32,9 +32,9 @@ import { isOurs } from "../../storage/schema.ts";
 import { contentsOf, openingStore, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
+import { correctMembers } from "../bootstrap/logged-members.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { correctMembers } from "../start/logged-members.ts";
 import { discardSavedIndex, findSavedIndex, savedIndexPath } from "./index-saver.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
 

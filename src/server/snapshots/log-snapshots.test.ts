@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { ManualClock } from "../../../test/manual-clock.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { RaftLog } from "../../raft/log.ts";
 import { EntryType } from "../../raft/ready.ts";
 import { type LogSnapshotParts, LogSnapshots } from "./log-snapshots.ts";

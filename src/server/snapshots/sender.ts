@@ -3,7 +3,7 @@
 // pinned for the duration of the transfer, with the index, term and configuration of exactly that
 // commit. Raft keeps the entries that the follower will need next (`Raft.neededAfter`).
 //
-// A quarantined member asks for the same transfer outside of raft (integrity/repair.ts).
+// A quarantined member asks for the same transfer outside of raft (health/repair.ts).
 //
 //   MsgSnap ─► index saved ─► backend.snapshot ─► metadata of that commit ─► network.sendSnapshot
 //                                                                its result ─► raft.reportSnapshot
@@ -189,7 +189,7 @@ export class SnapshotSender {
   }
 }
 
-/** Reports whether a MsgSnap is meant for integrity/repair.ts. Raft's own always have a term. */
+/** Reports whether a MsgSnap is meant for health/repair.ts. Raft's own always have a term. */
 export function isForRepair({ term }: Message): boolean {
   return term === 0;
 }

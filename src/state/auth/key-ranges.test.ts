@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { GoCases } from "../../../test/auth/go-cases.ts";
+import { GoCases } from "../../../test/integration/auth/go-cases.ts";
 import { KeyRanges } from "./key-ranges.ts";
 
 test("adjacent ranges cover a range across them, ranges with a gap do not", () => {

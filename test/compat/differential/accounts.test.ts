@@ -2,7 +2,7 @@
 // Compares who may do what, the errors, and the order in which permissions are stored.
 
 import fc from "fast-check";
-import { Client } from "../../../src/client/client.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
 import type { MemberProcess } from "../member-process.ts";
 import { accountCalls, USERS } from "./account-requests.ts";
 import { testBoth } from "./both.ts";

@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { freePorts } from "../../ports.ts";
+import { freePorts } from "../../support/ports.ts";
 import { amount } from "../extent.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { stockBinaries } from "../stock-binaries.ts";

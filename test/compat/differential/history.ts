@@ -1,7 +1,7 @@
 // The history that a watcher receives, event by event. Responses are not compared, because the
 // servers may split the events differently.
 
-import type { Client } from "../../../src/client/client.ts";
+import type { Client } from "../../../src/client/rpc/client.ts";
 import { encodeEvent } from "../../../src/wire/generated/messages/kv.ts";
 import type { WatchResponse } from "../../../src/wire/generated/messages/rpc-watch.ts";
 import { hex } from "./responses.ts";

@@ -1,7 +1,7 @@
 // A server's response without the parts that always differ between two servers: ids, terms and
 // remaining TTLs.
 
-import type { CallEngine } from "../../../src/client/call-engine.ts";
+import type { CallEngine } from "../../../src/client/rpc/call-engine.ts";
 import { decodeResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import { decodeLeaseTimeToLiveResponse } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { RpcError } from "../../../src/wire/status.ts";

@@ -1,8 +1,8 @@
 // One stream of watchers on one server, and the events that each watcher received.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { MessageStream } from "../../../src/client/call-engine.ts";
-import type { Client } from "../../../src/client/client.ts";
+import type { MessageStream } from "../../../src/client/rpc/call-engine.ts";
+import type { Client } from "../../../src/client/rpc/client.ts";
 import { encodeEvent } from "../../../src/wire/generated/messages/kv.ts";
 import type {
   WatchRequestInit,

@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { mkdirSync, mkdtempSync } from "node:fs";
 import { join } from "node:path";
-import { freePorts } from "../../ports.ts";
+import { freePorts } from "../../support/ports.ts";
 import { BARE_ENVIRONMENT } from "../member-process.ts";
 
 /** Whether the member runs, or the error with which it exited. */

@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { endWithTest } from "../../end-with-test.ts";
+import { endWithTest } from "../../support/end-with-test.ts";
 import { request } from "./raw-http.ts";
 
 const READY_MS = 120_000;

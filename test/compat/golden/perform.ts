@@ -5,7 +5,7 @@ import { mkdtempSync, realpathSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { portsInARow } from "../../ports.ts";
+import { portsInARow } from "../../support/ports.ts";
 import { Background } from "./background.ts";
 import { changeFile } from "./change-file.ts";
 import { Leases } from "./leases.ts";

@@ -1,7 +1,7 @@
 // Chooses the programs that run a transcript: ours from bin/, or the reference programs that
-// scripts/stock.mjs builds.
+// tools/stock.mjs builds.
 
-import { programWords } from "../../programs.ts";
+import { programWords } from "../../support/programs.ts";
 import { stockBinaries } from "../stock-binaries.ts";
 import type { Programs } from "./run-program.ts";
 

@@ -16,9 +16,9 @@ import {
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
-import { bytes } from "../../../src/client/bytes.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
-import { freePorts, type Ports } from "../../ports.ts";
+import { freePorts, type Ports } from "../../support/ports.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 
 const NO_SPACE = { message: "etcdserver: mvcc: database space exceeded" };

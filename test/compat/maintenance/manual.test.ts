@@ -7,8 +7,8 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync } from "node:
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, test } from "node:test";
-import { bytes } from "../../../src/client/bytes.ts";
-import { freePorts } from "../../ports.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../tidy/source-file.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { stockPrograms } from "../stock-etcd.ts";

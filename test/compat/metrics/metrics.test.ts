@@ -7,10 +7,10 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { bytes } from "../../../src/client/bytes.ts";
-import { freePorts } from "../../ports.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { freePorts } from "../../support/ports.ts";
+import { atIntervals, until } from "../../support/until.ts";
 import { findRoot } from "../../tidy/source-file.ts";
-import { atIntervals, until } from "../../until.ts";
 import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { metricRows, scrape, use } from "./use.ts";
 

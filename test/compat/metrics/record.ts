@@ -3,7 +3,7 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { freePorts } from "../../ports.ts";
+import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../tidy/source-file.ts";
 import { MemberProcess } from "../member-process.ts";
 import { stockPrograms } from "../stock-etcd.ts";

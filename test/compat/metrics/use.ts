@@ -1,6 +1,6 @@
 // Exercises what /metrics counts, then reads the names, types, labels and histogram bounds.
 
-import { bytes } from "../../../src/client/bytes.ts";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import type { MemberProcess } from "../member-process.ts";
 

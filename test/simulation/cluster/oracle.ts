@@ -34,7 +34,7 @@ import { Proposal, RequestField, readProposal } from "../../../src/wire/internal
 import { ProtoError } from "../../../src/wire/protobuf/reader.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import { Model, type ModelRange } from "../../model/model.ts";
-import type { Change } from "../../watch/history.ts";
+import type { Change } from "../watch/history.ts";
 import { AccountModel } from "./account-model.ts";
 import { AlarmModel } from "./alarm-model.ts";
 import { require } from "./violation.ts";

@@ -3,7 +3,7 @@
 // serializable one may return any revision that has existed.
 
 import { retryElsewhere } from "../../../src/api/guard.ts";
-import { quarantined } from "../../../src/server/requests/fault.ts";
+import { quarantined } from "../../../src/server/replication/fault.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";
 import {

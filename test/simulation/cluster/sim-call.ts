@@ -1,7 +1,7 @@
 // One unary call of a simulated client: the method's answer is passed on immediately.
 
 import type { RpcError } from "../../../src/wire/status.ts";
-import { FakeUnary } from "../../watch/fake-call.ts";
+import { FakeUnary } from "../watch/fake-call.ts";
 
 export class SimCall extends FakeUnary {
   readonly #done: (response: Uint8Array | RpcError) => void;

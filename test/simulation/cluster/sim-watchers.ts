@@ -6,10 +6,10 @@ import {
   FilterType,
   type WatchCreateRequest,
 } from "../../../src/wire/generated/messages/rpc-watch.ts";
-import { checkGuarantees } from "../../watch/guarantees.ts";
-import { KnownChanges } from "../../watch/known-changes.ts";
-import { type ClientWatch, WatchClient } from "../../watch/watch-client.ts";
 import type { SimRandom } from "../sim-random.ts";
+import { checkGuarantees } from "../watch/guarantees.ts";
+import { KnownChanges } from "../watch/known-changes.ts";
+import { type ClientWatch, WatchClient } from "../watch/watch-client.ts";
 import type { SimCluster } from "./cluster.ts";
 import type { SimNode } from "./sim-node.ts";
 import { require } from "./violation.ts";

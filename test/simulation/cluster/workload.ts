@@ -1,7 +1,7 @@
 // The clients' loop: each draws an operation, waits for the response, pauses and draws the next.
 // Every value is written only once, so a wrong value shows which write it came from.
 
-import { QUOTA_KEYS } from "../../../src/server/care/quota-keys.ts";
+import { QUOTA_KEYS } from "../../../src/server/admission/quota-keys.ts";
 import {
   decodeRangeRequest,
   encodeDeleteRangeRequest,
@@ -27,8 +27,8 @@ import {
 import { encodeCampaignRequest } from "../../../src/wire/generated/messages/v3election.ts";
 import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { FakeStream } from "../../watch/fake-call.ts";
 import type { SimRandom } from "../sim-random.ts";
+import { FakeStream } from "../watch/fake-call.ts";
 import { AccountChanges } from "./account-changes.ts";
 import type { SimCluster } from "./cluster.ts";
 import { MemberChanges } from "./member-changes.ts";

@@ -2,7 +2,8 @@
 
 import { METHOD_RIGHTS } from "../../../api/auth/method-rights.ts";
 import { latin1 } from "../../../base/latin1.ts";
-import { Auth } from "../../../client/auth.ts";
+import type { Body } from "../../../cli/command.ts";
+import { Auth } from "../../../client/rpc/auth.ts";
 import { ROOT } from "../../../state/auth/accounts.ts";
 import { KeyRanges } from "../../../state/auth/key-ranges.ts";
 import { coversKeys } from "../../../state/auth/rights.ts";
@@ -15,7 +16,6 @@ import {
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../wire/generated/services.ts";
 import { isError } from "../../../wire/status.ts";
-import type { Body } from "../../flags/command.ts";
 import { type Piece, toBytes } from "../console.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit } from "../exit.ts";

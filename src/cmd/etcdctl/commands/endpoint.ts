@@ -2,11 +2,12 @@
 
 import { formatDuration } from "../../../base/duration-text.ts";
 import { humanSize } from "../../../base/human-size.ts";
-import { bytes } from "../../../client/bytes.ts";
-import { Cluster } from "../../../client/cluster.ts";
-import { errorText } from "../../../client/error-text.ts";
-import { Kv } from "../../../client/kv.ts";
-import { Maintenance } from "../../../client/maintenance.ts";
+import type { Body } from "../../../cli/command.ts";
+import { bytes } from "../../../client/rpc/bytes.ts";
+import { Cluster } from "../../../client/rpc/cluster.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import { Kv } from "../../../client/rpc/kv.ts";
+import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   AlarmAction,
@@ -17,7 +18,6 @@ import {
   StatusResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { isError, RpcError } from "../../../wire/status.ts";
-import type { Body } from "../../flags/command.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { Exit, ExitCode } from "../exit.ts";
 import {

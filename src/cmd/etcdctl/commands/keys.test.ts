@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { plainErrors, run } from "../../../../test/fake-world.ts";
-import { bytes, text } from "../../../client/bytes.ts";
+import { plainErrors, run } from "../../../../test/support/fake-world.ts";
+import { bytes, text } from "../../../client/rpc/bytes.ts";
 import { Errors } from "../../../wire/errors.ts";
 import type { KeyValueInit } from "../../../wire/generated/messages/kv.ts";
 import {

@@ -1,5 +1,9 @@
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/key-range.ts";
-import { Kv } from "../../../client/kv.ts";
+import { bytesOf } from "../../../cli/byte-text.ts";
+import type { Body } from "../../../cli/command.ts";
+import type { FlagSet } from "../../../cli/flag-set.ts";
+import { ParseError, parseInt64, quote } from "../../../cli/go-text.ts";
+import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { Kv } from "../../../client/rpc/kv.ts";
 import { newKeyValue } from "../../../wire/generated/messages/kv.ts";
 import {
   type DeleteRangeRequestInit,
@@ -18,10 +22,6 @@ import {
   SortOrder,
   SortTarget,
 } from "../../../wire/generated/messages/rpc-kv.ts";
-import { bytesOf } from "../../flags/byte-text.ts";
-import type { Body } from "../../flags/command.ts";
-import type { FlagSet } from "../../flags/flag-set.ts";
-import { ParseError, parseInt64, quote } from "../../flags/go-text.ts";
 import type { Piece } from "../console.ts";
 import type { CtlSession, CtlWorld } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";

@@ -1,8 +1,10 @@
 // Grants, revokes, renews and lists leases.
 
-import type { CallEngine } from "../../../client/call-engine.ts";
-import { errorText } from "../../../client/error-text.ts";
-import { Lease } from "../../../client/lease.ts";
+import type { Body } from "../../../cli/command.ts";
+import { ParseError, parseInt64 } from "../../../cli/go-text.ts";
+import type { CallEngine } from "../../../client/rpc/call-engine.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import { Lease } from "../../../client/rpc/lease.ts";
 import { encodeResponseHeader, type ResponseHeader } from "../../../wire/generated/messages/rpc.ts";
 import {
   encodeLeaseRevokeResponse,
@@ -14,8 +16,6 @@ import {
   type LeaseTimeToLiveResponse,
 } from "../../../wire/generated/messages/rpc-lease.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
-import type { Body } from "../../flags/command.ts";
-import { ParseError, parseInt64 } from "../../flags/go-text.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";
 import {

@@ -2,8 +2,10 @@
 
 import { formatDuration } from "../../../base/duration-text.ts";
 import { pushAll } from "../../../base/lists.ts";
-import { errorText } from "../../../client/error-text.ts";
-import { Maintenance } from "../../../client/maintenance.ts";
+import type { Body } from "../../../cli/command.ts";
+import { ParseError, parseUint64 } from "../../../cli/go-text.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import {
   AlarmAction,
   type AlarmMember,
@@ -18,8 +20,6 @@ import {
   MoveLeaderResponse_DESCRIPTOR,
   newAlarmResponse,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
-import type { Body } from "../../flags/command.ts";
-import { ParseError, parseUint64 } from "../../flags/go-text.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";
 import { field, headerFields, idField, messageView, type View } from "../printers.ts";

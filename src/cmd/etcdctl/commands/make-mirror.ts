@@ -5,17 +5,17 @@
 //
 // A transaction that exceeds the limit of the destination is split, and is then no longer atomic.
 
-import type { CallEngine } from "../../../client/call-engine.ts";
-import type { ClientOptions } from "../../../client/dial.ts";
-import { errorText } from "../../../client/error-text.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/key-range.ts";
-import { Kv } from "../../../client/kv.ts";
-import { Watcher } from "../../../client/watcher.ts";
+import { bytesOf } from "../../../cli/byte-text.ts";
+import type { Body } from "../../../cli/command.ts";
+import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
+import type { CallEngine } from "../../../client/rpc/call-engine.ts";
+import type { ClientOptions } from "../../../client/rpc/dial.ts";
+import { errorText } from "../../../client/rpc/error-text.ts";
+import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import { Kv } from "../../../client/rpc/kv.ts";
+import { Watcher } from "../../../client/rpc/watcher.ts";
 import { type Event, EventType } from "../../../wire/generated/messages/kv.ts";
 import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts";
-import { bytesOf } from "../../flags/byte-text.ts";
-import type { Body } from "../../flags/command.ts";
-import type { Flag, FlagSet } from "../../flags/flag-set.ts";
 import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";
 

@@ -1,6 +1,8 @@
 // Lists, adds, updates, promotes and removes members.
 
-import { Cluster } from "../../../client/cluster.ts";
+import type { Body } from "../../../cli/command.ts";
+import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
+import { Cluster } from "../../../client/rpc/cluster.ts";
 import {
   encodeMemberAddResponse,
   encodeMemberListResponse,
@@ -17,8 +19,6 @@ import {
   MemberUpdateResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-cluster.ts";
 import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
-import type { Body } from "../../flags/command.ts";
-import { ParseError, parseUint64, quote } from "../../flags/go-text.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";
 import {

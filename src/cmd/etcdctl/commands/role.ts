@@ -1,7 +1,11 @@
 // Manages roles and their permissions.
 
-import { Auth } from "../../../client/auth.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/key-range.ts";
+import { bytesOf } from "../../../cli/byte-text.ts";
+import type { Body } from "../../../cli/command.ts";
+import type { FlagSet } from "../../../cli/flag-set.ts";
+import { quote } from "../../../cli/go-text.ts";
+import { Auth } from "../../../client/rpc/auth.ts";
+import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
 import {
   type PermissionType,
   PermissionType_DESCRIPTOR,
@@ -18,10 +22,6 @@ import {
   encodeAuthRoleListResponse,
   encodeAuthRoleRevokePermissionResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import { bytesOf } from "../../flags/byte-text.ts";
-import type { Body } from "../../flags/command.ts";
-import type { FlagSet } from "../../flags/flag-set.ts";
-import { quote } from "../../flags/go-text.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments } from "../exit.ts";
 import {

@@ -4,8 +4,8 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import type { Body } from "../../../cli/command.ts";
 import { embeddedFile } from "../../../io/embedded-files.ts";
-import type { Body } from "../../flags/command.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments } from "../exit.ts";
 

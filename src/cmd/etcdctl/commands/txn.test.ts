@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { type Ran, run } from "../../../../test/fake-world.ts";
-import { bytes, text } from "../../../client/bytes.ts";
+import { type Ran, run } from "../../../../test/support/fake-world.ts";
+import { quote } from "../../../cli/go-text.ts";
+import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   CompareResult,
   CompareTarget,
@@ -10,7 +11,6 @@ import {
   encodeTxnResponse,
   type TxnRequest,
 } from "../../../wire/generated/messages/rpc-txn.ts";
-import { quote } from "../../flags/go-text.ts";
 import { splitWords } from "./txn.ts";
 
 const header = { clusterId: 1n, memberId: 2n, revision: 6, raftTerm: 2 };

@@ -1,4 +1,9 @@
-import { Kv } from "../../../client/kv.ts";
+import { byteText } from "../../../cli/byte-text.ts";
+import { type Body, prepare } from "../../../cli/command.ts";
+import { usageText } from "../../../cli/execute.ts";
+import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
+import { ParseError, parseInt64, quote, unquote } from "../../../cli/go-text.ts";
+import { Kv } from "../../../client/rpc/kv.ts";
 import {
   type CompareInit,
   CompareResult,
@@ -10,11 +15,6 @@ import {
   type TxnResponse,
   TxnResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-txn.ts";
-import { byteText } from "../../flags/byte-text.ts";
-import { type Body, prepare } from "../../flags/command.ts";
-import { usageText } from "../../flags/execute.ts";
-import { FlagError, FlagSet } from "../../flags/flag-set.ts";
-import { ParseError, parseInt64, quote, unquote } from "../../flags/go-text.ts";
 import type { Piece } from "../console.ts";
 import type { CtlSession, CtlWorld } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";

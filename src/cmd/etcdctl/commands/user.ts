@@ -1,6 +1,8 @@
 // Manages users, their passwords and their roles.
 
-import { Auth } from "../../../client/auth.ts";
+import type { Body } from "../../../cli/command.ts";
+import type { FlagSet } from "../../../cli/flag-set.ts";
+import { Auth } from "../../../client/rpc/auth.ts";
 import {
   type AuthUserAddRequestInit,
   AuthUserAddResponse_DESCRIPTOR,
@@ -19,8 +21,6 @@ import {
   encodeAuthUserListResponse,
   encodeAuthUserRevokeRoleResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import type { Body } from "../../flags/command.ts";
-import type { FlagSet } from "../../flags/flag-set.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments } from "../exit.ts";
 import { newPassword } from "../passwords.ts";

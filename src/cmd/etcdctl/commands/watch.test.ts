@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, type Ran, run } from "../../../../test/fake-world.ts";
-import { bytes, text } from "../../../client/bytes.ts";
+import { type FakeSetup, type Ran, run } from "../../../../test/support/fake-world.ts";
+import { bytes, text } from "../../../client/rpc/bytes.ts";
 import {
   decodeWatchRequest,
   encodeWatchResponse,

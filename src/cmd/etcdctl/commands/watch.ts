@@ -1,8 +1,12 @@
 import { spawn } from "node:child_process";
-import type { CallEngine } from "../../../client/call-engine.ts";
-import { EVERYTHING_AFTER, prefixEnd } from "../../../client/key-range.ts";
-import type { WatchCreate } from "../../../client/watch.ts";
-import { Watcher } from "../../../client/watcher.ts";
+import { bytesOf } from "../../../cli/byte-text.ts";
+import type { Body } from "../../../cli/command.ts";
+import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
+import { quote } from "../../../cli/go-text.ts";
+import type { CallEngine } from "../../../client/rpc/call-engine.ts";
+import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
+import type { WatchCreate } from "../../../client/rpc/watch.ts";
+import { Watcher } from "../../../client/rpc/watcher.ts";
 import { Errors } from "../../../wire/errors.ts";
 import {
   type Event,
@@ -14,10 +18,6 @@ import {
   encodeWatchResponse,
   type WatchResponse,
 } from "../../../wire/generated/messages/rpc-watch.ts";
-import { bytesOf } from "../../flags/byte-text.ts";
-import type { Body } from "../../flags/command.ts";
-import { FlagError, FlagSet } from "../../flags/flag-set.ts";
-import { quote } from "../../flags/go-text.ts";
 import type { Piece } from "../console.ts";
 import type { CtlSession } from "../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../exit.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { huffmanEncode } from "../../../../test/net/huffman-encode.ts";
+import { huffmanEncode } from "../../../../test/support/net/huffman-encode.ts";
 import { huffmanDecode } from "./huffman.ts";
 
 function decode(hex: string): string | null {

@@ -10,8 +10,8 @@ import {
   portOf,
   RecordingLog,
   startNode,
-} from "../../../../test/net/peers.ts";
-import { freePort } from "../../../../test/ports.ts";
+} from "../../../../test/support/net/peers.ts";
+import { freePort } from "../../../../test/support/ports.ts";
 import { type Message, MessageType, newMessage } from "../../../wire/generated/messages/raft.ts";
 
 const A = 0xan;

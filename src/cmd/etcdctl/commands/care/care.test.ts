@@ -3,8 +3,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, type Ran, run } from "../../../../../test/fake-world.ts";
-import { bytes } from "../../../../client/bytes.ts";
+import {
+  type FakeSetup,
+  plainErrors,
+  type Ran,
+  run,
+} from "../../../../../test/support/fake-world.ts";
+import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
   encodeActionsResponse,
   encodeForecastResponse,

@@ -3,8 +3,9 @@
 import { spanText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
-import { Cluster } from "../../../../client/cluster.ts";
-import { errorText } from "../../../../client/error-text.ts";
+import type { Body } from "../../../../cli/command.ts";
+import { Cluster } from "../../../../client/rpc/cluster.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
   type ActionsResponse,
   ActionsResponse_DESCRIPTOR,
@@ -15,7 +16,6 @@ import {
   ForecastResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Code } from "../../../../wire/status.ts";
-import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { messageView, tableView, type View } from "../../printers.ts";

@@ -1,6 +1,8 @@
 // `etcdctl du`: the size of each prefix, as a tree.
 
 import { humanSize } from "../../../../base/human-size.ts";
+import { bytesOf } from "../../../../cli/byte-text.ts";
+import type { Body } from "../../../../cli/command.ts";
 import {
   encodeUsageResponse,
   type Finding,
@@ -8,8 +10,6 @@ import {
   type UsageResponse,
   UsageResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { bytesOf } from "../../../flags/byte-text.ts";
-import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { messageView, tableView, type View } from "../../printers.ts";

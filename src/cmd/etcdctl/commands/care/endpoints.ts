@@ -4,9 +4,9 @@
 // answered and reports every connection error as "context deadline exceeded". These commands need
 // the opposite: one member per connection, and the real error as soon as it occurs.
 
-import { Care } from "../../../../client/care.ts";
-import type { ClientOptions } from "../../../../client/dial.ts";
-import { errorText } from "../../../../client/error-text.ts";
+import { Care } from "../../../../client/rpc/care.ts";
+import type { ClientOptions } from "../../../../client/rpc/dial.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { Exit, ExitCode } from "../../exit.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, run } from "../../../../../test/fake-world.ts";
-import { bytes } from "../../../../client/bytes.ts";
+import { type FakeSetup, plainErrors, run } from "../../../../../test/support/fake-world.ts";
+import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
   encodeQuotasResponse,
   encodeUsageResponse,

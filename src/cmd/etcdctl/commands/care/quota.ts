@@ -4,9 +4,15 @@
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
-import { errorText } from "../../../../client/error-text.ts";
-import { Kv } from "../../../../client/kv.ts";
-import { type PrefixQuota, parseQuota, QUOTA_KEYS } from "../../../../server/care/quota-keys.ts";
+import { bytesOf } from "../../../../cli/byte-text.ts";
+import type { Body } from "../../../../cli/command.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Kv } from "../../../../client/rpc/kv.ts";
+import {
+  type PrefixQuota,
+  parseQuota,
+  QUOTA_KEYS,
+} from "../../../../server/admission/quota-keys.ts";
 import {
   encodeQuotasResponse,
   type PrefixUsage,
@@ -21,8 +27,6 @@ import {
   PutResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
-import { bytesOf } from "../../../flags/byte-text.ts";
-import type { Body } from "../../../flags/command.ts";
 import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";

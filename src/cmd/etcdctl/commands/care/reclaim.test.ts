@@ -3,7 +3,12 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { type FakeSetup, plainErrors, type Ran, run } from "../../../../../test/fake-world.ts";
+import {
+  type FakeSetup,
+  plainErrors,
+  type Ran,
+  run,
+} from "../../../../../test/support/fake-world.ts";
 import { encodeMemberListResponse } from "../../../../wire/generated/messages/rpc-cluster.ts";
 import {
   AlarmType,

@@ -10,11 +10,12 @@
 import { existsSync } from "node:fs";
 import { humanSize } from "../../../../base/human-size.ts";
 import { largest } from "../../../../base/lists.ts";
-import { Cluster } from "../../../../client/cluster.ts";
-import { errorText } from "../../../../client/error-text.ts";
-import { Kv } from "../../../../client/kv.ts";
-import { Lease } from "../../../../client/lease.ts";
-import { Maintenance } from "../../../../client/maintenance.ts";
+import type { Body } from "../../../../cli/command.ts";
+import { Cluster } from "../../../../client/rpc/cluster.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
+import { Kv } from "../../../../client/rpc/kv.ts";
+import { Lease } from "../../../../client/rpc/lease.ts";
+import { Maintenance } from "../../../../client/rpc/maintenance.ts";
 import { Errors } from "../../../../wire/errors.ts";
 import {
   AlarmAction,
@@ -23,7 +24,6 @@ import {
   type StatusResponse,
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../../wire/status.ts";
-import type { Body } from "../../../flags/command.ts";
 import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";

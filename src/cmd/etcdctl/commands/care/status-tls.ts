@@ -5,7 +5,7 @@
 
 import { X509Certificate } from "node:crypto";
 import { connect } from "node:tls";
-import { parseEndpoint } from "../../../../client/dial.ts";
+import { parseEndpoint } from "../../../../client/rpc/dial.ts";
 import { CERTIFICATES } from "../../../../net/tls/certificate-checks.ts";
 import { readCredentials } from "../../../../net/tls/read-credentials.ts";
 

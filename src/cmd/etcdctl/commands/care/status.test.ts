@@ -1,9 +1,10 @@
-// The output for each failure condition is in test/status. These tests cover the command itself.
+// The output for each failure condition is in test/simulation/status. These tests cover the command
+// itself.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type FakeSetup, run } from "../../../../../test/fake-world.ts";
-import { StatusCluster } from "../../../../../test/status/status-cluster.ts";
+import { StatusCluster } from "../../../../../test/simulation/status/status-cluster.ts";
+import { type FakeSetup, run } from "../../../../../test/support/fake-world.ts";
 import { encodeHealthReport } from "../../../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
 

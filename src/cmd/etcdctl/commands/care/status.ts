@@ -1,7 +1,8 @@
 // `etcdctl status`: queries every endpoint, compares the reports (status-diagnosis.ts) and prints
 // the result (status-screen.ts).
 
-import { errorText } from "../../../../client/error-text.ts";
+import type { Body } from "../../../../cli/command.ts";
+import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
   encodeHealthReport,
   type HealthReport,
@@ -9,7 +10,6 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { STATUS_GREETING } from "../../../../wire/rpc.ts";
 import { Code } from "../../../../wire/status.ts";
-import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit } from "../../exit.ts";
 import { messageView } from "../../printers.ts";

@@ -2,19 +2,19 @@
 // these commands behave the same.
 
 import { spanText } from "../../../../base/duration-text.ts";
+import type { Body } from "../../../../cli/command.ts";
 import {
   DEFAULT_THROTTLE_MS,
   selectorFrom,
   selectorText,
   sumRejections,
-} from "../../../../server/care/throttle-keys.ts";
+} from "../../../../server/admission/throttle-keys.ts";
 import {
   type ClientSelector,
   encodeThrottleResponse,
   type ThrottleResponse,
   ThrottleResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { messageView, tableView, type View } from "../../printers.ts";

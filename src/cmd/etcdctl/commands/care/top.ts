@@ -2,14 +2,14 @@
 // rates are the differences between two samples from the same member.
 
 import { humanSize } from "../../../../base/human-size.ts";
+import { bytesOf } from "../../../../cli/byte-text.ts";
+import type { Body } from "../../../../cli/command.ts";
 import type {
   Finding,
   PrefixUsage,
   UsageResponse,
   WritersResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { bytesOf } from "../../../flags/byte-text.ts";
-import type { Body } from "../../../flags/command.ts";
 import { ESCAPE } from "../../console.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";

@@ -5,6 +5,7 @@ import { spanText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { largest } from "../../../../base/lists.ts";
+import type { Body } from "../../../../cli/command.ts";
 import {
   encodeWritersResponse,
   type LeaseWriter,
@@ -12,7 +13,6 @@ import {
   type WritersResponse,
   WritersResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import type { Body } from "../../../flags/command.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { leaseId, messageView, tableView, type View } from "../../printers.ts";

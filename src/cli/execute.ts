@@ -1,0 +1,293 @@
+// Runs the command that a command line names, and prints usage errors.
+
+import { largest } from "../base/lists.ts";
+import {
+  type Command,
+  type CommandPath,
+  find,
+  firstName,
+  helpCommand,
+  inherited,
+  isHelp,
+  last,
+  listed,
+  type PreparedCommand,
+  prepare,
+} from "./command.ts";
+import { type Flag, FlagError, type FlagSet } from "./flag-set.ts";
+import { quote } from "./go-text.ts";
+
+interface Streams {
+  out(text: string): void;
+  err(text: string): void;
+}
+
+/** Maximum edit distance for suggested commands. */
+const SUGGESTION_DISTANCE_MAX = 2;
+
+/** Hidden command that lists completions, for the scripts of `completion`. */
+const COMPLETE = "__complete";
+
+/**
+ * Runs the command that `words` name. Returns 0, or 1 after a usage error. Errors thrown by the
+ * command are passed on. `context` is called after the flags are parsed.
+ */
+export async function execute<Context>(
+  root: Command<Context>,
+  words: readonly string[],
+  streams: Streams,
+  context: (path: CommandPath<Context>, flags: FlagSet) => Context,
+): Promise<number> {
+  const { path, rest } = find(root, words);
+  if (path.length === 1) {
+    const flags = inherited(path);
+    flags.boolean("help", false, "", { short: "h" });
+    const at = firstName(rest, flags);
+    if (at >= 0) return other(root, rest, at, streams);
+  }
+  return run(path, rest, streams, context);
+}
+
+async function run<Context>(
+  path: CommandPath<Context>,
+  rest: readonly string[],
+  streams: Streams,
+  context: (path: CommandPath<Context>, flags: FlagSet) => Context,
+): Promise<number> {
+  const prepared = await prepare(path);
+  const { body, all } = prepared;
+  let problem: string | undefined;
+  try {
+    all.parse(rest);
+  } catch (error) {
+    if (!(error instanceof FlagError)) throw error;
+    problem = error.message;
+  }
+  const runnable = last(path).load !== undefined;
+  if (problem === undefined && (all.lookup("help")?.value === true || !runnable)) {
+    streams.out(helpText(path, prepared));
+    return 0;
+  }
+  problem ??= body.validate?.(all.args, all);
+  if (problem !== undefined) {
+    streams.err(`Error: ${problem}\n${usageText(path, prepared)}\n`);
+    return body.usageExitCode ?? 1;
+  }
+  await prepared.run(context(path, all), all.args);
+  return 0;
+}
+
+/** Handles a word that is not a command of the root: `help`, or a mistake. */
+async function other<Context>(
+  root: Command<Context>,
+  rest: readonly string[],
+  at: number,
+  streams: Streams,
+): Promise<number> {
+  const name = rest[at]!;
+  if (name === COMPLETE) {
+    streams.out(await complete(root, rest.slice(at + 1)));
+    return 0;
+  }
+  if (!isHelp(root, name)) {
+    streams.err(`Error: ${unknownCommand(root, name)}\nRun '${root.name} --help' for usage.\n`);
+    return 1;
+  }
+  return help(root, [...rest.slice(0, at), ...rest.slice(at + 1)], streams);
+}
+
+async function help<Context>(
+  root: Command<Context>,
+  words: readonly string[],
+  streams: Streams,
+): Promise<number> {
+  const asked = words.includes("-h") || words.includes("--help");
+  if (asked || words[0] === "help") {
+    const path: CommandPath<Context> = [root, helpCommand];
+    streams.out(helpText(path, await prepare(path)));
+    return 0;
+  }
+  const found = find(root, words);
+  if (found.path.length === 1 && words.length > 0) {
+    const topic = words.map((word) => `\`${word}\``).join(" ");
+    const usage = usageText(found.path, await prepare(found.path));
+    streams.err(`Unknown help topic [${topic}]\n${usage}`);
+    return 0;
+  }
+  streams.out(helpText(found.path, await prepare(found.path)));
+  return 0;
+}
+
+/**
+ * Returns how many letters must be inserted, deleted or replaced to turn one word into the other.
+ */
+export function editDistance(from: string, to: string): number {
+  let row = Array.from({ length: to.length + 1 }, (_, i) => i);
+  for (let i = 1; i <= from.length; i++) {
+    const next = [i];
+    for (let j = 1; j <= to.length; j++) {
+      const change = row[j - 1]! + (from[i - 1] === to[j - 1] ? 0 : 1);
+      next.push(Math.min(change, row[j]! + 1, next[j - 1]! + 1));
+    }
+    row = next;
+  }
+  return row[to.length]!;
+}
+
+function unknownCommand<Context>(root: Command<Context>, name: string): string {
+  const typed = name.toLowerCase();
+  const similar = (root.commands ?? []).filter((command) => {
+    if (command.hidden === true) return false;
+    const candidate = command.name.toLowerCase();
+    const { suggestionDistance = SUGGESTION_DISTANCE_MAX } = command;
+    return candidate.startsWith(typed) || editDistance(typed, candidate) <= suggestionDistance;
+  });
+  const line = `unknown command ${quote(name)} for ${quote(root.name)}`;
+  if (similar.length === 0) return line;
+  return `${line}\n\nDid you mean this?\n${similar.map((one) => `\t${one.name}\n`).join("")}`;
+}
+
+// Completes a partial command line for the shell scripts of `completion`. Prints one candidate per
+// line, followed by a tab and its description; then `:4`, or `:0` if files are candidates too.
+
+const NO_FILES = ":4\n";
+const FILES = ":0\n";
+
+function line(candidate: string, description: string): string {
+  return `${candidate}\t${description.split("\n", 1)[0]}\n`;
+}
+
+function flagLines(flags: readonly Flag<unknown>[], typed: string): string {
+  return flags
+    .filter((flag) => !flag.hidden || typed.length > 2)
+    .filter((flag) => `--${flag.name}`.startsWith(typed))
+    .map((flag) => line(`--${flag.name}`, flag.usage))
+    .join("");
+}
+
+/** Reports whether the word before the cursor is a flag that still needs its value. */
+function awaitsValue(word: string | undefined, flags: readonly Flag<unknown>[]): boolean {
+  if (word === undefined || !word.startsWith("-") || word.includes("=")) return false;
+  const flag = flags.find((one) => word === `--${one.name}` || word === `-${one.short}`);
+  return flag !== undefined && flag.implied === "";
+}
+
+export async function complete<Context>(
+  root: Command<Context>,
+  words: readonly string[],
+): Promise<string> {
+  const typed = words.at(-1) ?? "";
+  const before = words.slice(0, -1);
+  const { path, rest } = find(root, before);
+  const { all, body } = await prepare<Context>(path);
+  const flags = all.sorted();
+  if (awaitsValue(rest.at(-1), flags)) return FILES;
+  if (typed.startsWith("-")) return flagLines(flags, typed) + NO_FILES;
+  const last = path[path.length - 1]!;
+  if (last.commands !== undefined) return commandLines(path, typed) + NO_FILES;
+  if (body.values === undefined) return FILES;
+  return `${body.values.filter((value) => value.startsWith(typed)).join("\n")}\n${NO_FILES}`;
+}
+
+function commandLines<Context>(path: CommandPath<Context>, typed: string): string {
+  return listed(path)
+    .filter((command) => command.name.startsWith(typed))
+    .map((command) => line(command.name, command.short))
+    .join("");
+}
+
+// Formats help and usage texts like cobra.
+
+/** Minimum width of the name column, so that short lists line up. */
+const NAME_WIDTH_MIN = 11;
+
+/**
+ * Returns the name of a flag's value: a word in backquotes in its usage, or the name of its type.
+ */
+function valueName(flag: Flag<unknown>): { name: string; usage: string } {
+  const match = /`([^`]*)`/.exec(flag.usage);
+  if (match === null) return { name: flag.typeName, usage: flag.usage };
+  return { name: match[1]!, usage: flag.usage.replace(match[0], match[1]!) };
+}
+
+/** Formats one line per flag, with the usages aligned. Also the output of `etcdctl options`. */
+export function flagTable(flags: readonly Flag<unknown>[]): string {
+  const rows = flags.map((flag) => {
+    const { name, usage } = valueName(flag);
+    const start = flag.short === "" ? "      " : `  -${flag.short}, `;
+    const end = flag.defaultText === "" ? "" : ` (default ${flag.defaultText})`;
+    return { left: `${start}--${flag.name}${name === "" ? "" : ` ${name}`}`, right: usage + end };
+  });
+  const width = largest(rows.map((row) => row.left.length));
+  return rows.map((row) => `${row.left.padEnd(width)}   ${row.right}\n`).join("");
+}
+
+function commandTable<Context>(commands: readonly Command<Context>[], width: number): string {
+  return commands.map((one) => `  ${one.name.padEnd(width)} ${one.listed ?? one.short}\n`).join("");
+}
+
+function commandLists<Context>(path: CommandPath<Context>): string {
+  const commands = listed(path);
+  if (commands.length === 0 || path[path.length - 1]!.commands === undefined) return "";
+  const width = largest(
+    commands.map((one) => one.name.length),
+    NAME_WIDTH_MIN,
+  );
+  const groups = path[0].groups;
+  if (path.length > 1 || groups === undefined) {
+    return `\nAvailable Commands:\n${commandTable(commands, width)}`;
+  }
+  let text = "";
+  for (const [i, group] of groups.entries()) {
+    // Commands without a group (help) are listed in the last one.
+    const members = commands.filter((one) =>
+      one.group === undefined ? i === groups.length - 1 : one.group === group.id,
+    );
+    text += `\n${group.title}\n${commandTable(members, width)}`;
+  }
+  return text;
+}
+
+/** Returns the text from "Usage:" on, ending with a newline. */
+export function usageText<Context>(
+  path: CommandPath<Context>,
+  prepared: PreparedCommand<Context>,
+): string {
+  const command = path[path.length - 1]!;
+  const name = path.map((one) => one.name).join(" ");
+  let text = "Usage:\n";
+  if (command.load !== undefined) {
+    const words = command.arguments === undefined ? "" : ` ${command.arguments}`;
+    text += `  ${name}${words}${command.withoutFlagsInUsage === true ? "" : " [flags]"}\n`;
+  }
+  if (command.commands !== undefined) text += `  ${name} [command]\n`;
+  const example = prepared.body.example ?? command.example;
+  if (example !== undefined) text += `\nExamples:\n${example}\n`;
+  text += commandLists(path);
+  const isVisible = (flag: Flag<unknown>): boolean => !flag.hidden;
+  const own = prepared.own.sorted();
+  const parents = prepared.all.sorted().filter((flag) => !own.includes(flag));
+  const shared = parents.filter(isVisible);
+  if (path.length > 1) {
+    text += `\nFlags:\n${flagTable(own.filter(isVisible))}`;
+    if (shared.length > 0) text += `\nGlobal Flags:\n${flagTable(shared)}`;
+  } else if (shared.length > 0) {
+    text += `\nFlags:\n${flagTable([...own, ...shared].filter(isVisible).sort(byName))}`;
+  }
+  if (command.commands !== undefined) {
+    text += `\nUse "${name} [command] --help" for more information about a command.\n`;
+  }
+  return text;
+}
+
+function byName(a: Flag<unknown>, b: Flag<unknown>): number {
+  return a.name < b.name ? -1 : 1;
+}
+
+function helpText<Context>(path: CommandPath<Context>, prepared: PreparedCommand<Context>): string {
+  const command = path[path.length - 1]!;
+  const long = prepared.body.long ?? command.long ?? command.short;
+  const footer = path[0].footer;
+  const usage = usageText(path, prepared);
+  return `${long.trimEnd()}\n\n${usage}${footer === undefined ? "" : `${footer}\n`}`;
+}

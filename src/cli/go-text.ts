@@ -1,0 +1,218 @@
+// Reads and writes values like Go's standard library: quoted strings, numbers, booleans and
+// durations. etcd's command lines, error messages and output formats contain them, and scripts
+// compare them byte by byte.
+
+import { codeOfName, namedEscape } from "../base/go-strings.ts";
+import { bytesOf, sequenceLength } from "./byte-text.ts";
+
+/** Thrown by the parsers below. `message` is the text of Go's error. */
+export class ParseError extends Error {
+  override name = "ParseError";
+}
+
+const BACKSLASH = 92;
+
+let printable: RegExp | undefined;
+
+/**
+ * Reports whether Go considers a character printable: letters, marks, numbers, punctuation, symbols
+ * and the ASCII space. V8 needs milliseconds for the expression, so it is made at the first use.
+ */
+function isPrintable(character: string): boolean {
+  printable ??= /^[\p{L}\p{M}\p{N}\p{P}\p{S} ]$/u;
+  return printable.test(character);
+}
+
+function quoteRune(rune: number, delimiter: number): string {
+  if (rune === delimiter || rune === BACKSLASH) return `\\${String.fromCharCode(rune)}`;
+  const named = namedEscape(rune);
+  if (named !== undefined) return named;
+  if (rune < 0x20 || rune === 0x7f) return `\\x${rune.toString(16).padStart(2, "0")}`;
+  const text = String.fromCodePoint(rune);
+  if (rune < 0x7f || isPrintable(text)) return text;
+  if (rune < 0x10000) return `\\u${rune.toString(16).padStart(4, "0")}`;
+  return `\\U${rune.toString(16).padStart(8, "0")}`;
+}
+
+function decodeRune(bytes: Uint8Array, at: number, length: number): number {
+  if (length === 1) return bytes[at]!;
+  let rune = bytes[at]! & (0xff >> (length + 1));
+  for (let i = 1; i < length; i++) rune = (rune << 6) | (bytes[at + i]! & 0x3f);
+  return rune;
+}
+
+/** Quotes like `%q`: double quotes, escapes, and `\xff` for bytes that are not UTF-8. */
+export function quote(value: string | Uint8Array): string {
+  const bytes = typeof value === "string" ? bytesOf(value) : value;
+  let text = '"';
+  for (let at = 0; at < bytes.length; ) {
+    const length = sequenceLength(bytes, at);
+    if (length === 0) {
+      text += `\\x${bytes[at]!.toString(16).padStart(2, "0")}`;
+      at++;
+    } else {
+      text += quoteRune(decodeRune(bytes, at, length), 34);
+      at += length;
+    }
+  }
+  return `${text}"`;
+}
+
+/** Quotes one character like `%q` of a rune: `'v'`. */
+export function quoteCharacter(character: string): string {
+  return `'${quoteRune(character.codePointAt(0) ?? 0xfffd, 39)}'`;
+}
+
+/** Decodes a double-quoted or back-quoted Go string. Returns undefined if it is malformed. */
+export function unquote(text: string): Uint8Array | undefined {
+  const mark = text[0];
+  if (text.length < 2 || text[text.length - 1] !== mark) return undefined;
+  const body = text.slice(1, -1);
+  if (mark === "`") {
+    return body.includes("`") ? undefined : bytesOf(body.replaceAll("\r", ""));
+  }
+  if (mark !== '"' || body.includes("\n")) return undefined;
+  const out: number[] = [];
+  let at = 0;
+  for (const match of body.matchAll(escapes)) {
+    if (match.index !== at) return undefined;
+    at += match[0].length;
+    if (!appendPiece(out, match)) return undefined;
+  }
+  return at === body.length ? Uint8Array.from(out) : undefined;
+}
+
+const escapes =
+  /\\x(?<hex>[0-9a-fA-F]{2})|\\(?<octal>[0-3][0-7]{2})|\\u(?<short>[0-9a-fA-F]{4})|\\U(?<long>[0-9a-fA-F]{8})|\\(?<simple>[abtnvfr"\\])|(?<plain>[^\\"]+)/g;
+
+/** Appends the bytes one by one: a text may have more than a function may have arguments. */
+function append(out: number[], text: string): void {
+  for (const byte of bytesOf(text)) out.push(byte);
+}
+
+function appendPiece(out: number[], match: RegExpExecArray): boolean {
+  const { hex, octal, simple, short, long, plain } = match.groups ?? {};
+  const byte = hex ?? octal;
+  const point = short ?? long;
+  if (byte !== undefined) {
+    out.push(Number.parseInt(byte, hex === undefined ? 8 : 16));
+  } else if (simple !== undefined) {
+    out.push(/\w/.test(simple) ? codeOfName(simple) : simple.charCodeAt(0));
+  } else if (point !== undefined) {
+    const rune = Number.parseInt(point, 16);
+    if (rune > 0x10ffff || (rune >= 0xd800 && rune < 0xe000)) return false;
+    append(out, String.fromCodePoint(rune));
+  } else append(out, plain ?? "");
+  return true;
+}
+
+// ---------------------------------------------------------------- numbers
+
+const digitsOf: Readonly<Record<number, RegExp>> = {
+  2: /^[01]+$/,
+  8: /^[0-7]+$/,
+  10: /^[0-9]+$/,
+  16: /^[0-9a-fA-F]+$/,
+};
+const prefixOf: Readonly<Record<number, string>> = { 2: "0b", 8: "0o", 10: "", 16: "0x" };
+
+/**
+ * Parses an unsigned number. With base 0, as in Go, the prefix selects the base and underscores may
+ * separate digits.
+ */
+function magnitude(text: string, base: number): bigint | undefined {
+  let digits = text;
+  let radix = base;
+  if (base === 0) {
+    const lower = text.toLowerCase();
+    if (lower.startsWith("0x")) radix = 16;
+    else if (lower.startsWith("0b")) radix = 2;
+    else if (lower.startsWith("0o") || /^0./.test(lower)) radix = 8;
+    else radix = 10;
+    digits = radix === 10 ? text : text.slice(/^0[xbo]/i.test(text) ? 2 : 1);
+    if (digits.includes("_")) {
+      const allowed = radix === 10 ? /^[0-9]+(_[0-9]+)*$/ : /^_?[0-9a-fA-F]+(_[0-9a-fA-F]+)*$/;
+      if (!allowed.test(digits)) return undefined;
+      digits = digits.replaceAll("_", "");
+    }
+  }
+  if (!digitsOf[radix]!.test(digits)) return undefined;
+  // BigInt() accepts leading zeros only in base 10. Other bases need their prefix.
+  return BigInt(prefixOf[radix]! + digits);
+}
+
+function numberError(func: string, text: string, why: string): ParseError {
+  return new ParseError(`strconv.${func}: parsing ${quote(text)}: ${why}`);
+}
+
+/** @throws ParseError `strconv.ParseInt: parsing "x": invalid syntax` */
+export function parseInt64(text: string, base = 10): bigint {
+  const sign = text[0] === "-" || text[0] === "+" ? text[0] : "";
+  const value = magnitude(text.slice(sign.length), base);
+  if (value === undefined) throw numberError("ParseInt", text, "invalid syntax");
+  const signed = sign === "-" ? -value : value;
+  if (BigInt.asIntN(64, signed) !== signed) {
+    throw numberError("ParseInt", text, "value out of range");
+  }
+  return signed;
+}
+
+/** @throws ParseError `strconv.ParseUint: parsing "x": invalid syntax` */
+export function parseUint64(text: string, base = 10): bigint {
+  const value = magnitude(text, base);
+  if (value === undefined) throw numberError("ParseUint", text, "invalid syntax");
+  if (BigInt.asUintN(64, value) !== value) {
+    throw numberError("ParseUint", text, "value out of range");
+  }
+  return value;
+}
+
+/** @throws ParseError */
+export function parseBool(text: string): boolean {
+  if (["1", "t", "T", "true", "TRUE", "True"].includes(text)) return true;
+  if (["0", "f", "F", "false", "FALSE", "False"].includes(text)) return false;
+  throw numberError("ParseBool", text, "invalid syntax");
+}
+
+// ---------------------------------------------------------------- durations
+
+const unitNs: Readonly<Record<string, number>> = {
+  ns: 1,
+  us: 1e3,
+  "\u00b5s": 1e3,
+  "\u03bcs": 1e3,
+  ms: 1e6,
+  s: 1e9,
+  m: 60e9,
+  h: 3600e9,
+};
+
+/** Go's largest duration. Larger ones are an "invalid duration". */
+const DURATION_NS_MAX = 2 ** 63;
+
+/** Returns nanoseconds. @throws ParseError `time: invalid duration "abc"` */
+export function parseDuration(text: string): number {
+  const negative = text[0] === "-";
+  let rest = negative || text[0] === "+" ? text.slice(1) : text;
+  if (rest === "0") return 0;
+  if (rest === "") throw new ParseError(`time: invalid duration ${quote(text)}`);
+  let total = 0;
+  while (rest !== "") {
+    const number = /^(\d+\.?\d*|\.\d+)/.exec(rest)?.[0];
+    if (number === undefined) throw new ParseError(`time: invalid duration ${quote(text)}`);
+    rest = rest.slice(number.length);
+    const unit = /^[^\d.]+/.exec(rest)?.[0];
+    if (unit === undefined) {
+      throw new ParseError(`time: missing unit in duration ${quote(text)}`);
+    }
+    const scale = unitNs[unit];
+    if (scale === undefined) {
+      throw new ParseError(`time: unknown unit ${quote(unit)} in duration ${quote(text)}`);
+    }
+    rest = rest.slice(unit.length);
+    total += Number(number) * scale;
+    if (total >= DURATION_NS_MAX) throw new ParseError(`time: invalid duration ${quote(text)}`);
+  }
+  total = Math.trunc(total);
+  return negative ? -total : total;
+}

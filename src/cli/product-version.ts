@@ -1,0 +1,30 @@
+// Prints `--version`. The first line is the version of etcd whose interfaces we implement, because
+// programs parse it. Our own version follows on a separate line.
+
+import { ETCD_VERSION, PRODUCT_VERSION } from "../base/etcd-version.ts";
+
+/** Go's names of processor architectures, which people compare. */
+const architectures: Readonly<Record<string, string>> = {
+  x64: "amd64",
+  ia32: "386",
+  loong64: "loong64",
+};
+
+export function architectureName(): string {
+  return architectures[process.arch] ?? process.arch;
+}
+
+export function runtimeName(): string {
+  return `none (Node.js ${process.version})`;
+}
+
+export function versionText(): string {
+  return [
+    `etcd Version: ${ETCD_VERSION}`,
+    "Git SHA: none (Quorate, etcd in TypeScript)",
+    `Go Version: ${runtimeName()}`,
+    `Go OS/Arch: ${process.platform}/${architectureName()}`,
+    `Quorate Version: ${PRODUCT_VERSION}`,
+    "",
+  ].join("\n");
+}

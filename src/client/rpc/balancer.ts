@@ -1,0 +1,177 @@
+// Picks the connection for each call, round-robin over the ready ones whose members are of use. The
+// first call opens all connections, so a dead endpoint in the list causes no delay while another
+// one answers.
+
+import { offAbort, onAbort } from "../../base/on-abort.ts";
+import type { Clock, Timer } from "../../io/io.ts";
+import type { Connection } from "../../net/grpc/client.ts";
+import {
+  CLIENT_IS_CLOSING,
+  CONTEXT_CANCELED,
+  CONTEXT_DEADLINE_EXCEEDED,
+} from "../../net/grpc/client-errors.ts";
+import { MemberChecks, Route } from "./member-checks.ts";
+
+/** Pause before members are asked for the first time. */
+const CHECK_MS = 300;
+
+/** Calls at a member that the client no longer uses have this long to end. */
+const LEAVE_MS = 10_000;
+
+export class Balancer {
+  readonly #routes: Route[] = [];
+  readonly #clock: Clock;
+  readonly #waiting = new Set<() => void>();
+  readonly #checks: MemberChecks | undefined;
+  #timer: Timer | undefined;
+  #turn = 0;
+  #opened = false;
+  /** Calls no longer wait for a connection. */
+  #refuses = false;
+  #isClosed = false;
+
+  constructor(connections: readonly Connection[], clock: Clock, checksMembers: boolean) {
+    this.#clock = clock;
+    this.#checks = checksMembers ? new MemberChecks(this.#routes, clock) : undefined;
+    this.replace(connections);
+  }
+
+  /** Uses these connections from now on. Those that it has had already stay as they are. */
+  replace(connections: readonly Connection[]): void {
+    const before = this.#routes.splice(0);
+    for (const connection of connections) {
+      const known = before.find((route) => route.connection === connection);
+      this.#routes.push(known ?? new Route(connection));
+      if (known !== undefined) continue;
+      connection.onChange(() => this.#lookAgain());
+      if (this.#opened) connection.connect();
+    }
+    for (const { connection } of before) {
+      if (connections.includes(connection)) continue;
+      this.#clock.after(LEAVE_MS, () => connection.close()).unref?.();
+    }
+  }
+
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  get size(): number {
+    return this.#routes.length;
+  }
+
+  /** Returns the last connection error, for logs; "" if there is none. */
+  get lastError(): string {
+    return this.#routes.map(({ connection }) => connection.lastError).find(Boolean) ?? "";
+  }
+
+  /** See `CallEngine.uselessMs`. */
+  get uselessMs(): number {
+    return this.#checks?.uselessMs ?? 0;
+  }
+
+  /** Waits for a ready connection. @throws RpcError after `timeoutMs`, on abort, when closed */
+  async pick(timeoutMs: number, signal: AbortSignal | undefined): Promise<Route> {
+    if (!this.#opened) {
+      this.#opened = true;
+      for (const { connection } of this.#routes) connection.connect();
+    }
+    const ready = this.#next();
+    if (ready !== undefined) return ready;
+    let look = (): void => {};
+    const found = new Promise<Route>((resolve, reject) => {
+      look = () => {
+        const route = this.#next();
+        if (route !== undefined) resolve(route);
+        else if (this.#refuses) reject(CLIENT_IS_CLOSING);
+      };
+    });
+    look();
+    this.#waiting.add(look);
+    this.#hold(true);
+    try {
+      return await within(this.#clock, found, timeoutMs, signal);
+    } finally {
+      this.#waiting.delete(look);
+      if (this.#waiting.size === 0) this.#hold(false);
+    }
+  }
+
+  /** Rejects the calls that wait for a connection, now and later. */
+  refuse(): void {
+    this.#refuses = true;
+    this.#lookAgain();
+  }
+
+  /** Closes all connections. */
+  close(): void {
+    this.#isClosed = true;
+    for (const { connection } of this.#routes) connection.close();
+    this.refuse();
+  }
+
+  #next(): Route | undefined {
+    const count = this.#routes.length;
+    let spare: number | undefined;
+    for (let i = 0; i < count; i++) {
+      const at = (this.#turn + i) % count;
+      const route = this.#routes[at]!;
+      if (!route.isReady) continue;
+      if (route.fault === undefined) return this.#take(at);
+      spare ??= at;
+    }
+    return spare === undefined ? undefined : this.#take(spare);
+  }
+
+  #take(at: number): Route {
+    this.#turn = (at + 1) % this.#routes.length;
+    if (this.#timer === undefined && this.#checks !== undefined) this.#checkLater(CHECK_MS);
+    return this.#routes[at]!;
+  }
+
+  #checkLater(pauseMs: number): void {
+    this.#timer = this.#clock.after(pauseMs, () => this.#checkMembers());
+    // The calls keep the process alive, not the question of how their members are.
+    this.#timer.unref?.();
+  }
+
+  #checkMembers(): void {
+    this.#timer = undefined;
+    const pauseMs = this.#isClosed ? undefined : this.#checks?.run();
+    if (pauseMs !== undefined) this.#checkLater(pauseMs);
+  }
+
+  /** Keeps the process alive while a call waits for a connection attempt. */
+  #hold(isWaiting: boolean): void {
+    for (const { connection } of this.#routes) connection.hold?.(isWaiting);
+  }
+
+  #lookAgain(): void {
+    for (const look of this.#waiting) look();
+  }
+}
+
+/** Waits for something that a call needs, but no longer than the call may take. @throws RpcError */
+export async function within<Result>(
+  clock: Clock,
+  promise: Promise<Result>,
+  timeoutMs: number,
+  signal?: AbortSignal,
+): Promise<Result> {
+  let timer: Timer | undefined;
+  let cancel = (): void => {};
+  const stopped = new Promise<never>((_, reject) => {
+    cancel = () => reject(CONTEXT_CANCELED);
+    if (signal?.aborted) cancel();
+    else if (signal !== undefined) onAbort(signal, cancel);
+    if (timeoutMs < Number.POSITIVE_INFINITY) {
+      timer = clock.after(timeoutMs, () => reject(CONTEXT_DEADLINE_EXCEEDED));
+    }
+  });
+  try {
+    return await Promise.race([promise, stopped]);
+  } finally {
+    timer?.cancel();
+    if (signal !== undefined) offAbort(signal, cancel);
+  }
+}

@@ -1,0 +1,496 @@
+// Sends the client's calls: picks the connection, adds the metadata and decides about retries.
+//
+//   unary ─► pick a ready connection ─► call ─► response
+//              ▲   (until the deadline)      │ error
+//              │ read: Unavailable           │
+//              │ any:  not processed at all  │
+//              │ any:  token expired         │
+//              │ any:  users have changed    │
+//              │ any:  a learner refused it  │
+//              └─────────────────────────────┘        otherwise: thrown
+//
+// Reads may be retried as often as needed. A write is retried only if no server has processed the
+// first attempt. A write without a response may have been applied, so the application must decide.
+
+import type { Clock } from "../../io/io.ts";
+import type { Jitter } from "../../io/jitter.ts";
+import type { Connection, Peer } from "../../net/grpc/client.ts";
+import type {
+  ClientStream,
+  CallOptions as ConnectionCallOptions,
+} from "../../net/grpc/client-call.ts";
+import {
+  CLIENT_IS_CLOSING,
+  CONTEXT_DEADLINE_EXCEEDED,
+  NO_AVAILABLE_ENDPOINTS,
+  Unprocessed,
+  Unreachable,
+} from "../../net/grpc/client-errors.ts";
+import type { Metadata } from "../../net/http2/client/request-encoder.ts";
+import { Errors } from "../../wire/errors.ts";
+import { Code, isError, RpcError } from "../../wire/status.ts";
+import { Balancer, within } from "./balancer.ts";
+import type { Route } from "./member-checks.ts";
+
+export interface UnaryMethod<Request, Response> {
+  readonly path: string;
+  /** "read": safe to retry. */
+  readonly effect: "read" | "write";
+  encode(request: Request): Uint8Array;
+  decode(bytes: Uint8Array): Response;
+  /** Makes the attempt on a stream, if the server has the method only in this form. */
+  exchange?(stream: ClientStream, message: Uint8Array): Promise<Uint8Array>;
+}
+
+export interface StreamMethod<Request, Response> {
+  readonly path: string;
+  /**
+   * True if the stream is of no use without a leader, and its caller opens it again after
+   * `Unavailable`.
+   */
+  readonly isMovable?: true;
+  encode(request: Request): Uint8Array;
+  decode(bytes: Uint8Array): Response;
+}
+
+/** Options of a single call. */
+export interface CallOptions {
+  /** Deadline for the whole call, including waiting and retries. Default: none. */
+  readonly timeoutMs?: number | undefined;
+  /** How long to wait for a reachable member, if shorter than `timeoutMs`. Default: no limit. */
+  readonly connectTimeoutMs?: number | undefined;
+  /** Cancels the call. */
+  readonly signal?: AbortSignal | undefined;
+  /** Fail instead of waiting when the member has no leader. */
+  readonly requireLeader?: boolean | undefined;
+  /** Sent instead of the client's own token; "" for none. */
+  readonly token?: string | undefined;
+  /** The call has the same effect if it is made twice, so it is retried like a read. */
+  readonly isRepeatable?: boolean | undefined;
+  /** The call is still made while the client closes: it gives something back. */
+  readonly isLast?: boolean | undefined;
+}
+
+/** A bidirectional stream of messages. */
+export interface MessageStream<Request, Response> {
+  /** Sends a message. */
+  send(request: Request): void;
+  /** Tells the server that no more messages follow. */
+  end(): void;
+  /** Ends the stream at once. */
+  cancel(): void;
+  /** Returns the next message, or undefined after the last. @throws RpcError */
+  next(): Promise<Response | undefined>;
+}
+
+/** An attempt to make a call that has failed. */
+export interface Failure {
+  readonly method: string;
+  /** 0 for the first. */
+  readonly attempt: number;
+  readonly error: RpcError;
+  /** Undefined if there was no connection. */
+  readonly peer: Peer | undefined;
+}
+
+interface CallEngineOptions {
+  readonly endpoints: readonly string[];
+  readonly connections: readonly Connection[];
+  /** Makes the connection to an endpoint that is added later: see `setEndpoints`. */
+  readonly connect?: ((endpoint: string) => Connection) | undefined;
+  readonly clock: Clock;
+  readonly random: Jitter;
+  readonly onFailure?: ((failure: Failure) => void) | undefined;
+  /** Default for calls that do not set their own. */
+  readonly connectTimeoutMs?: number | undefined;
+  /** A fixed token; `authenticate` fetches one instead. */
+  readonly token?: string | undefined;
+  readonly authenticate?: ((caller: CallEngine) => Promise<string>) | undefined;
+  /** Leave members that have no leader or do not respond: see balancer.ts. */
+  readonly checksMembers?: boolean | undefined;
+}
+
+/** The part of `CallEngine` that the services need. */
+export type Calls = Pick<CallEngine, "unary" | "stream" | "isTokenError">;
+
+/** Give up after this many attempts, even before the deadline. */
+const ATTEMPTS_MAX = 100;
+
+/**
+ * Limits the new tokens fetched for one call. Users and roles may change during the call, but a
+ * token that is rejected again and again must not cause an endless loop.
+ */
+export const RENEWALS_MAX = 5;
+
+/** The server's reasons to reject a token. */
+export const TOKEN_ERRORS: readonly RpcError[] = [
+  Errors.InvalidAuthToken,
+  Errors.AuthOldRevision,
+  Errors.UserEmpty,
+];
+
+/** How long a write that may be repeated waits at first for its response, then twice as long. */
+const ATTEMPT_MS = 1_500;
+
+/** The slowest link (1 Mbit/s) on which a request is not sent again while it is still uploading. */
+const SLOW_LINK_BYTES_PER_MS = 125;
+
+/** Returns the time to allow for uploading a request. */
+export function uploadMs(sizeBytes: number): number {
+  return Math.floor(sizeBytes / SLOW_LINK_BYTES_PER_MS);
+}
+
+/** Limits how long a client that closes waits for its last calls. */
+export const CLOSE_MS = 2_000;
+
+/** Pause after each round through all endpoints, with 10% jitter. */
+const BACKOFF_MS = 25;
+
+/** The etcd API version that this client implements; servers count clients by it. */
+const CLIENT_API_VERSION = "3.7";
+
+export class CallEngine {
+  #endpoints: readonly string[];
+  #connections: readonly Connection[];
+  readonly #options: CallEngineOptions;
+  readonly #balancer: Balancer;
+  readonly clock: Clock;
+  readonly random: Jitter;
+  readonly #connectTimeoutMs: number;
+  readonly #closing = new AbortController();
+  /** Leases that end with the client; `finish` waits for their `close`. */
+  readonly leases: Set<{ close(): Promise<void> }> = new Set();
+  #finished: Promise<void> | undefined;
+  /** Unary calls that have not ended. */
+  #openCalls = 0;
+  #onIdle: () => void = () => {};
+  /** "" for none; undefined if the next call must fetch one first. */
+  #token: string | undefined;
+  #login: Promise<void> | undefined;
+  #lastMetadata:
+    | { token: string | undefined; requireLeader: boolean; metadata: Metadata }
+    | undefined;
+
+  constructor(options: CallEngineOptions) {
+    if (options.endpoints.length === 0) throw NO_AVAILABLE_ENDPOINTS;
+    this.#endpoints = options.endpoints;
+    this.#connections = options.connections;
+    this.#options = options;
+    this.#balancer = new Balancer(
+      options.connections,
+      options.clock,
+      options.checksMembers ?? false,
+    );
+    this.clock = options.clock;
+    this.random = options.random;
+    this.#token = options.token ?? (options.authenticate === undefined ? "" : undefined);
+    this.#connectTimeoutMs = options.connectTimeoutMs ?? Number.POSITIVE_INFINITY;
+  }
+
+  get endpoints(): readonly string[] {
+    return this.#endpoints;
+  }
+
+  /** Uses these endpoints from now on. Calls at the others have ten seconds to end. */
+  setEndpoints(endpoints: readonly string[]): void {
+    const connections = endpoints.map((endpoint) => {
+      const at = this.#endpoints.indexOf(endpoint);
+      return this.#connections[at] ?? this.#options.connect!(endpoint);
+    });
+    this.#endpoints = endpoints;
+    this.#connections = connections;
+    this.#balancer.replace(connections);
+  }
+
+  /** Aborts when the client begins to close: whatever lives longer than a call ends then. */
+  get closed(): AbortSignal {
+    return this.#closing.signal;
+  }
+
+  /** For how long no member that can be reached has been of use; 0 while one is. */
+  get uselessMs(): number {
+    return this.#balancer.uselessMs;
+  }
+
+  /** True once the connections are closed, after which no call succeeds. */
+  get isDisconnected(): boolean {
+    return this.#balancer.isClosed;
+  }
+
+  /** Returns an engine with the same configuration and new connections. */
+  clone(): CallEngine {
+    const endpoints = this.#endpoints;
+    const connections = endpoints.map((endpoint) => this.#options.connect!(endpoint));
+    return new CallEngine({ ...this.#options, endpoints, connections });
+  }
+
+  /** Closes all connections; pending calls fail. */
+  close(): void {
+    this.#closing.abort();
+    this.#balancer.close();
+  }
+
+  /** Lets calls that were sent finish, ends all leases, and closes the connections. */
+  finish(): Promise<void> {
+    this.#finished ??= this.#finish();
+    return this.#finished;
+  }
+
+  async #finish(): Promise<void> {
+    this.#closing.abort();
+    this.#balancer.refuse();
+    await within(this.clock, this.#finishCalls(), CLOSE_MS).catch(() => {});
+    this.close();
+  }
+
+  async #finishCalls(): Promise<void> {
+    // Calls that were made in this event-loop iteration may still be on their way to `unary`.
+    await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
+    await this.#idle();
+    await Promise.allSettled([...this.leases].map((lease) => lease.close()));
+    await this.#idle();
+  }
+
+  #idle(): Promise<void> | undefined {
+    if (this.#openCalls === 0) return undefined;
+    return new Promise((resolve) => {
+      this.#onIdle = resolve;
+    });
+  }
+
+  /** Fetches a token now instead of with the first call. @throws RpcError */
+  async authenticate(): Promise<void> {
+    if (this.#token !== undefined) return;
+    this.#login ??= this.#fetchToken().finally(() => {
+      this.#login = undefined;
+    });
+    await this.#login;
+  }
+
+  async #fetchToken(): Promise<void> {
+    try {
+      this.#token = await this.#options.authenticate!(this);
+    } catch (error) {
+      // The cluster has authentication disabled: continue without a token.
+      if (!isError(error, Errors.AuthNotEnabled)) throw error;
+      this.#token = "";
+    }
+  }
+
+  /** Makes a call with one request and one response. @throws RpcError */
+  async unary<Request, Response>(
+    method: UnaryMethod<Request, Response>,
+    request: Request,
+    options: CallOptions = {},
+  ): Promise<Response> {
+    const message = method.encode(request);
+    const unanswered: RpcError[] = [];
+    this.#openCalls++;
+    try {
+      return await this.#insist(method, message, options, unanswered);
+    } catch (error) {
+      // An earlier attempt may have been applied, unless the error tells the state of its lease.
+      const isConclusive =
+        (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
+      throw isConclusive ? error : (unanswered[0] ?? error);
+    } finally {
+      if (--this.#openCalls === 0) this.#onIdle();
+    }
+  }
+
+  /** Makes the attempts; adds to `unanswered` the errors of writes whose outcome is unknown. */
+  async #insist<Request, Response>(
+    method: UnaryMethod<Request, Response>,
+    message: Uint8Array,
+    options: CallOptions,
+    unanswered: RpcError[],
+  ): Promise<Response> {
+    const endMs = this.#endMs(options);
+    const isRepeatable = method.effect === "read" || options.isRepeatable === true;
+    // A write may be lost with the leader to which its member has passed it on.
+    let attemptMs = options.isRepeatable
+      ? ATTEMPT_MS + uploadMs(message.length)
+      : Number.POSITIVE_INFINITY;
+    let renewals = 0;
+    for (let attempt = 0; ; attempt++) {
+      let route: Route | undefined;
+      if ((options.token ?? this.#token) === undefined) await this.#loggedIn(endMs, options);
+      const token = this.#token;
+      try {
+        route = await this.#connected(endMs, options);
+        const timeoutMs = Math.min(this.#leftMs(endMs), attemptMs);
+        const attemptOptions = this.#attempt(options, route, timeoutMs, isRepeatable);
+        const { connection } = route;
+        const response =
+          method.exchange?.(connection.stream(method.path, attemptOptions), message) ??
+          connection.unary(method.path, message, attemptOptions);
+        return method.decode(await response);
+      } catch (thrown) {
+        if (thrown instanceof Unreachable) throw thrown;
+        const error = ownDeadline(errorOf(thrown), endMs);
+        const why = route === undefined ? this.#balancer.lastError : "";
+        this.#options.onFailure?.({
+          method: method.path,
+          attempt,
+          error: why === "" ? error : new RpcError(error.code, unreachableText(why)),
+          peer: route?.connection.peer,
+        });
+        if (attempt + 1 >= ATTEMPTS_MAX) throw error;
+        // The server rejects a bad token before it processes the call: even a write is repeated.
+        if (this.isTokenError(error, token) && renewals++ < RENEWALS_MAX) continue;
+        if (!(thrown instanceof Unprocessed || this.isRefusal(error))) {
+          // Only an attempt with a limit of its own can be late before the call is.
+          const isLate = error.code === Code.DeadlineExceeded && this.#leftMs(endMs) > 0;
+          if (isLate && options.isRepeatable) attemptMs *= 2;
+          else if (!isRepeatable || error.code !== Code.Unavailable) throw error;
+          if (method.effect === "write") unanswered.push(error);
+        }
+        await this.#pause(attempt, endMs);
+      }
+    }
+  }
+
+  /**
+   * Reports whether the server has rejected the token, and the client can fetch a new one. If so,
+   * the next call fetches it, unless another call has done so meanwhile.
+   */
+  isTokenError(error: unknown, token: string | undefined = this.#token): boolean {
+    if (this.#options.authenticate === undefined) return false;
+    if (!TOKEN_ERRORS.some((one) => isError(error, one))) return false;
+    if (this.#token === token) this.#token = undefined;
+    return true;
+  }
+
+  /**
+   * Reports whether the member refused the call unprocessed, for a reason that does not hold at the
+   * next attempt: it is a learner, or users and roles have changed meanwhile. The latter concerns
+   * clients whom their certificate names, and who have no token to renew.
+   */
+  isRefusal(error: unknown): boolean {
+    if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;
+    return this.#token === "" && isError(error, Errors.AuthOldRevision);
+  }
+
+  /** Opens a stream. @throws RpcError when no connection is ready before the timeout */
+  async stream<Request, Response>(
+    method: StreamMethod<Request, Response>,
+    options: CallOptions = {},
+  ): Promise<MessageStream<Request, Response>> {
+    const endMs = this.#endMs(options);
+    if ((options.token ?? this.#token) === undefined) await this.#loggedIn(endMs, options);
+    const token = this.#token;
+    for (let attempt = 0; ; attempt++) {
+      const route = await this.#connected(endMs, options);
+      const leftMs = this.#leftMs(endMs);
+      try {
+        const stream = route.connection.stream(
+          method.path,
+          this.#attempt(options, route, leftMs, method.isMovable === true),
+        );
+        return typed(stream, method, endMs, (error) => void this.isTokenError(error, token));
+      } catch (error) {
+        if (!(error instanceof Unprocessed)) throw error;
+        await this.#pause(attempt, endMs);
+      }
+    }
+  }
+
+  #attempt(
+    options: CallOptions,
+    { calls }: Route,
+    timeoutMs: number,
+    isMovable: boolean,
+  ): ConnectionCallOptions {
+    const metadata = this.#metadata(options);
+    return { metadata, timeoutMs, signal: options.signal, openCalls: calls, isMovable };
+  }
+
+  async #loggedIn(endMs: number, { signal }: CallOptions): Promise<void> {
+    await within(this.clock, this.authenticate(), this.#leftMs(endMs), signal);
+  }
+
+  async #connected(endMs: number, options: CallOptions): Promise<Route> {
+    const { connectTimeoutMs = this.#connectTimeoutMs, signal } = options;
+    if (this.closed.aborted && options.isLast !== true) throw CLIENT_IS_CLOSING;
+    const leftMs = this.#leftMs(endMs);
+    if (connectTimeoutMs >= leftMs) return this.#balancer.pick(leftMs, signal);
+    try {
+      return await this.#balancer.pick(connectTimeoutMs, signal);
+    } catch (error) {
+      if (error !== CONTEXT_DEADLINE_EXCEEDED) throw error;
+      const why = this.#balancer.lastError || CONTEXT_DEADLINE_EXCEEDED.message;
+      throw new Unreachable(Code.Unavailable, unreachableText(why));
+    }
+  }
+
+  /** Returns when a call must have ended: Infinity if it has no limit. */
+  #endMs({ timeoutMs = Number.POSITIVE_INFINITY }: CallOptions): number {
+    return this.clock.monotonicMs() + timeoutMs;
+  }
+
+  #leftMs(endMs: number): number {
+    return Math.max(0, endMs - this.clock.monotonicMs());
+  }
+
+  /** Returns the same object as long as nothing changes: the connections remember its encoding. */
+  #metadata({ requireLeader = false, token = this.#token }: CallOptions): Metadata {
+    const last = this.#lastMetadata;
+    if (last?.token === token && last?.requireLeader === requireLeader) return last.metadata;
+    const metadata = {
+      "client-api-version": CLIENT_API_VERSION,
+      ...(token ? { token } : {}),
+      ...(requireLeader ? { hasleader: "true" } : {}),
+    };
+    this.#lastMetadata = { token, requireLeader, metadata };
+    return metadata;
+  }
+
+  async #pause(attempt: number, endMs: number): Promise<void> {
+    if ((attempt + 1) % this.#balancer.size !== 0) return;
+    const jitter = 0.9 + this.random.below(2001) / 10_000;
+    const waitMs = Math.min(BACKOFF_MS * jitter, this.#leftMs(endMs));
+    await new Promise<void>((resolve) => this.clock.after(waitMs, resolve));
+  }
+}
+
+/** Returns the reason for a missing connection in gRPC's words. */
+function unreachableText(why: string): string {
+  const text = why.startsWith("error reading") ? why : `transport: ${why}`;
+  return `latest balancer error: connection error: desc = "${text}"`;
+}
+
+function errorOf(thrown: unknown): RpcError {
+  if (thrown instanceof RpcError) return thrown;
+  if (thrown instanceof Unprocessed) return thrown.error;
+  throw thrown;
+}
+
+/** Maps the server's DeadlineExceeded to the error that the client's own timer throws. */
+function ownDeadline(error: RpcError, endMs: number): RpcError {
+  return endMs < Number.POSITIVE_INFINITY && error.code === Code.DeadlineExceeded
+    ? CONTEXT_DEADLINE_EXCEEDED
+    : error;
+}
+
+function typed<Request, Response>(
+  stream: ClientStream,
+  method: StreamMethod<Request, Response>,
+  endMs: number,
+  onError: (error: RpcError) => void,
+): MessageStream<Request, Response> {
+  return {
+    send: (request) => stream.send(method.encode(request)),
+    end: () => stream.end(),
+    cancel: () => stream.cancel(),
+    async next() {
+      try {
+        const message = await stream.next();
+        return message === undefined ? undefined : method.decode(message);
+      } catch (thrown) {
+        const error = ownDeadline(errorOf(thrown), endMs);
+        onError(error);
+        throw error;
+      }
+    },
+  };
+}

@@ -1,0 +1,167 @@
+// The quoratepb.Care service: whether the cluster is well, what fills a member's store, and what
+// self-care does about it.
+// Members that are not Quorate answer Unimplemented.
+
+import {
+  type ActionsResponse,
+  decodeActionsResponse,
+  decodeForecastResponse,
+  decodeHealthReport,
+  decodeHistoryResponse,
+  decodeQuotasResponse,
+  decodeThrottleResponse,
+  decodeUsageResponse,
+  decodeWritersResponse,
+  encodeActionsRequest,
+  encodeForecastRequest,
+  encodeHealthReportRequest,
+  encodeHistoryRequest,
+  encodeQuotasRequest,
+  encodeThrottleAddRequest,
+  encodeThrottleListRequest,
+  encodeThrottleRemoveRequest,
+  encodeUsageRequest,
+  encodeWritersRequest,
+  type ForecastResponse,
+  type HealthReport,
+  type HistoryRequestInit,
+  type HistoryResponse,
+  type QuotasResponse,
+  type ThrottleAddRequestInit,
+  type ThrottleRemoveRequestInit,
+  type ThrottleResponse,
+  type UsageRequestInit,
+  type UsageResponse,
+  type WritersRequestInit,
+  type WritersResponse,
+} from "../../wire/generated/messages/quorate.ts";
+import { CarePaths } from "../../wire/generated/paths/care.ts";
+import type { CallEngine, CallOptions, UnaryMethod } from "./call-engine.ts";
+
+const usage: UnaryMethod<UsageRequestInit, UsageResponse> = {
+  path: CarePaths.Usage,
+  effect: "read",
+  encode: encodeUsageRequest,
+  decode: decodeUsageResponse,
+};
+const writers: UnaryMethod<WritersRequestInit, WritersResponse> = {
+  path: CarePaths.Writers,
+  effect: "read",
+  encode: encodeWritersRequest,
+  decode: decodeWritersResponse,
+};
+const forecast: UnaryMethod<object, ForecastResponse> = {
+  path: CarePaths.Forecast,
+  effect: "read",
+  encode: encodeForecastRequest,
+  decode: decodeForecastResponse,
+};
+const actions: UnaryMethod<object, ActionsResponse> = {
+  path: CarePaths.Actions,
+  effect: "read",
+  encode: encodeActionsRequest,
+  decode: decodeActionsResponse,
+};
+
+const quotas: UnaryMethod<object, QuotasResponse> = {
+  path: CarePaths.Quotas,
+  effect: "read",
+  encode: encodeQuotasRequest,
+  decode: decodeQuotasResponse,
+};
+
+const status: UnaryMethod<object, HealthReport> = {
+  path: CarePaths.Status,
+  effect: "read",
+  encode: encodeHealthReportRequest,
+  decode: decodeHealthReport,
+};
+
+const history: UnaryMethod<HistoryRequestInit, HistoryResponse> = {
+  path: CarePaths.History,
+  effect: "read",
+  encode: encodeHistoryRequest,
+  decode: decodeHistoryResponse,
+};
+
+const throttleAdd: UnaryMethod<ThrottleAddRequestInit, ThrottleResponse> = {
+  path: CarePaths.ThrottleAdd,
+  effect: "write",
+  encode: encodeThrottleAddRequest,
+  decode: decodeThrottleResponse,
+};
+
+const throttleRemove: UnaryMethod<ThrottleRemoveRequestInit, ThrottleResponse> = {
+  path: CarePaths.ThrottleRemove,
+  effect: "write",
+  encode: encodeThrottleRemoveRequest,
+  decode: decodeThrottleResponse,
+};
+
+const throttleList: UnaryMethod<object, ThrottleResponse> = {
+  path: CarePaths.ThrottleList,
+  effect: "read",
+  encode: encodeThrottleListRequest,
+  decode: decodeThrottleResponse,
+};
+
+export class Care {
+  readonly #caller: CallEngine;
+
+  constructor(caller: CallEngine) {
+    this.#caller = caller;
+  }
+
+  /** Returns the space used below a prefix, and patterns that explain why it grows. */
+  usage(request: UsageRequestInit, options?: CallOptions): Promise<UsageResponse> {
+    return this.#caller.unary(usage, request, options);
+  }
+
+  /** Returns the clients that write to this member, busiest first. */
+  writers(request: WritersRequestInit, options?: CallOptions): Promise<WritersResponse> {
+    return this.#caller.unary(writers, request, options);
+  }
+
+  /** Estimates when the store reaches its quota at the present rate. */
+  forecast(options?: CallOptions): Promise<ForecastResponse> {
+    return this.#caller.unary(forecast, {}, options);
+  }
+
+  /** Returns the health of the cluster as this member sees it. */
+  status(options?: CallOptions): Promise<HealthReport> {
+    return this.#caller.unary(status, {}, options);
+  }
+
+  /** Returns figures of this member over the last hour or day. */
+  history(request: HistoryRequestInit, options?: CallOptions): Promise<HistoryResponse> {
+    return this.#caller.unary(history, request, options);
+  }
+
+  /** Limits the write rate of a client on all members. Returns the active throttles. */
+  throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleAdd, request, options);
+  }
+
+  /** Removes the throttle with exactly this selector. Fails with NotFound if there is none. */
+  throttleRemove(
+    request: ThrottleRemoveRequestInit,
+    options?: CallOptions,
+  ): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleRemove, request, options);
+  }
+
+  /** Returns the active throttles, and how many writes this member has rejected for each. */
+  throttleList(options?: CallOptions): Promise<ThrottleResponse> {
+    return this.#caller.unary(throttleList, {}, options);
+  }
+
+  /** Returns the quotas of prefixes and their usage. */
+  quotas(options?: CallOptions): Promise<QuotasResponse> {
+    return this.#caller.unary(quotas, {}, options);
+  }
+
+  /** Returns the actions that self-care has taken, newest last. */
+  actions(options?: CallOptions): Promise<ActionsResponse> {
+    return this.#caller.unary(actions, {}, options);
+  }
+}

@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
+import { NodeRandom } from "../../io/node-random.ts";
+import { Errors } from "../../wire/errors.ts";
+import {
+  CompareTarget,
+  encodeTxnResponse,
+  type TxnResponse,
+} from "../../wire/generated/messages/rpc-txn.ts";
+import { bytes } from "./bytes.ts";
+import { commitOnce } from "./commit-once.ts";
+import { dial } from "./dial.ts";
+
+const key = bytes("k");
+const applied = encodeTxnResponse({ header: { revision: 7 }, succeeded: true });
+const refused = encodeTxnResponse({ succeeded: false });
+
+/** Commits a transaction whose copies get these responses. */
+function commit(...responses: (Uint8Array | Promise<Uint8Array>)[]): Promise<TxnResponse> {
+  const connection = new FakeConnection(() => responses.shift()!);
+  const clock = new SkippingClock();
+  const caller = dial({
+    ...{ endpoints: ["a:1"], clock, random: new NodeRandom() },
+    connect: () => connection,
+  });
+  const compare = [{ key, target: CompareTarget.MOD, modRevision: 1 }];
+  return commitOnce(caller, { compare, success: [{ requestPut: { key } }], failure: [] }, {});
+}
+
+test("a commit that was lost with the leader is sent again", async () => {
+  const lost = new Promise<never>(() => {});
+  assert.equal((await commit(lost, applied)).header?.revision, 7);
+});
+
+test("a commit that is only slow succeeds, although its copy is refused", async () => {
+  let answer = (_: Uint8Array): void => {};
+  const slow = new Promise<Uint8Array>((resolve) => {
+    answer = resolve;
+  });
+  const copy = new Promise<Uint8Array>((resolve) => {
+    resolve(refused);
+    setImmediate(() => answer(applied));
+  });
+  assert.equal((await commit(slow, copy)).header?.revision, 7);
+  // If both are refused, another client was faster.
+  assert.equal((await commit(refused)).succeeded, false);
+});
+
+test("a commit that is only slow succeeds, although its copy fails", async () => {
+  const failed = Promise.reject(Errors.NoSpace);
+  failed.catch(() => {});
+  const slow = (async () => {
+    for (let turn = 0; turn < 5; turn++) await new Promise(setImmediate);
+    return applied;
+  })();
+  assert.equal((await commit(slow, failed)).header?.revision, 7);
+});

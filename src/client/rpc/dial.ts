@@ -1,0 +1,159 @@
+// Creates a Caller from the user's configuration: endpoints, TLS, name and password.
+
+import type { Clock } from "../../io/io.ts";
+import { type Jitter, systemJitter } from "../../io/jitter.ts";
+import { SystemClock } from "../../io/system-clock.ts";
+import {
+  type Address,
+  Channel,
+  type ChannelState,
+  type Connection,
+} from "../../net/grpc/client.ts";
+import type { ClientTls } from "../../net/grpc/client-tls.ts";
+import { Auth } from "./auth.ts";
+import { CallEngine, type Failure } from "./call-engine.ts";
+
+export interface ClientOptions {
+  /** `host:port`, `http://…`, `https://…` or `unix://…` of any members of the cluster. */
+  readonly endpoints: readonly string[];
+  /** TLS for endpoints whose URL does not begin with `http:`. */
+  readonly tls?: ClientTls | undefined;
+  readonly username?: string | undefined;
+  readonly password?: string | undefined;
+  /** A token instead of name and password, such as a JWT. */
+  readonly token?: string | undefined;
+  /** Timeout for fetching a token. Default: 2 s. */
+  readonly dialTimeoutMs?: number | undefined;
+  readonly keepaliveTimeMs?: number | undefined;
+  readonly keepaliveTimeoutMs?: number | undefined;
+  /** Limits the size of a request; larger ones fail before they are sent. Default: 2 MiB. */
+  readonly sendBytesMax?: number | undefined;
+  /** Limits the size of a response; a larger one fails the call. Default: 2 GiB - 1. */
+  readonly receiveBytesMax?: number | undefined;
+  /** How long a call waits for a reachable member. Default: until the deadline of the call. */
+  readonly connectTimeoutMs?: number | undefined;
+  /** Leave members that have no leader or do not respond: see balancer.ts. Default: false. */
+  readonly checksMembers?: boolean | undefined;
+  /** Called for each attempt that has failed, also if the call succeeds with a later one. */
+  readonly onFailure?: ((failure: Failure) => void) | undefined;
+  /** Called when a connection changes its state, with the last connection error or "". */
+  readonly onState?:
+    | ((endpoint: Endpoint, state: ChannelState, reason: string) => void)
+    | undefined;
+  /** Receives connection events, one sentence each. */
+  readonly trace?: ((event: string) => void) | undefined;
+  /** For `etcdctl status`: eight bytes by which a member that is still starting knows it. */
+  readonly greeting?: Uint8Array | undefined;
+  /** For tests: a simulated clock, random source and connections. */
+  readonly clock?: Clock | undefined;
+  readonly random?: Jitter | undefined;
+  readonly connect?: ((endpoint: Endpoint) => Connection) | undefined;
+}
+
+const DIAL_TIMEOUT_MS = 2_000;
+
+/** Reports whether a client with these TLS options, or none, encrypts its connection. */
+export function usesTls(endpoint: string, tls: ClientTls | undefined): boolean {
+  const mode = parseEndpoint(endpoint).tls;
+  return mode === "always" || (mode === "configured" && tls !== undefined);
+}
+
+function connectTo(endpoint: Endpoint, options: ClientOptions): Connection {
+  if (options.connect !== undefined) return options.connect(endpoint);
+  const tls = usesTls(endpoint.text, options.tls) ? (options.tls ?? {}) : undefined;
+  return new Channel({ ...options, ...endpoint, tls });
+}
+
+async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<string> {
+  const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
+  const response = await new Auth(caller).authenticate(
+    { name: options.username ?? "", password: options.password ?? "" },
+    // Zero means no timeout. A login can be repeated, but etcd's own clients do not.
+    {
+      timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
+      token: "",
+      isRepeatable: options.checksMembers,
+      // While the client closes, only a call that gives something back needs a login.
+      isLast: true,
+    },
+  );
+  return response.token;
+}
+
+/**
+ * Creates the caller; it connects with the first call. @throws RpcError when there are no endpoints
+ */
+export function dial(options: ClientOptions): CallEngine {
+  // Like etcd's clients, ignore a name without a password and call without a user.
+  const hasUser = options.username && options.password;
+  const connect = (text: string): Connection => {
+    const endpoint = parseEndpoint(text);
+    const connection = connectTo(endpoint, options);
+    const { onState } = options;
+    connection.onChange(() => onState?.(endpoint, connection.state, connection.lastError));
+    return connection;
+  };
+  return new CallEngine({
+    ...options,
+    connections: options.endpoints.map(connect),
+    connect,
+    clock: options.clock ?? new SystemClock(),
+    random: options.random ?? systemJitter,
+    authenticate:
+      hasUser && options.token === undefined ? (caller) => tokenOf(caller, options) : undefined,
+  });
+}
+
+// Parses the endpoints that users configure: `host:port`, `http://host:port`, `https://…`,
+// `unix://path`, `unixs://path`. Like etcd's clients, it does not reject a malformed endpoint;
+// connecting to it fails.
+
+interface Endpoint {
+  /** The endpoint as the user wrote it. */
+  readonly text: string;
+  readonly address: Address;
+  readonly authority: string;
+  /** "configured": use TLS if the client has a TLS configuration. */
+  readonly tls: "never" | "always" | "configured";
+}
+
+const tlsOf: Readonly<Record<string, Endpoint["tls"]>> = {
+  http: "never",
+  https: "always",
+  unix: "configured",
+  unixs: "always",
+};
+
+const PORT_MAX = 65535;
+
+function tcpAddress(authority: string): Address {
+  const match = /^(?:\[([^\]]*)\]|([^:[\]]*)):(\d+)$/.exec(authority);
+  if (match === null) {
+    return { kind: "bad", reason: `dial tcp: address ${authority}: missing port in address` };
+  }
+  const port = Number(match[3]);
+  // A URL escapes the "%" before the zone of a link-local address.
+  const host = match[1]?.replace("%25", "%") ?? match[2]!;
+  if (port > PORT_MAX) {
+    return { kind: "bad", reason: `dial tcp: address ${match[3]}: invalid port` };
+  }
+  // An endpoint without a host means this machine, as in other clients.
+  return { kind: "tcp", host: host || "localhost", port };
+}
+
+export function parseEndpoint(text: string): Endpoint {
+  // Many lists have a space after each comma.
+  const target = text.trim();
+  const match = /^(https?|unixs?):(?:\/\/)?(.*)$/s.exec(target);
+  if (match === null || (!target.includes("://") && target.startsWith("http"))) {
+    return { text, address: tcpAddress(target), authority: target, tls: "configured" };
+  }
+  const scheme = match[1]!;
+  const rest = match[2]!;
+  const tls = tlsOf[scheme]!;
+  if (scheme.startsWith("unix")) {
+    return { text, address: { kind: "unix", path: rest }, authority: "localhost", tls };
+  }
+  const authority = rest.split(/[/?#]/, 1)[0]!.replace(/^[^@]*@/, "");
+  return { text, address: tcpAddress(authority), authority, tls };
+}

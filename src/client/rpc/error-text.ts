@@ -1,0 +1,44 @@
+// The texts of errors as etcd's tools print them.
+
+import {
+  CONTEXT_CANCELED,
+  CONTEXT_DEADLINE_EXCEEDED,
+  NO_AVAILABLE_ENDPOINTS,
+} from "../../net/grpc/client-errors.ts";
+import { type ErrorName, Errors } from "../../wire/errors.ts";
+import { RpcError } from "../../wire/status.ts";
+import { statusText } from "../../wire/status-text.ts";
+
+/** Server errors that etcd's clients do not recognise; they print these with their gRPC code. */
+const foreign: ReadonlySet<ErrorName> = new Set<ErrorName>([
+  "Canceled",
+  "WatchCanceled",
+  "DeadlineExceeded",
+  "InvalidClientAPIVersion",
+  "PermissionNotGiven",
+  "TimeoutWaitAppliedIndex",
+]);
+
+const knownTexts: ReadonlySet<string> = new Set(
+  Object.entries(Errors)
+    .filter(([name]) => !foreign.has(name as ErrorName))
+    .map(([, error]) => error.message),
+);
+
+const ownErrors: readonly RpcError[] = [
+  CONTEXT_CANCELED,
+  CONTEXT_DEADLINE_EXCEEDED,
+  NO_AVAILABLE_ENDPOINTS,
+];
+
+/**
+ * Returns the text that etcd's tools print: only the message for etcd's own errors, the gRPC status
+ * for all others.
+ */
+export function errorText(error: unknown): string {
+  if (error instanceof RpcError) {
+    if (ownErrors.includes(error) || knownTexts.has(error.message)) return error.message;
+    return statusText(error);
+  }
+  return error instanceof Error ? error.message : String(error);
+}

@@ -1,0 +1,131 @@
+// The Lease service: keys that expire unless their owner keeps renewing the lease.
+
+import { Errors } from "../../wire/errors.ts";
+import type {
+  LeaseGrantRequestInit,
+  LeaseGrantResponse,
+  LeaseKeepAliveRequestInit,
+  LeaseKeepAliveResponse,
+  LeaseLeasesResponse,
+  LeaseRevokeRequestInit,
+  LeaseRevokeResponse,
+  LeaseTimeToLiveRequestInit,
+  LeaseTimeToLiveResponse,
+} from "../../wire/generated/codecs/rpc-lease.ts";
+import {
+  LeaseGrantRequest_DESCRIPTOR,
+  LeaseGrantResponse_DESCRIPTOR,
+  LeaseKeepAliveRequest_DESCRIPTOR,
+  LeaseKeepAliveResponse_DESCRIPTOR,
+  LeaseLeasesRequest_DESCRIPTOR,
+  LeaseLeasesResponse_DESCRIPTOR,
+  LeaseRevokeRequest_DESCRIPTOR,
+  LeaseRevokeResponse_DESCRIPTOR,
+  LeaseTimeToLiveRequest_DESCRIPTOR,
+  LeaseTimeToLiveResponse_DESCRIPTOR,
+} from "../../wire/generated/descriptors/rpc-lease.ts";
+import { LeasePaths } from "../../wire/generated/paths/lease.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import type { CallOptions, Calls, MessageStream, UnaryMethod } from "./call-engine.ts";
+import { streamMethod, unaryMethod } from "./methods.ts";
+
+const leaseGrant = unaryMethod(
+  LeasePaths.LeaseGrant,
+  "write",
+  LeaseGrantRequest_DESCRIPTOR,
+  LeaseGrantResponse_DESCRIPTOR,
+);
+const leaseRevoke = unaryMethod(
+  LeasePaths.LeaseRevoke,
+  "write",
+  LeaseRevokeRequest_DESCRIPTOR,
+  LeaseRevokeResponse_DESCRIPTOR,
+);
+const leaseTimeToLive = unaryMethod(
+  LeasePaths.LeaseTimeToLive,
+  "read",
+  LeaseTimeToLiveRequest_DESCRIPTOR,
+  LeaseTimeToLiveResponse_DESCRIPTOR,
+);
+const leaseLeases = unaryMethod(
+  LeasePaths.LeaseLeases,
+  "read",
+  LeaseLeasesRequest_DESCRIPTOR,
+  LeaseLeasesResponse_DESCRIPTOR,
+);
+const keepAlive = {
+  ...streamMethod(
+    LeasePaths.LeaseKeepAlive,
+    LeaseKeepAliveRequest_DESCRIPTOR,
+    LeaseKeepAliveResponse_DESCRIPTOR,
+  ),
+  isMovable: true,
+} as const;
+/** One renewal is retried like a read. */
+const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> = {
+  ...keepAlive,
+  effect: "read",
+  async exchange(stream, message) {
+    try {
+      // The stream stays open: etcd's proxy drops the response when the client ends its half.
+      stream.send(message);
+      const response = await stream.next();
+      if (response === undefined) throw new RpcError(Code.Unavailable, "EOF");
+      return response;
+    } finally {
+      stream.cancel();
+    }
+  },
+};
+
+/** The Lease service: see `Store.lease` for a lease that is renewed. */
+export class Lease {
+  readonly #caller: Calls;
+
+  constructor(caller: Calls) {
+    this.#caller = caller;
+  }
+
+  /** Creates a lease; with id 0 the server chooses the id. */
+  leaseGrant(request: LeaseGrantRequestInit, options?: CallOptions): Promise<LeaseGrantResponse> {
+    return this.#caller.unary(leaseGrant, request, options);
+  }
+
+  /** Revokes a lease and deletes its keys. */
+  leaseRevoke(
+    request: LeaseRevokeRequestInit,
+    options?: CallOptions,
+  ): Promise<LeaseRevokeResponse> {
+    return this.#caller.unary(leaseRevoke, request, options);
+  }
+
+  /** Returns the remaining time of a lease, and its keys if requested. TTL -1: no such lease. */
+  leaseTimeToLive(
+    request: LeaseTimeToLiveRequestInit,
+    options?: CallOptions,
+  ): Promise<LeaseTimeToLiveResponse> {
+    return this.#caller.unary(leaseTimeToLive, request, options);
+  }
+
+  /** Returns the ids of all leases. */
+  leaseLeases(options?: CallOptions): Promise<LeaseLeasesResponse> {
+    return this.#caller.unary(leaseLeases, {}, options);
+  }
+
+  /**
+   * Opens a stream on which each message renews a lease. The response has the new TTL; 0 if the
+   * lease has expired.
+   */
+  leaseKeepAlive(
+    options?: CallOptions,
+  ): Promise<MessageStream<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse>> {
+    return this.#caller.stream(keepAlive, options);
+  }
+
+  /** Renews a lease once. @throws RpcError when it has expired */
+  async leaseKeepAliveOnce(id: bigint, options?: CallOptions): Promise<LeaseKeepAliveResponse> {
+    const response = await this.#caller.unary(keepAliveOnce, { id }, options);
+    if (response.ttl <= 0) throw Errors.LeaseNotFound;
+    return response;
+  }
+}

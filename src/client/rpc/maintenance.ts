@@ -1,0 +1,140 @@
+// The Maintenance service, for operators. Most calls concern only the member that answers, so
+// create the client with a single endpoint.
+
+import type {
+  AlarmRequestInit,
+  AlarmResponse,
+  DefragmentResponse,
+  DowngradeRequestInit,
+  DowngradeResponse,
+  HashKVRequestInit,
+  HashKVResponse,
+  HashResponse,
+  MoveLeaderRequestInit,
+  MoveLeaderResponse,
+  SnapshotResponse,
+  StatusResponse,
+} from "../../wire/generated/codecs/rpc-maintenance.ts";
+import {
+  AlarmRequest_DESCRIPTOR,
+  AlarmResponse_DESCRIPTOR,
+  DefragmentRequest_DESCRIPTOR,
+  DefragmentResponse_DESCRIPTOR,
+  DowngradeRequest_DESCRIPTOR,
+  DowngradeResponse_DESCRIPTOR,
+  HashKVRequest_DESCRIPTOR,
+  HashKVResponse_DESCRIPTOR,
+  HashRequest_DESCRIPTOR,
+  HashResponse_DESCRIPTOR,
+  MoveLeaderRequest_DESCRIPTOR,
+  MoveLeaderResponse_DESCRIPTOR,
+  SnapshotRequest_DESCRIPTOR,
+  SnapshotResponse_DESCRIPTOR,
+  StatusRequest_DESCRIPTOR,
+  StatusResponse_DESCRIPTOR,
+} from "../../wire/generated/descriptors/rpc-maintenance.ts";
+import { MaintenancePaths } from "../../wire/generated/paths/maintenance.ts";
+import type { CallOptions, Calls } from "./call-engine.ts";
+import { serverStream, streamMethod, unaryMethod } from "./methods.ts";
+
+const alarm = unaryMethod(
+  MaintenancePaths.Alarm,
+  "write",
+  AlarmRequest_DESCRIPTOR,
+  AlarmResponse_DESCRIPTOR,
+);
+const status = unaryMethod(
+  MaintenancePaths.Status,
+  "read",
+  StatusRequest_DESCRIPTOR,
+  StatusResponse_DESCRIPTOR,
+);
+const defragment = unaryMethod(
+  MaintenancePaths.Defragment,
+  "write",
+  DefragmentRequest_DESCRIPTOR,
+  DefragmentResponse_DESCRIPTOR,
+);
+const hash = unaryMethod(
+  MaintenancePaths.Hash,
+  "read",
+  HashRequest_DESCRIPTOR,
+  HashResponse_DESCRIPTOR,
+);
+const hashKV = unaryMethod(
+  MaintenancePaths.HashKV,
+  "read",
+  HashKVRequest_DESCRIPTOR,
+  HashKVResponse_DESCRIPTOR,
+);
+const moveLeader = unaryMethod(
+  MaintenancePaths.MoveLeader,
+  "write",
+  MoveLeaderRequest_DESCRIPTOR,
+  MoveLeaderResponse_DESCRIPTOR,
+);
+const downgrade = unaryMethod(
+  MaintenancePaths.Downgrade,
+  "write",
+  DowngradeRequest_DESCRIPTOR,
+  DowngradeResponse_DESCRIPTOR,
+);
+const snapshot = streamMethod(
+  MaintenancePaths.Snapshot,
+  SnapshotRequest_DESCRIPTOR,
+  SnapshotResponse_DESCRIPTOR,
+);
+
+/** The Maintenance service: alarms, snapshots, defragmentation, the state of a member. */
+export class Maintenance {
+  readonly #caller: Calls;
+
+  constructor(caller: Calls) {
+    this.#caller = caller;
+  }
+
+  /** Lists, raises or disarms alarms; without a request it lists them. */
+  alarm(request: AlarmRequestInit = {}, options?: CallOptions): Promise<AlarmResponse> {
+    return this.#caller.unary(alarm, request, options);
+  }
+
+  /** Returns version, sizes, raft state and errors of the member that answers. */
+  status(options?: CallOptions): Promise<StatusResponse> {
+    return this.#caller.unary(status, {}, options);
+  }
+
+  /**
+   * Defragments the member's database and releases its free space. A Go member blocks meanwhile.
+   */
+  defragment(options?: CallOptions): Promise<DefragmentResponse> {
+    return this.#caller.unary(defragment, {}, options);
+  }
+
+  /** Returns a checksum of the member's whole database; for tests. */
+  hash(options?: CallOptions): Promise<HashResponse> {
+    return this.#caller.unary(hash, {}, options);
+  }
+
+  /**
+   * Returns a checksum of the history up to a revision, or of all of it. It is equal on all healthy
+   * members.
+   */
+  hashKV(request: HashKVRequestInit = {}, options?: CallOptions): Promise<HashKVResponse> {
+    return this.#caller.unary(hashKV, request, options);
+  }
+
+  /** Transfers leadership to another member; only the leader accepts this call. */
+  moveLeader(request: MoveLeaderRequestInit, options?: CallOptions): Promise<MoveLeaderResponse> {
+    return this.#caller.unary(moveLeader, request, options);
+  }
+
+  /** Validates, starts or cancels a downgrade by one minor version. */
+  downgrade(request: DowngradeRequestInit, options?: CallOptions): Promise<DowngradeResponse> {
+    return this.#caller.unary(downgrade, request, options);
+  }
+
+  /** Returns the member's database in pieces; the last one holds the SHA-256 of all others. */
+  snapshot(options?: CallOptions): AsyncGenerator<SnapshotResponse, void, undefined> {
+    return serverStream(this.#caller, snapshot, {}, options);
+  }
+}

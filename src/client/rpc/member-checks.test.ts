@@ -1,0 +1,159 @@
+import assert from "node:assert/strict";
+import { after, test } from "node:test";
+import {
+  FakeConnection,
+  type Responder,
+  SkippingClock,
+} from "../../../test/integration/client/fake-cluster.ts";
+import { NodeRandom } from "../../io/node-random.ts";
+import { Errors } from "../../wire/errors.ts";
+import { encodePutResponse, encodeRangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
+import { HealthPaths } from "../../wire/generated/paths/health.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { bytes } from "./bytes.ts";
+import { dial } from "./dial.ts";
+import { Kv } from "./kv.ts";
+
+const key = bytes("k");
+const never = new Promise<never>(() => {});
+
+/** A member that answers to the question for its leader as `health` says. */
+function member(health: () => Uint8Array | Promise<Uint8Array>, answer: Responder): FakeConnection {
+  return new FakeConnection((call) => (call.path === HealthPaths.Check ? health() : answer(call)));
+}
+
+const fine = (): Uint8Array => new Uint8Array(0);
+const leaderless = (): never => {
+  throw new RpcError(Code.Unavailable, Errors.NoLeader.message);
+};
+const silent = (): Promise<never> => never;
+const found = (): Uint8Array => encodeRangeResponse({ count: 1 });
+
+function connect(...connections: FakeConnection[]): Kv {
+  return connectAt(new SkippingClock(), ...connections);
+}
+
+function connectAt(clock: SkippingClock, ...connections: FakeConnection[]): Kv {
+  let next = 0;
+  const caller = dial({
+    endpoints: connections.map((_, at) => `127.0.0.1:${at + 1}`),
+    ...{ clock, random: new NodeRandom(), checksMembers: true },
+    connect: () => connections[next++]!,
+  });
+  after(() => caller.close());
+  return new Kv(caller);
+}
+
+test("a read moves from a member without a leader, or that is silent, to a better one", async () => {
+  for (const health of [leaderless, silent]) {
+    const cutOff = member(health, () => never);
+    const kv = connect(cutOff, member(fine, found));
+    assert.equal((await kv.range({ key })).count, 1);
+    assert.equal(cutOff.renewals.length, health === silent ? 1 : 0);
+    // Later calls avoid it.
+    const before = cutOff.calls.length;
+    for (let n = 0; n < 4; n++) await kv.range({ key });
+    assert.equal(cutOff.calls.length, before);
+  }
+});
+
+test("nothing moves while no member has a leader", async () => {
+  let isElected = false;
+  let answer = (_: Uint8Array): void => {};
+  const health = (): Uint8Array => (isElected ? fine() : leaderless());
+  const asked = member(health, () => new Promise((resolve) => (answer = resolve)));
+  const other = member(health, found);
+  const read = connect(asked, other).range({ key });
+  while (other.calls.length < 3) await new Promise(setImmediate);
+  isElected = true;
+  answer(encodeRangeResponse({ count: 2 }));
+  assert.equal((await read).count, 2);
+});
+
+test("calls rarely leave a member without a leader if there is no other", async () => {
+  const only = member(leaderless, () => never);
+  const clock = new SkippingClock();
+  void connectAt(clock, only).range({ key });
+  while (clock.monotonicMs() < 100_000) await new Promise(setImmediate);
+  const reads = only.calls.filter(({ path }) => path !== HealthPaths.Check);
+  // After 3, 9, 21, 45 and 93 seconds.
+  assert.equal(reads.length, 6);
+});
+
+test("a silent connection is replaced at once, even if there is no other member", async () => {
+  let isForgotten = true;
+  const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
+  const only = member(answer(fine), answer(found));
+  const clock = new SkippingClock();
+  only.renew = () => {
+    isForgotten = false;
+  };
+  assert.equal((await connectAt(clock, only).range({ key })).count, 1);
+  assert.ok(clock.monotonicMs() < 4000);
+});
+
+test("a write is not made again at another member, unless it may be", async () => {
+  const answer = (): Uint8Array => encodePutResponse({ header: { revision: 7 } });
+  const cutOff = member(leaderless, () => never);
+  const better = member(fine, answer);
+  const kv = connect(cutOff, better);
+  void kv.put({ key });
+  while (cutOff.renewals.length === 0) await new Promise(setImmediate);
+  assert.deepEqual(cutOff.renewals, [Errors.NoLeader.message]);
+  const isWrite = ({ path }: { readonly path: string }): boolean => path !== HealthPaths.Check;
+  assert.equal(better.calls.filter(isWrite).length, 0);
+  const again = connect(
+    member(leaderless, () => never),
+    member(fine, answer),
+  );
+  assert.equal((await again.put({ key }, { isRepeatable: true })).header?.revision, 7);
+});
+
+test("members are only asked while calls are open", async () => {
+  const only = member(fine, found);
+  const kv = connect(only);
+  await kv.range({ key });
+  for (let turn = 0; turn < 20; turn++) await new Promise(setImmediate);
+  assert.equal(only.calls.length, 1);
+});
+
+test("calls leave members that all fall silent at once within two election timeouts", async () => {
+  const clock = new SkippingClock();
+  const members = [0, 1, 2].map(() => {
+    let isForgotten = true;
+    const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
+    const one = member(answer(fine), answer(found));
+    one.renew = () => {
+      isForgotten = false;
+    };
+    return one;
+  });
+  const beganMs = clock.monotonicMs();
+  await connectAt(clock, ...members).range({ key });
+  // The clock is simulated.
+  const tookMs = clock.monotonicMs() - beganMs;
+  assert.ok(tookMs < 2000, `${tookMs} ms`);
+});
+
+test("a call that can move does not stay on a connection that its member has retired", async () => {
+  const retiring = member(fine, () => never);
+  const read = connect(retiring, member(fine, found)).range({ key });
+  while (retiring.calls.length < 2) await new Promise(setImmediate);
+  // After GOAWAY the questions go over the next connection, perhaps to another member.
+  retiring.become("failed");
+  retiring.become("ready");
+  assert.equal((await read).count, 1);
+});
+
+test("a member is not silent while data moves on its connection", async () => {
+  const clock = new SkippingClock();
+  const slow = member(silent, () => never);
+  void connectAt(clock, slow).put({ key });
+  while (clock.monotonicMs() < 20_000) {
+    slow.progress++;
+    await new Promise(setImmediate);
+  }
+  assert.deepEqual(slow.renewals, []);
+  while (slow.renewals.length === 0) await new Promise(setImmediate);
+  assert.ok(clock.monotonicMs() < 22_000);
+});

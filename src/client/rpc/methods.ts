@@ -1,0 +1,61 @@
+// Defines the methods that are not on a hot path. Their messages are encoded and decoded through
+// their descriptors instead of generated code.
+
+import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
+import { decodeMessage, encodeMessage } from "../../wire/protobuf/message-codec.ts";
+import {
+  type CallOptions,
+  type Calls,
+  RENEWALS_MAX,
+  type StreamMethod,
+  type UnaryMethod,
+} from "./call-engine.ts";
+
+/** Describes a stream. */
+export function streamMethod<Request, Response>(
+  path: string,
+  request: MessageDescriptor<unknown, Request>,
+  response: MessageDescriptor<Response>,
+): StreamMethod<Request, Response> {
+  return {
+    path,
+    encode: (message) => encodeMessage(request, message),
+    decode: (bytes) => decodeMessage(response, bytes),
+  };
+}
+
+/** Describes a call with one request and one response. */
+export function unaryMethod<Request, Response>(
+  path: string,
+  effect: "read" | "write",
+  request: MessageDescriptor<unknown, Request>,
+  response: MessageDescriptor<Response>,
+): UnaryMethod<Request, Response> {
+  return { ...streamMethod(path, request, response), effect };
+}
+
+/** Makes a call that returns a stream of responses. @throws RpcError */
+export async function* serverStream<Request, Response>(
+  caller: Calls,
+  method: StreamMethod<Request, Response>,
+  request: Request,
+  options?: CallOptions,
+): AsyncGenerator<Response, void, undefined> {
+  for (let renewals = 0; ; renewals++) {
+    const stream = await caller.stream(method, options);
+    let hasBegun = false;
+    try {
+      stream.send(request);
+      stream.end();
+      for (let m = await stream.next(); m !== undefined; m = await stream.next()) {
+        hasBegun = true;
+        yield m;
+      }
+      return;
+    } catch (error) {
+      if (hasBegun || renewals === RENEWALS_MAX || !caller.isTokenError(error)) throw error;
+    } finally {
+      stream.cancel();
+    }
+  }
+}

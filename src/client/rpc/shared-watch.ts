@@ -1,0 +1,237 @@
+// Multiplexes a client's watchers on one gRPC stream, as etcd's client does. Servers and proxies
+// limit the streams of a connection (nginx to 128), and a watch would hold its stream forever.
+//
+// Each `Watcher` gets a `WatchSubscription`, which behaves like a stream that carries only that
+// watcher. So resuming, retrying and token renewal stay in `Watcher`, for both kinds of stream.
+//
+// - A slow consumer must not stall the others, and must not buffer without limit. When its buffer
+//   is full its subscription ends, and its `Watcher` resumes from the next revision after it has
+//   drained the buffer.
+// - A stream keeps the token with which it was opened. When the server rejects that token, new
+//   watchers go to a new stream.
+// - Progress requests are not supported. The response covers the whole stream and can overtake the
+//   history of a watcher that was created meanwhile, which would then skip events.
+
+import { Fifo } from "../../base/fifo.ts";
+import { offAbort, onAbort } from "../../base/on-abort.ts";
+import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
+import type { WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
+import type { CallEngine } from "./call-engine.ts";
+import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
+
+/** Limits the unread responses of one watcher; the same as the window of a dedicated stream. */
+const BUFFERED_BYTES_MAX = 4 << 20;
+/** A response is a view that keeps a read buffer alive, and an event is several objects. */
+const RESPONSE_OVERHEAD_BYTES = 4096;
+const EVENT_OVERHEAD_BYTES = 256;
+
+/**
+ * Responses are matched to create requests by their order. etcd's grpc-proxy may reorder them, so
+ * creates are sent one at a time until the server has shown that it is not that proxy: the proxy
+ * ignores the IDs that we choose, and counts from 0.
+ */
+const FIRST_WATCH_ID = 2 ** 30;
+const PIPELINED_CREATES_MAX = 100;
+
+/**
+ * Limits the streams with a rejected token that keep their watchers. Moving a quiet watcher is
+ * avoided where possible, because the revision from which it would resume may be compacted.
+ */
+const RETIRED_STREAMS_MAX = 8;
+
+/** The streams of one client. */
+interface StreamPool {
+  /** Takes new watchers. */
+  current: SharedStream | undefined;
+  /** Oldest first. */
+  readonly retired: Set<SharedStream>;
+}
+
+const pools = new WeakMap<CallEngine, StreamPool>();
+
+/** One watcher on the shared stream of a client. */
+export class WatchSubscription {
+  readonly create: WatchCreate;
+  /** Undefined until the server has created the watcher. */
+  watchId: number | undefined;
+  readonly #stream: SharedStream;
+  readonly #signal: AbortSignal | undefined;
+  readonly #buffer = new Fifo<WatchResponse>();
+  #bufferedBytes = 0;
+  #isEnded = false;
+  #error: unknown;
+  #wake: () => void = () => {};
+
+  constructor(caller: CallEngine, create: WatchCreate, signal: AbortSignal | undefined) {
+    const pool = pools.get(caller) ?? { current: undefined, retired: new Set() };
+    pools.set(caller, pool);
+    pool.current ??= new SharedStream(caller, pool);
+    this.create = create;
+    this.#stream = pool.current;
+    this.#signal = signal;
+    this.#stream.add(this);
+    if (signal?.aborted) this.cancel();
+    else if (signal !== undefined) onAbort(signal, this.cancel);
+  }
+
+  get isFull(): boolean {
+    return this.#bufferedBytes >= BUFFERED_BYTES_MAX;
+  }
+
+  /** Returns the next response; undefined if the watcher must be recreated. @throws RpcError */
+  async next(): Promise<WatchResponse | undefined> {
+    while (this.#buffer.length === 0) {
+      if (this.#error !== undefined) throw this.#error;
+      if (this.#isEnded) return undefined;
+      await new Promise<void>((resolve) => {
+        this.#wake = resolve;
+      });
+    }
+    const response = this.#buffer.shift();
+    this.#bufferedBytes -= sizeOf(response);
+    this.#stream.wake();
+    return response;
+  }
+
+  readonly cancel = (): void => this.end(CONTEXT_CANCELED);
+
+  push(response: WatchResponse): void {
+    this.#buffer.push(response);
+    this.#bufferedBytes += sizeOf(response);
+    this.#wake();
+  }
+
+  /** Leaves the stream. Buffered responses are still delivered, then the error if there is one. */
+  end(error?: unknown): void {
+    if (this.#isEnded) return;
+    this.#isEnded = true;
+    this.#error = error;
+    if (this.#signal !== undefined) offAbort(this.#signal, this.cancel);
+    this.#stream.remove(this);
+    this.#wake();
+  }
+}
+
+/** A gRPC stream that lives for as long as it has subscriptions. */
+class SharedStream {
+  /** Resumes reading after backpressure. */
+  wake: () => void = () => {};
+  readonly #caller: CallEngine;
+  readonly #pool: StreamPool;
+  readonly #closed = new AbortController();
+  readonly #subscriptions = new Set<WatchSubscription>();
+  readonly #byWatchId = new Map<number, WatchSubscription>();
+  readonly #unsent = new Set<WatchSubscription>();
+  /** Create requests that await a response, even if their subscription has ended. */
+  readonly #inFlight = new Fifo<WatchSubscription>();
+  #inFlightMax = 1;
+  #nextWatchId = FIRST_WATCH_ID;
+  #stream: WatchStream | undefined;
+
+  constructor(caller: CallEngine, pool: StreamPool) {
+    this.#caller = caller;
+    this.#pool = pool;
+    this.#receive().then(
+      () => this.#close(),
+      (error: unknown) => this.#close(error),
+    );
+  }
+
+  add(subscription: WatchSubscription): void {
+    this.#subscriptions.add(subscription);
+    this.#unsent.add(subscription);
+    this.#sendCreates();
+    this.wake();
+  }
+
+  remove(subscription: WatchSubscription): void {
+    if (this.#closed.signal.aborted) return;
+    this.#subscriptions.delete(subscription);
+    this.#unsent.delete(subscription);
+    if (this.#subscriptions.size === 0) this.#close();
+    else if (subscription.watchId !== undefined) this.#cancel(subscription.watchId);
+  }
+
+  async #receive(): Promise<void> {
+    const { signal } = this.#closed;
+    const stream = await this.#caller.stream(watchMethod, { signal });
+    this.#stream = stream;
+    this.#sendCreates();
+    for (let one = await stream.next(); one && !signal.aborted; one = await stream.next()) {
+      const subscription = this.#byWatchId.get(one.watchId);
+      if (one.created) this.#onCreated(one);
+      else if (subscription?.isFull) subscription.end();
+      else subscription?.push(one);
+      // A watcher that is alone stalls no other, so flow control can slow the server down instead.
+      while (subscription?.isFull && this.#isAlone(subscription)) {
+        await new Promise<void>((resolve) => {
+          this.wake = resolve;
+        });
+      }
+    }
+  }
+
+  #isAlone(subscription: WatchSubscription): boolean {
+    return this.#subscriptions.size === 1 && this.#subscriptions.has(subscription);
+  }
+
+  #sendCreates(): void {
+    for (const subscription of this.#unsent) {
+      if (this.#stream === undefined || this.#inFlight.length >= this.#inFlightMax) return;
+      this.#unsent.delete(subscription);
+      this.#inFlight.push(subscription);
+      const watchId = this.#nextWatchId++;
+      this.#stream.send({ createRequest: { ...subscription.create, watchId } });
+    }
+  }
+
+  #onCreated(response: WatchResponse): void {
+    if (this.#inFlight.length === 0) return;
+    const subscription = this.#inFlight.shift();
+    const { watchId, canceled, cancelReason } = response;
+    if (watchId >= FIRST_WATCH_ID) this.#inFlightMax = PIPELINED_CREATES_MAX;
+    if (!this.#subscriptions.has(subscription)) {
+      if (!canceled) this.#cancel(watchId);
+    } else {
+      subscription.push(response);
+      if (!canceled) {
+        subscription.watchId = watchId;
+        this.#byWatchId.set(watchId, subscription);
+      } else if (this.#caller.isTokenError(tokenErrorOf(cancelReason))) this.#retire();
+    }
+    this.#sendCreates();
+  }
+
+  #cancel(watchId: number): void {
+    this.#byWatchId.delete(watchId);
+    this.#stream?.send({ cancelRequest: { watchId } });
+  }
+
+  /** Keeps the watchers that exist, and sends all others to a new stream. */
+  #retire(): void {
+    const { retired } = this.#pool;
+    this.#pool.current = undefined;
+    retired.add(this);
+    for (const one of this.#subscriptions) if (one.watchId === undefined) one.end();
+    const [oldest] = retired;
+    if (retired.size > RETIRED_STREAMS_MAX) oldest!.#close();
+  }
+
+  #close(error?: unknown): void {
+    if (this.#pool.current === this) this.#pool.current = undefined;
+    this.#pool.retired.delete(this);
+    this.#closed.abort();
+    for (const subscription of this.#subscriptions) subscription.end(error);
+    this.#subscriptions.clear();
+    this.wake();
+  }
+}
+
+function sizeOf({ events }: WatchResponse): number {
+  let bytes = RESPONSE_OVERHEAD_BYTES;
+  for (const { kv, prevKv } of events) {
+    bytes += EVENT_OVERHEAD_BYTES + (kv?.key.length ?? 0) + (kv?.value.length ?? 0);
+    bytes += prevKv?.value.length ?? 0;
+  }
+  return bytes;
+}

@@ -1,0 +1,212 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { Errors } from "../../wire/errors.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { text } from "./bytes.ts";
+import { type Isolation, type Stm, transact } from "./stm.ts";
+
+const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");
+
+async function number(stm: Stm, key: string): Promise<number> {
+  const value = await stm.get(key);
+  return value === undefined ? 0 : Number(text(value));
+}
+
+async function increment(stm: Stm): Promise<void> {
+  stm.put("n", String((await number(stm, "n")) + 1));
+}
+
+test("writes are made together, and are seen by later reads of the function", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("old", "x");
+  const { header, result } = await transact(cluster.client(), async (stm) => {
+    stm.put("a", "1");
+    stm.put("b", "2");
+    stm.delete("old");
+    assert.equal(await stm.get("old"), undefined);
+    assert.deepEqual(
+      (await stm.getMany(["a", "c"])).map((v) => v && text(v)),
+      ["1", undefined],
+    );
+    return number(stm, "b");
+  });
+  assert.equal(result, 2);
+  assert.equal(header.revision, cluster.revision);
+  const revisions = ["a", "b"].map((key) => cluster.keys.get(key)?.modRevision);
+  assert.deepEqual(revisions, [header.revision, header.revision]);
+  assert.equal(cluster.keys.has("old"), false);
+});
+
+test("concurrent transactions lose no update", async () => {
+  const cluster = new FakeCluster();
+  const client = cluster.client();
+  await Promise.all(Array.from({ length: 8 }, () => transact(client, increment)));
+  assert.equal(cluster.value("n"), "8");
+});
+
+test("a conflict costs two calls, because the failed commit returns the new values", async () => {
+  const cluster = new FakeCluster();
+  let runs = 0;
+  await transact(cluster.client(), async (stm) => {
+    const seen = await number(stm, "n");
+    if (runs++ === 0) cluster.put("n", "5");
+    stm.put("n", String(seen + 1));
+  });
+  assert.deepEqual([runs, cluster.value("n")], [2, "6"]);
+  assert.deepEqual(cluster.calls, ["Txn", "Txn", "Txn"]);
+});
+
+test("prefetching reads all keys with one call", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("a", "1");
+  const prefetch = ["a", "b"];
+  const { result } = await transact(
+    cluster.client(),
+    async (stm) => [await number(stm, "a"), await number(stm, "b"), await stm.revision("a")],
+    { prefetch },
+  );
+  assert.deepEqual(result, [1, 0, 2]);
+  assert.deepEqual(cluster.calls, ["Txn", "Txn"]);
+});
+
+/** Reads two keys while other transactions change both and keep their sum at 10. */
+async function sum(
+  isolation: Isolation,
+  isReadOnly = false,
+): Promise<{ sums: number[]; runs: number }> {
+  const cluster = new FakeCluster();
+  cluster.put("a", "5");
+  cluster.put("b", "5");
+  const client = cluster.client();
+  const sums: number[] = [];
+  const apply = async (stm: Stm): Promise<void> => {
+    const a = await number(stm, "a");
+    if (sums.length === 0) {
+      await transact(client, (other) => {
+        other.put("a", "2");
+        other.put("b", "8");
+      });
+    }
+    sums.push(a + (await number(stm, "b")));
+    if (!isReadOnly) stm.put("sum", "10");
+  };
+  await transact(client, apply, { isolation });
+  return { sums, runs: sums.length };
+}
+
+test("each isolation level determines what a function sees and whether it runs again", async () => {
+  assert.deepEqual(await sum("serializable snapshot"), { sums: [10, 10], runs: 2 });
+  assert.deepEqual(await sum("serializable"), { sums: [10, 10], runs: 2 });
+  assert.deepEqual(await sum("repeatable reads"), { sums: [13, 10], runs: 2 });
+  assert.deepEqual(await sum("read committed"), { sums: [13], runs: 1 });
+});
+
+test("a function that only reads one revision never runs again", async () => {
+  assert.deepEqual(await sum("serializable snapshot", true), { sums: [10], runs: 1 });
+  assert.deepEqual(await sum("repeatable reads", true), { sums: [13, 10], runs: 2 });
+});
+
+test("a write without a read conflicts only if the transaction has a snapshot", async () => {
+  const runsOf = async (isolation: Isolation): Promise<number> => {
+    const cluster = new FakeCluster();
+    let runs = 0;
+    const apply = async (stm: Stm): Promise<void> => {
+      await stm.get("other");
+      if (runs++ === 0) cluster.put("blind", "theirs");
+      stm.put("blind", "ours");
+    };
+    await transact(cluster.client(), apply, { isolation });
+    assert.equal(cluster.value("blind"), "ours");
+    return runs;
+  };
+  assert.equal(await runsOf("serializable snapshot"), 2);
+  assert.equal(await runsOf("serializable"), 1);
+});
+
+test("a function that throws ends the transaction, and nothing is written", async () => {
+  const cluster = new FakeCluster();
+  const failure = new Error("no");
+  const attempt = transact(cluster.client(), (stm) => {
+    stm.put("a", "1");
+    throw failure;
+  });
+  await assert.rejects(attempt, (error) => error === failure);
+  assert.deepEqual(cluster.calls, []);
+});
+
+test("a commit with unknown outcome is sent again if it cannot be applied twice", async () => {
+  for (const [isDone, isUnknown] of [
+    [false, false],
+    [true, true],
+  ] as const) {
+    const cluster = new FakeCluster();
+    cluster.put("n", "1");
+    const attempt = transact(cluster.client(), async (stm) => {
+      stm.put("n", String((await number(stm, "n")) + 1));
+      cluster.fail("Txn", UNAVAILABLE, { isDone });
+    });
+    if (isUnknown) await assert.rejects(attempt, (error) => error === UNAVAILABLE);
+    else await attempt;
+    assert.deepEqual([cluster.value("n"), cluster.calls.length], ["2", 3]);
+  }
+});
+
+test("a commit with unknown outcome is not retried if it could be applied twice", async () => {
+  const cluster = new FakeCluster();
+  const attempt = transact(cluster.client(), (stm) => {
+    cluster.fail("Txn", UNAVAILABLE, { isDone: true });
+    stm.put("a", "1");
+  });
+  await assert.rejects(attempt, (error) => error === UNAVAILABLE);
+  assert.deepEqual([cluster.value("a"), cluster.calls.length], ["1", 1]);
+});
+
+test("a transaction whose read revision was compacted starts again", async () => {
+  const cluster = new FakeCluster();
+  let runs = 0;
+  const { result } = await transact(cluster.client(), async (stm) => {
+    const a = await number(stm, "a");
+    if (runs++ === 0) {
+      cluster.put("a", "1");
+      cluster.fail("Txn", Errors.Compacted, { isDone: false });
+    }
+    return a + (await number(stm, "b"));
+  });
+  assert.deepEqual([runs, result], [2, 1]);
+});
+
+test("reads that a function begins at the same time see one revision", async () => {
+  const cluster = new FakeCluster();
+  cluster.onCall = () => {
+    const value = `${cluster.revision}`;
+    for (const key of ["a", "b"]) cluster.put(key, value);
+  };
+  const { result } = await transact(cluster.client(), (stm) =>
+    Promise.all([number(stm, "a"), number(stm, "b")]),
+  );
+  assert.equal(result[0], result[1]);
+});
+
+test("a large commit that was lost is sent again, too", async () => {
+  const cluster = new FakeCluster();
+  const keys = Array.from({ length: 300 }, (_, n) => `k${n}`);
+  await transact(cluster.client(), async (stm) => {
+    await stm.getMany(keys);
+    for (const key of keys) stm.put(key, "1");
+    cluster.fail("Txn", UNAVAILABLE, { isDone: false });
+  });
+  assert.equal(cluster.keys.size, keys.length);
+});
+
+test("a transaction whose read fails says that nothing was written", async () => {
+  const cluster = new FakeCluster();
+  cluster.fail("Txn", new RpcError(Code.Internal, "broken"), { isDone: false });
+  const expected = { name: "EtcdError", code: "Internal", mayHaveHappened: false };
+  const attempt = cluster.store().transaction(async (tx) => {
+    const value = tx.get("a");
+    await assert.rejects(value, expected);
+    return value;
+  });
+  await assert.rejects(attempt, expected);
+});

@@ -1,0 +1,305 @@
+// Software transactional memory, like Go's `concurrency.NewSTM`: a function reads and writes keys
+// in isolation. Its writes are buffered and committed in one etcd transaction, which checks that
+// the keys it has read are unchanged. If not, the function runs again with the newer values.
+//
+//   await transact(client, async (stm) => {
+//     const balance = Number(text((await stm.get("a")) ?? bytes("0")));
+//     stm.put("a", String(balance - 10));
+//   });
+//
+//   run ─► get … put …  ─► txn { compare: what was read ─► success: the writes }
+//    ▲                                     │             ─► failure: read it again } ─┐
+//    └──────────── with the values just read ◄────────────────────────────────────────┘
+//
+//   isolation              reads                                   compared
+//   serializable snapshot  all at the revision of the first        read keys, written keys
+//   serializable           all at the revision of the first        read keys
+//   repeatable reads       each key once, at its latest revision   read keys
+//   read committed         each key once, at its latest revision   nothing
+
+import { Errors } from "../../wire/errors.ts";
+import type { KeyValue } from "../../wire/generated/messages/kv.ts";
+import { newResponseHeader, type ResponseHeader } from "../../wire/generated/messages/rpc.ts";
+import {
+  type CompareInit,
+  CompareResult,
+  CompareTarget,
+  type RequestOpInit,
+  type TxnResponse,
+} from "../../wire/generated/messages/rpc-txn.ts";
+import { isError } from "../../wire/status.ts";
+import { bytes } from "./bytes.ts";
+import type { CallEngine, CallOptions } from "./call-engine.ts";
+import { commitOnce } from "./commit-once.ts";
+import { Kv, OPERATIONS_MAX } from "./kv.ts";
+import type { HasCaller } from "./session.ts";
+
+/** What a transaction notices of others, from everything to nothing. */
+export type Isolation =
+  | "serializable snapshot"
+  | "serializable"
+  | "repeatable reads"
+  | "read committed";
+
+interface TransactOptions extends CallOptions {
+  /** Default: the strictest, "serializable snapshot". */
+  readonly isolation?: Isolation | undefined;
+  /** Keys that the function will read: fetched with one call before it runs. */
+  readonly prefetch?: readonly (string | Uint8Array)[] | undefined;
+  /**
+   * Called with a key that another client has changed, before the function runs again and reads
+   * anew; an error it throws aborts the transaction. Without it, the function runs again at once,
+   * with the values that the failed commit returns.
+   */
+  readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
+  /** Returns additional conditions for the commit, such as holding a lock. */
+  readonly guards?: (() => readonly CompareInit[]) | undefined;
+}
+
+/** The argument of the transaction's function. Strings stand for their UTF-8 bytes. */
+export interface Stm {
+  /**
+   * Returns the value that this transaction has written or, if none, the one in the store. @throws
+   * RpcError
+   */
+  get(key: string | Uint8Array): Promise<Uint8Array | undefined>;
+  /** Returns the values of several keys with one call. @throws RpcError */
+  getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]>;
+  /** Returns the revision of the key's last change; 0 if it does not exist. @throws RpcError */
+  revision(key: string | Uint8Array): Promise<number>;
+  /** Returns the revision of the value that `get` has returned; undefined for an own write. */
+  revisionRead(key: Uint8Array): number | undefined;
+  put(key: string | Uint8Array, value: string | Uint8Array, lease?: bigint): void;
+  delete(key: string | Uint8Array): void;
+}
+
+interface Transacted<Result> {
+  /** The response header of the commit. */
+  readonly header: ResponseHeader;
+  /** The result of the function's last run. */
+  readonly result: Result;
+}
+
+/**
+ * Runs the function until its writes commit without a conflict. The function may run several times,
+ * so it should have no side effects apart from `stm`. If it throws, nothing is written.
+ *
+ * @throws RpcError and what the function throws. After `Unavailable` and similar errors the writes
+ * may have been applied; the transaction is not retried, because the outcome is unknown.
+ */
+export async function transact<Result>(
+  client: HasCaller,
+  apply: (stm: Stm) => Promise<Result> | Result,
+  options: TransactOptions = {},
+): Promise<Transacted<Result>> {
+  let known: ReadSet = new Map();
+  for (;;) {
+    const attempt = new Attempt(client.caller, options, known);
+    try {
+      if (options.prefetch !== undefined) await attempt.getMany(options.prefetch);
+      const result = await apply(attempt);
+      const response = await attempt.commit();
+      if (response.succeeded) return { header: response.header ?? newResponseHeader(), result };
+      known = attempt.readAgain(response);
+      if (options.onConflict !== undefined) {
+        const key = attempt.contended(known);
+        known = new Map();
+        await options.onConflict(key);
+      }
+    } catch (error) {
+      // The revision of the first read was compacted: start again at a newer one.
+      if (!isError(error, Errors.Compacted) || !attempt.isPinned) throw error;
+      known = new Map();
+    }
+  }
+}
+
+interface ReadResult {
+  readonly key: Uint8Array;
+  readonly kv: KeyValue | undefined;
+  /** The revision of the store at the time of the read. */
+  readonly revision: number;
+}
+
+interface Write {
+  readonly key: Uint8Array;
+  /** Undefined if the key does not exist. */
+  readonly value: Uint8Array | undefined;
+  readonly op: RequestOpInit;
+}
+
+/** Keyed by the bytes of the key as latin1. */
+type ReadSet = Map<string, ReadResult>;
+
+function toBytes(value: string | Uint8Array): Uint8Array {
+  return typeof value === "string" ? bytes(value) : value;
+}
+
+function nameOf(key: Uint8Array): string {
+  return Buffer.from(key).toString("latin1");
+}
+
+class Attempt implements Stm {
+  readonly #caller: CallEngine;
+  readonly #kv: Kv;
+  readonly #options: TransactOptions;
+  readonly #isolation: Isolation;
+  /**
+   * Values read after the last conflict, all at one revision. They join this attempt's read set
+   * only when the function reads them.
+   */
+  readonly #known: ReadSet;
+  readonly #reads: ReadSet = new Map();
+  readonly #writes = new Map<string, Write>();
+  /** The revision of the first read; 0 before it. */
+  #firstRevision = 0;
+  /** The first read while it is under way: other reads need its revision. */
+  #firstRead: Promise<void> | undefined;
+
+  constructor(caller: CallEngine, options: TransactOptions, known: ReadSet) {
+    this.#caller = caller;
+    this.#kv = new Kv(caller);
+    this.#options = options;
+    this.#isolation = options.isolation ?? "serializable snapshot";
+    this.#known = known;
+  }
+
+  /** Reports whether reads use the revision of the first read. */
+  get isPinned(): boolean {
+    return this.#isSerializable && this.#firstRevision > 0;
+  }
+
+  get #isSerializable(): boolean {
+    return this.#isolation === "serializable" || this.#isolation === "serializable snapshot";
+  }
+
+  async get(key: string | Uint8Array): Promise<Uint8Array | undefined> {
+    return (await this.getMany([key]))[0];
+  }
+
+  async getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]> {
+    const wanted = keys.map(toBytes);
+    await this.#fetch(wanted.filter((key) => !this.#writes.has(nameOf(key))));
+    return wanted.map((key) => {
+      const write = this.#writes.get(nameOf(key));
+      return write === undefined ? this.#reads.get(nameOf(key))?.kv?.value : write.value;
+    });
+  }
+
+  async revision(key: string | Uint8Array): Promise<number> {
+    const wanted = toBytes(key);
+    await this.#fetch([wanted]);
+    return this.#reads.get(nameOf(wanted))?.kv?.modRevision ?? 0;
+  }
+
+  revisionRead(key: Uint8Array): number | undefined {
+    const name = nameOf(key);
+    return this.#writes.has(name) ? undefined : this.#reads.get(name)?.kv?.modRevision;
+  }
+
+  put(key: string | Uint8Array, value: string | Uint8Array, lease = 0n): void {
+    const requestPut = { key: toBytes(key), value: toBytes(value), lease };
+    const { key: name, value: content } = requestPut;
+    this.#writes.set(nameOf(name), { key: name, value: content, op: { requestPut } });
+  }
+
+  delete(key: string | Uint8Array): void {
+    const name = toBytes(key);
+    const op: RequestOpInit = { requestDeleteRange: { key: name } };
+    this.#writes.set(nameOf(name), { key: name, value: undefined, op });
+  }
+
+  commit(): Promise<TxnResponse> {
+    const conflicts = this.#conflicts();
+    // On a conflict, the transaction reads the keys again, which saves a call.
+    const failure =
+      this.#isSerializable && conflicts.length > 0 && this.#reads.size <= OPERATIONS_MAX
+        ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
+        : [];
+    const compare = [...(this.#options.guards?.() ?? []), ...conflicts];
+    const success = [...this.#writes.values()].map(({ op }) => op);
+    return commitOnce(this.#caller, { compare, success, failure }, this.#options);
+  }
+
+  /** Returns a key that another client has changed, according to the values read after it. */
+  contended(again: ReadSet): Uint8Array {
+    for (const [name, { key, kv }] of this.#reads) {
+      if (again.get(name)?.kv?.modRevision !== kv?.modRevision) return key;
+    }
+    return [...this.#writes.values()][0]?.key ?? new Uint8Array();
+  }
+
+  /** Returns the values that the failed transaction has read, for the next attempt. */
+  readAgain({ header, responses }: TxnResponse): ReadSet {
+    const revision = header?.revision ?? 0;
+    const again: ReadSet = new Map();
+    [...this.#reads].forEach(([name, { key }], at) => {
+      const range = responses[at]?.responseRange;
+      if (range !== undefined) again.set(name, { key, kv: range.kvs[0], revision });
+    });
+    return again;
+  }
+
+  async #fetch(keys: readonly Uint8Array[]): Promise<void> {
+    while (this.#firstRead !== undefined) await this.#firstRead;
+    if (this.isPinned || !this.#isSerializable) return this.#read(keys);
+    this.#firstRead = this.#read(keys).finally(() => {
+      this.#firstRead = undefined;
+    });
+    return this.#firstRead;
+  }
+
+  async #read(keys: readonly Uint8Array[]): Promise<void> {
+    for (const key of keys) {
+      const name = nameOf(key);
+      const known = this.#known.get(name);
+      if (known !== undefined) this.#add(name, known);
+    }
+    const missing = keys.filter((key) => !this.#reads.has(nameOf(key)));
+    for (let from = 0; from < missing.length; from += OPERATIONS_MAX) {
+      const some = missing.slice(from, from + OPERATIONS_MAX);
+      const { header, responses } = await this.#kv.txn(
+        { success: some.map((key) => ({ requestRange: { key, ...this.#rangeOptions() } })) },
+        this.#options,
+      );
+      some.forEach((key, at) => {
+        const kv = responses[at]?.responseRange?.kvs[0];
+        this.#add(nameOf(key), { key, kv, revision: header?.revision ?? 0 });
+      });
+    }
+  }
+
+  #add(name: string, result: ReadResult): void {
+    // The function may have used the value of an earlier response, so the commit compares that one.
+    if (!this.#reads.has(name)) this.#reads.set(name, result);
+    // Later reads use this revision, or are not compared with it.
+    if (this.#firstRevision === 0) this.#firstRevision = result.revision;
+  }
+
+  /**
+   * Pinned reads are not `serializable`: a member that lags behind the first one may not have
+   * applied the revision yet.
+   */
+  #rangeOptions(): { revision?: number; serializable?: boolean } {
+    if (!this.#isSerializable) return { serializable: true };
+    return this.isPinned ? { revision: this.#firstRevision } : {};
+  }
+
+  #conflicts(): CompareInit[] {
+    // Without writes, reads at one revision need no conditions.
+    const isSnapshot = this.isPinned && this.#writes.size === 0;
+    if (this.#isolation === "read committed" || isSnapshot) return [];
+    const target = CompareTarget.MOD;
+    const compares: CompareInit[] = [...this.#reads.values()].map(({ key, kv }) => {
+      return { target, result: CompareResult.EQUAL, key, modRevision: kv?.modRevision ?? 0 };
+    });
+    // Without a read there is no snapshot that a write could conflict with.
+    if (this.#isolation !== "serializable snapshot" || this.#firstRevision === 0) return compares;
+    const modRevision = this.#firstRevision + 1;
+    for (const [name, { key }] of this.#writes) {
+      if (this.#reads.has(name)) continue;
+      compares.push({ target, result: CompareResult.LESS, key, modRevision });
+    }
+    return compares;
+  }
+}

@@ -1,0 +1,48 @@
+// The Watch service.
+
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+  type WatchRequestInit,
+  type WatchResponse,
+} from "../../wire/generated/codecs/rpc-watch.ts";
+import { WatchPaths } from "../../wire/generated/paths/watch.ts";
+import type { RpcError } from "../../wire/status.ts";
+import {
+  type CallOptions,
+  type Calls,
+  type MessageStream,
+  type StreamMethod,
+  TOKEN_ERRORS,
+} from "./call-engine.ts";
+
+export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
+  path: WatchPaths.Watch,
+  isMovable: true,
+  encode: encodeWatchRequest,
+  decode: decodeWatchResponse,
+};
+
+/** What to watch: a key or a range, from which revision, with which details. */
+export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"], Uint8Array>>;
+
+export type WatchStream = MessageStream<WatchRequestInit, WatchResponse>;
+
+/** Returns the token error behind a cancellation, if it is one. */
+export function tokenErrorOf(reason: string): RpcError | undefined {
+  return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
+}
+
+/** The Watch service: see `Store.watch` for a watch that survives lost connections. */
+export class Watch {
+  readonly #caller: Calls;
+
+  constructor(caller: Calls) {
+    this.#caller = caller;
+  }
+
+  /** Opens a stream that carries any number of watchers, each created by a message. */
+  watch(options?: CallOptions): Promise<MessageStream<WatchRequestInit, WatchResponse>> {
+    return this.#caller.stream(watchMethod, options);
+  }
+}

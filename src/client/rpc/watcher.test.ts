@@ -1,0 +1,200 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeConnection, SkippingClock } from "../../../test/integration/client/fake-cluster.ts";
+import { NodeRandom } from "../../io/node-random.ts";
+import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
+import { Errors } from "../../wire/errors.ts";
+import { encodeAuthenticateResponse } from "../../wire/generated/messages/rpc-auth.ts";
+import {
+  decodeWatchRequest,
+  encodeWatchResponse,
+  type WatchResponseInit,
+} from "../../wire/generated/messages/rpc-watch.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { statusText } from "../../wire/status-text.ts";
+import { bytes } from "./bytes.ts";
+import type { CallOptions } from "./call-engine.ts";
+import { type ClientOptions, dial } from "./dial.ts";
+import { Watcher } from "./watcher.ts";
+
+const LOST = new RpcError(Code.Unavailable, "error reading from server: EOF");
+
+function event(modRevision: number): WatchResponseInit {
+  return { header: { revision: modRevision }, events: [{ kv: { key: bytes("k"), modRevision } }] };
+}
+
+const created = (revision: number): WatchResponseInit => ({ created: true, header: { revision } });
+
+/** A server that answers successive streams with the given responses. */
+function serve(
+  streams: (WatchResponseInit | RpcError)[][],
+  given: Partial<ClientOptions> = {},
+): {
+  watcher: (startRevision?: number, options?: CallOptions) => Watcher;
+  starts: number[];
+} {
+  const starts: number[] = [];
+  let turn = 0;
+  const connection = new FakeConnection(() => encodeAuthenticateResponse({ token: "t" }), {
+    async *stream({ message }) {
+      const { createRequest } = decodeWatchRequest(message);
+      // All other messages of a stream get their responses here, too.
+      if (createRequest === undefined) return;
+      starts.push(createRequest.startRevision);
+      for (const response of streams[turn++] ?? []) {
+        if (response instanceof RpcError) throw response;
+        yield encodeWatchResponse(response);
+      }
+      await new Promise(() => {});
+    },
+  });
+  const caller = dial({
+    endpoints: ["a:1"],
+    clock: new SkippingClock(),
+    random: new NodeRandom(),
+    connect: () => connection,
+    ...given,
+  });
+  const watcher = (startRevision = 0, options?: CallOptions): Watcher =>
+    new Watcher(caller, { key: bytes("k"), startRevision }, options);
+  return { watcher, starts };
+}
+
+test("after a lost stream the watcher resumes behind the last revision it has seen", async () => {
+  const { watcher, starts } = serve([
+    [created(7), event(8), event(9), LOST],
+    [created(20), event(15), LOST],
+    [created(20), event(21)],
+  ]);
+  const one = watcher();
+  const seen: (number | undefined)[] = [];
+  for (let i = 0; i < 4; i++) seen.push((await one.next())?.events[0]?.kv?.modRevision);
+  assert.deepEqual(seen, [8, 9, 15, 21]);
+  assert.deepEqual(starts, [0, 10, 16]);
+});
+
+test("after a stream lost before any event the watcher resumes where it began", async () => {
+  const { watcher, starts } = serve([[created(7), LOST], [LOST], [created(9), event(10)]]);
+  await watcher().next();
+  assert.deepEqual(starts, [0, 8, 8]);
+});
+
+test("a watcher with an expired token gets a new one, but only a few times in a row", async () => {
+  const refused: WatchResponseInit = {
+    ...{ created: true, canceled: true, watchId: -1 },
+    cancelReason: statusText(Errors.InvalidAuthToken),
+  };
+  const streams = [[created(7), event(8), LOST], [refused], [created(9), event(9)]];
+  const root = { username: "root", password: "pw" };
+  const { watcher, starts } = serve(streams, root);
+  const one = watcher();
+  await one.next();
+  assert.equal((await one.next())?.events.length, 1);
+  assert.deepEqual(starts, [0, 9, 9]);
+  const always = serve(
+    Array.from({ length: 50 }, () => [refused]),
+    root,
+  );
+  assert.equal((await always.watcher().next())?.cancelReason, refused.cancelReason);
+  const nobody = serve([[refused]]);
+  assert.equal((await nobody.watcher().next())?.canceled, true);
+});
+
+test("a watcher of old revisions resumes at its start revision or the last progress", async () => {
+  const { watcher, starts } = serve([
+    [created(30), LOST],
+    [created(30), { header: { revision: 30 } }, LOST],
+    [created(31), event(31)],
+  ]);
+  const one = watcher(5);
+  assert.equal((await one.next())?.header?.revision, 30);
+  await one.next();
+  assert.deepEqual(starts, [5, 5, 31]);
+});
+
+test("fragments are merged into one response; an incomplete one is requested again", async () => {
+  const part = (modRevision: number, fragment: boolean): WatchResponseInit => ({
+    ...event(modRevision),
+    fragment,
+  });
+  const { watcher, starts } = serve([
+    [created(7), part(8, true), part(8, false), part(9, true), LOST],
+    [created(20), part(9, true), part(9, true), part(9, false)],
+  ]);
+  const one = watcher();
+  const counts = [(await one.next())?.events.length, (await one.next())?.events.length];
+  assert.deepEqual(counts, [2, 3]);
+  assert.deepEqual(starts, [0, 9]);
+});
+
+test("a revision may have more events than a function may have arguments", async () => {
+  const events = Array.from({ length: 200_000 }, () => ({ kv: { key: bytes("k") } }));
+  const header = { revision: 9 };
+  const { watcher } = serve([
+    [created(7), { events, header }, { events, header, fragment: true }, { events, header }],
+  ]);
+  const one = watcher();
+  assert.equal((await one.next())?.events.length, events.length);
+  assert.equal((await one.next())?.events.length, 2 * events.length);
+  one.close();
+});
+
+test("leaving the loop closes the watcher, and a closed one ends without an error", async () => {
+  const one = serve([[created(1), event(2), event(3)]]).watcher();
+  for await (const { events } of one) {
+    assert.equal(events[0]?.kv?.modRevision, 2);
+    break;
+  }
+  assert.equal(await one.next(), undefined);
+  const other = serve([[created(1)]]).watcher();
+  const next = other.next();
+  await new Promise(setImmediate);
+  other.close();
+  assert.equal(await next, undefined);
+});
+
+test("a cancellation by the server is reported once, then the watcher ends", async () => {
+  const { watcher } = serve([[created(9), { canceled: true, compactRevision: 5 }]]);
+  const one = watcher(2);
+  assert.equal((await one.next())?.compactRevision, 5);
+  assert.equal(await one.next(), undefined);
+});
+
+test("permanent stream errors are reported as a cancellation", async () => {
+  for (const error of [Errors.PermissionDenied, Errors.NoLeader]) {
+    const { watcher, starts } = serve([[error], [created(1), event(2)]]);
+    const one = watcher(0, { requireLeader: true });
+    const response = await one.next();
+    assert.deepEqual([response?.canceled, response?.cancelReason], [true, error.message]);
+    assert.equal(await one.next(), undefined);
+    assert.equal(starts.length, 1);
+  }
+});
+
+test("a watcher goes on after its member had no leader, or a login took too long", async () => {
+  for (const error of [Errors.NoLeader, CONTEXT_DEADLINE_EXCEEDED]) {
+    const { watcher } = serve([[error], [created(1), event(2)]]);
+    assert.equal((await watcher().next())?.events.length, 1);
+  }
+});
+
+test("a closed watcher ends", async () => {
+  const one = serve([[created(1), event(2), event(3)]]).watcher();
+  await one.next();
+  one.close();
+  assert.equal(await one.next(), undefined);
+});
+
+test("a watcher that comes back too late has been lost since its last stream", async () => {
+  const compacted = { canceled: true, compactRevision: 15 };
+  const one = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
+  await one.next();
+  assert.equal(one.lostMs, 200);
+});
+
+test("a watcher that a learner refuses goes to another member, if there is one", async () => {
+  const streams = [[Errors.NotSupportedForLearner], [created(4), event(5)]];
+  const amongOthers = serve(streams, { endpoints: ["a:1", "b:1"] }).watcher();
+  assert.equal((await amongOthers.next())?.events.length, 1);
+  assert.equal((await serve(streams).watcher().next())?.canceled, true);
+});

@@ -1,0 +1,238 @@
+// A watcher delivers changes of keys as they happen, and survives the loss of its stream.
+//
+// It resumes at another member with the revision after the last one it has delivered, so no event
+// is lost or duplicated. Fragments of a revision are merged first, because a watcher cannot resume
+// in the middle of a revision.
+//
+//   open ─► create(nextRevision) ─► created ─► events … ─┐
+//     ▲                                                  │ stream lost
+//     └──────────────── after a pause ◄──────────────────┘        canceled: the end
+
+import { offAbort, onAbort } from "../../base/on-abort.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { Event } from "../../wire/generated/codecs/kv.ts";
+import { newWatchResponse, type WatchResponse } from "../../wire/generated/codecs/rpc-watch.ts";
+import { Code, isError, RpcError } from "../../wire/status.ts";
+import type { CallEngine, CallOptions } from "./call-engine.ts";
+import { errorText } from "./error-text.ts";
+import { WatchSubscription } from "./shared-watch.ts";
+import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
+
+interface WatcherOptions extends CallOptions {
+  /**
+   * Use the client's shared stream (shared-watch.ts) instead of a dedicated one. Such a watcher
+   * cannot request progress.
+   */
+  readonly isShared?: boolean | undefined;
+}
+
+/** A larger create request might exceed a size limit, which would fail the whole shared stream. */
+const SHARED_KEY_BYTES_MAX = 64 * 1024;
+
+/**
+ * Limits the new tokens fetched in a row for one watcher. Users may change meanwhile, but a token
+ * that is rejected every time must not cause an endless loop.
+ */
+const REFUSALS_MAX = 5;
+
+/** Pause before a lost stream is reopened. */
+const REOPEN_MS = 100;
+
+/**
+ * Reports whether a new stream could succeed: the error concerns the connection, not the request.
+ */
+function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
+  if (!(error instanceof RpcError)) return false;
+  if (isError(error, Errors.NoLeader)) return requireLeader !== true;
+  // Without a deadline of its own, a watcher can only have waited too long for a login.
+  if (error.code === Code.DeadlineExceeded) return timeoutMs === undefined;
+  return error.code === Code.Unavailable || error.code === Code.Internal;
+}
+
+/**
+ * Delivers the changes of a key or a range in order and exactly once, even after connection loss:
+ * `for await (const { events } of client.watcher({ key })) …`. `startRevision` may lie in the past.
+ */
+export class Watcher {
+  readonly #caller: CallEngine;
+  readonly #create: WatchCreate;
+  readonly #options: WatcherOptions;
+  #nextRevision: number;
+  #stream: WatchStream | WatchSubscription | undefined;
+  #isCreated = false;
+  #wantsProgress = false;
+  /** Since when changes may be missing. A new stream may still find that they are compacted. */
+  #lostMs: number;
+  #ended = false;
+  /** Consecutive streams that were rejected because of their token. */
+  #refusals = 0;
+  #fragments: Event[] = [];
+  #onCreated: (response: WatchResponse) => void = () => {};
+  /**
+   * Resolves with the response of the member that has first registered the watcher: no later change
+   * is missed.
+   */
+  readonly created: Promise<WatchResponse> = new Promise((resolve) => {
+    this.#onCreated = resolve;
+  });
+
+  constructor(caller: CallEngine, create: WatchCreate, options: WatcherOptions = {}) {
+    this.#caller = caller;
+    this.#create = create;
+    this.#options = options;
+    this.#nextRevision = create.startRevision ?? 0;
+    this.#lostMs = caller.clock.monotonicMs();
+    onAbort(caller.closed, this.close);
+  }
+
+  /** The revision after the last change that it has reported. */
+  get nextRevision(): number {
+    return this.#nextRevision;
+  }
+
+  /** How long the watcher has had no stream on which changes could arrive; 0 while it has one. */
+  get lostMs(): number {
+    const { clock, uselessMs } = this.#caller;
+    // A member without a leader accepts a watcher, but learns of no changes.
+    return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#lostMs);
+  }
+
+  /**
+   * Returns the next response: events, progress, or `canceled` and then undefined. A permanent
+   * stream error is also reported as `canceled`. Returns undefined when the client is closed.
+   */
+  async next(): Promise<WatchResponse | undefined> {
+    while (!this.#ended) {
+      try {
+        this.#stream ??= await this.#open();
+        if (this.#ended) break;
+        const response = await this.#stream.next();
+        if (response === undefined) this.#lose();
+        else if (this.#isWhole(response) && this.#note(response)) return response;
+      } catch (error) {
+        this.#lose();
+        if (this.#ended || this.#caller.closed.aborted) break;
+        const mayPass = isPassing(error, this.#options) || this.#isRenewable(error);
+        if (!mayPass && !this.#caller.isRefusal(error)) return this.#fail(error);
+        await new Promise<void>((resolve) => void this.#caller.clock.after(REOPEN_MS, resolve));
+      }
+    }
+    this.#stream?.cancel();
+    return undefined;
+  }
+
+  /** Yields all responses of `next`; leaving the loop closes the watcher. */
+  async *[Symbol.asyncIterator](): AsyncGenerator<WatchResponse, void, undefined> {
+    try {
+      for (let one = await this.next(); one !== undefined; one = await this.next()) yield one;
+    } finally {
+      this.close();
+    }
+  }
+
+  /**
+   * Requests a response without events, which the server sends once it has delivered all events.
+   */
+  requestProgress(): void {
+    this.#wantsProgress = true;
+    this.#sendProgressRequest();
+  }
+
+  /** Ends the watch. */
+  readonly close = (): void => {
+    this.#ended = true;
+    this.#stream?.cancel();
+    offAbort(this.#caller.closed, this.close);
+  };
+
+  #lose(): void {
+    this.#stream?.cancel();
+    this.#stream = undefined;
+    if (this.#isCreated) this.#lostMs = this.#caller.clock.monotonicMs();
+    this.#isCreated = false;
+  }
+
+  /**
+   * The server would not notify a watcher that it has not created yet, so the request waits for
+   * that.
+   */
+  #sendProgressRequest(): void {
+    if (!this.#wantsProgress || !this.#isCreated) return;
+    this.#wantsProgress = false;
+    if (this.#stream instanceof WatchSubscription)
+      throw new Error("a shared watcher cannot request progress");
+    this.#stream?.send({ progressRequest: {} });
+  }
+
+  async #open(): Promise<WatchStream | WatchSubscription> {
+    this.#fragments = [];
+    const createRequest = { ...this.#create, startRevision: this.#nextRevision };
+    if (this.#canShare()) {
+      return new WatchSubscription(this.#caller, createRequest, this.#options.signal);
+    }
+    const stream = await this.#caller.stream(watchMethod, this.#options);
+    stream.send({ createRequest });
+    return stream;
+  }
+
+  /** Metadata and deadlines belong to a stream, so a watcher with its own needs its own stream. */
+  #canShare(): boolean {
+    const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
+    const { key, rangeEnd } = this.#create;
+    const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= SHARED_KEY_BYTES_MAX;
+    return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
+  }
+
+  /** Reports whether the token has expired and the next stream can use a new one. */
+  #isRenewable(error: unknown): boolean {
+    return this.#caller.isTokenError(error) && this.#refusals++ < REFUSALS_MAX;
+  }
+
+  #isWhole(response: WatchResponse): boolean {
+    if (!response.fragment && this.#fragments.length === 0) return true;
+    // One by one: a revision may have more events than a function may have arguments.
+    for (const event of response.events) this.#fragments.push(event);
+    if (response.fragment) return false;
+    response.events = this.#fragments;
+    this.#fragments = [];
+    return true;
+  }
+
+  /** Updates the state of the watcher; reports whether to return the response to the caller. */
+  #note(response: WatchResponse): boolean {
+    if (response.canceled) {
+      const refusal = response.created ? tokenErrorOf(response.cancelReason) : undefined;
+      if (refusal !== undefined && this.#isRenewable(refusal)) {
+        this.#lose();
+        return false;
+      }
+      this.#isCreated = false;
+      this.close();
+      return true;
+    }
+    const last = response.events.at(-1)?.kv?.modRevision;
+    const revision = response.header?.revision ?? 0;
+    if (last !== undefined) this.#nextRevision = last + 1;
+    // A watcher without a start revision begins after the server's revision at its creation.
+    else if (response.created ? this.#nextRevision === 0 : revision >= this.#nextRevision) {
+      this.#nextRevision = revision + 1;
+    }
+    if (!response.created) {
+      this.#lostMs = this.#caller.clock.monotonicMs();
+      return true;
+    }
+    this.#refusals = 0;
+    this.#isCreated = true;
+    this.#onCreated(response);
+    this.#sendProgressRequest();
+    return false;
+  }
+
+  #fail(error: unknown): WatchResponse {
+    this.close();
+    const response = newWatchResponse();
+    response.canceled = true;
+    response.cancelReason = errorText(error);
+    return response;
+  }
+}

@@ -1,0 +1,159 @@
+// Reads and writes many keys with few requests. Each request is a transaction with as many keys as
+// servers accept by default. Reads are all from the snapshot of the first one; writes run
+// concurrently.
+
+import { offAbort, onAbort } from "../../base/on-abort.ts";
+import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";
+import { OPERATIONS_MAX } from "../rpc/kv.ts";
+import {
+  anySignal,
+  type Key,
+  type ManyOptions,
+  type ReadOptions,
+  type Scope,
+  type WriteOptions,
+} from "./scope.ts";
+import { type Pairs, pairsOf, Writes } from "./writes.ts";
+
+/** The value is undefined if the key is missing or its value was skipped as invalid. */
+export interface GetManyOptions extends ReadOptions, ManyOptions {}
+
+export interface BulkOptions extends WriteOptions {
+  /** How many transactions may run concurrently. Default: 4. */
+  readonly concurrency?: number | undefined;
+  /** Called after each transaction with the number of keys that are written so far. */
+  readonly onProgress?: ((written: number) => void) | undefined;
+}
+
+/** Servers accept 1.5 MiB per request by default. */
+const REQUEST_BYTES_MAX = 1 << 20;
+const CONCURRENCY = 4;
+
+/** The operations of one transaction. A key may occur in it only once. */
+class Batch {
+  /** For error messages. */
+  readonly first: Key;
+  readonly keys = new Set<string>();
+  readonly operations: RequestOpInit[] = [];
+  bytes = 0;
+
+  constructor(first: Key) {
+    this.first = first;
+  }
+
+  takes(name: string, bytes: number): boolean {
+    const fits = this.bytes + bytes <= REQUEST_BYTES_MAX;
+    return fits && this.operations.length < OPERATIONS_MAX && !this.keys.has(name);
+  }
+
+  sharesKeyWith(other: Batch): boolean {
+    for (const key of other.keys) if (this.keys.has(key)) return true;
+    return false;
+  }
+}
+
+/** See `Store.putAll`. */
+export async function putAll<Value, Input>(
+  scope: Scope<Value, Input>,
+  pairs: Pairs<Input>,
+  options: BulkOptions = {},
+): Promise<number> {
+  const signal = anySignal(options.signal, scope.options.defaults.signal);
+  if (signal === undefined) return writeAll(scope, pairs, options);
+  signal.throwIfAborted();
+  // The source may never yield another pair, so do not wait for it.
+  return new Promise((resolve, reject) => {
+    const abort = (): void => reject(signal.reason);
+    onAbort(signal, abort);
+    const writing = writeAll(scope, pairs, { ...options, signal });
+    writing.finally(() => offAbort(signal, abort)).then(resolve, reject);
+  });
+}
+
+async function writeAll<Value, Input>(
+  scope: Scope<Value, Input>,
+  pairs: Pairs<Input>,
+  options: BulkOptions,
+): Promise<number> {
+  const writes = new Writes(scope);
+  const underWay = new Map<Batch, Promise<void>>();
+  let written = 0;
+  const send = async (batch: Batch): Promise<void> => {
+    await writes.write("putAll from", batch.first, [], batch.operations, options);
+    written += batch.operations.length;
+    underWay.delete(batch);
+    options.onProgress?.(written);
+  };
+  try {
+    for await (const batch of batchesOf(scope, pairs, options.signal)) {
+      // Two transactions with a common key must be applied in order.
+      const rivals = [...underWay].filter(([other]) => other.sharesKeyWith(batch));
+      await Promise.all(rivals.map(([, done]) => done));
+      if (underWay.size >= (options.concurrency ?? CONCURRENCY))
+        await Promise.race(underWay.values());
+      const done = send(batch);
+      done.catch(() => {});
+      underWay.set(batch, done);
+    }
+  } finally {
+    await Promise.allSettled(underWay.values());
+  }
+  await Promise.all(underWay.values());
+  return written;
+}
+
+/** Groups the pairs into transactions that servers accept. */
+async function* batchesOf<Value, Input>(
+  scope: Scope<Value, Input>,
+  pairs: Pairs<Input>,
+  signal: AbortSignal | undefined,
+): AsyncGenerator<Batch, void, undefined> {
+  let batch: Batch | undefined;
+  for await (const [key, input] of pairsOf(pairs)) {
+    signal?.throwIfAborted();
+    const request = { key: scope.key(key), value: scope.encode(key, input) };
+    const name = Buffer.from(request.key).toString("latin1");
+    const bytes = request.key.length + request.value.length;
+    if (batch?.takes(name, bytes) === false) {
+      yield batch;
+      batch = undefined;
+    }
+    batch ??= new Batch(key);
+    batch.keys.add(name);
+    batch.operations.push({ requestPut: request });
+    batch.bytes += bytes;
+  }
+  if (batch !== undefined) yield batch;
+}
+
+/** See `Store.getMany`. */
+export async function getMany<Value>(
+  scope: Scope<Value, never>,
+  keys: readonly Key[],
+  options?: GetManyOptions,
+): Promise<readonly (Value | undefined)[]> {
+  const { kv } = scope;
+  const values: (Value | undefined)[] = [];
+  let { revision = 0, serializable = false } = options ?? {};
+  while (values.length < keys.length) {
+    const some = keys.slice(values.length, values.length + OPERATIONS_MAX);
+    const success = some.map((key) => ({
+      requestRange: { key: scope.key(key), revision, serializable },
+    }));
+    const { header, responses } = await scope.call("getMany", some[0]!, "read", options, (call) =>
+      kv.txn({ success }, call),
+    );
+    if (revision === 0) revision = header?.revision ?? 0;
+    for (const { responseRange } of responses) {
+      const found = responseRange?.kvs[0];
+      let value: Value | undefined;
+      try {
+        if (found !== undefined) value = scope.decode(found.key, found.value, found.modRevision);
+      } catch (error) {
+        scope.tolerate(error, found!, options);
+      }
+      values.push(value);
+    }
+  }
+  return values;
+}

@@ -1,0 +1,77 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
+import { Errors } from "../../wire/errors.ts";
+
+test("an observer goes on after an outage that was longer than the patience of its calls", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("e/a", "1");
+  const leaders = cluster.store().election("e").observe();
+  assert.equal((await leaders.next()).value, "1");
+  const next = leaders.next();
+  for (let n = 0; n < 150; n++) cluster.fail("Range", Errors.LeaderChanged, { isDone: false });
+  cluster.delete("e/a");
+  cluster.put("e/b", "2");
+  assert.equal((await next).value, "2");
+});
+
+test("a session that an outage has ended waits again with a new one", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("l/x", "", 0x99n);
+  const lock = cluster.store().lock("l", { ttlSeconds: 1e9 });
+  await cluster.until(() => cluster.watched.length === 1);
+  cluster.revoke(0x10n);
+  cluster.delete("l/x");
+  await cluster.until(() => cluster.keys.has("l/11"));
+  await (await lock).release();
+  assert.equal(cluster.keys.size, 0);
+});
+
+test("a lock that was asked for during a long outage is not lost at once", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store();
+  await store.get("a");
+  cluster.connection.become("failed");
+  cluster.clock.after(60_000, () => cluster.connection.become("ready"));
+  assert.equal(await store.lock("l", () => "done"), "done");
+});
+
+test("a session whose lease ends before it is in the queue begins again", async () => {
+  const cluster = new FakeCluster();
+  cluster.onCall = () => cluster.revoke(0x10n);
+  assert.equal(await cluster.store().lock("l", () => "done"), "done");
+});
+
+test("an observer goes on after a login that took too long", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("e/a", "1");
+  cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isDone: false });
+  assert.equal((await cluster.store().election("e").observe().next()).value, "1");
+});
+
+test("a lock that is released during an outage is free as soon as a member is back", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store({ connectTimeoutMs: 5_000 });
+  const lock = await store.lock("l", { ttlSeconds: 3600 });
+  cluster.connection.become("failed");
+  await assert.rejects(lock.release(), { mayHaveHappened: true });
+  cluster.connection.become("ready");
+  await cluster.until(() => cluster.keys.size === 0);
+});
+
+test("a key is touched although the first member fails", async () => {
+  const cluster = new FakeCluster();
+  cluster.leases.set(0x99n, 30);
+  cluster.put("a", "1", 0x99n);
+  cluster.fail("LeaseKeepAlive", Errors.NoLeader, { isDone: false });
+  assert.equal(await cluster.store().touch("a"), 30);
+});
+
+test("a registered key comes back after a delete, although its watch has failed before", async () => {
+  const cluster = new FakeCluster();
+  cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
+  await using _registration = await cluster.store().register("r", "1");
+  cluster.delete("r");
+  await cluster.until(() => cluster.value("r") === "1");
+});

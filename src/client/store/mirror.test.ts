@@ -1,0 +1,29 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { until } from "../../../test/support/until.ts";
+import { Errors } from "../../wire/errors.ts";
+
+test("a mirror that can neither follow nor read everything again keeps trying", async () => {
+  const cluster = new FakeCluster();
+  cluster.put("a", "1");
+  cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
+  cluster.onCall = (name) => {
+    if (name !== "Watch") return;
+    cluster.onCall = () => {};
+    for (let n = 0; n < 3; n++) cluster.fail("Range", Errors.PermissionDenied, { isDone: false });
+  };
+  using mirror = await cluster.store().mirror("a");
+  const errors: string[] = [];
+  mirror.on("error", (error) => {
+    errors.push(String(error));
+    assert.ok(mirror.staleMs >= 0);
+    assert.equal(mirror.get("a"), "1");
+    cluster.put("a", "2");
+  });
+  await until(() => mirror.get("a") === "2" && mirror.staleMs === 0);
+  // The same error is reported only once.
+  assert.equal(errors.length, 2);
+  cluster.put("a", "3");
+  await until(() => mirror.get("a") === "3");
+});

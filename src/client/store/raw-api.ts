@@ -1,0 +1,122 @@
+// `etcd.raw`: the services of etcd's own API. Their calls throw EtcdErrors, and JSON.stringify
+// accepts their responses although they contain 64-bit integers.
+
+import { Auth } from "../rpc/auth.ts";
+import type { CallEngine, CallOptions, Calls, MessageStream } from "../rpc/call-engine.ts";
+import { Cluster } from "../rpc/cluster.ts";
+import { Kv } from "../rpc/kv.ts";
+import { Lease } from "../rpc/lease.ts";
+import { Maintenance } from "../rpc/maintenance.ts";
+import { Watch, type WatchCreate } from "../rpc/watch.ts";
+import { Watcher } from "../rpc/watcher.ts";
+import type { EtcdError } from "./etcd-error.ts";
+import { explain } from "./explain.ts";
+import { checkOptions, RAW_OPTIONS } from "./options.ts";
+
+/**
+ * The services of etcd's own API. Requests and responses are protocol messages with byte fields.
+ */
+export interface RawApi {
+  /** Reads, writes and transactions. */
+  readonly kv: Kv;
+  /** Streams of changes. */
+  readonly watch: Watch;
+  /** Keys that expire. */
+  readonly lease: Lease;
+  /** Members. */
+  readonly cluster: Cluster;
+  /** Alarms, snapshots, defragmentation. */
+  readonly maintenance: Maintenance;
+  /** Users and roles. */
+  readonly auth: Auth;
+  /**
+   * Watches a key or a range, resumes after connection loss, and returns the server's own
+   * responses.
+   */
+  watcher(create: WatchCreate, options?: CallOptions): Watcher;
+}
+
+export function rawApi(caller: CallEngine): RawApi {
+  const calls = rawCalls(caller);
+  return {
+    kv: new Kv(calls),
+    watch: new Watch(calls),
+    lease: new Lease(calls),
+    cluster: new Cluster(calls),
+    maintenance: new Maintenance(calls),
+    auth: new Auth(calls),
+    watcher: (create, options) => {
+      checkOptions("watcher", options, RAW_OPTIONS);
+      return new Watcher(caller, create, options);
+    },
+  };
+}
+
+function rawCalls(caller: CallEngine): Calls {
+  return {
+    async unary(method, request, options) {
+      checkOptions(method.path, options, RAW_OPTIONS);
+      try {
+        return printable(await caller.unary(method, request, options));
+      } catch (thrown) {
+        throw reasonOf(thrown, method.path, method.effect, options?.signal);
+      }
+    },
+    async stream(method, options) {
+      checkOptions(method.path, options, RAW_OPTIONS);
+      try {
+        return explained(await caller.stream(method, options), method.path, options?.signal);
+      } catch (thrown) {
+        throw reasonOf(thrown, method.path, "read", options?.signal);
+      }
+    },
+    isTokenError: (error) => caller.isTokenError((error as EtcdError).cause),
+  };
+}
+
+function explained<Request, Response>(
+  stream: MessageStream<Request, Response>,
+  path: string,
+  signal: AbortSignal | undefined,
+): MessageStream<Request, Response> {
+  return {
+    send: (request) => stream.send(request),
+    end: () => stream.end(),
+    cancel: () => stream.cancel(),
+    async next() {
+      try {
+        const response = await stream.next();
+        return response === undefined ? undefined : printable(response);
+      } catch (thrown) {
+        throw reasonOf(thrown, path, "read", signal);
+      }
+    },
+  };
+}
+
+function reasonOf(
+  thrown: unknown,
+  path: string,
+  effect: "read" | "write",
+  signal: AbortSignal | undefined,
+): unknown {
+  if (signal?.aborted === true) return signal.reason;
+  return explain(thrown, path.slice(path.lastIndexOf("/") + 1), effect);
+}
+
+/** Adds a non-enumerable `toJSON` to the response. */
+function printable<Result>(response: Result): Result {
+  const toJSON = (): unknown => jsonOf({ ...response });
+  return Object.defineProperty(response, "toJSON", { value: toJSON, enumerable: false });
+}
+
+/**
+ * Converts a value as the JSON gateway does: 64-bit integers become strings, bytes become base64.
+ */
+function jsonOf(value: unknown): unknown {
+  if (typeof value === "bigint") return value.toString();
+  if (value instanceof Uint8Array) return Buffer.from(value).toString("base64");
+  if (Array.isArray(value)) return value.map(jsonOf);
+  if (typeof value !== "object" || value === null) return value;
+  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, jsonOf(one)]));
+}

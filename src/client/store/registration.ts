@@ -1,0 +1,210 @@
+// A key that exists for as long as this process does. If the cluster was unavailable for longer
+// than the lease lives, or somebody deletes the key, the client writes it again.
+//
+//   lease ─► put ─► registered ─┬─ lease lost ─► lease ─► put ─► …
+//                    ▲          └─ key deleted ─► put ─┐
+//                    └──────────────────────────────────┘
+
+import { Session } from "../rpc/session.ts";
+import { binary, nothing } from "./codec.ts";
+import { isEtcdError } from "./etcd-error.ts";
+import { checkOptions, REQUEST_OPTIONS } from "./options.ts";
+import { type Key, leaseText, type RequestOptions, Scope, show, TIMEOUT_MS } from "./scope.ts";
+import { giveBack, wholeSeconds } from "./ttl.ts";
+import { Watching } from "./watching.ts";
+import { Writes } from "./writes.ts";
+
+export interface RegisterOptions extends RequestOptions {
+  /** How long the key remains after this process has died. Default: 15 seconds. */
+  readonly ttlSeconds?: number | undefined;
+}
+
+const TTL_SECONDS = 15;
+
+/** Pause between attempts to register again. */
+const RETRY_MS = 1_000;
+/** Pause after a watch has failed. It is long, because a user may be allowed only to write. */
+const WATCH_AGAIN_MS = 5_000;
+/** How often an update looks whether the key is registered again. */
+const UPDATE_PAUSE_MS = 50;
+
+/** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
+class NamelessScope extends Scope<undefined, never> {
+  override name(): string {
+    return "";
+  }
+}
+
+/** A key that this process keeps alive: see `Store.register`. */
+export class Registration<Input = string> {
+  readonly #scope: Scope<unknown, unknown>;
+  readonly #key: Key;
+  readonly #ttlSeconds: number;
+  readonly #closing = new AbortController();
+  /** Encoded at once: a value that the codec refuses must not replace the present one. */
+  #value: Uint8Array;
+  #session: Session | undefined;
+  /** The revision at which the key was written last. */
+  #revision = 0;
+  #watching: Watching<undefined> | undefined;
+
+  private constructor(
+    scope: Scope<unknown, Input>,
+    key: Key,
+    value: Input,
+    options: RegisterOptions,
+  ) {
+    this.#scope = scope;
+    this.#key = key;
+    this.#value = scope.encode(key, value);
+    this.#ttlSeconds = wholeSeconds(options.ttlSeconds ?? TTL_SECONDS);
+  }
+
+  static async open<Input>(
+    scope: Scope<unknown, Input>,
+    key: Key,
+    value: Input,
+    options: RegisterOptions = {},
+  ): Promise<Registration<Input>> {
+    const registration = new Registration(scope, key, value, options);
+    await registration.#register(options);
+    void registration.#keep();
+    return registration;
+  }
+
+  /** The current lease of the key; other keys may be attached to it. */
+  get lease(): string | undefined {
+    return this.#session === undefined ? undefined : leaseText(this.#session.lease);
+  }
+
+  /** Writes a new value, which is also used after each lost lease. @throws EtcdError */
+  async update(value: Input, options?: RequestOptions): Promise<void> {
+    checkOptions("update", options, REQUEST_OPTIONS);
+    this.#value = this.#scope.encode(this.#key, value);
+    const session = this.#session;
+    if (session === undefined) return;
+    try {
+      await this.#put(session, options);
+    } catch (error) {
+      // The client is about to register again, with the new value.
+      const { clock } = this.#scope.options.caller;
+      const endMs = clock.monotonicMs() + (options?.timeoutMs ?? TIMEOUT_MS);
+      while (isEtcdError(error, "LeaseNotFound") && clock.monotonicMs() < endMs) {
+        if (this.#session !== session) return;
+        await this.#scope.pause(UPDATE_PAUSE_MS);
+      }
+      throw error;
+    }
+  }
+
+  /** Deletes the key and revokes the lease. @throws EtcdError */
+  async close(): Promise<void> {
+    this.#closing.abort();
+    const session = this.#session;
+    this.#session = undefined;
+    if (session === undefined) return;
+    await giveBack(this.#scope, "unregister", this.#key, session);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  async #keep(): Promise<void> {
+    const { caller, onLeaseLost } = this.#scope.options;
+    let isKept = true;
+    while (isKept && this.#session !== undefined) {
+      const session = this.#session;
+      const isLost = await Promise.race([session.lost.then(() => true), this.#deleted(session)]);
+      this.#watching?.close();
+      if (caller.closed.aborted || this.#closing.signal.aborted) return;
+      if (!isLost && (await this.#restore(session))) continue;
+      session.orphan();
+      const key = typeof this.#key === "string" ? this.#key : Buffer.from(this.#key).toString();
+      onLeaseLost({ key, lease: leaseText(session.lease) });
+      isKept = await this.#registerAgain();
+    }
+  }
+
+  /** Resolves with false when the key has been deleted, or the session has ended. */
+  async #deleted(session: Session): Promise<false> {
+    const range = { key: this.#scope.key(this.#key) };
+    const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
+    const options = { from: this.#revision + 1, signal: this.#closing.signal };
+    while (!session.signal.aborted) {
+      try {
+        this.#watching = new Watching(scope, range, show(this.#key), options);
+        for await (const { type } of this.#watching) if (type === "delete") return false;
+      } catch (error) {
+        if (isEtcdError(error, "Compacted")) return false;
+      }
+      // The login or the permission to read may come back.
+      await new Promise<void>((resolve) => {
+        session.caller.clock.after(WATCH_AGAIN_MS, resolve).unref?.();
+      });
+    }
+    return false;
+  }
+
+  /** Writes the deleted key again; returns false if it was deleted because its lease has ended. */
+  async #restore(session: Session): Promise<boolean> {
+    for (;;) {
+      try {
+        await this.#put(session, { signal: this.#closing.signal });
+        return true;
+      } catch (error) {
+        if (isFinal(error) || isEtcdError(error, "LeaseNotFound") || session.signal.aborted) {
+          return false;
+        }
+        await this.#scope.pause(RETRY_MS);
+      }
+    }
+  }
+
+  /** Returns false when this program does not want the key any more. */
+  async #registerAgain(): Promise<boolean> {
+    const { signal } = this.#closing;
+    for (;;) {
+      try {
+        await this.#register({ signal });
+        return true;
+      } catch (error) {
+        if (isFinal(error)) return false;
+        await this.#scope.pause(RETRY_MS);
+      }
+    }
+  }
+
+  async #register(options: RequestOptions): Promise<void> {
+    const ttlSeconds = this.#ttlSeconds;
+    const session = await this.#scope.call("register", this.#key, "write", options, (call) =>
+      Session.open(this.#scope.options, { ttlSeconds, call: { ...call, isRepeatable: true } }),
+    );
+    try {
+      // Until the session is known, an update relies on this loop to write its value.
+      for (let sent: Uint8Array | undefined; sent !== this.#value; ) {
+        sent = this.#value;
+        await this.#put(session, options);
+      }
+      this.#session = session;
+    } catch (error) {
+      session.close().catch(() => {});
+      throw error;
+    }
+  }
+
+  async #put(session: Session, options: RequestOptions | undefined): Promise<void> {
+    const writes = new Writes(new Scope({ ...this.#scope.options, codec: binary }));
+    const lease = leaseText(session.lease);
+    this.#revision = await writes.put(this.#key, this.#value, {
+      timeoutMs: options?.timeoutMs,
+      signal: options?.signal,
+      lease,
+    });
+  }
+}
+
+/** Reports whether another attempt is useless. An error of another class is a signal's reason. */
+function isFinal(error: unknown): boolean {
+  return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";
+}

@@ -1,0 +1,46 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
+import { Errors } from "../../wire/errors.ts";
+
+test("a repeated write may have happened even if its last attempt has not", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store().with({ retry: "idempotent" });
+  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
+  cluster.fail("Txn", Errors.NoSpace, { isDone: false });
+  await assert.rejects(store.putAll({ a: "1" }), { mayHaveHappened: true });
+  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
+  cluster.fail("Txn", Errors.NoLeader, { isDone: false });
+  await assert.rejects(store.create("b", "1"), { mayHaveHappened: true });
+});
+
+test("a write with a time to live survives a change of the leader during its grant", async () => {
+  for (const isDone of [false, true]) {
+    const cluster = new FakeCluster();
+    cluster.fail("LeaseGrant", Errors.LeaderChanged, { isDone });
+    assert.equal(await cluster.store().create("a", "1", { ttlSeconds: 60 }), true);
+    assert.equal(cluster.leases.size, 1);
+  }
+});
+
+test("a write that fails gives its lease back, unless it may have happened", async () => {
+  const cluster = new FakeCluster();
+  const store = cluster.store();
+  const options = { ttlSeconds: 60 };
+  for (const path of ["Put", "Txn", "Txn"]) {
+    cluster.fail(path, Errors.PermissionDenied, { isDone: false });
+  }
+  await assert.rejects(store.put("a", "1", options));
+  await assert.rejects(store.create("a", "1", options));
+  await assert.rejects(store.writeIf({}, { put: { a: "1" } }, options));
+  assert.equal(cluster.leases.size, 0);
+  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
+  await assert.rejects(store.create("a", "1", options));
+  assert.equal(cluster.value("a"), "1");
+});
+
+test("the grant of a shared lease has the caller's time limit", async () => {
+  const cluster = new FakeCluster();
+  await (await cluster.store().lease({ timeoutMs: 300 })).close();
+  assert.equal(cluster.connection.calls[0]?.options.timeoutMs, 300);
+});

@@ -1,0 +1,178 @@
+// Keys that expire: how long they still live, how to prolong that, and leases that several keys
+// share.
+
+import { crc32c } from "../../base/crc32c.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { KeyValue } from "../../wire/generated/messages/kv.ts";
+import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
+import { isError } from "../../wire/status.ts";
+import { within } from "../rpc/balancer.ts";
+import type { CallOptions } from "../rpc/call-engine.ts";
+import { type Kv, OPERATIONS_MAX } from "../rpc/kv.ts";
+import { Lease } from "../rpc/lease.ts";
+import { Session } from "../rpc/session.ts";
+import { isEtcdError } from "./etcd-error.ts";
+import { type Deadline, type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
+
+/** Options of locks, elections and leases. */
+export interface HoldOptions {
+  /** How long other clients wait after this process dies. Default: 15 seconds. */
+  readonly ttlSeconds?: number | undefined;
+  /** Stops waiting; the call then throws the signal's reason. */
+  readonly signal?: AbortSignal | undefined;
+  /** How long to wait. Default: until it is this client's turn, also through outages. */
+  readonly timeoutMs?: number | undefined;
+}
+
+/** Default time to live of a `SharedLease`. */
+const TTL_SECONDS = 15;
+
+/** Returns the time to live in whole seconds, as leases have it. @throws RangeError */
+export function wholeSeconds(ttlSeconds: number): number {
+  if (ttlSeconds > 0) return Math.ceil(ttlSeconds);
+  throw new RangeError(`ttlSeconds must be greater than 0, not ${ttlSeconds}`);
+}
+
+/**
+ * Ends a session, and waits for that no longer than a call may take; the revocation then goes on.
+ * It ignores the store's signal, or a program that stops would keep its locks. @throws EtcdError
+ */
+export function giveBack(
+  { options }: Scope<unknown, never>,
+  verb: string,
+  name: Key,
+  session: Session,
+): Promise<void> {
+  const scope = new Scope({ ...options, defaults: { timeoutMs: options.defaults.timeoutMs } });
+  return scope.call(verb, name, "write", undefined, ({ timeoutMs = Number.POSITIVE_INFINITY }) =>
+    within(options.caller.clock, session.close(), timeoutMs),
+  );
+}
+
+/** A write with `ttlSeconds`. */
+interface TtlWrite {
+  readonly keys: readonly Uint8Array[];
+  readonly compare: readonly CompareInit[];
+  readonly ttl: number;
+}
+
+/**
+ * Returns the lease for a write with `ttlSeconds`, with its full TTL ahead of it.
+ *
+ * A new lease for each write would leave the previous one behind until it expires, so rewriting a
+ * key renews its current lease instead. That lease could also belong to a lock, a registration or
+ * other keys. To tell them apart, the high half of IDs granted here is a checksum of the keys and
+ * TTL. The low half is random, because equal keys in different proxy namespaces must not share a
+ * lease. Revoking the previous lease instead would delete a key that another client has just
+ * attached to it.
+ */
+export async function ttlLease(
+  scope: Scope<unknown, never>,
+  name: Key,
+  deadline: Deadline,
+  write: TtlWrite,
+): Promise<{ readonly id: bigint; readonly isNew: boolean }> {
+  const { caller } = scope.options;
+  const { keys, ttl } = write;
+  const service = new Lease(caller);
+  const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
+  // Positive and not zero.
+  const tag = BigInt(checksum >>> 1 || 1);
+  const call = <Result>(run: (options: CallOptions) => Promise<Result>): Promise<Result> =>
+    scope.call("lease for", name, "read", deadline.remaining(), run);
+  try {
+    const current = await call((options) => currentLease(scope.kv, write, options));
+    if (current >> 32n === tag) {
+      await call((options) => service.leaseKeepAliveOnce(current, options));
+      return { id: current, isNew: false };
+    }
+  } catch (error) {
+    // The lease has just expired, or the user may only write.
+    if (!isEtcdError(error, "LeaseNotFound") && !isEtcdError(error, "PermissionDenied"))
+      throw error;
+  }
+  const id = (tag << 32n) | BigInt(caller.random.below(2 ** 32));
+  try {
+    await call((options) => service.leaseGrant({ id, ttl }, { ...options, isRepeatable: true }));
+    return { id, isNew: true };
+  } catch (error) {
+    // An earlier attempt of the same call has granted it.
+    if (!isEtcdError(error, "LeaseExist")) throw error;
+    return { id, isNew: false };
+  }
+}
+
+/** Returns the first key's lease; 0 if the write will be rejected, which must not renew it. */
+async function currentLease(
+  kv: Kv,
+  { keys, compare }: TtlWrite,
+  options: CallOptions,
+): Promise<bigint> {
+  const key = keys[0]!;
+  if (compare.length === 0) return (await kv.range({ key }, options)).kvs[0]?.lease ?? 0n;
+  const isCreate = compare.some(
+    (one) => one.modRevision === 0 && Buffer.compare(one.key!, key) === 0,
+  );
+  if (isCreate || compare.length > OPERATIONS_MAX) return 0n;
+  const { responses } = await kv.txn({ compare, success: [{ requestRange: { key } }] }, options);
+  return responses[0]?.responseRange?.kvs[0]?.lease ?? 0n;
+}
+
+/** See `Store.ttl` and `Store.touch`. */
+export async function timeToLive(
+  scope: Scope<unknown, never>,
+  key: Key,
+  kv: KeyValue | undefined,
+  isRenewed: boolean,
+  options: RequestOptions | undefined,
+): Promise<number | undefined> {
+  if (kv === undefined) return undefined;
+  const id = kv.lease;
+  if (id === 0n) return Number.POSITIVE_INFINITY;
+  const service = new Lease(scope.options.caller);
+  return scope.call(isRenewed ? "touch" : "ttl", key, "read", options, async (call) => {
+    try {
+      const response = isRenewed
+        ? await service.leaseKeepAliveOnce(id, call)
+        : await service.leaseTimeToLive({ id }, call);
+      return response.ttl < 0 ? undefined : response.ttl;
+    } catch (error) {
+      // The key has expired since it was read.
+      if (isError(error, Errors.LeaseNotFound)) return undefined;
+      throw error;
+    }
+  });
+}
+
+/**
+ * A lease that this process renews. Keys that are put with it exist for as long as it does, and
+ * expire together.
+ */
+export class SharedLease {
+  /** In hexadecimal, as `entry.lease`. */
+  readonly id: string;
+  /** Aborts when the lease has ended or may have ended, and with it its keys. */
+  readonly signal: AbortSignal;
+  /** Revokes the lease, which deletes all of its keys at once. @throws EtcdError */
+  readonly close: () => Promise<void>;
+
+  private constructor(scope: Scope<unknown, never>, session: Session) {
+    this.id = leaseText(session.lease);
+    this.signal = session.signal;
+    this.close = () => giveBack(scope, "lease", this.id, session);
+  }
+
+  /** See `Store.lease`. */
+  static async open(scope: Scope<unknown, never>, options: HoldOptions = {}): Promise<SharedLease> {
+    const { caller, prefix } = scope.options;
+    const ttlSeconds = wholeSeconds(options.ttlSeconds ?? TTL_SECONDS);
+    const session = await scope.call("lease in", prefix, "write", options, (call) =>
+      Session.open({ caller }, { ttlSeconds, call: { ...call, isRepeatable: true } }),
+    );
+    return new SharedLease(scope, session);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+}

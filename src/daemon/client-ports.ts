@@ -1,0 +1,340 @@
+// The ports that serve everything except peer traffic: gRPC, JSON, health and metrics, as the flags
+// assign them.
+//
+//   new ClientPorts   the port of --listen-metrics-urls answers from now on, so that a kubelet sees
+//                     a living process whatever the other members do
+//   open(member)      the member takes part in raft: health and metrics come from it
+//                     if it finds no majority in some seconds, its status tells why
+//   serve()           the member has joined the cluster: clients are served
+
+import type { X509Certificate } from "node:crypto";
+import type { TLSSocket } from "node:tls";
+import { Api } from "../api/api.ts";
+import { Audit, withAudit } from "../api/audit.ts";
+import { type Guard, notJoined } from "../api/guard.ts";
+import {
+  clientHttpHandler,
+  metricsHttpHandler,
+  startingHttpHandler,
+} from "../api/http/endpoints.ts";
+import type { Metric } from "../api/metrics/exposition.ts";
+import { memberMetrics } from "../api/metrics/metrics.ts";
+import { pushAll } from "../base/lists.ts";
+import { runtimeName } from "../cli/product-version.ts";
+import type { Clock, Timer } from "../io/io.ts";
+import { SharedBudget } from "../io/shared-budget.ts";
+import { stallMeter } from "../io/stall-meter.ts";
+import { JsonGateway } from "../net/gateway/gateway.ts";
+import { GrpcMetrics } from "../net/grpc/metrics.ts";
+import type { AccessRules } from "../net/http1/web-requests.ts";
+import { defaultLimits } from "../net/limits.ts";
+import { bindAll, type Listener } from "../net/listener.ts";
+import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
+import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
+import { ClientServer, type ClientServerOptions } from "../net/server.ts";
+import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
+import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
+import { NO_REQUESTS } from "../server/health/request-window.ts";
+import type { ProcessStats } from "../server/health/resources.ts";
+import type { Member } from "../server/member.ts";
+import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
+import {
+  type HttpHandler,
+  type HttpResponse,
+  type RefusedConnection,
+  STATUS_GREETING,
+} from "../wire/rpc.ts";
+import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
+import type { EtcdConfig } from "./config/flags.ts";
+import type { Loaded } from "./config/load-config.ts";
+import { isSecure, urlTexts } from "./config/urls.ts";
+import { consoleHandler } from "./console-page.ts";
+import { detectSupervisor } from "./supervisor.ts";
+import type { AuditFile } from "./telemetry/audit-file.ts";
+import {
+  auditRows,
+  grpcMetricRows,
+  heldRows,
+  largeResponseRows,
+  limitRows,
+  memoryRows,
+  peerMetricRows,
+  stallRows,
+  tlsRows,
+} from "./telemetry/metric-rows.ts";
+import { DiskWatch, processFacts, processMetrics } from "./telemetry/process-facts.ts";
+import { countRequests } from "./telemetry/request-counts.ts";
+import type { Tracing } from "./telemetry/tracing.ts";
+
+/** File descriptors reserved for files, not connections. Same as etcd's reservedInternalFDNum. */
+const RESERVED_DESCRIPTORS = 150;
+
+/** Pages of other sites must not read the metrics, so this port sends no CORS headers. */
+const METRICS_ACCESS: AccessRules = { cors: null, hostWhitelist: [] };
+
+/** A start in a cluster that has its majority takes less than this. */
+const STATUS_AFTER_MS = 3000;
+/**
+ * The first bytes from the console and from `etcdctl status`. Anybody can send them, so they grant
+ * nothing: they only keep other clients waiting, which then choose another member. The guard limits
+ * what an early connection gets.
+ */
+const ASKS_FOR_STATUS = RegExp(`^GET /console\\b|\r\nquorate-console:|${STATUS_GREETING}`, "i");
+const NOT_JOINED: HttpResponse = { status: 503, headers: [], body: `${notJoined.message}\n` };
+
+/** TLS state shared by all ports of the member. */
+export interface Security {
+  /** TLS options of the client ports. */
+  readonly tls: PeerTlsOptions | undefined;
+  readonly handshakes: HandshakeQueue;
+  readonly expiry: ExpiryWatch;
+}
+
+interface ClientPortsParts {
+  readonly loaded: Loaded;
+  readonly ports: Ports;
+  readonly clock: Clock;
+  readonly security: Security;
+  readonly peerMetrics: PeerMetrics;
+  /** undefined unless --audit-log is given. */
+  readonly auditFile: AuditFile | undefined;
+}
+
+type ServedParts = Pick<ClientServerOptions, "methods" | "http" | "access" | "admitsOnly"> & {
+  readonly grpcMetrics: GrpcMetrics;
+};
+
+export class ClientPorts {
+  readonly #parts: ClientPortsParts;
+  readonly #servers: ClientServer[] = [];
+  readonly #metrics: Metric[] = [...processMetrics(), ...stallRows(stallMeter)];
+  readonly #audit: Audit | undefined;
+  /** What clients make this process hold, on all ports. */
+  readonly held: SharedBudget;
+  readonly #disks: DiskWatch;
+  #probes: HttpHandler;
+  /** Starts the client servers. Set from `open` until it is called. */
+  #serve: ((admitsOnly?: RegExp) => void) | undefined;
+  #statusTimer: Timer | undefined;
+  #guard: Guard | undefined;
+  #grpcMetrics: GrpcMetrics | undefined;
+  readonly #supervisor: string;
+
+  constructor(parts: ClientPortsParts) {
+    const { ports, security, auditFile, clock } = parts;
+    this.#parts = parts;
+    const { dataDir, walDir, backup } = parts.loaded.config;
+    this.#disks = new DiskWatch([dataDir, walDir, backup?.directory ?? ""]);
+    this.#supervisor = detectSupervisor(parts.loaded.config.tls.certFile);
+    this.#probes = startingHttpHandler(clock, this.#metrics);
+    this.held = new SharedBudget(clock, defaultLimits.heldBytesMax);
+    this.held.onFull = (network) => {
+      parts.loaded.log.warn(
+        "clients leave too many streams open, responses unread, or requests half sent; those who hold most lose theirs",
+        { "remote-addr": network, "limit-bytes": this.held.limitBytes },
+      );
+    };
+    if (auditFile !== undefined) {
+      this.#audit = new Audit(auditFile, () => clock.wallMs());
+      pushAll(this.#metrics, auditRows(auditFile));
+    }
+    pushAll(this.#metrics, tlsRows(security.expiry, security.handshakes));
+    if (ports.metrics.length === 0) return;
+    const server = this.#newServer({
+      methods: new Map(),
+      http: (request) => this.#probes(request),
+      traffic: "http",
+      access: METRICS_ACCESS,
+      // As in etcd, only this port checks the client's address against its certificate.
+      checksCaller: security.tls?.skipClientSanVerification === false,
+    });
+    server.serve(ports.metrics);
+  }
+
+  /** Connects the ports to the member. `profiles` handles their pages. */
+  open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
+    const { loaded, peerMetrics, clock } = this.#parts;
+    const { config } = loaded;
+    const { connectionLimits: perConnection, userLimits: perUser } = config;
+    const api = new Api(member, loaded.log, { perConnection, perUser });
+    const facts = { runtimeVersion: runtimeName(), featureGates: gatesOf(config) };
+    const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
+    this.#grpcMetrics = grpcMetrics;
+    pushAll(this.#metrics, [
+      ...memberMetrics({ member, health: api.health, guard: api.guard, facts }),
+      ...memoryRows(member.mvcc, this.held),
+      ...peerMetricRows(peerMetrics),
+      ...grpcMetricRows(grpcMetrics),
+      ...limitRows(api.limited),
+    ]);
+    // Clients may need a certificate where the port for metrics lets everybody in.
+    const isOpen = config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
+    const readsNames = (): boolean => !isOpen && !member.auth.isEnabled;
+    this.#probes = metricsHttpHandler(clock, api.health, this.#metrics, readsNames);
+    // The console uses the gateway.
+    const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
+    const more: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
+    const endpoints = clientHttpHandler({
+      ...{ clock, member, health: api.health, metrics: this.#metrics, more },
+      facts: processFacts(),
+      hasGateway: config.enableGrpcGateway,
+    });
+    const http: HttpHandler = (request) =>
+      api.guard.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
+    const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
+    const namesAreUsers = (): boolean =>
+      tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
+    const ownNames = config.advertiseClientUrls.map(({ hostname }) => hostname);
+    const access = { cors, hostWhitelist, ownNames, namesAreUsers };
+    const audit = this.#audit;
+    const audited = audit === undefined ? api.methods : withAudit(api.methods, audit, member.auth);
+    const methods = tracing === undefined ? audited : tracing.trace(audited);
+    this.#serve = (admitsOnly) => {
+      this.#serve = undefined;
+      this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
+    };
+    this.#guard = api.guard;
+    api.guard.isJoining = true;
+    this.#statusTimer = clock.after(STATUS_AFTER_MS, () => {
+      // A new member of an existing cluster knows no members before the leader has told it.
+      if (member.members.find(member.id) !== undefined) this.#serve?.(ASKS_FOR_STATUS);
+    });
+  }
+
+  serve(): void {
+    this.#guard!.isJoining = false;
+    // The data directory of a new member did not exist yet when it was first measured.
+    this.#disks.look();
+    this.#serve?.();
+    for (const server of this.#servers) server.admitAll();
+    this.#logTraffic();
+  }
+
+  /** Measures the process and its host for the health report. */
+  processStats(): ProcessStats {
+    const cpu = process.cpuUsage();
+    return {
+      cpuMs: (cpu.user + cpu.system) / 1000,
+      longestStepMs: 1000 * stallMeter.longestSeconds,
+      rssBytes: process.memoryUsage.rss(),
+      connections: this.#servers.reduce((sum, server) => sum + server.connectionCount, 0),
+      connectionsMax: this.#limits().connectionsMax,
+      disks: this.#disks.look(),
+      certificates: this.#parts.security.expiry.inUse(),
+      requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
+      supervisor: this.#supervisor,
+    };
+  }
+
+  flush(): void {
+    for (const server of this.#servers) server.flush();
+  }
+
+  /** Closes the ports. Calls in progress get up to `graceMs` to finish. */
+  async close(graceMs: number): Promise<void> {
+    this.#statusTimer?.cancel();
+    this.#parts.security.expiry.close();
+    await Promise.all(this.#servers.map((server) => server.close(graceMs)));
+    this.#parts.auditFile?.close();
+  }
+
+  #serveClients({ methods, grpcMetrics, ...parts }: ServedParts): void {
+    const { loaded, ports, clock } = this.#parts;
+    const { config, log } = loaded;
+    const gateway = config.enableGrpcGateway
+      ? new JsonGateway({
+          ...{ clock, log, methods, limits: this.#limits(), metrics: grpcMetrics },
+          held: this.held,
+        })
+      : undefined;
+    const hasOwnHttp = config.listenClientHttpUrls.length > 0;
+    const traffic = hasOwnHttp ? ("grpc" as const) : ("grpc+http" as const);
+    const web = { ...parts, gateway };
+    const client = this.#newServer({ ...web, methods, grpcMetrics, traffic });
+    pushAll(this.#metrics, [...heldRows(this.held), ...largeResponseRows(client.largeResponses)]);
+    client.serve(ports.client);
+    if (hasOwnHttp) {
+      this.#newServer({ ...web, methods: new Map(), traffic: "http" }).serve(ports.clientHttp);
+    }
+  }
+
+  #logTraffic(): void {
+    const { config, log } = this.#parts.loaded;
+    const traffic = config.listenClientHttpUrls.length > 0 ? "grpc" : "grpc+http";
+    config.listenClientUrls.forEach((url, at) => {
+      const fields = { traffic, address: this.#parts.ports.client[at]?.address ?? url.host };
+      if (isSecure(url)) log.info("serving client traffic securely", fields);
+      else {
+        log.info("serving client traffic insecurely; this is strongly discouraged!", fields);
+      }
+    });
+  }
+
+  #newServer(options: Omit<ClientServerOptions, "clock" | "log">): ClientServer {
+    const { loaded, clock, security } = this.#parts;
+    const { tls, handshakes } = security;
+    const common = {
+      ...{ tls, handshakes, clock, log: loaded.log, limits: this.#limits() },
+      held: this.held,
+      onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
+        security.expiry.trackClient(socket, certificate),
+      onRefused: (refused: RefusedConnection) => this.#audit?.connectionRefused(refused),
+    };
+    const server = new ClientServer({ ...common, ...options });
+    this.#servers.push(server);
+    return server;
+  }
+
+  #limits() {
+    const { config } = this.#parts.loaded;
+    return {
+      connectionsMax: Math.max(1, processFacts().fileDescriptorLimit() - RESERVED_DESCRIPTORS),
+      messageBytesMax: config.maxRequestBytes + GRPC_OVERHEAD_BYTES,
+      concurrentStreamsMax: config.maxConcurrentStreams,
+      keepaliveMinTimeMs: config.grpcKeepaliveMinTimeMs,
+      keepaliveIntervalMs: config.grpcKeepaliveIntervalMs,
+      keepaliveTimeoutMs: config.grpcKeepaliveTimeoutMs,
+    };
+  }
+}
+
+function gatesOf(config: EtcdConfig) {
+  return Object.entries(FEATURE_GATES).map(([name, { stage }]) => ({
+    name,
+    stage,
+    isEnabled: gateEnabled(config.featureGates, name as FeatureGate),
+  }));
+}
+
+// Binds the ports of a member. This happens before anything else; clients that connect before the
+// member serves them wait.
+
+export interface Ports {
+  readonly peer: Listener[];
+  readonly client: Listener[];
+  readonly clientHttp: Listener[];
+  readonly metrics: Listener[];
+}
+
+/** @throws Error (rejects) */
+export async function bindPorts(
+  config: EtcdConfig,
+  bind: typeof bindAll = bindAll,
+): Promise<Ports> {
+  const ports: Ports = { peer: [], client: [], clientHttp: [], metrics: [] };
+  const options = { reusePort: config.socketReusePort };
+  try {
+    pushAll(ports.peer, await bind(urlTexts(config.listenPeerUrls), options));
+    pushAll(ports.client, await bind(urlTexts(config.listenClientUrls), options));
+    pushAll(ports.clientHttp, await bind(urlTexts(config.listenClientHttpUrls), options));
+    pushAll(ports.metrics, await bind(urlTexts(config.listenMetricsUrls), options));
+    return ports;
+  } catch (error) {
+    closePorts(ports);
+    throw error;
+  }
+}
+
+export function closePorts({ peer, client, clientHttp, metrics }: Ports): void {
+  for (const listener of [...peer, ...client, ...clientHttp, ...metrics]) listener.close();
+}

@@ -1,0 +1,32 @@
+// Interprets --auto-compaction-retention. A plain number means hours or revisions, depending on the
+// mode; anything else is a duration. 0 disables compaction.
+
+import { ParseError, parseDuration, quote } from "../../cli/go-text.ts";
+import type { AutoCompaction } from "../../server/options.ts";
+
+const HOUR_NS = 3600e9;
+const INT64_MAX = 2n ** 63n - 1n;
+
+/** Returns the retention in etcd's unit: nanoseconds or revisions. @throws ParseError */
+export function retentionNumber(mode: string, retention: string): number {
+  if (/^(\+?\d+|-0+)$/.test(retention) && BigInt(retention.replace(/^[+-]/, "")) <= INT64_MAX) {
+    return Math.abs(Number(retention)) * (mode === "periodic" ? HOUR_NS : 1);
+  }
+  if (retention === "") return 0;
+  try {
+    const ns = parseDuration(retention);
+    // etcd accepts a negative duration and then compacts continuously.
+    if (ns < 0) throw new ParseError(`time: negative duration ${quote(retention)}`);
+    return ns;
+  } catch (error) {
+    throw new ParseError(`error parsing CompactionRetention: ${(error as Error).message}`);
+  }
+}
+
+/** @throws ParseError */
+export function autoCompaction(mode: string, retention: string): AutoCompaction | undefined {
+  const number = retentionNumber(mode, retention);
+  if (number === 0) return undefined;
+  if (mode === "revision") return { mode, retention: number };
+  return { mode: "periodic", periodMs: number / 1e6 };
+}

@@ -1,0 +1,337 @@
+// Validates a configuration. The checks have etcd's order and texts, because operators search for
+// those texts. Only the first fault is reported.
+
+import { isIP } from "node:net";
+import { formatDuration } from "../../base/duration-text.ts";
+import { fileErrorText } from "../../base/file-error.ts";
+import type { Logger } from "../../base/log.ts";
+import type { EtcdUrl } from "../../base/urls.ts";
+import { ParseError, quote } from "../../cli/go-text.ts";
+import { checkTlsFiles, openSslCiphers } from "../../net/tls/context.ts";
+import { demandsCertificate } from "../../net/tls/options.ts";
+import { gateEnabled } from "./feature-gates.ts";
+import type { EtcdConfig, FlagValues, TlsConfig } from "./flags.ts";
+import { hasSecureClientUrl } from "./port-tls.ts";
+import { isSecure, isSocketFile } from "./urls.ts";
+
+const MILLION = 1e6;
+/** Upper limit of the election timeout. A longer election would look like an outage. */
+const ELECTION_MS_MAX = 50_000;
+
+export const ADVERTISE_CLIENT_URLS_UNSET =
+  "--advertise-client-urls is required when --listen-client-urls is set explicitly";
+
+/** Returns the first fault, or undefined. Settings that are legal but unwise only log a warning. */
+export function checkConfig(
+  config: EtcdConfig,
+  values: FlagValues,
+  log: Logger,
+): string | undefined {
+  return (
+    checkAddresses(config, log) ??
+    checkBootstrap(config, values) ??
+    checkTimes(config) ??
+    checkBackup(config) ??
+    checkModes(config, log) ??
+    checkTls(config.tls)
+  );
+}
+
+/** An interval of 0 does not mean "off": it would replace all existing backups within seconds. */
+function checkBackup({ backup }: EtcdConfig): string | undefined {
+  if (backup === undefined || backup.intervalMs >= 1000) return undefined;
+  return "--backup-interval must be at least 1s; to disable automatic backups, unset --backup-dir";
+}
+
+function checkAddresses(config: EtcdConfig, log: Logger): string | undefined {
+  const first =
+    checkBindable(config.listenPeerUrls) ??
+    checkBindable(config.listenClientUrls) ??
+    checkBindable(config.listenClientHttpUrls);
+  if (first !== undefined) return first;
+  if (config.listenClientHttpUrls.length === 0) {
+    log.warn(
+      "Running http and grpc server on single port. This is not recommended for production.",
+    );
+  }
+  const metrics = checkBindable(config.listenMetricsUrls);
+  if (metrics !== undefined) return metrics;
+  const peer = checkReachable(config.advertisePeerUrls);
+  if (peer !== undefined) {
+    const given = quote(config.advertisePeerUrls.map((url) => url.text).join(","));
+    return `--initial-advertise-peer-urls ${given} must be "host:port" (${peer})`;
+  }
+  const client = checkReachable(config.advertiseClientUrls);
+  if (client !== undefined) {
+    const given = quote(config.advertiseClientUrls.map((url) => url.text).join(","));
+    const forms = `"host:port", "unix:/path/to/socket" or "unixs:/path/to/socket"`;
+    return `--advertise-client-urls ${given} must be in the format ${forms} (${client})`;
+  }
+  return undefined;
+}
+
+/**
+ * Rejects host names: a listener needs an IP address, because a name may resolve differently
+ * tomorrow.
+ */
+function checkBindable(urls: readonly EtcdUrl[]): string | undefined {
+  const wrong = urls.find(
+    (url) => !isSocketFile(url) && url.hostname !== "localhost" && !isPlainAddress(url.hostname),
+  );
+  return wrong && `expected IP in URL for binding (${wrong.text})`;
+}
+
+function isPlainAddress(hostname: string): boolean {
+  return isIP(hostname) !== 0 && !hostname.includes("%");
+}
+
+function checkReachable(urls: readonly EtcdUrl[]): string | undefined {
+  const wrong = urls.find((url) => !isSocketFile(url) && url.hostname === "");
+  return wrong && `unexpected empty host (${wrong.text})`;
+}
+
+function checkBootstrap(config: EtcdConfig, values: FlagValues): string | undefined {
+  const state = config.initialClusterState;
+  if (state !== "new" && state !== "existing") return `unexpected clusterState ${quote(state)}`;
+  const endpoints = config.discovery?.endpoints ?? [];
+  const ways = [config.initialCluster !== "", config.discoverySrv !== ""];
+  ways.push(endpoints.length > 0);
+  if (ways.filter((way) => way).length > 1) {
+    return (
+      "multiple discovery or bootstrap flags are set. " +
+      'Choose one of "initial-cluster", "discovery-endpoints" or "discovery-srv"'
+    );
+  }
+  if ((values.given("discovery-token") !== "") !== endpoints.length > 0) {
+    return "both --discovery-token and --discovery-endpoints must be set";
+  }
+  if (endpoints.some((endpoint) => endpoint.trim() === "")) {
+    return "--discovery-endpoints must not contain empty endpoints";
+  }
+  // A key without its certificate would otherwise connect without TLS.
+  const { certFile = "", keyFile = "" } = config.discovery ?? {};
+  if ((certFile === "") !== (keyFile === "")) {
+    return `KeyFile and CertFile must both be present[key: ${keyFile}, cert: ${certFile}]`;
+  }
+  return undefined;
+}
+
+function checkTimes(config: EtcdConfig): string | undefined {
+  const { tickMs, electionMs } = config;
+  if (tickMs === 0) return "--heartbeat-interval must be >0 (set to 0ms)";
+  if (electionMs === 0) return "--election-timeout must be >0 (set to 0ms)";
+  if (5 * tickMs > electionMs) {
+    return (
+      `--election-timeout[${electionMs}ms] should be at least as 5 times as ` +
+      `--heartbeat-interval[${tickMs}ms]`
+    );
+  }
+  if (electionMs > ELECTION_MS_MAX) {
+    return (
+      `--election-timeout[${electionMs}ms] is too long, ` +
+      `and should be set less than ${ELECTION_MS_MAX}ms`
+    );
+  }
+  if (config.advertiseClientUrls.length === 0) return ADVERTISE_CLIENT_URLS_UNSET;
+  return undefined;
+}
+
+function checkModes(config: EtcdConfig, log: Logger): string | undefined {
+  const mode = config.autoCompactionMode;
+  if (mode === "") return "undefined auto-compaction-mode";
+  if (mode !== "periodic" && mode !== "revision") {
+    return `unknown auto-compaction-mode ${quote(mode)}`;
+  }
+  const samples = config.tracing?.samplesPerMillion ?? 0;
+  if (samples < 0 || samples > MILLION) {
+    const bound = samples < 0 ? "positive" : `less than ${MILLION}`;
+    return `distributed tracing configurition is not valid: (tracing sampling rate must be ${bound})`;
+  }
+  const checkpoint = gateEnabled(config.featureGates, "LeaseCheckpoint");
+  const persist = gateEnabled(config.featureGates, "LeaseCheckpointPersist");
+  if (checkpoint && !persist) {
+    log.warn(
+      "Detected that checkpointing is enabled without persistence. " +
+        "Consider enabling feature gate LeaseCheckpointPersist",
+    );
+  }
+  if (persist && !checkpoint) {
+    return (
+      "enabling feature gate LeaseCheckpointPersist requires enabling feature gate " +
+      "LeaseCheckpoint"
+    );
+  }
+  if (config.compactHashCheckMs <= 0) {
+    const given = formatDuration(config.compactHashCheckMs * 1e6);
+    return `--compact-hash-check-time must be >0 (set to ${given})`;
+  }
+  if (config.name === "default") {
+    log.warn(
+      "it isn't recommended to use default name, please set a value for --name. " +
+        "Note that etcd might run into issue when multiple members have the same default name",
+      { name: config.name },
+    );
+  }
+  return undefined;
+}
+
+/** Returns what is wrong with the versions of TLS and the cipher suites. */
+export function checkTls({
+  minVersion,
+  maxVersion,
+  cipherSuites,
+}: Pick<EtcdConfig["tls"], "minVersion" | "maxVersion" | "cipherSuites">): string | undefined {
+  for (const version of [minVersion, maxVersion]) {
+    if (version !== "" && version !== "TLS1.2" && version !== "TLS1.3") {
+      return `unexpected TLS version ${quote(version)} (must be one of: TLS1.2, TLS1.3)`;
+    }
+  }
+  if (maxVersion !== "" && minVersion > maxVersion) {
+    return `min version (${minVersion}) is greater than max version (${maxVersion})`;
+  }
+  if (minVersion === "TLS1.3" && cipherSuites.length > 0) {
+    return "cipher suites cannot be configured when only TLS1.3 is enabled";
+  }
+  return undefined;
+}
+
+// Checks that the listen URLs and the certificates fit together.
+
+/** @throws ParseError */
+export function checkListeners(config: EtcdConfig, log: Logger): void {
+  const { tls, listenClientUrls, listenClientHttpUrls } = config;
+  checkCipherSuites(tls.cipherSuites);
+  checkPeerListeners(config, log);
+  warnOfIneffectiveFlags("client", tls, [...listenClientUrls, ...listenClientHttpUrls], log);
+  warnOfIneffectiveFlags("peer", config.peerTls, config.listenPeerUrls, log);
+  const hasFiles = tls.certFile !== "" || tls.keyFile !== "";
+  const hasCertificate = hasFiles || tls.isAutomatic;
+  if (hasFiles && tls.isAutomatic) log.warn("ignoring client auto TLS since certs given");
+  for (const url of [...listenClientUrls, ...listenClientHttpUrls]) {
+    if (isSecure(url) && !hasCertificate) {
+      throw new ParseError(
+        "TLS key/cert (--cert-file, --key-file) must be provided for client url " +
+          `${url.text} with HTTPS scheme`,
+      );
+    }
+    if (!isSecure(url) && hasCertificate) {
+      log.warn(
+        "scheme is http or unix while key and cert files are present; ignoring key and cert files",
+        { "client-url": url.text },
+      );
+    }
+    if (!isSecure(url) && tls.clientCertAuth) {
+      log.warn(
+        "scheme is http or unix while --client-cert-auth is enabled; " +
+          "ignoring client cert auth for this URL",
+        { "client-url": url.text },
+      );
+    }
+  }
+  const clientHosts = listenClientUrls.map((url) => url.host + url.path);
+  const both = listenClientHttpUrls.find((url) => clientHosts.includes(url.host + url.path));
+  if (both !== undefined) {
+    throw new ParseError(
+      "cannot bind both --listen-client-urls and --listen-client-http-urls " +
+        `on the same url ${both.text}`,
+    );
+  }
+  checkCertificate(config);
+}
+
+/**
+ * Warns of access restrictions that restrict nothing. etcd starts with these configurations and
+ * admits everyone, so refusing to start would break working deployments.
+ */
+function warnOfIneffectiveFlags(
+  port: "client" | "peer",
+  tls: TlsConfig,
+  urls: EtcdConfig["listenPeerUrls"],
+  log: Logger,
+): void {
+  const prefix = port === "peer" ? "--peer-" : "--";
+  const caFlag = `${prefix}trusted-ca-file`;
+  const flags: string[] = [];
+  if (tls.trustedCaFile !== "") flags.push(caFlag);
+  if (tls.allowedCns.length > 0) flags.push(`--${port}-cert-allowed-cn`);
+  if (tls.allowedHostnames.length > 0) flags.push(`--${port}-cert-allowed-hostname`);
+  if (tls.crlFile !== "") flags.push(`--${port}-crl-file`);
+  for (const url of urls) {
+    const fields = { [`${port}-url`]: url.text, flags };
+    if (!isSecure(url)) {
+      if (flags.length > 0)
+        log.warn("access restrictions are ignored on a URL without TLS", fields);
+    } else if (!demandsCertificate(tls)) {
+      if (flags.length > 0) log.warn(`access restrictions are ignored without ${caFlag}`, fields);
+    } else if (tls.trustedCaFile === "") {
+      const text = `certificates from all system CAs are accepted because ${caFlag} is not set`;
+      log.warn(text, { [`${port}-url`]: url.text });
+    }
+  }
+}
+
+function checkPeerListeners({ peerTls, listenPeerUrls }: EtcdConfig, log: Logger): void {
+  const hasFiles = peerTls.certFile !== "" || peerTls.keyFile !== "";
+  const hasCertificate = hasFiles || peerTls.isAutomatic;
+  if (hasFiles && peerTls.isAutomatic) {
+    log.warn("ignoring peer auto TLS since certs given");
+  }
+  for (const url of listenPeerUrls) {
+    const field = { "peer-url": url.text };
+    if (isSecure(url)) {
+      if (hasCertificate) continue;
+      const error = `cannot listen on TLS for ${url.host}: KeyFile and CertFile are not presented`;
+      log.error("creating peer listener failed", { error });
+      throw new ParseError(error);
+    }
+    if (hasCertificate) {
+      const text =
+        "scheme is HTTP while key and cert files are present; ignoring key and cert files";
+      log.warn(text, field);
+    }
+    if (peerTls.clientCertAuth) {
+      log.warn(
+        "scheme is HTTP while --peer-client-cert-auth is enabled; " +
+          "ignoring client cert auth for this URL",
+        field,
+      );
+    }
+  }
+  // The member also connects to others with these files, so they must be right even if it listens
+  // without TLS.
+  if (hasFiles) checkFiles(peerTls);
+}
+
+/** Loads the certificate now, to fail with a clear message instead of at the first connection. */
+function checkCertificate(config: EtcdConfig): void {
+  if (!hasSecureClientUrl(config)) return;
+  const { tls } = config;
+  if (tls.certFile === "" && tls.keyFile === "") {
+    if (tls.isAutomatic) return;
+    throw new ParseError(
+      "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+    );
+  }
+  checkFiles(tls);
+}
+
+function checkFiles(tls: TlsConfig): void {
+  try {
+    checkTlsFiles(tls);
+  } catch (error) {
+    const { code, path, message } = error as NodeJS.ErrnoException;
+    if (path !== undefined && code !== undefined) {
+      throw new ParseError(fileErrorText("open", path, error));
+    }
+    throw new ParseError(message);
+  }
+}
+
+/** @throws ParseError */
+function checkCipherSuites(names: readonly string[]): void {
+  try {
+    openSslCiphers(names);
+  } catch (error) {
+    throw new ParseError((error as Error).message);
+  }
+}

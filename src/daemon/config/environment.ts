@@ -1,0 +1,84 @@
+// Reads options from the environment: ETCD_MAX_WALS=3 is --max-wals 3. Setting both the flag and
+// its variable is an error that stops the start, because it is unclear which one is meant.
+
+import type { Fields, Logger } from "../../base/log.ts";
+import { ParseError, quote } from "../../cli/go-text.ts";
+import { hideSecrets, hideValue } from "../../cli/hide-secrets.ts";
+import { environmentName } from "./flag.ts";
+import { FLAGS, type FlagValues } from "./flags.ts";
+import { removedFlagAdvice } from "./removed-flags.ts";
+
+export type Environment = Readonly<Record<string, string | undefined>>;
+
+/** A flag and its variable are both set. Logged as a fatal line, which ends the start. */
+export class FatalConflict extends Error {
+  override name = "FatalConflict";
+  readonly fields: Fields;
+
+  constructor(message: string, fields: Fields) {
+    super(message);
+    this.fields = fields;
+  }
+}
+
+/**
+ * Applies the variables. @throws ParseError for an invalid value, FatalConflict if the flag is set
+ * too
+ */
+export function applyEnvironment(environment: Environment, values: FlagValues, log: Logger): void {
+  const { ETCD_VERSION: version } = environment;
+  if (version !== undefined && version !== "") {
+    log.warn("cannot set special environment variable", { key: "ETCD_VERSION", value: version });
+  }
+  const byFlag = new Set(
+    FLAGS.filter((flag) => values.isSet(flag.name)).map((flag) => environmentName(flag.name)),
+  );
+  const used = new Set(["ETCD_VERSION"]);
+  let wrong: ParseError | undefined;
+  for (const flag of FLAGS) {
+    const variable = environmentName(flag.name);
+    const value = environment[variable];
+    if (value === undefined || value === "" || byFlag.has(variable) || used.has(variable)) continue;
+    used.add(variable);
+    try {
+      values.parse(flag, value);
+      const option = `--${flag.name}=`;
+      const [shown = ""] = hideSecrets([option + value]);
+      log.info("recognized and used environment variable", {
+        "variable-name": variable,
+        "variable-value": shown.slice(option.length),
+      });
+    } catch (error) {
+      if (!(error instanceof ParseError)) throw error;
+      wrong = new ParseError(`invalid value ${quote(value)} for ${variable}: ${error.message}`);
+    }
+  }
+  checkOthers(environment, used, byFlag, log);
+  if (wrong !== undefined) throw wrong;
+}
+
+function checkOthers(
+  environment: Environment,
+  used: ReadonlySet<string>,
+  byFlag: ReadonlySet<string>,
+  log: Logger,
+): void {
+  for (const [variable, value] of Object.entries(environment)) {
+    if (used.has(variable)) continue;
+    if (byFlag.has(variable)) {
+      throw new FatalConflict(
+        "conflicting environment variable is shadowed by corresponding command-line flag " +
+          "(either unset environment variable or disable flag))",
+        { "environment-variable": variable },
+      );
+    }
+    if (variable.startsWith("ETCD_")) {
+      log.warn("unrecognized environment variable", {
+        "environment-variable": hideValue(variable, value),
+      });
+      const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
+      const advice = removedFlagAdvice(name);
+      if (advice !== undefined) log.warn(advice, { "environment-variable": variable });
+    }
+  }
+}

@@ -1,0 +1,79 @@
+// Feature gates: `--feature-gates=Name=true,Other=false`, as in Kubernetes.
+
+import { ParseError, parseBool } from "../../cli/go-text.ts";
+
+export type FeatureGate =
+  | "CompactHashCheck"
+  | "FastLeaseKeepAlive"
+  | "InitialCorruptCheck"
+  | "LeaseCheckpoint"
+  | "LeaseCheckpointPersist"
+  | "PriorityRequest"
+  | "SetMemberLocalAddr"
+  | "StopGRPCServiceOnDefrag"
+  | "TxnModeWriteWithSharedBuffer";
+
+interface FeatureSpec {
+  readonly stage: "ALPHA" | "BETA";
+  readonly initial: boolean;
+}
+
+export const FEATURE_GATES: Readonly<Record<FeatureGate, FeatureSpec>> = {
+  CompactHashCheck: { stage: "ALPHA", initial: false },
+  FastLeaseKeepAlive: { stage: "BETA", initial: true },
+  InitialCorruptCheck: { stage: "ALPHA", initial: false },
+  LeaseCheckpoint: { stage: "ALPHA", initial: false },
+  LeaseCheckpointPersist: { stage: "ALPHA", initial: false },
+  PriorityRequest: { stage: "ALPHA", initial: false },
+  SetMemberLocalAddr: { stage: "ALPHA", initial: false },
+  StopGRPCServiceOnDefrag: { stage: "ALPHA", initial: false },
+  TxnModeWriteWithSharedBuffer: { stage: "BETA", initial: true },
+};
+
+/** Gates that were set, by name or through AllAlpha and AllBeta. All others have their default. */
+export type GateSettings = ReadonlyMap<string, boolean>;
+
+export function gateEnabled(settings: GateSettings, gate: FeatureGate): boolean {
+  return settings.get(gate) ?? FEATURE_GATES[gate].initial;
+}
+
+/**
+ * Adds to the settings of an earlier flag, because `--feature-gates` may be repeated.
+ * @throws ParseError
+ */
+export function parseGates(text: string, before: GateSettings): GateSettings {
+  const settings = new Map(before);
+  for (const pair of text.split(",")) {
+    if (pair === "") continue;
+    const equals = pair.indexOf("=");
+    const name = (equals < 0 ? pair : pair.slice(0, equals)).trim();
+    if (equals < 0) throw new ParseError(`missing bool value for ${name}`);
+    settings.set(name, parseSetting(name, pair.slice(equals + 1).trim()));
+  }
+  for (const name of settings.keys()) {
+    if (name !== "AllAlpha" && name !== "AllBeta" && !Object.hasOwn(FEATURE_GATES, name)) {
+      throw new ParseError(`unrecognized feature gate: ${name}`);
+    }
+  }
+  // A gate that is set by name ignores the setting of its group.
+  for (const [name, spec] of Object.entries(FEATURE_GATES)) {
+    const group = settings.get(spec.stage === "ALPHA" ? "AllAlpha" : "AllBeta");
+    if (group !== undefined && !settings.has(name)) settings.set(name, group);
+  }
+  return settings;
+}
+
+function parseSetting(name: string, value: string): boolean {
+  try {
+    return parseBool(value);
+  } catch (error) {
+    throw new ParseError(`invalid value of ${name}=${value}, err: ${(error as Error).message}`);
+  }
+}
+
+export function showGates(settings: GateSettings): string {
+  return [...settings]
+    .map(([name, value]) => `${name}=${value}`)
+    .sort()
+    .join(",");
+}

@@ -1,0 +1,189 @@
+// One option of the server: its name, value format, default and help text. The same definition
+// serves the command line (`--max-wals 3`), the environment (`ETCD_MAX_WALS=3`) and the
+// configuration file (`max-wals: 3`).
+
+import { formatDuration } from "../../base/duration-text.ts";
+import type { EtcdUrl } from "../../base/urls.ts";
+import {
+  ParseError,
+  parseBool,
+  parseDuration,
+  parseInt64,
+  parseUint64,
+  quote,
+} from "../../cli/go-text.ts";
+import { type GateSettings, parseGates, showGates } from "./feature-gates.ts";
+import { parseUniqueUrls } from "./urls.ts";
+
+interface Kind<Value> {
+  /** Go's type name, for errors in the configuration file. */
+  readonly goType: string;
+  /** True for booleans, which need no value: `--pre-vote`. */
+  readonly standsAlone: boolean;
+  /** @throws ParseError */
+  readonly parse: (text: string, before: Value) => Value;
+  readonly show: (value: Value) => string;
+}
+
+export interface ServerFlag<Option = unknown> {
+  readonly name: string;
+  /**
+   * Parses and prints the values of this flag. `unknown` is safe because it only ever sees those
+   * values.
+   */
+  readonly kind: Kind<unknown>;
+  readonly initial: unknown;
+  readonly help: string;
+  /** Turns a value into what the code uses. */
+  readonly use: (value: unknown) => Option;
+  readonly isOnlyInFiles: boolean;
+}
+
+/** `use` gets durations in milliseconds. Without it, the option is the value. */
+export function flag<Value, Option = Value>(
+  name: string,
+  kind: Kind<Value>,
+  initial: NoInfer<Value>,
+  help: string,
+  use?: (value: Value) => Option,
+): ServerFlag<Option> {
+  const convert = (given: unknown): Option => {
+    const value = kind.goType === duration.goType ? (given as number) / 1e6 : given;
+    return use === undefined ? (value as Option) : use(value as Value);
+  };
+  return { name, kind: kind as Kind<unknown>, initial, help, use: convert, isOnlyInFiles: false };
+}
+
+/** Marks a setting of configuration files that has no flag. */
+export function onlyInFiles<Option>(setting: ServerFlag<Option>): ServerFlag<Option> {
+  return { ...setting, isOnlyInFiles: true };
+}
+
+/** Returns the variable of a flag: ETCD_MAX_WALS for max-wals. */
+export function environmentName(flagName: string): string {
+  return `ETCD_${flagName.toUpperCase().replaceAll("-", "_")}`;
+}
+
+function kind<Value>(
+  goType: string,
+  parse: (text: string, before: Value) => Value,
+  show: (value: Value) => string,
+): Kind<Value> {
+  return { goType, standsAlone: goType === "bool", parse, show };
+}
+
+/**
+ * Shortens parse errors to what Go's flag package reports: "parse error" or "value out of range".
+ */
+function terse<Value>(parse: (text: string) => Value): (text: string) => Value {
+  return (text) => {
+    try {
+      return parse(text);
+    } catch (error) {
+      if (!(error instanceof ParseError)) throw error;
+      const outOfRange = error.message.endsWith("value out of range");
+      throw new ParseError(outOfRange ? "value out of range" : "parse error");
+    }
+  };
+}
+
+const shown = (value: number): string => BigInt(value).toString();
+
+export const text: Kind<string> = kind(
+  "string",
+  (value) => value,
+  (value) => value,
+);
+export const truth: Kind<boolean> = kind("bool", terse(parseBool), String);
+/** A duration in nanoseconds. */
+export const duration: Kind<number> = kind("time.Duration", terse(parseDuration), formatDuration);
+export const int: Kind<number> = kind(
+  "int",
+  terse((value) => Number(parseInt64(value, 0))),
+  shown,
+);
+export const int64: Kind<number> = { ...int, goType: "int64" };
+export const uint: Kind<number> = kind(
+  "uint",
+  terse((value) => Number(parseUint64(value, 0))),
+  shown,
+);
+export const uint64: Kind<number> = { ...uint, goType: "uint64" };
+export const uint32: Kind<number> = kind("uint32", parseUint32, shown);
+
+function parseUint32(value: string): number {
+  const parsed = parseUint64(value, 0);
+  if (parsed > 0xffff_ffffn) {
+    throw new ParseError(`strconv.ParseUint: parsing ${quote(value)}: value out of range`);
+  }
+  return Number(parsed);
+}
+
+/** A list of URLs. An empty list keeps the default, as in etcd: "" cannot disable a listener. */
+export const urls: Kind<readonly EtcdUrl[]> = kind<readonly EtcdUrl[]>(
+  "string",
+  (list, before) => (list === "" ? before : parseUniqueUrls(list)),
+  (value) => value.map((url) => url.text).join(","),
+);
+
+/** A list of origins: URLs, or "*". */
+export const origins: Kind<readonly string[]> = kind<readonly string[]>(
+  "string",
+  (list) => (list === "*" ? ["*"] : parseUniqueUrls(list).map((url) => url.text)),
+  (value) => value.join(","),
+);
+
+export const list: Kind<readonly string[]> = kind<readonly string[]>(
+  "[]string",
+  (value) => value.split(","),
+  (value) => value.join(","),
+);
+
+export const sortedList: Kind<readonly string[]> = {
+  ...list,
+  parse: (value) => [...new Set(value.split(","))].sort(),
+};
+
+/** A list of names that is a single string in the configuration file. */
+export const sortedText: Kind<readonly string[]> = { ...sortedList, goType: "string" };
+
+export const gates: Kind<GateSettings> = kind("string", parseGates, showGates);
+
+/** A string that `check` accepts. `check` throws a ParseError for invalid ones. */
+export function checkedText(check: (value: string) => unknown): Kind<string> {
+  return kind<string>(
+    "string",
+    (value) => {
+      check(value);
+      return value;
+    },
+    (value) => value,
+  );
+}
+
+/** One word out of `words`. */
+export function choice<Word extends string>(...words: readonly Word[]): Kind<Word> {
+  return kind<Word>(
+    "string",
+    (value) => {
+      const word = words.find((one) => one === value);
+      if (word === undefined) throw new ParseError("invalid value");
+      return word;
+    },
+    (value) => value,
+  );
+}
+
+/** A list of words out of `words`. The error names the wrong one. */
+export function choices(...words: readonly string[]): Kind<readonly string[]> {
+  return kind<readonly string[]>(
+    "string",
+    (value) => {
+      const chosen = value.split(",");
+      const wrong = chosen.find((one) => !words.includes(one));
+      if (wrong !== undefined) throw new ParseError(`invalid value ${quote(wrong)}`);
+      return chosen.sort();
+    },
+    (value) => value.join(","),
+  );
+}

@@ -1,0 +1,1048 @@
+// The options of `etcd`. Each is one row of a table: its name in the code, its flag, the kind of
+// its value, its default, its help text, and perhaps a function that makes the value ready for use.
+//
+//   maxWals: flag("max-wals", uint, 5, "How many files …")
+//
+//   command line ┐
+//   environment  ├─► FlagValues ─► buildConfig ─► EtcdConfig ─► check-config.ts
+//   file         ┘
+//
+// The compiler checks that every field of `EtcdConfig` has a row of its type. Durations are
+// nanoseconds in flags and files, as in Go, and milliseconds in `EtcdConfig`.
+
+import type { CallerLimits } from "../../api/caller-limits.ts";
+import { assert } from "../../base/assert.ts";
+import type { EtcdUrl } from "../../base/urls.ts";
+import { ParseError, parseUint64, quote } from "../../cli/go-text.ts";
+import type { PeerTlsOptions } from "../../net/peer/peer-tls.ts";
+import type { MemberOptions, TestOptions } from "../../server/options.ts";
+import type { GateSettings } from "./feature-gates.ts";
+import {
+  checkedText,
+  choice,
+  choices,
+  duration,
+  flag,
+  gates,
+  int,
+  int64,
+  list,
+  onlyInFiles,
+  origins,
+  type ServerFlag,
+  sortedList,
+  sortedText,
+  text,
+  truth,
+  uint,
+  uint32,
+  uint64,
+  urls,
+} from "./flag.ts";
+import { parseUniqueUrls } from "./urls.ts";
+
+/** Options of a member that do not come from one flag alone; `memberOptions` adds them. */
+type Composed =
+  | ("auth" | "autoCompaction" | "clientUrls" | "initialCluster" | "joined")
+  | ("leaseCheckpoint" | "memoryBytes" | "walDir" | keyof TestOptions);
+
+export interface EtcdConfig extends Required<Omit<MemberOptions, Composed>> {
+  /** "" means inside the data directory. */
+  readonly walDir: string;
+
+  readonly listenPeerUrls: readonly EtcdUrl[];
+  readonly listenClientUrls: readonly EtcdUrl[];
+  readonly listenClientHttpUrls: readonly EtcdUrl[];
+  readonly listenMetricsUrls: readonly EtcdUrl[];
+  readonly advertisePeerUrls: readonly EtcdUrl[];
+  readonly advertiseClientUrls: readonly EtcdUrl[];
+
+  readonly initialCluster: string;
+  readonly initialClusterState: string;
+  /** DNS domain whose SRV records list the members. "" disables DNS discovery. */
+  readonly discoverySrv: string;
+  readonly discoverySrvName: string;
+  readonly discovery: DiscoveryConfig | undefined;
+  readonly forceNewCluster: boolean;
+
+  readonly autoCompactionMode: string;
+  readonly autoCompactionRetention: string;
+
+  readonly maxConcurrentStreams: number;
+  readonly grpcKeepaliveMinTimeMs: number;
+  readonly grpcKeepaliveIntervalMs: number;
+  readonly grpcKeepaliveTimeoutMs: number;
+  readonly socketReusePort: boolean;
+  readonly socketReuseAddress: boolean;
+  readonly enableGrpcGateway: boolean;
+  readonly raftReadTimeoutMs: number;
+  readonly raftWriteTimeoutMs: number;
+
+  readonly tls: TlsConfig;
+  readonly peerTls: TlsConfig;
+  /** Origins whose pages may use the API; ["*"] allows all. By default none, not all as in etcd. */
+  readonly cors: readonly string[];
+  readonly hostWhitelist: readonly string[];
+  readonly connectionLimits: CallerLimits;
+  readonly userLimits: CallerLimits;
+  /** "" disables the audit log. */
+  readonly auditLog: string;
+  readonly console: "off" | "read" | "write";
+
+  readonly authToken: string;
+  readonly bcryptCost: number;
+  readonly authTokenTtlSeconds: number;
+
+  readonly metrics: string;
+  readonly featureGates: GateSettings;
+
+  readonly logger: string;
+  readonly logLevel: string;
+  readonly logFormat: string;
+  readonly logOutputs: readonly string[];
+  readonly hasProfiles: boolean;
+  readonly hasLogRotation: boolean;
+  /** JSON. Only used if `hasLogRotation` is true. */
+  readonly logRotation: string;
+  readonly tracing: TracingConfig | undefined;
+  readonly locksDatabase: boolean;
+}
+
+/** Where traces of requests go. */
+export interface TracingConfig {
+  /** "host:port" of an OpenTelemetry collector. */
+  readonly address: string;
+  readonly serviceName: string;
+  /** "" leaves it out. */
+  readonly instanceId: string;
+  readonly samplesPerMillion: number;
+}
+
+/** Makes every option required; a missing one is "". */
+type Given<Options> = { readonly [Name in keyof Options]-?: NonNullable<Options[Name]> };
+
+/** TLS of the client ports or of the peer port. */
+export interface TlsConfig extends Omit<Given<PeerTlsOptions>, "isSelfMade" | "serverName"> {
+  /** The member generates its own certificate instead of reading files. */
+  readonly isAutomatic: boolean;
+  readonly madeValidityYears: number;
+}
+
+/** The discovery service, another etcd, in which the members of a new cluster find each other. */
+export interface DiscoveryConfig {
+  readonly endpoints: readonly string[];
+  readonly token: string;
+  readonly dialTimeoutMs: number;
+  readonly requestTimeoutMs: number;
+  readonly keepaliveTimeMs: number;
+  readonly keepaliveTimeoutMs: number;
+  readonly insecureTransport: boolean;
+  readonly insecureSkipVerify: boolean;
+  readonly certFile: string;
+  readonly keyFile: string;
+  readonly trustedCaFile: string;
+  readonly user: string;
+  readonly password: string;
+}
+
+const SECOND_NS = 1e9;
+const HOUR_NS = 3600 * SECOND_NS;
+
+/** Shortest interval between progress notifications, whatever is configured. */
+const PROGRESS_NOTIFY_MIN_MS = 100;
+/** Shortest timeout for connections between members, whatever is configured. */
+export const RAFT_TIMEOUT_MIN_MS = 5000;
+/** How long a few small changes wait for their commit, without `--backend-batch-interval`. */
+const CALM_INTERVAL_MS = 5000;
+
+const MEMBER_FLAGS = {
+  name: flag("name", text, "default", "Name of this member, unique within its cluster."),
+  dataDir: flag(
+    "data-dir",
+    text,
+    "",
+    'Directory of all data. Default: the name of the member and ".etcd".',
+  ),
+  walDir: flag(
+    "wal-dir",
+    text,
+    "",
+    "Directory of the write-ahead log, for a disk of its own. Default: inside the data directory.",
+  ),
+  snapshotCount: flag(
+    "snapshot-count",
+    uint64,
+    10_000,
+    "Write a raft snapshot to disk after this many applied entries.",
+  ),
+  tickMs: flag("heartbeat-interval", uint, 100, "Milliseconds between heartbeats."),
+  electionMs: flag(
+    "election-timeout",
+    uint,
+    1000,
+    "Milliseconds without a heartbeat until an election; at least five heartbeat intervals.",
+  ),
+  initialElectionTickAdvance: flag(
+    "initial-election-tick-advance",
+    truth,
+    true,
+    "Before the first election after a start, wait one heartbeat, not a whole election timeout.",
+  ),
+  listenPeerUrls: flag(
+    "listen-peer-urls",
+    urls,
+    parseUniqueUrls("http://localhost:2380"),
+    "Addresses on which other members connect.",
+  ),
+  listenClientUrls: flag(
+    "listen-client-urls",
+    urls,
+    parseUniqueUrls("http://localhost:2379"),
+    "Addresses on which clients connect, with gRPC and HTTP.",
+  ),
+  listenClientHttpUrls: flag(
+    "listen-client-http-urls",
+    urls,
+    [],
+    "Separate addresses for HTTP clients. --listen-client-urls then serves gRPC only.",
+  ),
+  maxSnapshots: flag(
+    "max-snapshots",
+    uint,
+    5,
+    "How many raft snapshot files to keep; 0 keeps all. Deprecated, as in etcd.",
+  ),
+  maxWals: flag("max-wals", uint, 5, "How many files of the write-ahead log to keep; 0 keeps all."),
+  locksDatabase: flag("memory-mlock", truth, false, "Keep the pages of the database in memory."),
+  quotaBackendBytes: flag(
+    "quota-backend-bytes",
+    int64,
+    0,
+    "Database size at which writes are refused; 0 means 2 GiB, a negative number no limit.",
+  ),
+  freelistType: flag(
+    "backend-bbolt-freelist-type",
+    text,
+    "",
+    "'array' or 'map' in etcd. Here the free pages have one form in memory, fast for all sizes.",
+  ),
+  backendBatchIntervalMs: flag(
+    "backend-batch-interval",
+    duration,
+    0,
+    "Maximum time until changes are committed to the database; 0 means 100ms.",
+    (ms) => ms || 100,
+  ),
+  backendBatchLimit: flag(
+    "backend-batch-limit",
+    int,
+    0,
+    "Maximum number of changes until they are committed to the database; 0 means 10000.",
+    (count) => count || 10_000,
+  ),
+  maxTxnOps: flag("max-txn-ops", uint, 128, "Maximum number of operations in a transaction."),
+  maxRequestBytes: flag(
+    "max-request-bytes",
+    uint,
+    1_572_864,
+    "Maximum size of a request in bytes.",
+  ),
+  maxConcurrentStreams: flag(
+    "max-concurrent-streams",
+    uint32,
+    0xffff_ffff,
+    "Maximum number of open streams, such as calls and watches, on a connection.",
+  ),
+  grpcKeepaliveMinTimeMs: flag(
+    "grpc-keepalive-min-time",
+    duration,
+    5 * SECOND_NS,
+    "Minimum time between two pings of a client; clients that ping more often are disconnected.",
+  ),
+  grpcKeepaliveIntervalMs: flag(
+    "grpc-keepalive-interval",
+    duration,
+    2 * HOUR_NS,
+    "How often to ping idle clients; 0 disables pings.",
+  ),
+  grpcKeepaliveTimeoutMs: flag(
+    "grpc-keepalive-timeout",
+    duration,
+    20 * SECOND_NS,
+    "Disconnect a client that does not answer a ping for this long; 0 disables the timeout.",
+  ),
+  socketReusePort: flag(
+    "socket-reuse-port",
+    truth,
+    false,
+    "Open ports with SO_REUSEPORT, so that another process can share them.",
+  ),
+  socketReuseAddress: flag(
+    "socket-reuse-address",
+    truth,
+    false,
+    "Open ports with SO_REUSEADDR, even if old connections to them still exist.",
+  ),
+  enableGrpcGateway: flag(
+    "enable-grpc-gateway",
+    truth,
+    true,
+    "Serve the API as JSON over HTTP, too.",
+  ),
+  raftReadTimeoutMs: flag(
+    "raft-read-timeout",
+    duration,
+    5 * SECOND_NS,
+    "Disconnect another member that sends nothing for this long; at least 5s.",
+    (ms) => Math.max(ms, RAFT_TIMEOUT_MIN_MS),
+  ),
+  raftWriteTimeoutMs: flag(
+    "raft-write-timeout",
+    duration,
+    5 * SECOND_NS,
+    "Disconnect another member that reads nothing for this long; at least 5s.",
+    (ms) => Math.max(ms, RAFT_TIMEOUT_MIN_MS),
+  ),
+  featureGates: flag(
+    "feature-gates",
+    gates,
+    new Map<string, boolean>(),
+    "Feature gates to set, such as Name=true,Other=false.",
+  ),
+};
+
+const LOGGING_FLAGS = {
+  logger: flag("logger", text, "zap", "Format of the log; only 'zap' exists."),
+  logOutputs: flag(
+    "log-outputs",
+    sortedList,
+    ["default"],
+    "Where to write the log: 'default' (stderr), 'stderr', 'stdout', or paths of files.",
+  ),
+  logLevel: flag("log-level", text, "info", "debug, info, warn, error, panic or fatal."),
+  logFormat: flag("log-format", text, "json", "json or console."),
+  hasLogRotation: flag(
+    "enable-log-rotation",
+    truth,
+    false,
+    "Start a new log file when the present one is full. Needs a single file in --log-outputs.",
+  ),
+  logRotation: flag(
+    "log-rotation-config-json",
+    text,
+    '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}',
+    "Size of a log file in MB, and age in days and number of old ones; 0 means no limit.",
+  ),
+  warningUnaryRequestMs: flag(
+    "warning-unary-request-duration",
+    duration,
+    0.3 * SECOND_NS,
+    "Log a warning for requests that take longer.",
+    (ms) => ms || 300,
+  ),
+};
+
+const FEATURE_FLAGS = {
+  corruptCheckMs: flag(
+    "corrupt-check-time",
+    duration,
+    0,
+    "How often the leader compares the data of all members; 0 disables this.",
+  ),
+  compactHashCheckMs: flag(
+    "compact-hash-check-time",
+    duration,
+    60 * SECOND_NS,
+    "How often the leader compares hashes of compactions, with the feature gate CompactHashCheck.",
+  ),
+  compactionBatchLimit: flag(
+    "compaction-batch-limit",
+    int,
+    0,
+    "Maximum number of revisions that a compaction deletes in one batch; 0 means 1000.",
+    (count) => count || 1000,
+  ),
+  compactionSleepMs: flag(
+    "compaction-sleep-interval",
+    duration,
+    0,
+    "Pause between two batches of a compaction; 0 means 10ms.",
+    (ms) => ms || 10,
+  ),
+  watchProgressNotifyMs: flag(
+    "watch-progress-notify-interval",
+    duration,
+    0,
+    "How often to send progress notifications to idle watchers; 0 means 10m.",
+    (ms) => (ms > 0 ? Math.max(ms, PROGRESS_NOTIFY_MIN_MS) : 600_000),
+  ),
+  warningApplyMs: flag(
+    "warning-apply-duration",
+    duration,
+    0.1 * SECOND_NS,
+    "Log a warning for log entries that take longer to apply.",
+  ),
+  bootstrapDefragThresholdBytes: flag(
+    "bootstrap-defrag-threshold-megabytes",
+    uint,
+    0,
+    "Defragment the database at the start if that frees so many megabytes; 0 disables this.",
+    (megabytes) => megabytes * 1024 * 1024,
+  ),
+  maxLearners: flag("max-learners", int, 1, "Maximum number of learners in the cluster."),
+  snapshotCatchupEntries: flag(
+    "snapshot-catchup-entries",
+    uint64,
+    5000,
+    "How many log entries to keep in memory for slow followers.",
+  ),
+  downgradeCheckMs: flag(
+    "downgrade-check-time",
+    duration,
+    5 * SECOND_NS,
+    "How often to check whether a downgrade is complete.",
+  ),
+};
+
+const UNSAFE_FLAGS = {
+  forceNewCluster: flag(
+    "force-new-cluster",
+    truth,
+    false,
+    "Make a new cluster of this member alone from its data.",
+  ),
+  unsafeNoFsync: flag(
+    "unsafe-no-fsync",
+    truth,
+    false,
+    "Do not wait until data are on the disk. A crash then loses data.",
+  ),
+};
+
+/** Flags that etcd 3.7 still accepts but ignores. */
+const DEPRECATED_FLAGS = {
+  discardsV2Data: flag(
+    "v2-deprecation",
+    choices("write-only", "write-only-skip-check", "write-only-drop-data", "gone"),
+    [] as readonly string[],
+    "'write-only-skip-check' starts even if etcd has left v2 keys, and discards them.",
+    (stages) => stages.includes("write-only-skip-check"),
+  ),
+};
+
+/** Flags of much older releases, which etcd still accepts and ignores. */
+export const IGNORED_FLAGS: readonly string[] = [
+  "cluster-active-size",
+  "cluster-remove-delay",
+  "cluster-sync-interval",
+  "config",
+  "force",
+  "max-result-buffer",
+  "max-retry-attempts",
+  "peer-election-timeout",
+  "peer-heartbeat-interval",
+  "retry-interval",
+  "snapshot",
+  "v",
+  "vv",
+];
+
+// Options of the cluster: membership, discovery and consensus.
+
+const CLUSTER_FLAGS = {
+  advertisePeerUrls: flag(
+    "initial-advertise-peer-urls",
+    urls,
+    parseUniqueUrls("http://localhost:2380"),
+    "URLs at which other members reach this one.",
+  ),
+  initialCluster: flag(
+    "initial-cluster",
+    text,
+    "default=http://localhost:2380",
+    "name=url of each member of a new cluster, separated by commas.",
+  ),
+  initialClusterState: flag(
+    "initial-cluster-state",
+    choice("new", "existing"),
+    "new",
+    "'new' to make a cluster, 'existing' to join one; ignored once there is data.",
+  ),
+  initialClusterToken: flag(
+    "initial-cluster-token",
+    text,
+    "etcd-cluster",
+    "Must differ between clusters with the same addresses, so that their ids differ.",
+  ),
+  advertiseClientUrls: flag(
+    "advertise-client-urls",
+    urls,
+    parseUniqueUrls("http://localhost:2379"),
+    "URLs at which clients reach this member.",
+  ),
+  strictReconfigCheck: flag(
+    "strict-reconfig-check",
+    truth,
+    true,
+    "Refuse changes of the membership that would lose the quorum.",
+  ),
+  preVote: flag(
+    "pre-vote",
+    truth,
+    true,
+    "Ask the others before an election, so that a returning member does not depose the leader.",
+  ),
+  autoCompactionRetention: flag(
+    "auto-compaction-retention",
+    text,
+    "0",
+    "How much history automatic compaction keeps; 0 disables it.",
+  ),
+  autoCompactionMode: flag(
+    "auto-compaction-mode",
+    text,
+    "periodic",
+    "Unit of the retention: 'periodic' for a time (without unit: hours), or 'revision'.",
+  ),
+};
+
+const DISCOVERY_FLAGS = {
+  discovery: {
+    token: flag("discovery-token", text, "", "Token of the new cluster at the discovery service."),
+    endpoints: flag(
+      "discovery-endpoints",
+      sortedList,
+      [],
+      "The discovery service: an etcd through which the members of a new cluster find each other.",
+    ),
+    dialTimeoutMs: flag(
+      "discovery-dial-timeout",
+      duration,
+      2 * SECOND_NS,
+      "Timeout for connecting to the discovery service.",
+    ),
+    requestTimeoutMs: flag(
+      "discovery-request-timeout",
+      duration,
+      5 * SECOND_NS,
+      "Timeout for requests to the discovery service.",
+    ),
+    keepaliveTimeMs: flag(
+      "discovery-keepalive-time",
+      duration,
+      2 * SECOND_NS,
+      "How often to ping the discovery service.",
+    ),
+    keepaliveTimeoutMs: flag(
+      "discovery-keepalive-timeout",
+      duration,
+      6 * SECOND_NS,
+      "Timeout for pings to the discovery service.",
+    ),
+    insecureTransport: flag(
+      "discovery-insecure-transport",
+      truth,
+      true,
+      "Connect to the discovery service without TLS.",
+    ),
+    insecureSkipVerify: flag(
+      "discovery-insecure-skip-tls-verify",
+      truth,
+      false,
+      "Do not verify the certificate of the discovery service. Only for tests.",
+    ),
+    certFile: flag("discovery-cert", text, "", "Client certificate for the discovery service."),
+    keyFile: flag("discovery-key", text, "", "Private key for --discovery-cert."),
+    trustedCaFile: flag(
+      "discovery-cacert",
+      text,
+      "",
+      "Authorities to trust for the certificate of the discovery service.",
+    ),
+    user: flag("discovery-user", text, "", "User for the discovery service, or user:password."),
+    password: flag("discovery-password", text, "", "Password for the discovery service."),
+  },
+  discoverySrv: flag(
+    "discovery-srv",
+    text,
+    "",
+    "DNS domain whose SRV records list the members of a new cluster.",
+  ),
+  discoverySrvName: flag(
+    "discovery-srv-name",
+    text,
+    "",
+    "Suffix of the service names in these SRV records.",
+  ),
+  discoveryFallback: flag(
+    "discovery-fallback",
+    choice("exit", "proxy"),
+    "exit",
+    "What to do when the discovery fails; only 'exit' is possible.",
+  ),
+};
+
+const MONITORING_FLAGS = {
+  hasProfiles: flag(
+    "enable-pprof",
+    truth,
+    false,
+    "Serve profiles of CPU and memory on client URLs, below /debug/pprof/.",
+  ),
+  metrics: flag("metrics", text, "basic", "'basic', or 'extensive' with histograms of gRPC."),
+  listenMetricsUrls: flag(
+    "listen-metrics-urls",
+    urls,
+    [],
+    "Additional addresses for /metrics, /health, /livez and /readyz.",
+  ),
+};
+
+const TRACING_FLAGS = {
+  tracing: {
+    isEnabled: flag(
+      "enable-distributed-tracing",
+      truth,
+      false,
+      "Send traces of requests to an OpenTelemetry collector.",
+    ),
+    address: flag(
+      "distributed-tracing-address",
+      text,
+      "localhost:4317",
+      "Address of the OpenTelemetry collector.",
+    ),
+    serviceName: flag(
+      "distributed-tracing-service-name",
+      text,
+      "etcd",
+      "Name of the service in traces, the same for all members.",
+    ),
+    instanceId: flag(
+      "distributed-tracing-instance-id",
+      text,
+      "",
+      "Name of this member in traces, different for each member.",
+    ),
+    samplesPerMillion: flag(
+      "distributed-tracing-sampling-rate",
+      int,
+      0,
+      "How many of a million requests to trace.",
+    ),
+  },
+};
+
+const AUTH_FLAGS = {
+  authToken: flag(
+    "auth-token",
+    text,
+    "simple",
+    "Kind of tokens for users: 'simple', or 'jwt' with its options.",
+  ),
+  bcryptCost: flag(
+    "bcrypt-cost",
+    uint,
+    10,
+    "Cost of hashing a password with bcrypt: one more doubles the time.",
+  ),
+  authTokenTtlSeconds: flag("auth-token-ttl", uint, 300, "Lifetime of a simple token in seconds."),
+};
+
+// Options for TLS, on client and peer connections, and for requests from browsers.
+
+const SECURITY_FLAGS = {
+  tls: {
+    certFile: flag("cert-file", text, "", "Certificate shown to clients (PEM)."),
+    keyFile: flag("key-file", text, "", "Private key for --cert-file (PEM)."),
+    clientCertAuth: flag(
+      "client-cert-auth",
+      truth,
+      false,
+      "Accept only clients with a certificate.",
+    ),
+    clientCertFile: flag(
+      "client-cert-file",
+      text,
+      "",
+      "Certificate with which the member connects to itself.",
+    ),
+    clientKeyFile: flag("client-key-file", text, "", "Private key for --client-cert-file."),
+    crlFile: flag("client-crl-file", text, "", "Revocation list for the certificates of clients."),
+    allowedHostnames: flag(
+      "client-cert-allowed-hostname",
+      list,
+      [],
+      "Accept only clients whose certificate has one of these host names.",
+    ),
+    trustedCaFile: flag(
+      "trusted-ca-file",
+      text,
+      "",
+      "Authorities to trust for the certificates of clients.",
+    ),
+    isAutomatic: flag(
+      "auto-tls",
+      truth,
+      false,
+      "Create a self-signed certificate for the client port.",
+    ),
+    allowedCns: onlyInFiles(
+      flag(
+        "client-cert-allowed-cn",
+        list,
+        [],
+        "Accept only clients whose certificate has one of these common names.",
+      ),
+    ),
+    skipClientSanVerification: onlyInFiles(
+      flag(
+        "client-skip-client-san-verification",
+        truth,
+        false,
+        "Do not check whether the certificate of a client of the metrics port is for its address.",
+      ),
+    ),
+  },
+  peerTls: {
+    certFile: flag("peer-cert-file", text, "", "Certificate shown to other members (PEM)."),
+    keyFile: flag("peer-key-file", text, "", "Private key for --peer-cert-file (PEM)."),
+    clientCertAuth: flag(
+      "peer-client-cert-auth",
+      truth,
+      false,
+      "Accept only members with a certificate.",
+    ),
+    clientCertFile: flag(
+      "peer-client-cert-file",
+      text,
+      "",
+      "Certificate with which this member connects to others.",
+    ),
+    clientKeyFile: flag(
+      "peer-client-key-file",
+      text,
+      "",
+      "Private key for --peer-client-cert-file.",
+    ),
+    trustedCaFile: flag(
+      "peer-trusted-ca-file",
+      text,
+      "",
+      "Authorities to trust for the certificates of other members.",
+    ),
+    allowedCns: flag(
+      "peer-cert-allowed-cn",
+      list,
+      [],
+      "Accept only members whose certificate has one of these common names.",
+    ),
+    allowedHostnames: flag(
+      "peer-cert-allowed-hostname",
+      list,
+      [],
+      "Accept only members whose certificate has one of these host names.",
+    ),
+    isAutomatic: flag(
+      "peer-auto-tls",
+      truth,
+      false,
+      "Create a self-signed certificate for the port of members.",
+    ),
+    crlFile: flag("peer-crl-file", text, "", "Revocation list for the certificates of members."),
+    skipClientSanVerification: flag(
+      "peer-skip-client-san-verification",
+      truth,
+      false,
+      "Do not check whether a member's certificate is for its address.",
+    ),
+  },
+  commonTls: {
+    madeValidityYears: flag(
+      "self-signed-cert-validity",
+      uint,
+      1,
+      "Validity of self-signed certificates in years.",
+    ),
+    cipherSuites: flag(
+      "cipher-suites",
+      list,
+      [],
+      "Cipher suites to allow for TLS 1.2, by Go's names.",
+    ),
+    minVersion: flag(
+      "tls-min-version",
+      text,
+      "TLS1.2",
+      "Lowest TLS version to accept: TLS1.2 or TLS1.3.",
+    ),
+    maxVersion: flag(
+      "tls-max-version",
+      text,
+      "",
+      "Highest TLS version to accept: TLS1.2 or TLS1.3. Default: the newest.",
+    ),
+  },
+  cors: flag(
+    "cors",
+    origins,
+    [],
+    "Sites whose web pages may use the API (http://ui.example:80); * is all.",
+  ),
+  hostWhitelist: flag(
+    "host-whitelist",
+    sortedText,
+    ["*"],
+    "Host names that HTTP requests without TLS may address; * allows all.",
+  ),
+  connectionLimits: flag(
+    "connection-limits",
+    checkedText(parseCallerLimits),
+    "",
+    "Limits per connection: requests=N, bytes=N (both: not answered yet), rate=N (per second).",
+    parseCallerLimits,
+  ),
+  userLimits: flag(
+    "user-limits",
+    checkedText(parseCallerLimits),
+    "",
+    "Limits for each user, in the form of --connection-limits.",
+    parseCallerLimits,
+  ),
+  auditLog: flag(
+    "audit-log",
+    text,
+    "",
+    "File for the audit log, with a line about each request. Default: no audit log.",
+  ),
+  console: flag(
+    "console",
+    choice("off", "read", "write"),
+    "read",
+    "The page /console for operators. Users change data there after a login; without " +
+      "authentication, 'write' allows it from this machine.",
+  ),
+};
+
+// Options that etcd does not have: maintenance that a member does by itself so that its store does
+// not fill up.
+
+const DAY_NS = 24 * 3600e9;
+
+const CARE_FLAGS = {
+  selfCare: flag(
+    "self-care",
+    choice("on", "observe", "off"),
+    "on",
+    "Compact and defragment before the quota is reached; 'observe' only logs what would be done.",
+  ),
+  scrubIntervalMs: flag(
+    "scrub-interval",
+    duration,
+    HOUR_NS,
+    "Time between background scans of the database for corruption; 0 disables them.",
+  ),
+  backup: {
+    directory: flag(
+      "backup-dir",
+      text,
+      "",
+      "Directory for automatic backups of the database. Default: no backups.",
+    ),
+    intervalMs: flag(
+      "backup-interval",
+      duration,
+      DAY_NS,
+      "Time between automatic backups, at least 1s.",
+    ),
+    keepCount: flag(
+      "backup-keep",
+      uint,
+      7,
+      "Number of automatic backups to keep (0 is unlimited).",
+    ),
+  },
+};
+
+// All options in the order of the help text, and the values they have in one start.
+
+const GENERAL_FLAGS = {
+  configFile: flag(
+    "config-file",
+    text,
+    "",
+    "Read the options from this YAML or JSON file and ignore all others.",
+  ),
+  showsVersion: flag("version", truth, false, "Print the version and exit."),
+};
+
+const SECTIONS = {
+  General: GENERAL_FLAGS,
+  Member: MEMBER_FLAGS,
+  Clustering: CLUSTER_FLAGS,
+  Discovery: DISCOVERY_FLAGS,
+  Security: SECURITY_FLAGS,
+  Auth: AUTH_FLAGS,
+  Monitoring: MONITORING_FLAGS,
+  Logging: LOGGING_FLAGS,
+  "Distributed tracing": TRACING_FLAGS,
+  Features: FEATURE_FLAGS,
+  "Self-care": CARE_FLAGS,
+  Unsafe: UNSAFE_FLAGS,
+  Deprecated: DEPRECATED_FLAGS,
+};
+
+interface Table {
+  readonly [name: string]: ServerFlag | Table;
+}
+
+function isFlag(row: ServerFlag | Table): row is ServerFlag {
+  return "kind" in row;
+}
+
+function rowsOf(table: Table): ServerFlag[] {
+  return Object.values(table).flatMap((row) => (isFlag(row) ? [row] : rowsOf(row)));
+}
+
+export const FLAG_SECTIONS: readonly (readonly [string, readonly ServerFlag[]])[] = Object.entries(
+  SECTIONS,
+).map(([title, table]) => [title, rowsOf(table).filter((one) => !one.isOnlyInFiles)]);
+
+/** Sorted by name. */
+export const FLAGS: readonly ServerFlag[] = FLAG_SECTIONS.flatMap(([, flags]) => flags).sort(
+  (a, b) => (a.name < b.name ? -1 : 1),
+);
+
+const byName = mapOf(FLAGS);
+const settingsByName = mapOf(rowsOf(SECTIONS));
+
+function mapOf(flags: readonly ServerFlag[]): ReadonlyMap<string, ServerFlag> {
+  return new Map(flags.map((one) => [one.name, one]));
+}
+
+export function findFlag(name: string): ServerFlag | undefined {
+  return byName.get(name);
+}
+
+/** Returns a flag, or a setting that exists only in configuration files. */
+export function findSetting(name: string): ServerFlag | undefined {
+  return settingsByName.get(name);
+}
+
+type Options<Rows> = {
+  readonly [Key in keyof Rows]: Rows[Key] extends ServerFlag<infer Option>
+    ? Option
+    : Options<Rows[Key]>;
+};
+
+/** The value of each option, and which options were set explicitly. */
+export class FlagValues {
+  readonly #values = new Map<string, unknown>();
+
+  /** @throws ParseError */
+  parse(one: ServerFlag, value: string): void {
+    this.#values.set(one.name, one.kind.parse(value, this.given(one.name)));
+  }
+
+  /** Sets a value from a file, which needs no parsing. */
+  set(name: string, value: unknown): void {
+    this.#values.set(name, value);
+  }
+
+  clear(): void {
+    this.#values.clear();
+  }
+
+  isSet(name: string): boolean {
+    return this.#values.has(name);
+  }
+
+  isDefault(one: ServerFlag): boolean {
+    return this.show(one) === one.kind.show(one.initial);
+  }
+
+  show(one: ServerFlag): string {
+    return one.kind.show(this.given(one.name));
+  }
+
+  /** Returns the options of a table, in its shape. */
+  read<Rows extends Table>(table: Rows): Options<Rows> {
+    const options = Object.entries(table).map(([key, row]) => {
+      return [key, isFlag(row) ? row.use(this.given(row.name)) : this.read(row)];
+    });
+    return Object.fromEntries(options);
+  }
+
+  /** Returns a value as it was given, or its default. */
+  given(name: string): unknown {
+    const one = settingsByName.get(name);
+    assert(one !== undefined, `no flag --${name}`);
+    return this.#values.has(name) ? this.#values.get(name) : one.initial;
+  }
+}
+
+/**
+ * Where the values come from. The default advertise URLs are accepted from a file, but not from
+ * flags.
+ */
+export type ConfigSource = "flags" | "file";
+
+/** Reads all rows, and resolves the options that depend on others. */
+export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfig {
+  const {
+    commonTls,
+    discovery,
+    tracing: { isEnabled: traces, ...tracing },
+    backup,
+    ...config
+  } = values.read({
+    ...MEMBER_FLAGS,
+    ...CLUSTER_FLAGS,
+    ...DISCOVERY_FLAGS,
+    ...SECURITY_FLAGS,
+    ...AUTH_FLAGS,
+    ...MONITORING_FLAGS,
+    ...LOGGING_FLAGS,
+    ...TRACING_FLAGS,
+    ...FEATURE_FLAGS,
+    ...CARE_FLAGS,
+    ...UNSAFE_FLAGS,
+    ...DEPRECATED_FLAGS,
+  });
+  // If the listen URLs are set, the advertise URLs must be set too: their default would be wrong.
+  const isGuessed =
+    source === "flags" &&
+    values.isSet("listen-client-urls") &&
+    !values.isSet("advertise-client-urls");
+  const hasService = discovery.endpoints.length > 0;
+  const discovers = hasService || config.discoverySrv !== "" || config.discoverySrvName !== "";
+  const hasInterval = values.given("backend-batch-interval") !== 0;
+  return {
+    ...config,
+    advertiseClientUrls: isGuessed ? [] : config.advertiseClientUrls,
+    // With discovery there is no initial cluster to parse, and the members share its token.
+    initialCluster: discovers && !values.isSet("initial-cluster") ? "" : config.initialCluster,
+    initialClusterToken: hasService ? discovery.token : config.initialClusterToken,
+    discovery: hasService ? discovery : undefined,
+    // An operator who sets the interval wants it always.
+    backendCalmIntervalMs: hasInterval ? config.backendBatchIntervalMs : CALM_INTERVAL_MS,
+    tls: { ...commonTls, ...config.tls },
+    peerTls: { ...commonTls, ...config.peerTls },
+    tracing: traces ? tracing : undefined,
+    backup: backup.directory === "" ? undefined : backup,
+  };
+}
+
+/** Parses limits such as "requests=1000,bytes=67108864,rate=5000". @throws ParseError */
+function parseCallerLimits(text: string): CallerLimits {
+  const limits = { requests: 0, bytes: 0, rate: 0 };
+  for (const pair of text.split(",")) {
+    if (pair === "") continue;
+    const [name = "", value = "", ...rest] = pair.split("=");
+    if (!Object.hasOwn(limits, name) || rest.length > 0) {
+      throw new ParseError(`${quote(pair)} is not requests=N, bytes=N or rate=N`);
+    }
+    limits[name as keyof CallerLimits] = Number(parseUint64(value, 10));
+  }
+  return limits;
+}

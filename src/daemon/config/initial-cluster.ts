@@ -1,0 +1,157 @@
+// Compares `--initial-cluster` with this member's own name and URLs. Both are hashed into ids that
+// can never change, so mistakes must be caught here.
+
+import { durationText } from "../../base/duration-text.ts";
+import type { Logger } from "../../base/log.ts";
+import type { EtcdUrl } from "../../base/urls.ts";
+import { quote } from "../../cli/go-text.ts";
+import type { Clock } from "../../io/io.ts";
+import { joinHostPort } from "../../net/resolver.ts";
+import type { EtcdConfig } from "./flags.ts";
+import { isSocketFile, parseUrls, showClusterUrls } from "./urls.ts";
+
+export type ClusterUrls = ReadonlyMap<string, readonly EtcdUrl[]>;
+
+/** Returns the canonical addresses of a host. @throws Error (rejects) when there are none */
+export type Resolve = (hostname: string) => Promise<readonly string[]>;
+
+/** How long etcd waits for the names of peers to appear in DNS, and how often it asks. */
+const RESOLVE_TIMEOUT_MS = 30_000;
+const RESOLVE_RETRY_MS = 1000;
+
+/**
+ * Returns a resolver that retries failed lookups until 30 seconds after its first one. In a
+ * StatefulSet, a pod's name appears in DNS a few seconds after the pod starts.
+ */
+export function withRetries(
+  resolve: Resolve,
+  log: Logger,
+  clock: Pick<Clock, "monotonicMs" | "after">,
+): Resolve {
+  let deadlineMs: number | undefined;
+  return async (host) => {
+    deadlineMs ??= clock.monotonicMs() + RESOLVE_TIMEOUT_MS;
+    for (;;) {
+      try {
+        return await resolve(host);
+      } catch (error) {
+        if (clock.monotonicMs() >= deadlineMs) throw error;
+        const fields = { host, "retry-interval": durationText(RESOLVE_RETRY_MS), error };
+        log.warn("failed to resolve URL Host", fields);
+        await new Promise<void>((resume) => clock.after(RESOLVE_RETRY_MS, resume));
+      }
+    }
+  };
+}
+
+/** Reports whether two lists of URLs point to the same machines, or why that is unknown. */
+export async function sameUrls(
+  a: readonly string[],
+  b: readonly string[],
+  resolve: Resolve,
+): Promise<boolean | string> {
+  return (await differ(parseUrls(a), parseUrls(b), resolve)) ?? true;
+}
+
+/** Returns what is wrong with the description of an existing cluster, or undefined. */
+export function checkExistingCluster(
+  { name, discovery }: Pick<EtcdConfig, "name" | "discovery">,
+  cluster: ClusterUrls,
+): string | undefined {
+  if (!cluster.has(name)) {
+    return `couldn't find local name ${quote(name)} in the initial cluster configuration`;
+  }
+  if (discovery !== undefined) {
+    return "discovery URL should not be set when joining existing initial cluster";
+  }
+  return duplicateOf(cluster);
+}
+
+function duplicateOf(cluster: ClusterUrls): string | undefined {
+  const texts = [...cluster.values()].flatMap((urls) => urls.map((url) => url.text));
+  if (new Set(texts).size === texts.length) return undefined;
+  return `initial cluster ${showClusterUrls(cluster)} has duplicate url`;
+}
+
+type OwnUrls = Pick<EtcdConfig, "name" | "advertisePeerUrls">;
+
+/** Returns what is wrong with the description of a new cluster, or undefined. */
+export async function checkNewCluster(
+  config: OwnUrls,
+  cluster: ClusterUrls,
+  resolve: Resolve,
+): Promise<string | undefined> {
+  const own = cluster.get(config.name);
+  if (own === undefined) {
+    return `couldn't find local name ${quote(config.name)} in the initial cluster configuration`;
+  }
+  return (await compare(config, own, resolve)) ?? duplicateOf(cluster);
+}
+
+async function compare(
+  config: OwnUrls,
+  own: readonly EtcdUrl[],
+  resolve: Resolve,
+): Promise<string | undefined> {
+  const advertised = config.advertisePeerUrls.map((url) => url.text);
+  const listed = own.map((url) => url.text);
+  const difference = await differ(config.advertisePeerUrls, own, resolve);
+  if (difference === undefined) return undefined;
+  const unadvertised = listed.filter((url) => !advertised.includes(url));
+  if (unadvertised.length > 0) {
+    const pairs = [...new Set(unadvertised)].map((url) => `${config.name}=${url}`).join(",");
+    return (
+      `--initial-cluster has ${pairs} but missing from ` +
+      `--initial-advertise-peer-urls=${advertised.join(",")} (${difference})`
+    );
+  }
+  const said = advertised.map((url) => `${config.name}=${url}`).join(",");
+  const unlisted = advertised.filter((url) => !listed.includes(url));
+  if (unlisted.length > 0) {
+    return (
+      `--initial-advertise-peer-urls has ${unlisted.join(",")} but missing from ` +
+      `--initial-cluster=${said}`
+    );
+  }
+  return `failed to resolve ${advertised.join(",")} to match --initial-cluster=${said} (${difference})`;
+}
+
+/** Compares the URLs as strings first, then by the addresses that their host names resolve to. */
+async function differ(
+  advertised: readonly EtcdUrl[],
+  listed: readonly EtcdUrl[],
+  resolve: Resolve,
+): Promise<string | undefined> {
+  const shown = (urls: readonly EtcdUrl[]) => urls.map((url) => quote(url.text)).join(" ");
+  if (advertised.length !== listed.length) {
+    return `len([${shown(advertised)}]) != len([${shown(listed)}])`;
+  }
+  if (advertised.every((url, at) => url.text === listed[at]!.text)) return undefined;
+  try {
+    const left = await Promise.all(advertised.map((url) => resolved(url, resolve)));
+    const right = await Promise.all(listed.map((url) => resolved(url, resolve)));
+    // A host with several addresses matches a URL with any one of them.
+    const unmatched = left.filter((urls) => {
+      const at = right.findIndex((others) => others.some((url) => urls.includes(url)));
+      if (at >= 0) right.splice(at, 1);
+      return at < 0;
+    });
+    if (unmatched.length === 0) return undefined;
+    const [a, b] = [unmatched, right].map((list) => list.map((urls) => urls[0]!).sort()[0]!);
+    return `resolved urls: ${quote(a!)} != ${quote(b!)}`;
+  } catch (error) {
+    return (error as Error).message;
+  }
+}
+
+/** Returns the URL once for each address of its host. */
+async function resolved(url: EtcdUrl, resolve: Resolve): Promise<string[]> {
+  // `localhost` is not resolved: its address differs between machines and between IPv4 and IPv6.
+  if (isSocketFile(url) || url.hostname === "localhost") return [url.text];
+  try {
+    const addresses = await resolve(decodeURIComponent(url.hostname));
+    return addresses.map((address) => `${url.scheme}://${joinHostPort(address, url.port)}`);
+  } catch (error) {
+    throw new Error(`failed to resolve ${quote(url.text)} (${(error as Error).message})`);
+  }
+}

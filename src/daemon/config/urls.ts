@@ -1,0 +1,64 @@
+// Parses URLs of members and clients as etcd's flags do: `http://127.0.0.1:2380`, and `unix://`
+// sockets. They stay strings, not WHATWG URLs, because member ids are hashes of the exact spelling
+// (`http://h:80` keeps its port) and errors must have Go's text.
+
+import { type EtcdUrl, parseEtcdUrl, UrlError } from "../../base/urls.ts";
+import { ParseError, quote } from "../../cli/go-text.ts";
+
+export function isSecure(url: EtcdUrl): boolean {
+  return url.scheme === "https" || url.scheme === "unixs";
+}
+
+export function isSocketFile(url: EtcdUrl): boolean {
+  return url.scheme === "unix" || url.scheme === "unixs";
+}
+
+/** Returns the URLs sorted by their text. @throws ParseError with Go's and etcd's texts */
+export function parseUrls(texts: readonly string[]): EtcdUrl[] {
+  return texts.map(parseUrl).sort(byText);
+}
+
+/** Parses a comma separated list. Returns it sorted and without duplicates. @throws ParseError */
+export function parseUniqueUrls(list: string): EtcdUrl[] {
+  const urls = parseUrls(list.split(","));
+  return urls.filter((url, at) => at === 0 || url.text !== urls[at - 1]!.text);
+}
+
+/** Parses `name=url,name=url2,other=url3`. A name may occur several times. @throws ParseError */
+export function parseClusterUrls(list: string): Map<string, EtcdUrl[]> {
+  const texts = new Map<string, string[]>();
+  for (const pair of list.split(",")) {
+    if (pair === "") continue;
+    const equals = pair.indexOf("=");
+    const name = equals < 0 ? pair : pair.slice(0, equals);
+    const urls = texts.get(name) ?? [];
+    urls.push(equals < 0 ? "" : pair.slice(equals + 1));
+    texts.set(name, urls);
+  }
+  return new Map([...texts].map(([name, urls]) => [name, parseUrls(urls)]));
+}
+
+/** Returns the URLs as they were given. */
+export function urlTexts(urls: readonly EtcdUrl[]): string[] {
+  return urls.map((url) => url.text);
+}
+
+/** Formats a cluster as `parseClusterUrls` reads it, sorted. */
+export function showClusterUrls(cluster: ReadonlyMap<string, readonly EtcdUrl[]>): string {
+  const pairs = [...cluster].flatMap(([name, urls]) => urls.map((url) => `${name}=${url.text}`));
+  return pairs.sort().join(",");
+}
+
+function byText(a: EtcdUrl, b: EtcdUrl): number {
+  return a.text < b.text ? -1 : a.text > b.text ? 1 : 0;
+}
+
+function parseUrl(text: string): EtcdUrl {
+  try {
+    return parseEtcdUrl(text);
+  } catch (error) {
+    if (!(error instanceof UrlError)) throw new ParseError((error as Error).message);
+    const fault = error.format.replace("%q", () => quote(error.part));
+    throw new ParseError(`parse ${quote(text.trim())}: ${fault}`);
+  }
+}

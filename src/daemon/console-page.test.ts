@@ -1,0 +1,78 @@
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { test } from "node:test";
+import { gunzipSync } from "node:zlib";
+import type { HttpRequest, HttpResponse } from "../wire/rpc.ts";
+import { consoleHandler } from "./console-page.ts";
+
+interface Asked {
+  readonly mode?: "read" | "write";
+  readonly method?: string;
+  readonly path?: string;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly from?: string;
+}
+
+async function ask(asked: Asked = {}): Promise<HttpResponse | undefined> {
+  const { mode = "read", method = "GET", path = "/console", from = "127.0.0.1:1" } = asked;
+  const header = (name: string): string | undefined => asked.headers?.[name];
+  const request: HttpRequest = {
+    ...{ method, path, query: new URLSearchParams(), header, remoteAddress: from },
+  };
+  return consoleHandler(mode)!(request);
+}
+
+const headersOf = (response: HttpResponse | undefined) => new Map(response!.headers);
+
+test("the page runs only its own script, and no other page may frame it", async () => {
+  const response = await ask();
+  const headers = headersOf(response);
+  const text = String(response!.body);
+  const [, script] = /<script>([\s\S]*)<\/script>/.exec(text)!;
+  const hash = createHash("sha256").update(script!).digest("base64");
+  const policy = headers.get("Content-Security-Policy")!;
+  assert.ok(script!.length > 10_000);
+  assert.ok(policy.includes(`script-src 'sha256-${hash}';`), policy);
+  assert.match(policy, /^default-src 'none';.* connect-src 'self';.* frame-ancestors 'none'/);
+  assert.doesNotMatch(policy, /unsafe/);
+  assert.equal(headers.get("X-Content-Type-Options"), "nosniff");
+  assert.equal(headers.get("X-Frame-Options"), "DENY");
+  assert.equal(headers.get("Set-Cookie"), undefined);
+  assert.doesNotMatch(text, /<(?:script|link|img)[^>]*(?:src|href)="(?!data:)/);
+});
+
+test("the page is compressed to less than 150 kB, and sent once", async () => {
+  const plain = String((await ask())!.body);
+  const response = await ask({ headers: { "accept-encoding": "deflate, gzip" } });
+  const headers = headersOf(response);
+  assert.equal(headers.get("Content-Encoding"), "gzip");
+  assert.ok(response!.body.length < 150_000, `${response!.body.length} bytes`);
+  assert.equal(gunzipSync(response!.body as Uint8Array).toString(), plain);
+  const tag = headers.get("ETag")!;
+  const known = { "accept-encoding": "gzip", "if-none-match": `"other", ${tag}` };
+  const again = await ask({ headers: known });
+  assert.equal(again!.status, 304);
+  assert.equal(again!.body.length, 0);
+  assert.equal((await ask({ headers: { "if-none-match": tag } }))!.status, 200);
+});
+
+test("without a login, changes are for this machine, and only with --console=write", async () => {
+  const offersChanges = async (asked: Asked): Promise<boolean> =>
+    String((await ask(asked))!.body).includes('data-changes="here"');
+  assert.equal(await offersChanges({}), false);
+  const mode = "write";
+  assert.equal(await offersChanges({ mode }), true);
+  assert.equal(await offersChanges({ mode, from: "[::1]:1" }), true);
+  assert.equal(await offersChanges({ mode, from: "@" }), true);
+  assert.equal(await offersChanges({ mode, from: "192.0.2.1:1" }), false);
+  assert.equal(await offersChanges({ mode, from: "[2001:db8::127.0.0.1]:1" }), false);
+  const headers = { "x-forwarded-for": "192.0.2.1" };
+  assert.equal(await offersChanges({ mode, headers }), false);
+});
+
+test("the handler leaves other paths to others", async () => {
+  assert.equal(consoleHandler("off"), undefined);
+  assert.equal(await ask({ path: "/consoles" }), undefined);
+  assert.equal((await ask({ path: "/console/" }))!.status, 307);
+  assert.equal((await ask({ method: "POST" }))!.status, 405);
+});

@@ -1,0 +1,71 @@
+// Inspects the data directory before any file in it is opened: is it empty, does it belong to a
+// member, or to something else?
+
+import { statSync } from "node:fs";
+import { join } from "node:path";
+import { quote } from "../cli/go-text.ts";
+import type { Disk } from "../io/io.ts";
+import type { EtcdConfig } from "./config/flags.ts";
+import type { ProcessLogger } from "./telemetry/logger.ts";
+
+/**
+ * Logs what the directory contains. Ends the start if it is unreadable or belongs to the old v2
+ * proxy.
+ */
+export function identifyDirectory(config: EtcdConfig, disk: Disk, log: ProcessLogger): void {
+  const names = listDirectory(config.dataDir, disk, log);
+  for (const name of names) {
+    if (name === "member" || name === "proxy") continue;
+    log.warn("found invalid file under data directory", {
+      filename: name,
+      "data-dir": config.dataDir,
+    });
+  }
+  if (names.includes("proxy")) {
+    log.fatal("v2 http proxy has already been deprecated in 3.6", { "dir-type": "proxy" });
+  }
+  const empty = !names.includes("member");
+  log.info(empty ? "Initialize and start etcd server" : "server has already been initialized", {
+    "data-dir": config.dataDir,
+    "dir-type": empty ? "empty" : "member",
+  });
+}
+
+/** Warns if an existing directory is accessible to other users, as etcd does. */
+export function checkPermissions(dataDir: string, log: ProcessLogger): void {
+  const member = join(dataDir, "member");
+  for (const directory of [dataDir, member, join(member, "snap")]) {
+    const stat = statSync(directory, { throwIfNoEntry: false });
+    if (stat === undefined || (stat.mode & 0o777) === 0o700) continue;
+    const error =
+      `directory ${quote(directory)} exist, but the permission is "${modeText(stat.mode)}". ` +
+      'The recommended permission is "-rwx------" to prevent possible unprivileged access to the data';
+    log.warn("check file permission", { error });
+  }
+}
+
+/** Formats a mode as `drwxr-xr-x`. */
+function modeText(mode: number): string {
+  const letters = [..."rwxrwxrwx"];
+  return `d${letters.map((letter, at) => ((mode >> (8 - at)) & 1 ? letter : "-")).join("")}`;
+}
+
+function listDirectory(directory: string, disk: Disk, log: ProcessLogger): string[] {
+  try {
+    return disk.list(directory);
+  } catch (error) {
+    const { code, message: why } = error as NodeJS.ErrnoException;
+    if (code === "ENOENT") return [];
+    return log.fatal("failed to list data directory", { dir: directory, error: why });
+  }
+}
+
+/** Reports whether the member has been started before: it then has a write-ahead log. */
+export function isMemberInitialized(config: EtcdConfig, disk: Disk): boolean {
+  const wal = config.walDir === "" ? join(config.dataDir, "member", "wal") : config.walDir;
+  try {
+    return disk.list(wal).some((name) => name.endsWith(".wal"));
+  } catch {
+    return false;
+  }
+}

@@ -1,0 +1,122 @@
+// Finds the members of a new cluster through DNS: SRV records `_etcd-server-ssl._tcp.<domain>`
+// (https) and `_etcd-server._tcp.<domain>` (http). The record that points to this machine gets this
+// member's name; the others are numbered.
+
+import { pushAll } from "../../base/lists.ts";
+import type { Logger } from "../../base/log.ts";
+import type { EtcdUrl } from "../../base/urls.ts";
+import { quote } from "../../cli/go-text.ts";
+import { joinHostPort, lookupHost, lookupSrv } from "../../net/resolver.ts";
+import type { EtcdConfig } from "../config/flags.ts";
+
+interface SrvRecord {
+  readonly name: string;
+  readonly port: number;
+}
+
+/** The two DNS queries that discovery needs. Tests pass a fake. */
+export interface DnsQuestions {
+  /** Returns the SRV records. @throws Error (rejects) when there are none */
+  srv(name: string): Promise<readonly SrvRecord[]>;
+  /** Returns the addresses of a host. @throws Error (rejects) when there are none */
+  addresses(host: string): Promise<readonly string[]>;
+}
+
+const nodeDns: DnsQuestions = { srv: lookupSrv, addresses: lookupHost };
+
+type Settings = Pick<
+  EtcdConfig,
+  "name" | "discoverySrv" | "discoverySrvName" | "advertisePeerUrls"
+>;
+
+/**
+ * Returns the cluster in the format of `--initial-cluster`. @throws Error (rejects) when this
+ * member is not in it
+ */
+export async function clusterFromDns(
+  config: Settings,
+  log: Logger,
+  dns: DnsQuestions = nodeDns,
+): Promise<string> {
+  const found: string[] = [];
+  const errors: string[] = [];
+  for (const [scheme, service] of [
+    ["https", "etcd-server-ssl"],
+    ["http", "etcd-server"],
+  ] as const) {
+    const suffix = config.discoverySrvName === "" ? "" : `-${config.discoverySrvName}`;
+    const result = await lookUp(config, scheme, service + suffix, dns);
+    if (result instanceof Error) errors.push(result.message);
+    else pushAll(found, result);
+    log.info(`get cluster for ${service} SRV`, {
+      "service-scheme": scheme,
+      "service-name": service + suffix,
+      "server-name": config.name,
+      "discovery-srv": config.discoverySrv,
+      "advertise-peer-urls": config.advertisePeerUrls.map((url) => url.text),
+      "found-cluster": result instanceof Error ? [] : result,
+      ...(result instanceof Error ? { error: result.message } : {}),
+    });
+  }
+  const error = errors.join("\n");
+  if (errors.length > 0) log.warn("failed to resolve during SRV discovery", { error });
+  if (found.length === 0) throw new Error(error);
+  for (const node of found) log.info("got bootstrap from DNS for etcd-server", { node });
+  if (!found.some((node) => node.startsWith(`${config.name}=`))) {
+    throw new Error(`cannot find local etcd member ${quote(config.name)} in SRV records`);
+  }
+  return found.join(",");
+}
+
+/** Returns the `name=url` pairs of one service, or an Error when it has no records. */
+async function lookUp(
+  config: Settings,
+  scheme: "http" | "https",
+  service: string,
+  dns: DnsQuestions,
+): Promise<string[] | Error> {
+  try {
+    const own = await ownAddresses(config.advertisePeerUrls, dns);
+    const pairs: string[] = [];
+    let failure: Error | undefined;
+    let number = 0;
+    for (const record of await dns.srv(`_${service}._tcp.${config.discoverySrv}`)) {
+      const host = record.name.replace(/\.$/, "");
+      try {
+        const self = (await dns.addresses(host))
+          .map((address) => own.get(joinHostPort(address, record.port)))
+          .find((url) => url !== undefined);
+        const url = `${scheme}://${joinHostPort(host, record.port)}`;
+        if (self !== undefined && self.scheme !== scheme) {
+          failure = new Error(
+            `bootstrap at ${url} from DNS for ${service} has scheme mismatch with expected ` +
+              `peer ${self.text}`,
+          );
+        } else {
+          pairs.push(`${self === undefined ? number++ : config.name}=${url}`);
+        }
+      } catch (error) {
+        failure = error as Error;
+      }
+    }
+    if (pairs.length > 0 || failure === undefined) return pairs;
+    throw failure;
+  } catch (error) {
+    const reason = (error as Error).message;
+    return new Error(`error querying DNS SRV records for _${service} ${reason}`);
+  }
+}
+
+/** Returns the `address:port` pairs at which this member is reachable. */
+async function ownAddresses(
+  urls: readonly EtcdUrl[],
+  dns: DnsQuestions,
+): Promise<Map<string, EtcdUrl>> {
+  const own = new Map<string, EtcdUrl>();
+  for (const url of urls) {
+    for (const address of await dns.addresses(url.hostname)) {
+      own.set(joinHostPort(address, url.port), url);
+    }
+  }
+  return own;
+}

@@ -1,0 +1,83 @@
+// Runs bcrypt on a worker thread, which is started for the first password and has a lower priority
+// than the thread that serves requests. Passwords are passed to it in memory only.
+
+import { readFileSync } from "node:fs";
+import { Worker } from "node:worker_threads";
+import { embeddedFile } from "../../io/embedded-files.ts";
+import type { PasswordHasher } from "../../server/auth/passwords.ts";
+import type { PasswordQuestion, PasswordReply } from "./worker.ts";
+
+/**
+ * Returns the program of the thread. In a bundle it is a file of its own (tools/bundle.mjs), read
+ * at the start, because the next release may replace it while this one runs.
+ */
+function threadProgram(): string | URL {
+  const name = "passwords.cjs";
+  let content = embeddedFile(name);
+  if (content === undefined) {
+    if (!import.meta.url.endsWith(".cjs")) return new URL("./worker.js", import.meta.url);
+    content = readFileSync(new URL(name, import.meta.url));
+  }
+  return Buffer.from(content).toString();
+}
+
+/**
+ * Give up a password after this time, because others wait for the thread. Each step of the cost
+ * doubles the work: 50 ms at 10, a day at 31, which the hash of a stored password may ask for.
+ */
+const LIMIT_MS = 30_000;
+
+type Done = (reply: PasswordReply["reply"] | Error) => void;
+
+export class BcryptHasher implements PasswordHasher {
+  readonly #program = threadProgram();
+  readonly #waiting = new Map<number, Done>();
+  #worker: Worker | undefined;
+  #nextId = 1;
+
+  hash(password: string, cost: number, done: (hash: string | Error) => void): void {
+    this.#ask({ password, cost }, (reply) => done(reply instanceof Error ? reply : String(reply)));
+  }
+
+  matches(password: string, hash: string, done: (isRight: boolean | Error) => void): void {
+    this.#ask({ password, hash }, (reply) => done(reply instanceof Error ? reply : reply === true));
+  }
+
+  #ask(question: PasswordQuestion["question"], done: Done): void {
+    const worker = (this.#worker ??= this.#start());
+    const id = this.#nextId++;
+    const timer = setTimeout(() => {
+      this.#failed(worker, new Error("hashing the password took too long"));
+      worker.terminate();
+    }, LIMIT_MS);
+    this.#waiting.set(id, (reply) => {
+      clearTimeout(timer);
+      done(reply);
+    });
+    worker.ref();
+    worker.postMessage({ id, question } satisfies PasswordQuestion);
+  }
+
+  #start(): Worker {
+    const worker = new Worker(this.#program, { eval: typeof this.#program === "string" });
+    worker.on("message", ({ id, reply }: PasswordReply) => {
+      const done = this.#waiting.get(id);
+      this.#waiting.delete(id);
+      // An idle worker must not keep the process alive.
+      if (this.#waiting.size === 0) worker.unref();
+      done?.(reply);
+    });
+    // The worker never exits by itself. If it fails anyway, the next password starts a new one.
+    worker.on("error", (error: Error) => this.#failed(worker, error));
+    worker.on("exit", () => this.#failed(worker, new Error("the thread for passwords has ended")));
+    return worker;
+  }
+
+  #failed(worker: Worker, error: Error): void {
+    if (this.#worker !== worker) return;
+    this.#worker = undefined;
+    const waiting = [...this.#waiting.values()];
+    this.#waiting.clear();
+    for (const done of waiting) done(error);
+  }
+}

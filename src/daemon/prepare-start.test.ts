@@ -1,0 +1,51 @@
+import assert from "node:assert/strict";
+import { type TestContext, test } from "node:test";
+import { silentLogger } from "../base/log.ts";
+import type { Network } from "../io/io.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { NodeDisk } from "../io/node-disk.ts";
+import { bindAll, type Listener } from "../net/listener.ts";
+import { HttpClient } from "../net/peer/http-client.ts";
+import type { Loaded } from "./config/load-config.ts";
+import { parseClusterUrls } from "./config/urls.ts";
+import { prepareStart } from "./prepare-start.ts";
+
+/** Sends requests like the transport; `failures` gets the reasons of those that fail. */
+function asking(t: TestContext, failures: string[]): Pick<Network, "ask"> {
+  const client = new HttpClient({ tls: undefined, localAddress: undefined });
+  t.after(() => client.close());
+  return {
+    ask(url, { method, path, headers = {}, timeoutMs = 0 }, done) {
+      client.call({ method, url, path, headers, timeoutMs }, (response) => {
+        if (response instanceof Error) failures.push(response.message);
+        done(response);
+      });
+    },
+  };
+}
+
+test("new members that start together do not wait for each other", async (t) => {
+  const names = ["a", "b", "c"];
+  const ports: Listener[][] = [];
+  for (const _ of names) ports.push(await bindAll(["http://127.0.0.1:0"]));
+  t.after(() => {
+    for (const [listener] of ports) listener!.close();
+  });
+  const urls = ports.map(([listener], at) => `${names[at]}=http://${listener!.address}`);
+  const initialCluster = parseClusterUrls(urls.join(","));
+  const failures: string[] = [];
+  await Promise.all(
+    names.map((name, at) => {
+      const config = { name, initialClusterState: "new", initialClusterToken: "t" };
+      const loaded = { config, log: silentLogger, memberInitialized: false, initialCluster };
+      return prepareStart(loaded as unknown as Loaded, {
+        network: asking(t, failures),
+        clock: new NodeClock(),
+        disk: new NodeDisk(),
+        peerPort: ports[at]!,
+      });
+    }),
+  );
+  assert.equal(failures.length, 6);
+  assert.ok(!failures.includes("i/o timeout"), failures.join("\n"));
+});

@@ -1,0 +1,245 @@
+// The environment of a member: its own process with signals and a service manager, or the program
+// that embeds it.
+
+import { createRequire } from "node:module";
+import type { Logger } from "../base/log.ts";
+import type { Disk } from "../io/io.ts";
+import { hasUnixDatagrams, sendUnixDatagram } from "../io/unix-datagram.ts";
+import type { bindAll } from "../net/listener.ts";
+import type { Environment } from "./config/environment.ts";
+import type { ProcessLogger } from "./telemetry/logger.ts";
+
+export interface Host {
+  readonly disk: Disk;
+  /** Binds the addresses of URLs. Default: `bindAll`. */
+  readonly bind?: typeof bindAll | undefined;
+  /** Called when the member begins to read its data. */
+  opening(): void;
+  /**
+   * Called when the data are loaded and the member waits for the others. From now on `stop` shuts
+   * it down.
+   */
+  waiting(stop: Stop): void;
+  /** Called when the member serves clients. */
+  ready(): void;
+  /** Called when the cluster has removed the member and it has stopped. */
+  removed(): void;
+  /**
+   * Called when the member has died of an error, in a program that goes on. The member's files are
+   * still open.
+   */
+  died(): void;
+  /**
+   * Called when the member has stopped in order to enter or leave quarantine, and must be started
+   * again. If left out, the member dies instead.
+   */
+  restart?(): void;
+}
+
+/** Returns the host for a process that runs only this member. */
+export function processHost(disk: Disk, signals: StopSignals, log: ProcessLogger): Host {
+  const manager = ServiceManager.of(process.env, log);
+  return {
+    disk,
+    opening: () => manager.opening(),
+    waiting(stop) {
+      signals.stopBy(() => {
+        manager.stopping();
+        return stop();
+      });
+      manager.waiting();
+    },
+    ready() {
+      manager.ready();
+      closeDebugger();
+    },
+    // Exit code 0 tells the supervisor not to restart the member.
+    removed: () => process.exit(0),
+    // A fatal error ends the process.
+    died() {},
+  };
+}
+
+/** Tells systemd that a proxy serves clients. From now on `stop` shuts it down. */
+export function proxyReady(signals: StopSignals, log: ProcessLogger, stop: Stop): void {
+  signals.stopBy(stop);
+  ServiceManager.of(process.env, log).ready();
+  closeDebugger();
+}
+
+// SIGTERM, SIGINT and SIGHUP shut the process down cleanly, whatever it is doing:
+//
+//   no member yet   exit at once: nothing was promised to any client
+//   with a member   close the ports, finish calls in progress, commit the database
+//   finally         raise the same signal again, so that the parent process sees why we exited
+//
+// SIGHUP stays ignored if it was ignored at the start (nohup). The other two do not: a shell
+// without job control ignores SIGINT for commands started with `&`, but etcd handles it anyway.
+// bin/load.cjs handles the signals that etcd ignores.
+
+/** Go's names of the signals, which appear in etcd's log. */
+const STOPPING = { SIGTERM: "terminated", SIGINT: "interrupt", SIGHUP: "hangup" } as const;
+
+/** Shuts down cleanly. Resolves when the process may exit. */
+type Stop = () => Promise<void>;
+
+export class StopSignals {
+  #log: ProcessLogger | undefined;
+  #stop: Stop | undefined;
+  #isStopping = false;
+
+  constructor() {
+    // If SIGHUP is to be ignored, bin/etcd has already installed a handler.
+    const isHangupIgnored = process.listenerCount("SIGHUP") > 0;
+    for (const signal of Object.keys(STOPPING) as (keyof typeof STOPPING)[]) {
+      if (signal === "SIGHUP" && isHangupIgnored) continue;
+      process.removeAllListeners(signal);
+      process.on(signal, () => void this.#received(signal));
+    }
+  }
+
+  /** Logs signals to `log` from now on. */
+  logTo(log: ProcessLogger): void {
+    this.#log = log;
+  }
+
+  /** Calls `stop` when a signal arrives, before the process exits. */
+  stopBy(stop: Stop): void {
+    this.#stop = stop;
+  }
+
+  async #received(signal: keyof typeof STOPPING): Promise<void> {
+    // A second signal must not interrupt the shutdown: under npm, Ctrl-C arrives twice.
+    if (this.#isStopping) return;
+    this.#isStopping = true;
+    this.#log?.info("received signal; shutting down", { signal: STOPPING[signal] });
+    await this.#stop?.();
+    this.#log?.flush();
+    // In a container we may be process 1, which the kernel does not kill by signals without a
+    // handler.
+    if (process.pid === 1) process.exit(0);
+    process.removeAllListeners(signal);
+    process.kill(process.pid, signal);
+  }
+}
+
+// Notifies systemd about a service of `Type=notify` (sd_notify(3)) by datagrams to the socket in
+// NOTIFY_SOCKET. With NotifyAccess=main, the default, systemd only accepts them from the main
+// process, so no helper program can send them.
+//
+//   opening ─ EXTEND_TIMEOUT_USEC every 10 s ─► waiting for others ─► READY=1 ─► STOPPING=1
+//                                                TimeoutStartSec       WATCHDOG=1
+//
+// While this member reads its data, the start may take longer than TimeoutStartSec. While it only
+// waits for the other members, the operator's limit applies, as it does for etcd.
+
+const EXTENSION_PERIOD_MS = 10_000;
+/**
+ * Extends the start timeout by 60 s, so that a message may be late when a long step blocks the
+ * thread.
+ */
+const EXTENSION_US = 60_000_000;
+/** Time to wait for the other members once the data are loaded: systemd's default start timeout. */
+const LAST_EXTENSION_US = 90_000_000;
+/** Retry interval when systemd's queue is full, which lasts only moments. */
+const RETRY_MS = 100;
+
+type Send = (message: string) => void;
+
+class ServiceManager {
+  readonly #send: Send | undefined;
+  readonly #log: Logger;
+  readonly #watchdogMs: number;
+  #opening: NodeJS.Timeout | undefined;
+  #watchdog: NodeJS.Timeout | undefined;
+
+  /**
+   * Without `send` no notifications are sent. `watchdogMs` 0 means that systemd expects no watchdog
+   * messages.
+   */
+  constructor(send: Send | undefined, log: Logger, watchdogMs: number) {
+    this.#send = send;
+    this.#log = log;
+    this.#watchdogMs = watchdogMs;
+  }
+
+  static of(environment: Environment, log: Logger): ServiceManager {
+    const { NOTIFY_SOCKET: address = "" } = environment;
+    const send = address === "" ? undefined : sender(address, log);
+    return new ServiceManager(send, log, watchdogMs(environment, process.pid));
+  }
+
+  /** Called when the member begins to read its data. */
+  opening(): void {
+    const extend = (): void => this.#notify(`EXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
+    this.#notify(`STATUS=reading the data directory\nEXTEND_TIMEOUT_USEC=${EXTENSION_US}`);
+    this.#opening = setInterval(extend, EXTENSION_PERIOD_MS).unref();
+  }
+
+  /** Called when the data are loaded. From here on, the start depends on the other members. */
+  waiting(): void {
+    clearInterval(this.#opening);
+    const status = "STATUS=waiting until a majority of the members is there";
+    this.#notify(`${status}\nEXTEND_TIMEOUT_USEC=${LAST_EXTENSION_US}`);
+  }
+
+  ready(): void {
+    this.#log.info("notifying init daemon");
+    clearInterval(this.#opening);
+    this.#notify("READY=1\nSTATUS=serving clients");
+    this.#log.info("successfully notified init daemon");
+    if (this.#watchdogMs === 0 || this.#send === undefined) return;
+    // Sent from the thread that serves requests: if it hangs, the messages stop.
+    this.#watchdog ??= setInterval(() => this.#notify("WATCHDOG=1"), this.#watchdogMs / 2).unref();
+  }
+
+  stopping(): void {
+    clearInterval(this.#opening);
+    this.#notify("STOPPING=1\nSTATUS=stopping");
+  }
+
+  #notify(message: string): void {
+    try {
+      this.#send?.(message);
+    } catch (error) {
+      if ((error as { code?: string }).code === "EAGAIN") {
+        setTimeout(() => this.#notify(message), RETRY_MS).unref();
+        return;
+      }
+      this.#log.error("failed to notify systemd for readiness", { message, error });
+    }
+  }
+}
+
+/** Returns the watchdog timeout, or 0. WATCHDOG_PID may name another process, such as a wrapper. */
+export function watchdogMs(environment: Environment, pid: number): number {
+  const { WATCHDOG_USEC: period = "", WATCHDOG_PID: asked = "" } = environment;
+  const isAsked = asked === "" || asked === String(pid);
+  return isAsked && /^[1-9]\d*$/.test(period) ? Number(period) / 1000 : 0;
+}
+
+function sender(address: string, log: Logger): Send | undefined {
+  const isUnix = address.startsWith("/") || address.startsWith("@");
+  if (isUnix && hasUnixDatagrams()) return (message) => sendUnixDatagram(address, message);
+  const why = isUnix
+    ? "the optional package koffi is missing; install it, or use Type=exec"
+    : "only sockets of this machine are supported";
+  log.warn("systemd cannot be notified", { "notify-socket": address, error: why });
+  return undefined;
+}
+
+// Node's debugger lets any user of the machine run code in this process. SIGUSR1 opens it until
+// bin/load.cjs has run, that is in the first milliseconds of a process that was not started by
+// bin/etcd.
+
+type Inspector = typeof import("node:inspector");
+
+const ASKED_FOR = /(^|\s)--inspect(-brk|-wait)?($|[\s=])/;
+
+/** Closes the debugger unless it was opened by a flag. */
+function closeDebugger(): void {
+  const { NODE_OPTIONS: options = "" } = process.env;
+  if (ASKED_FOR.test([options, ...process.execArgv].join(" "))) return;
+  const inspector: Inspector = createRequire(import.meta.url)("node:inspector");
+  if (inspector.url() !== undefined) inspector.close();
+}

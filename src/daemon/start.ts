@@ -1,0 +1,294 @@
+// Starts a member from a configuration. This is the one place where all parts are connected.
+//
+//   ports bound ─► Member (data directory, log, database, state) ─► peers served
+//     ─► member.start ─► published, "ready to serve client requests" ─► clients served
+//     ─► signal: ports closed, calls end, loop stops, database committed
+
+import { stat } from "node:fs";
+import type { Clock, Disk } from "../io/io.ts";
+import { LockedFile } from "../io/locked-file.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { NodeRandom } from "../io/node-random.ts";
+import { stallMeter } from "../io/stall-meter.ts";
+import { PeerTransport } from "../net/peer/transport.ts";
+import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
+import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
+import { type Booted, boot } from "../server/bootstrap/boot.ts";
+import { Member, type MemberParts } from "../server/member.ts";
+import { idText } from "../state/members.ts";
+import { memberPaths } from "../storage/data-dir.ts";
+import type { HttpHandler } from "../wire/rpc.ts";
+import { bindPorts, ClientPorts, closePorts, type Ports, type Security } from "./client-ports.ts";
+import { gateEnabled } from "./config/feature-gates.ts";
+import { type Loaded, memberOptions } from "./config/load-config.ts";
+import { peerTransportOptions, portTls } from "./config/port-tls.ts";
+import { urlTexts } from "./config/urls.ts";
+import { checkPermissions } from "./data-directory.ts";
+import { BcryptHasher } from "./passwords/hasher.ts";
+import { type PreparedStart, prepareStart } from "./prepare-start.ts";
+import type { Host } from "./process.ts";
+import { AuditFile } from "./telemetry/audit-file.ts";
+import { faultText, isFileFault } from "./telemetry/fault-text.ts";
+import { processFacts, processMemory } from "./telemetry/process-facts.ts";
+import { logListening, logStall, logStart } from "./telemetry/start-log.ts";
+import type { Tracing } from "./telemetry/tracing.ts";
+import { testRestore } from "./test-restore.ts";
+
+/** Limits how long signals and probes wait while the data directory is read. */
+const BOOT_SLICE_MS = 10;
+
+/** How long calls in progress may take to finish after a signal. */
+const STOP_GRACE_MS = 1000;
+
+/** One per process, because its thread never exits and would leak with every in-process restart. */
+let hasher: BcryptHasher | undefined;
+
+export async function start(loaded: Loaded, host: Host): Promise<Running> {
+  logListening(loaded.config, loaded.log);
+  // Bind the ports first: a member that cannot be reached must not leave a data directory behind.
+  const ports = await bindPorts(loaded.config, host.bind);
+  try {
+    return await startOn(ports, loaded, host);
+  } catch (error) {
+    // An embedding program keeps running without the member, so close the ports explicitly.
+    closePorts(ports);
+    throw error;
+  }
+}
+
+async function startOn(ports: Ports, loaded: Loaded, host: Host): Promise<Running> {
+  logStart(loaded, loaded.log);
+  checkPermissions(loaded.config.dataDir, loaded.log);
+  const clock = new NodeClock();
+  const { disk } = host;
+  const handshakes = new HandshakeQueue(clock);
+  const expiry = new ExpiryWatch(clock, loaded.log);
+  const security = { clock, log: loaded.log, handshakes, expiry };
+  const network = new PeerTransport({
+    ...(await peerTransportOptions(loaded.config, security)),
+    clock,
+    log: loaded.log,
+    listeners: ports.peer,
+  });
+  const prepared = await prepareStart(loaded, { network, clock, disk, peerPort: ports.peer });
+  host.opening();
+  const tls = await portTls(loaded.config, "client", security);
+  const opened = { network, clock, disk, prepared, host, security: { tls, handshakes, expiry } };
+  const running = new Running(loaded, ports, opened);
+  await running.open();
+  host.waiting(() => running.stop());
+  try {
+    await running.start();
+  } catch (error) {
+    await running.stop();
+    throw error;
+  }
+  if (!running.isStopped) host.ready();
+  return running;
+}
+
+/** Access to network, clock and files, and what `prepareStart` found out. */
+interface Opened {
+  readonly network: PeerTransport;
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly prepared: PreparedStart;
+  readonly host: Host;
+  readonly security: Security;
+}
+
+export class Running {
+  readonly #loaded: Loaded;
+  readonly #ports: Ports;
+  readonly #clock: Clock;
+  readonly #clients: ClientPorts;
+  readonly #parts: MemberParts;
+  readonly #host: Host;
+  #member: Member | undefined;
+  #profiles: HttpHandler | undefined;
+  #tracing: Tracing | undefined;
+  #lockedFile: LockedFile | undefined;
+  /** Ends the wait for the cluster: the member is ready, or was stopped, or has died. */
+  readonly #published: Promise<void>;
+  #endWait!: (failure?: unknown) => void;
+  #stopped: Promise<void> | undefined;
+
+  constructor(loaded: Loaded, ports: Ports, opened: Opened) {
+    const { network, clock, disk, prepared, host, security } = opened;
+    const { log, config } = loaded;
+    const { auditLog } = config;
+    stallMeter.onStall = logStall(log);
+    this.#published = new Promise((resolve, reject) => {
+      this.#endWait = (failure) => (failure === undefined ? resolve() : reject(failure));
+    });
+    // The member may die before anything waits for it.
+    this.#published.catch(() => {});
+    this.#loaded = loaded;
+    this.#ports = ports;
+    this.#clock = clock;
+    this.#host = host;
+    this.#clients = new ClientPorts({
+      ...{ loaded, ports, clock, security },
+      peerMetrics: network.metrics,
+      auditFile: auditLog === "" ? undefined : new AuditFile(auditLog, clock, log),
+    });
+    this.#parts = {
+      world: { clock, disk, random: new NodeRandom(), network },
+      log,
+      options: { ...memberOptions(loaded, prepared), memoryBytes: processMemory.read().limitBytes },
+      testRestore,
+      whenReachable: (path, done) => stat(path, () => done()),
+      hasher: (hasher ??= new BcryptHasher()),
+      program: () => this.#clients.processStats(),
+      memory: {
+        ...processMemory,
+        leaveToClients: (bytes) => this.#clients.held.leave(bytes),
+      },
+      onFatal: (error) => this.#die(error),
+      onAnswered: () => this.#clients.flush(),
+      onReady: () => this.#endWait(),
+      onRestart: host.restart && (() => void this.stop().then(host.restart)),
+      onRemoved: () => {
+        // Removal is not a fault, so the supervisor need not restart the member.
+        void this.stop().then(host.removed);
+      },
+    };
+  }
+
+  /** True as soon as the member begins to stop. */
+  get isStopped(): boolean {
+    return this.#stopped !== undefined;
+  }
+
+  /** Reads the data directory. Signals are still handled while it does. */
+  async open(): Promise<void> {
+    const { config, log } = this.#loaded;
+    if (config.hasProfiles) {
+      log.info("pprof is enabled", { path: "/debug/pprof" });
+      const { pprofHandler } = await import("./telemetry/pprof.ts");
+      this.#profiles = pprofHandler(processFacts().commandLine);
+    }
+    if (config.tracing !== undefined) {
+      const { Tracing } = await import("./telemetry/tracing.ts");
+      this.#tracing = new Tracing(config.tracing, log);
+    }
+    this.#member = new Member(this.#parts, await this.#boot());
+    if (config.locksDatabase && !this.#member.isQuarantined)
+      await this.#lockDatabase(memberPaths(this.#parts.options).database);
+  }
+
+  /** Not in a `JobQueue`: a start delays no client, so its long steps must not count as stalls. */
+  async #boot(): Promise<Booted> {
+    const steps = boot(this.#parts);
+    for (;;) {
+      const untilMs = this.#clock.monotonicMs() + BOOT_SLICE_MS;
+      do {
+        const { done, value } = steps.next();
+        if (done === true) return value;
+      } while (this.#clock.monotonicMs() < untilMs);
+      await new Promise<void>((resolve) => this.#clock.endOfTurn(resolve));
+    }
+  }
+
+  /** Keeps the database in memory. As in etcd, the member does not start if it may not. */
+  #lockDatabase(path: string): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#lockedFile = new LockedFile(path, this.#clock, (error) => {
+        this.#loaded.log.warn("the database is not locked in memory", { error: error.message });
+        reject(new Error(`--memory-mlock: ${error.message}`));
+      });
+      this.#lockedFile.keep(resolve);
+    });
+  }
+
+  async start(): Promise<void> {
+    const { config, log } = this.#loaded;
+    const member = this.#member!;
+    log.info("now serving peer/client/metrics", {
+      "local-member-id": idText(member.id),
+      "initial-advertise-peer-urls": urlTexts(config.advertisePeerUrls),
+      "listen-peer-urls": urlTexts(config.listenPeerUrls),
+      "advertise-client-urls": urlTexts(config.advertiseClientUrls),
+      "listen-client-urls": urlTexts(config.listenClientUrls),
+      "listen-metrics-urls": urlTexts(config.listenMetricsUrls),
+    });
+    for (const { address } of this.#ports.peer) log.info("serving peer traffic", { address });
+    await this.#checkData();
+    if (this.isStopped) return this.#published;
+    member.start();
+    this.#clients.open(member, this.#profiles, this.#tracing);
+    await this.#published;
+    if (this.isStopped) return;
+    log.info("ready to serve client requests");
+    this.#clients.serve();
+    log.info("grpc service status changed", { service: "", status: "SERVING" });
+  }
+
+  /** Compares this member's data with the other members' before it takes part in the cluster. */
+  async #checkData(): Promise<void> {
+    const { config, memberInitialized } = this.#loaded;
+    if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
+    if (this.#member!.isQuarantined) return;
+    const { corruption } = this.#member!.duties;
+    await new Promise<void>((resolve, reject) => {
+      corruption.checkAtStart((error) => {
+        if (error === null) resolve();
+        else reject(error);
+      });
+    });
+  }
+
+  /**
+   * Shuts down cleanly. Acknowledged writes are on disk already; this only makes the next start
+   * faster.
+   */
+  stop(): Promise<void> {
+    this.#stopped ??= this.#stop();
+    return this.#stopped;
+  }
+
+  async #stop(): Promise<void> {
+    this.#endWait();
+    const { config, log } = this.#loaded;
+    const fields = {
+      name: config.name,
+      "data-dir": config.dataDir,
+      "advertise-peer-urls": urlTexts(config.advertisePeerUrls),
+      "advertise-client-urls": urlTexts(config.advertiseClientUrls),
+    };
+    log.info("closing etcd server", fields);
+    await this.#clients.close(this.#member!.isQuarantined ? 0 : STOP_GRACE_MS);
+    await this.#tracing?.close();
+    this.#lockedFile?.close();
+    await new Promise<void>((resolve) => this.#member!.stop(resolve));
+    // Also closes ports that were never served, because an embedding program keeps running.
+    closePorts(this.#ports);
+    log.info("closed etcd server", fields);
+    log.flush();
+  }
+
+  /**
+   * Ends the process after a failed write or a broken invariant: a wrong response is worse than
+   * none. In a program that embeds the member, `fatal` throws, and only the member ends.
+   */
+  #die(error: Error): void {
+    try {
+      this.#loaded.log.fatal("the member cannot go on", {
+        error: faultText(error),
+        ...(isFileFault(error) || error.stack === undefined ? {} : { stacktrace: error.stack }),
+      });
+    } catch (failure) {
+      this.#endWait(failure);
+      this.#stopped ??= this.#abandon();
+    }
+  }
+
+  /** Closes ports and connections at once. */
+  async #abandon(): Promise<void> {
+    this.#member?.abandon();
+    this.#parts.world.network?.close();
+    await this.#clients.close(0);
+    closePorts(this.#ports);
+    this.#host.died();
+  }
+}

@@ -1,0 +1,45 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, renameSync, rmSync, statSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { setImmediate as nextTurn } from "node:timers/promises";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { silentLogger } from "../../base/log.ts";
+import { AuditFile } from "./audit-file.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-audit-file-"));
+after(() => rmSync(root, { recursive: true }));
+
+async function untilWritten(file: AuditFile, count: number): Promise<void> {
+  while (file.written.value < count) await nextTurn();
+}
+
+test("lines that the disk is too slow for are counted where they are missing", async () => {
+  const path = join(root, "slow.log");
+  const file = new AuditFile(path, new SteppedClock(), silentLogger, 10);
+  for (const line of ["one\n", "two\n", "three\n", "4\n"]) file.add(line);
+  await untilWritten(file, 3);
+  file.add("five\n");
+  file.close();
+  file.add("six\n");
+  const lost = `{"time":"1970-01-01T00:00:00.000Z","lost":1}`;
+  assert.deepEqual(readFileSync(path, "utf8").split("\n"), ["one", "two", "4", lost, "five", ""]);
+  assert.equal(file.lost.value, 1);
+  assert.equal(statSync(path).mode & 0o777, 0o600);
+});
+
+test("after a rename the lines go into a new file", async () => {
+  const path = join(root, "renamed.log");
+  const clock = new SteppedClock();
+  const file = new AuditFile(path, clock, silentLogger);
+  file.add("one\n");
+  await untilWritten(file, 1);
+  renameSync(path, `${path}.1`);
+  clock.pass(1000);
+  file.add("two\n");
+  await untilWritten(file, 2);
+  file.close();
+  assert.equal(readFileSync(`${path}.1`, "utf8"), "one\n");
+  assert.equal(readFileSync(path, "utf8"), "two\n");
+});

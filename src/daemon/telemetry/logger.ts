@@ -1,0 +1,513 @@
+// The log of a process: levels, logger names, and the source location of each line.
+
+import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
+import { fileErrorText } from "../../base/file-error.ts";
+import type { Fields, Level, Logger } from "../../base/log.ts";
+import { ParseError, quote } from "../../cli/go-text.ts";
+import { hasUnixDatagrams, sendUnixDatagram } from "../../io/unix-datagram.ts";
+import { RotatingFile, type RotationConfig } from "./rotating-file.ts";
+
+export interface LoggerOptions {
+  readonly level: string;
+  readonly format: string;
+  readonly outputs: readonly string[];
+  /** Applies to the one file among the outputs. Without it the file grows without limit. */
+  readonly rotation?: RotationConfig | undefined;
+}
+
+export interface ProcessLogger extends Logger {
+  panic(message: string, fields?: Fields): void;
+  /** Writes the line, flushes, and ends the process with code 1. */
+  fatal(message: string, fields?: Fields): never;
+  named(name: string): ProcessLogger;
+  flush(): void;
+}
+
+const ranks: Readonly<Record<Level, number>> = {
+  debug: 0,
+  info: 1,
+  warn: 2,
+  error: 3,
+  panic: 4,
+  fatal: 5,
+};
+
+/** @throws ParseError for options that are wrong */
+export function createLogger(options: LoggerOptions): ProcessLogger {
+  const rank = parseLevel(options.level);
+  const encode = parseFormat(options.format);
+  return new ZapLogger({ rank, encode, sinks: openSinks(options), sampler: new Sampler() }, "");
+}
+
+/** @throws ParseError */
+export function parseLevel(level: string): number {
+  const name = level.toLowerCase();
+  if (name === "") return ranks.info;
+  if (name === "dpanic") return ranks.panic;
+  if (!Object.hasOwn(ranks, name)) {
+    throw new ParseError(`unrecognized level: ${quote(level)}`);
+  }
+  return ranks[name as Level];
+}
+
+function parseFormat(format: string): Encode {
+  if (format === "json" || format === "") return encodeJson;
+  if (format === "console") return encodeConsole;
+  throw new ParseError(`unknown log format: ${format}, supported values json, console`);
+}
+
+function openSinks({ outputs, rotation }: LoggerOptions): LogSink[] {
+  if (outputs.length > 1 && outputs.includes("default")) {
+    throw new ParseError(`multi logoutput for "default" is not supported yet`);
+  }
+  if (outputs.length > 1 && outputs.includes("systemd/journal")) {
+    throw new ParseError(
+      `running with systemd/journal but other '--log-outputs' values ([${outputs.map(quote).join(" ")}]) ` +
+        "are configured with 'default'; override 'default' value with something else",
+    );
+  }
+  if (outputs.includes("/dev/null")) return [];
+  return [...new Set(outputs)].map((output) => openSink(output, rotation));
+}
+
+function openSink(output: string, rotation: RotationConfig | undefined): LogSink {
+  if (output === "default" || output === "stderr") return standardSink(2);
+  if (output === "stdout") return standardSink(1);
+  if (output === "systemd/journal") return openJournal();
+  const scheme = /^([a-z][a-z0-9+.-]*):/i.exec(output)?.[1];
+  if (scheme !== undefined && scheme !== "file") {
+    throw new ParseError(`open sink ${quote(output)}: no sink found for scheme ${quote(scheme)}`);
+  }
+  const path = output.replace(/^file:(\/\/(localhost)?)?/, "");
+  try {
+    if (rotation === undefined) return openFileSink(path);
+    return new FileSink(new RotatingFile(path, rotation));
+  } catch (error) {
+    const why = fileErrorText("open", path, error);
+    throw new ParseError(`open sink ${quote(output)}: ${why}`);
+  }
+}
+
+/** @throws ParseError */
+function openJournal(): LogSink {
+  try {
+    return new JournalSink(JOURNAL_SOCKET, standardSink(2));
+  } catch (error) {
+    throw new ParseError((error as Error).message);
+  }
+}
+
+interface Core {
+  readonly rank: number;
+  readonly encode: Encode;
+  readonly sinks: readonly LogSink[];
+  readonly sampler: Sampler;
+}
+
+/**
+ * Of the lines with the same text, the first hundred of each second are written, and then every
+ * hundredth. A client causes a line with each wrong password or refused connection, and could
+ * otherwise fill the disk. etcd does the same.
+ */
+const LINES_PER_SECOND = 100;
+
+class Sampler {
+  readonly #counts = new Map<string, number>();
+  #second = 0;
+
+  accepts(message: string): boolean {
+    const second = Math.floor(Date.now() / 1000);
+    if (second !== this.#second) this.#counts.clear();
+    this.#second = second;
+    const count = (this.#counts.get(message) ?? 0) + 1;
+    this.#counts.set(message, count);
+    return count <= LINES_PER_SECOND || count % LINES_PER_SECOND === 0;
+  }
+}
+
+class ZapLogger implements ProcessLogger {
+  readonly #core: Core;
+  readonly #name: string;
+
+  constructor(core: Core, name: string) {
+    this.#core = core;
+    this.#name = name;
+  }
+
+  debug(message: string, fields?: Fields): void {
+    if (this.#core.rank <= ranks.debug) this.#write("debug", message, fields, this.debug);
+  }
+  info(message: string, fields?: Fields): void {
+    if (this.#core.rank <= ranks.info) this.#write("info", message, fields, this.info);
+  }
+  warn(message: string, fields?: Fields): void {
+    if (this.#core.rank <= ranks.warn) this.#write("warn", message, fields, this.warn);
+  }
+  error(message: string, fields?: Fields): void {
+    if (this.#core.rank <= ranks.error) this.#write("error", message, fields, this.error);
+  }
+  panic(message: string, fields?: Fields): void {
+    if (this.#core.rank <= ranks.panic) this.#write("panic", message, fields, this.panic);
+  }
+
+  fatal(message: string, fields?: Fields): never {
+    this.#write("fatal", message, fields, this.fatal);
+    this.flush();
+    process.exit(1);
+  }
+
+  named(name: string): ProcessLogger {
+    return new ZapLogger(this.#core, this.#name === "" ? name : `${this.#name}.${name}`);
+  }
+
+  flush(): void {
+    for (const sink of this.#core.sinks) sink.flush();
+  }
+
+  #write(level: Level, message: string, fields: Fields | undefined, entry: Entry): void {
+    if (level !== "fatal" && !this.#core.sampler.accepts(message)) return;
+    const line = this.#core.encode({
+      level,
+      wallMs: Date.now(),
+      logger: this.#name,
+      caller: callerOf(entry),
+      message,
+      fields,
+    });
+    for (const sink of this.#core.sinks) sink.write(line);
+  }
+}
+
+/**
+ * The source location of the line being logged. A stack trace is useless in a bundle, so there each
+ * logger call passes its location through this function, see tools/bundle.mjs.
+ */
+const callSite = Object.assign(
+  (place: string, name: string): string => {
+    callSite.place = place;
+    return name;
+  },
+  { place: "" },
+);
+Object.assign(globalThis, { callSite });
+
+type Entry = (message: string, fields?: Fields) => unknown;
+
+/**
+ * Returns `folder/file.js:line` of the code that called `entry`. Capturing one stack frame takes
+ * some microseconds, which is fine: no line is logged per request unless something is wrong.
+ */
+function callerOf(entry: Entry): string {
+  if (callSite.place !== "") {
+    const { place } = callSite;
+    callSite.place = "";
+    return place;
+  }
+  const limit = Error.stackTraceLimit;
+  Error.stackTraceLimit = 1;
+  const holder: { stack?: string } = {};
+  Error.captureStackTrace(holder, entry);
+  Error.stackTraceLimit = limit;
+  const place = /([^/\\(\s]+[/\\][^/\\]+:\d+):\d+\)?$/.exec(holder.stack ?? "");
+  return place === null ? "" : place[1]!.replace("\\", "/");
+}
+
+// Encodes log lines as zap does, because operators' tools parse that format:
+//
+//     {"level":"info","ts":"2026-01-31T12:00:00.000000Z","logger":"raft","caller":"raft/step.js:7",
+//      "msg":"became leader","term":2}
+//
+// or, for people, the same fields separated by tabs:
+//
+//     2026-…Z  info  raft  raft/step.js:7  became leader  {"term": 2}
+
+export interface Line {
+  readonly level: Level;
+  readonly wallMs: number;
+  readonly logger: string;
+  /** "" if unknown. */
+  readonly caller: string;
+  readonly message: string;
+  readonly fields: Fields | undefined;
+}
+
+type Encode = (line: Line) => string;
+
+export const encodeJson: Encode = (line) => {
+  let text = `{"level":"${line.level}","ts":"${timestamp(line.wallMs)}"`;
+  if (line.logger !== "") text += `,"logger":${JSON.stringify(line.logger)}`;
+  if (line.caller !== "") text += `,"caller":${JSON.stringify(line.caller)}`;
+  text += `,"msg":${JSON.stringify(line.message)}`;
+  const fields = encodeFields(line.fields, tight);
+  return fields === "" ? `${text}}\n` : `${text},${fields}}\n`;
+};
+
+export const encodeConsole: Encode = (line) => {
+  const parts = [timestamp(line.wallMs), line.level];
+  if (line.logger !== "") parts.push(line.logger);
+  if (line.caller !== "") parts.push(line.caller);
+  parts.push(line.message);
+  const fields = encodeFields(line.fields, spaced);
+  if (fields !== "") parts.push(`{${fields}}`);
+  return `${parts.join("\t")}\n`;
+};
+
+interface Spacing {
+  readonly comma: string;
+  readonly colon: string;
+}
+
+const tight: Spacing = { comma: ",", colon: ":" };
+const spaced: Spacing = { comma: ", ", colon: ": " };
+
+function encodeFields(fields: Fields | undefined, spacing: Spacing): string {
+  if (fields === undefined) return "";
+  const pairs: string[] = [];
+  for (const [name, value] of Object.entries(fields)) {
+    if (value === undefined) continue;
+    pairs.push(JSON.stringify(name) + spacing.colon + encodeValue(value, spacing));
+  }
+  return pairs.join(spacing.comma);
+}
+
+function encodeValue(value: unknown, spacing: Spacing): string {
+  if (typeof value === "bigint") return value.toString();
+  // JSON has no NaN and no infinities; zap writes them as strings.
+  if (typeof value === "number") return Number.isFinite(value) ? String(value) : `"${value}"`;
+  if (value === null || typeof value !== "object") return JSON.stringify(value) ?? "null";
+  if (value instanceof Error) return JSON.stringify(value.message);
+  if (value instanceof Uint8Array) return `"${Buffer.from(value).toString("base64")}"`;
+  if (Array.isArray(value)) {
+    return `[${value.map((one) => encodeValue(one, spacing)).join(spacing.comma)}]`;
+  }
+  if (value instanceof Map) return `{${encodeFields(Object.fromEntries(value), spacing)}}`;
+  return `{${encodeFields(value as Fields, spacing)}}`;
+}
+
+let lastSecond = -1;
+let lastPrefix = "";
+let lastZone = "";
+
+/**
+ * Formats a time in microseconds with the local time zone: `2026-01-31T12:00:00.000000Z`, or
+ * `…+0200`.
+ */
+export function timestamp(wallMs: number): string {
+  const second = Math.floor(wallMs / 1000);
+  if (second !== lastSecond) {
+    const date = new Date(second * 1000);
+    const offset = -date.getTimezoneOffset();
+    lastPrefix = new Date(second * 1000 + offset * 60_000).toISOString().slice(0, 20);
+    lastZone = offset === 0 ? "Z" : zone(offset);
+    lastSecond = second;
+  }
+  const micros = Math.floor((wallMs - second * 1000) * 1000);
+  return lastPrefix + String(micros).padStart(6, "0") + lastZone;
+}
+
+function zone(offsetMinutes: number): string {
+  const minutes = Math.abs(offsetMinutes);
+  const digits = Math.floor(minutes / 60) * 100 + (minutes % 60);
+  return (offsetMinutes < 0 ? "-" : "+") + String(digits).padStart(4, "0");
+}
+
+// Writes log lines. Lines logged in one turn of the event loop are written together at its end;
+// lines still pending when the process exits are written then. A reader that stops reading must not
+// block the server, so pipes and terminals are reopened in non-blocking mode. While they are full,
+// lines are buffered here up to a limit; beyond it they are dropped and counted.
+//
+//     line ──▶ pending ──end of turn──▶ write(2) ──full──▶ again in 10 ms
+//                  └────────────exit──▶ write(2), for at most 100 ms
+
+/** Limits the buffer for a slow reader: some 10,000 lines, and too little to matter in memory. */
+const PENDING_BYTES_MAX = 4 * 1024 * 1024;
+const RETRY_MS = 10;
+/** Flush at once, before the turn ends, if more than this is pending. */
+const TURN_CHARACTERS_MAX = 64 * 1024;
+/** How long an exiting process retries writing to a full pipe. */
+const EXIT_RETRY_MS = 100;
+
+interface LogSink {
+  write(line: string): void;
+  /** Writes all pending lines, as far as the operating system accepts them. */
+  flush(): void;
+}
+
+/** Writes whole lines. Returns how many bytes were accepted. */
+interface LogTarget {
+  write(bytes: Uint8Array): number;
+}
+
+class FileSink implements LogSink {
+  readonly #target: LogTarget;
+  #pending: Buffer[] = [];
+  #pendingBytes = 0;
+  #lines: string[] = [];
+  #lineCharacters = 0;
+  #scheduled = false;
+  #dropped = 0;
+
+  constructor(target: LogTarget) {
+    this.#target = target;
+    process.on("exit", () => this.flush());
+  }
+
+  write(line: string): void {
+    if (this.#pendingBytes + this.#lineCharacters > PENDING_BYTES_MAX) {
+      this.#dropped++;
+      return;
+    }
+    this.#lines.push(line);
+    this.#lineCharacters += line.length;
+    if (this.#lineCharacters > TURN_CHARACTERS_MAX) this.#push();
+    if (this.#scheduled) return;
+    this.#scheduled = true;
+    setImmediate(() => this.#drain());
+  }
+
+  flush(): void {
+    const endMs = performance.now() + EXIT_RETRY_MS;
+    while (!this.#push() && performance.now() < endMs) {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1);
+    }
+  }
+
+  #drain(): void {
+    this.#scheduled = false;
+    if (this.#push()) return;
+    this.#scheduled = true;
+    // Unref'd: the retry need not keep the process alive, because pending lines are also flushed at
+    // exit.
+    setTimeout(() => this.#drain(), RETRY_MS).unref();
+  }
+
+  /** Returns false if the pipe is full. */
+  #push(): boolean {
+    this.#collect();
+    while (this.#pending.length > 0) {
+      const bytes = this.#pending[0]!;
+      const written = this.#tryWrite(bytes);
+      this.#pendingBytes -= written;
+      if (written < bytes.length) {
+        this.#pending[0] = bytes.subarray(written);
+        return false;
+      }
+      this.#pending.shift();
+      this.#collect();
+    }
+    return true;
+  }
+
+  #collect(): void {
+    if (this.#pending.length > 0 && this.#lines.length === 0) return;
+    if (this.#dropped > 0 && this.#pendingBytes === 0) {
+      this.#lines.push(`{"level":"warn","msg":"dropped log lines","count":${this.#dropped}}\n`);
+      this.#dropped = 0;
+    }
+    if (this.#lines.length === 0) return;
+    const bytes = Buffer.from(this.#lines.join(""));
+    this.#lines = [];
+    this.#lineCharacters = 0;
+    this.#pending.push(bytes);
+    this.#pendingBytes += bytes.length;
+  }
+
+  #tryWrite(bytes: Buffer): number {
+    try {
+      return this.#target.write(bytes);
+    } catch (error) {
+      if ((error as NodeJS.ErrnoException).code === "EAGAIN") return 0;
+      // The reader has exited or the disk is full. Drop the lines: the log is not worth stopping
+      // the server.
+      return bytes.length;
+    }
+  }
+}
+
+function targetOf(descriptor: number): LogTarget {
+  return { write: (bytes) => writeSync(descriptor, bytes) };
+}
+
+const standard = new Map<number, LogSink>();
+
+/** Returns the sink for stdout (1) or stderr (2). All loggers share one sink per descriptor. */
+function standardSink(descriptor: 1 | 2): LogSink {
+  let sink = standard.get(descriptor);
+  if (sink === undefined) {
+    sink = new FileSink(targetOf(withoutBlocking(descriptor)));
+    standard.set(descriptor, sink);
+  }
+  return sink;
+}
+
+/** Opens a log file. @throws Error with Go's text */
+function openFileSink(path: string): LogSink {
+  const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_CREAT;
+  return new FileSink(targetOf(openSync(path, flags, 0o666)));
+}
+
+/**
+ * Reopens the pipe or terminal in non-blocking mode. Setting O_NONBLOCK on the inherited descriptor
+ * would change it for every process that shares it. Files never block, and sockets cannot be
+ * reopened.
+ */
+function withoutBlocking(descriptor: number): number {
+  try {
+    const stat = fstatSync(descriptor);
+    if (!stat.isFIFO() && !stat.isCharacterDevice()) return descriptor;
+    const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_NONBLOCK;
+    const again = openSync(`/proc/self/fd/${descriptor}`, flags);
+    // The terminal of another session may reopen as a different device.
+    if (fstatSync(again).ino === stat.ino) return again;
+    closeSync(again);
+  } catch {
+    // /proc is missing or access is denied. A full pipe then blocks, as it does in other programs.
+  }
+  return descriptor;
+}
+
+// Writes log lines to systemd's journal: `--log-outputs=systemd/journal`. Each line is a datagram
+// of fields, NAME=value; lines of JSON contain no newline.
+
+const JOURNAL_SOCKET = "/run/systemd/journal/socket";
+
+/** The journal's priorities are those of syslog. */
+const PRIORITIES: Readonly<Record<string, number>> = { debug: 7, info: 6, warn: 4, error: 3 };
+const CRITICAL = 2;
+
+export class JournalSink implements LogSink {
+  readonly #socket: string;
+  readonly #fallback: LogSink;
+
+  /** Lines that the journal does not take go to `fallback`. @throws Error without a journal */
+  constructor(socket: string, fallback: LogSink) {
+    const missing = existsSync(socket)
+      ? "the optional package koffi is missing"
+      : `dial unixgram ${socket}: connect: no such file or directory`;
+    if (!existsSync(socket) || !hasUnixDatagrams()) {
+      throw new Error(`can't find journal (${missing})`);
+    }
+    this.#socket = socket;
+    this.#fallback = fallback;
+  }
+
+  write(line: string): void {
+    try {
+      const { level, caller = "" } = JSON.parse(line) as { level: string; caller?: string };
+      const fields = [
+        `PRIORITY=${PRIORITIES[level] ?? CRITICAL}`,
+        `PACKAGE=${caller.split("/")[0]}`,
+        "SYSLOG_IDENTIFIER=etcd",
+        `MESSAGE=${line.trimEnd()}`,
+      ];
+      sendUnixDatagram(this.#socket, `${fields.join("\n")}\n`);
+    } catch {
+      // The format is "console", the line is too long for a datagram, or the journal restarts.
+      this.#fallback.write(line);
+    }
+  }
+
+  flush(): void {
+    this.#fallback.flush();
+  }
+}

@@ -1,0 +1,28 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { SteppedClock } from "../../../test/support/manual-clock.ts";
+import { Authority } from "../../../test/support/net/authority.ts";
+import { renderMetrics } from "../../api/metrics/exposition.ts";
+import { silentLogger } from "../../base/log.ts";
+import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
+import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
+import { tlsRows } from "./metric-rows.ts";
+
+test("a metric says when each certificate expires", (t) => {
+  const root = mkdtempSync(join(tmpdir(), "quorate-rows-"));
+  t.after(() => rmSync(root, { recursive: true }));
+  const clock = new SteppedClock(Date.now());
+  const expiry = new ExpiryWatch(clock, silentLogger);
+  t.after(() => expiry.close());
+  const member = new Authority(root).issue("member", { days: 50 });
+  expiry.add("client", member);
+  const text = [...renderMetrics(tlsRows(expiry, new HandshakeQueue(clock)), false)].join("");
+  const found =
+    /^quorate_certificate_expiry_timestamp_seconds\{port="client",file="(.+)"\} (\S+)$/m.exec(text);
+  assert.equal(found?.[1], member.certFile);
+  const days = (Number(found![2]) - Date.now() / 1000) / 86_400;
+  assert.ok(days > 49 && days < 51, `${days} days`);
+});

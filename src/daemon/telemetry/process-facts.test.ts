@@ -1,0 +1,40 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { atIntervals, until } from "../../../test/support/until.ts";
+import { LockedFile } from "../../io/locked-file.ts";
+import { DiskWatch, filePagesBytes } from "./process-facts.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-process-facts-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+test("a disk is listed once, and directories that do not exist are left out", async () => {
+  const watch = new DiskWatch([tmpdir(), "", `${tmpdir()}/.`, "/does/not/exist"]);
+  await until(() => watch.look().length > 0, atIntervals);
+  const disks = watch.look();
+  assert.deepEqual(
+    disks.map(({ path }) => path),
+    [tmpdir()],
+  );
+  assert.ok(disks[0]!.usedBytes > 0 && disks[0]!.usedBytes < disks[0]!.totalBytes);
+});
+
+test("pages of a locked file count as used, because the system cannot take them back", async () => {
+  const lock = async (name: string, sizeBytes: number): Promise<LockedFile> => {
+    const path = join(root, name);
+    writeFileSync(path, new Uint8Array(sizeBytes));
+    const file = new LockedFile(path, new ManualClock(), assert.fail);
+    await new Promise<void>((done) => file.keep(done));
+    return file;
+  };
+  // The first one loads a library, whose pages can be taken back.
+  const small = await lock("small", 4096);
+  const beforeBytes = filePagesBytes();
+  const large = await lock("large", 6 << 20);
+  assert.ok(filePagesBytes() - beforeBytes < 3 << 20);
+  large.close();
+  small.close();
+});

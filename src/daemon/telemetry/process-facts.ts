@@ -1,0 +1,214 @@
+// Facts about the running process for /metrics and /debug/vars, from Node and /proc.
+
+import { readdirSync, readFileSync } from "node:fs";
+import { stat, statfs } from "node:fs/promises";
+import { resolve } from "node:path";
+import { getHeapStatistics, setFlagsFromString } from "node:v8";
+import { runInNewContext } from "node:vm";
+import type { ProcessFacts } from "../../api/http/endpoints.ts";
+import type { Metric, Sample } from "../../api/metrics/exposition.ts";
+import { hideSecrets } from "../../cli/hide-secrets.ts";
+import { trimMemory } from "../../io/libc.ts";
+import { memoryLimitBytes } from "../../io/memory-limit.ts";
+import type { ProcessMemory } from "../../server/admission/memory-room.ts";
+import type { ProcessStats } from "../../server/health/resources.ts";
+
+const CLOCK_TICKS_PER_SECOND = 100;
+const PAGE_BYTES = 4096;
+
+export function processFacts(): ProcessFacts {
+  return {
+    commandLine: hideSecrets(process.argv.slice(1)),
+    fileDescriptorLimit: openFilesLimit,
+    memoryStats: () => {
+      const { heapUsed, heapTotal, rss, external } = process.memoryUsage();
+      return {
+        Alloc: heapUsed,
+        HeapAlloc: heapUsed,
+        HeapSys: heapTotal,
+        Sys: rss,
+        OtherSys: external,
+      };
+    },
+  };
+}
+
+/** The memory of this process. A measurement reads a few files in /proc and /sys. */
+export const processMemory: ProcessMemory = {
+  read: () => {
+    const { used_heap_size: heapUsedBytes, heap_size_limit: heapLimitBytes } = getHeapStatistics();
+    const usedBytes = process.memoryUsage.rss() - filePagesBytes();
+    return { usedBytes, limitBytes: memoryLimitBytes(), heapUsedBytes, heapLimitBytes };
+  },
+  collectGarbage: () => {
+    if (collect === undefined) {
+      setFlagsFromString("--expose-gc");
+      collect = runInNewContext("gc") as Collect;
+    }
+    collect();
+    // Other threads free the buffers that a collection has found. The next one waits for them.
+    collect({ type: "minor" });
+    trimMemory();
+  },
+};
+
+type Collect = (options?: { readonly type: "minor" }) => void;
+let collect: Collect | undefined;
+
+/**
+ * Returns the resident pages of files that the system can take back: those of the program. With
+ * --memory-mlock it cannot take back those of the database.
+ */
+export function filePagesBytes(): number {
+  const status = read("/proc/self/status");
+  const sizeOf = (name: string): number =>
+    1024 * Number(new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(status)?.[1] ?? 0);
+  return Math.max(0, sizeOf("RssFile") - sizeOf("VmLck"));
+}
+
+export function processMetrics(): Metric[] {
+  const row = (name: string, kind: Metric["kind"], help: string, source: () => number): Metric => ({
+    name,
+    kind,
+    help,
+    source,
+  });
+  const started = Date.now() / 1000 - process.uptime();
+  return [
+    row("process_cpu_seconds_total", "counter", "CPU time that the process has used.", cpuSeconds),
+    row(
+      "process_start_time_seconds",
+      "gauge",
+      "Unix time at which the process started.",
+      () => started,
+    ),
+    row("process_resident_memory_bytes", "gauge", "Resident memory.", () =>
+      process.memoryUsage.rss(),
+    ),
+    row("process_virtual_memory_bytes", "gauge", "Virtual memory.", () => {
+      return Number(read("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
+    }),
+    row("process_virtual_memory_max_bytes", "gauge", "Limit of the virtual memory.", () =>
+      limitOf("Max address space"),
+    ),
+    row("process_open_fds", "gauge", "Open file descriptors.", openFiles),
+    row("process_max_fds", "gauge", "Limit of open file descriptors.", openFilesLimit),
+    row("os_fd_used", "gauge", "Open file descriptors.", openFiles),
+    row("os_fd_limit", "gauge", "Limit of open file descriptors.", openFilesLimit),
+    row("process_network_receive_bytes_total", "counter", "Bytes received by the host.", () =>
+      networkBytes(0),
+    ),
+    row("process_network_transmit_bytes_total", "counter", "Bytes sent by the host.", () =>
+      networkBytes(8),
+    ),
+    row(
+      "promhttp_metric_handler_requests_in_flight",
+      "gauge",
+      "Requests of /metrics that are being answered.",
+      () => 1,
+    ),
+    {
+      name: "promhttp_metric_handler_requests_total",
+      kind: "counter",
+      help: "Requests of /metrics, by HTTP status.",
+      source: scrapes(),
+    },
+  ];
+}
+
+function scrapes(): () => Sample[] {
+  let count = 0;
+  return () => {
+    count++;
+    return [200, 500, 503].map((code) => ({
+      labels: [["code", String(code)]] as const,
+      value: code === 200 ? count - 1 : 0,
+    }));
+  };
+}
+
+function cpuSeconds(): number {
+  const { user, system } = process.cpuUsage();
+  const ticks = Math.floor(((user + system) / 1e6) * CLOCK_TICKS_PER_SECOND);
+  return ticks / CLOCK_TICKS_PER_SECOND;
+}
+
+function openFiles(): number {
+  try {
+    return readdirSync("/proc/self/fd").length;
+  } catch {
+    return 0;
+  }
+}
+
+function openFilesLimit(): number {
+  return limitOf("Max open files");
+}
+
+function limitOf(name: string): number {
+  const line = new RegExp(`^${name}\\s+(\\S+)`, "m").exec(read("/proc/self/limits"));
+  const text = line?.[1] ?? "0";
+  return text === "unlimited" ? 2 ** 64 : Number(text);
+}
+
+/** Sums a column of /proc/net/dev: 0 is bytes received, 8 is bytes sent. */
+function networkBytes(column: number): number {
+  let sum = 0;
+  for (const line of read("/proc/self/net/dev").split("\n").slice(2)) {
+    const fields = line.split(":")[1]?.trim().split(/\s+/);
+    sum += Number(fields?.[column] ?? 0);
+  }
+  return sum;
+}
+
+/**
+ * Watches how full the file systems of some directories are. It asks off this thread: a disk that
+ * hangs, such as one for backups behind a network, must not stop the member.
+ */
+export class DiskWatch {
+  readonly #directories: readonly string[];
+  #known: ProcessStats["disks"] = [];
+  #isAsking = false;
+
+  constructor(directories: readonly string[]) {
+    this.#directories = directories;
+    this.look();
+  }
+
+  /** Returns what was found last, each file system once, and asks again. */
+  look(): ProcessStats["disks"] {
+    if (!this.#isAsking) {
+      this.#isAsking = true;
+      void fillingOf(this.#directories).then((disks) => {
+        this.#known = disks;
+        this.#isAsking = false;
+      });
+    }
+    return this.#known;
+  }
+}
+
+async function fillingOf(directories: readonly string[]): Promise<ProcessStats["disks"]> {
+  const disks = new Map<number, ProcessStats["disks"][number]>();
+  for (const path of directories) {
+    try {
+      const { dev } = await stat(path);
+      const { blocks, bavail, bfree, bsize } = await statfs(path);
+      // As df does: what is reserved for the system counts for neither.
+      const usedBytes = (blocks - bfree) * bsize;
+      const disk = { path: resolve(path), usedBytes, totalBytes: usedBytes + bavail * bsize };
+      if (!disks.has(dev)) disks.set(dev, disk);
+    } catch {
+      // It does not exist yet, or its file system does not tell.
+    }
+  }
+  return [...disks.values()];
+}
+
+function read(path: string): string {
+  try {
+    return readFileSync(path, "utf8");
+  } catch {
+    return "";
+  }
+}

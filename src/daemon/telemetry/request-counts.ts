@@ -1,0 +1,44 @@
+// Defines which requests count towards the failed-request rate. The rate is derived from the
+// counters behind grpc_server_handled_total, so it adds nothing to the request path and agrees with
+// the alert EtcdRequestsFailing, whose selectors test/integration/operate/alerts.test.ts checks
+// against this file.
+
+import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
+import type { RequestTotals } from "../../server/health/request-window.ts";
+import { Code } from "../../wire/status.ts";
+
+export const READ_METHODS: readonly string[] = ["Range", "RangeStream"];
+export const WRITE_METHODS: readonly string[] = [
+  "Put",
+  "Txn",
+  "DeleteRange",
+  "LeaseGrant",
+  "LeaseRevoke",
+];
+/** Other codes, such as NotFound or PermissionDenied, are correct responses to a wrong request. */
+export const FAILURE_CODES: readonly (keyof typeof Code)[] = [
+  "Unknown",
+  "DeadlineExceeded",
+  "ResourceExhausted",
+  "Internal",
+  "Unavailable",
+  "DataLoss",
+];
+
+/** Returns the requests that have completed since startup, including JSON gateway requests. */
+export function countRequests({ methods, handled }: GrpcMetrics): RequestTotals {
+  const count = (names: readonly string[]): [total: number, failed: number] => {
+    let total = 0;
+    let failed = 0;
+    for (const [at, { method }] of methods.entries()) {
+      if (!names.includes(method)) continue;
+      const byCode = handled.subarray(at * CODE_COUNT, (at + 1) * CODE_COUNT);
+      for (const calls of byCode) total += calls;
+      for (const code of FAILURE_CODES) failed += byCode[Code[code]]!;
+    }
+    return [total, failed];
+  };
+  const [reads, failedReads] = count(READ_METHODS);
+  const [writes, failedWrites] = count(WRITE_METHODS);
+  return { reads, failedReads, writes, failedWrites };
+}

@@ -1,0 +1,234 @@
+// Parses --log-rotation-config-json. The error texts are etcd's.
+
+import {
+  constants,
+  createReadStream,
+  createWriteStream,
+  existsSync,
+  fstatSync,
+  mkdirSync,
+  openSync,
+  renameSync,
+  writeSync,
+} from "node:fs";
+import { readdir, rename, rm } from "node:fs/promises";
+import { createRequire } from "node:module";
+import { basename, dirname, extname, join } from "node:path";
+import { pipeline } from "node:stream/promises";
+import { ParseError } from "../../cli/go-text.ts";
+
+export interface RotationConfig {
+  readonly maxBytes: number;
+  /** Remove backups older than this; 0 keeps all. */
+  readonly maxAgeDays: number;
+  /** Keep at most this many backups and remove the oldest first; 0 keeps all. */
+  readonly maxBackups: number;
+  /** Name backups by local time instead of UTC. */
+  readonly isLocalTime: boolean;
+  readonly isCompressed: boolean;
+}
+
+const MIB = 1024 * 1024;
+const MAX_MIB_DEFAULT = 100;
+const STANDARD_OUTPUTS = ["default", "stderr", "stdout"];
+
+/** @throws ParseError */
+export function parseRotation(json: string, outputs: readonly string[]): RotationConfig {
+  if (outputs.filter((output) => !STANDARD_OUTPUTS.includes(output)).length !== 1) {
+    throw new ParseError(
+      "--log-outputs requires a single file path when --log-rotate-config-json is defined",
+    );
+  }
+  const settings = parseObject(json);
+  const number = (name: string): number => settingOf(settings, name, "number", "int") ?? 0;
+  const truth = (name: string): boolean => settingOf(settings, name, "boolean", "bool") ?? false;
+  const maxMib = number("maxsize");
+  if (maxMib < 0) {
+    // etcd starts with such a value and then fails to write every single line.
+    throw new ParseError(`invalid log rotation config: maxsize ${maxMib} is negative`);
+  }
+  return {
+    maxBytes: (maxMib || MAX_MIB_DEFAULT) * MIB,
+    maxAgeDays: number("maxage"),
+    maxBackups: number("maxbackups"),
+    isLocalTime: truth("localtime"),
+    isCompressed: truth("compress"),
+  };
+}
+
+function parseObject(json: string): Readonly<Record<string, unknown>> {
+  let value: unknown;
+  try {
+    value = JSON.parse(json);
+  } catch (error) {
+    const { message } = error as Error;
+    const why = /end of JSON|Expected .* at position/.test(message)
+      ? "unexpected end of JSON input"
+      : message;
+    throw new ParseError(`improperly formatted log rotation config: ${why}`);
+  }
+  if (typeof value === "object" && !Array.isArray(value)) return { ...value };
+  const what = Array.isArray(value) ? "array" : goName(value);
+  throw new ParseError(
+    `invalid log rotation config: json: cannot unmarshal ${what} into Go value of type ` +
+      "embed.logRotationConfig",
+  );
+}
+
+/** Returns a setting. Like Go's decoder, it ignores the case of the name. */
+function settingOf<T>(
+  settings: Readonly<Record<string, unknown>>,
+  name: string,
+  type: "number" | "boolean",
+  goType: string,
+): T | undefined {
+  const key = Object.keys(settings).findLast((one) => one.toLowerCase() === name);
+  const value = key === undefined ? undefined : settings[key];
+  if (value === undefined || value === null) return undefined;
+  const isRight = type === "number" ? Number.isInteger(value) : typeof value === type;
+  if (isRight) return value as T;
+  const what = typeof value === "number" ? `number ${value}` : goName(value);
+  throw new ParseError(
+    `invalid log rotation config: json: cannot unmarshal ${what} into Go struct field ` +
+      `logRotationConfig.Logger.${name} of type ${goType}`,
+  );
+}
+
+function goName(value: unknown): string {
+  return typeof value === "boolean" ? "bool" : typeof value;
+}
+
+// A log file that is renamed when it is full. Old files are named as etcd names them, so that
+// scripts that collect or remove them keep working:
+//
+//   etcd.log   etcd-2026-01-31T23-59-59.999.log   etcd-2026-01-30T08-15-00.123.log.gz
+//
+// Old files are removed and compressed in the background. If a rename fails, logging continues in
+// the same file: a log that is too long is better than none.
+
+const PERMISSIONS = 0o600;
+const DAY_MS = 24 * 3600 * 1000;
+const COMPRESSED = ".gz";
+
+interface Backup {
+  readonly name: string;
+  readonly wallMs: number;
+}
+
+export class RotatingFile {
+  readonly #path: string;
+  readonly #config: RotationConfig;
+  readonly #wallMs: () => number;
+  #descriptor: number;
+  #sizeBytes: number;
+  #tidying: Promise<void> = Promise.resolve();
+
+  /** @throws Error when the file cannot be opened */
+  constructor(path: string, config: RotationConfig, wallMs: () => number = Date.now) {
+    this.#path = path;
+    this.#config = config;
+    this.#wallMs = wallMs;
+    mkdirSync(dirname(path), { recursive: true });
+    this.#descriptor = this.#open(PERMISSIONS);
+    this.#sizeBytes = fstatSync(this.#descriptor).size;
+    this.#tidyLater();
+  }
+
+  /** Appends whole lines. @throws Error from the file system */
+  write(bytes: Uint8Array): number {
+    const isFull = this.#sizeBytes + bytes.length > this.#config.maxBytes;
+    if (isFull && this.#sizeBytes > 0) this.#rotate();
+    const written = writeSync(this.#descriptor, bytes);
+    this.#sizeBytes += written;
+    return written;
+  }
+
+  /** Resolves when old files have been removed and compressed. */
+  tidied(): Promise<void> {
+    return this.#tidying;
+  }
+
+  #open(permissions: number): number {
+    const flags = constants.O_WRONLY | constants.O_APPEND | constants.O_CREAT;
+    return openSync(this.#path, flags, permissions);
+  }
+
+  #rotate(): void {
+    const full = this.#descriptor;
+    try {
+      renameSync(this.#path, this.#freeBackupPath());
+      this.#descriptor = this.#open(fstatSync(full).mode & 0o777);
+    } catch {
+      return;
+    }
+    this.#sizeBytes = 0;
+    // Closing the last reference to a large file can be slow, so it is done off this thread.
+    createWriteStream("", { fd: full }).end();
+    this.#tidyLater();
+  }
+
+  #freeBackupPath(): string {
+    for (let wallMs = this.#wallMs(); ; wallMs++) {
+      const path = backupPath(this.#path, wallMs, this.#config.isLocalTime);
+      if (!existsSync(path) && !existsSync(path + COMPRESSED)) return path;
+    }
+  }
+
+  /** Starts a cleanup unless one is running. After a failure, the next cleanup tries again. */
+  #tidyLater(): void {
+    this.#tidying = this.#tidying.then(() => this.#tidy()).catch(() => {});
+  }
+
+  async #tidy(): Promise<void> {
+    const { maxAgeDays, maxBackups, isCompressed, isLocalTime } = this.#config;
+    const folder = dirname(this.#path);
+    const nowMs = this.#wallMs();
+    // A backup with a later date was made while the clock was ahead, so it is the oldest in fact.
+    const ageMs = ({ wallMs }: Backup): number =>
+      wallMs > nowMs ? Number.MAX_SAFE_INTEGER - wallMs : nowMs - wallMs;
+    const backups = (await readdir(folder))
+      .map((name) => ({ name, wallMs: backupTime(this.#path, name, isLocalTime) }))
+      .filter((one): one is Backup => one.wallMs !== undefined)
+      .sort((left, right) => ageMs(left) - ageMs(right));
+    const oldestMs = maxAgeDays > 0 ? nowMs - maxAgeDays * DAY_MS : -Infinity;
+    const countMax = maxBackups > 0 ? maxBackups : Infinity;
+    for (const [at, { name, wallMs }] of backups.entries()) {
+      const path = join(folder, name);
+      if (at >= countMax || wallMs < oldestMs) await rm(path, { force: true });
+      else if (isCompressed && !name.endsWith(COMPRESSED)) await compress(path);
+    }
+  }
+}
+
+/** Compresses a file. The .gz name appears only when the file is complete. */
+async function compress(path: string): Promise<void> {
+  const { createGzip } = createRequire(import.meta.url)("node:zlib") as typeof import("node:zlib");
+  const partial = `${path}${COMPRESSED}.tmp`;
+  const target = createWriteStream(partial, { mode: PERMISSIONS });
+  await pipeline(createReadStream(path), createGzip(), target);
+  await rename(partial, path + COMPRESSED);
+  await rm(path);
+}
+
+/** Returns the name of a backup: `etcd.log` → `etcd-2026-01-31T23-59-59.999.log` */
+function backupPath(path: string, wallMs: number, isLocalTime: boolean): string {
+  const extension = extname(path);
+  const stem = basename(path, extension);
+  const offsetMs = isLocalTime ? new Date(wallMs).getTimezoneOffset() * 60_000 : 0;
+  const time = new Date(wallMs - offsetMs).toISOString().slice(0, -1).replaceAll(":", "-");
+  return join(dirname(path), `${stem}-${time}${extension}`);
+}
+
+/** Returns the time in the name of a backup of `path`, or undefined for any other name. */
+function backupTime(path: string, name: string, isLocalTime: boolean): number | undefined {
+  const extension = extname(path);
+  const stem = `${basename(path, extension)}-`;
+  const plain = name.endsWith(COMPRESSED) ? name.slice(0, -COMPRESSED.length) : name;
+  if (!plain.startsWith(stem) || !plain.endsWith(extension)) return undefined;
+  const time = /^(\d{4}-\d\d-\d\dT)(\d\d)-(\d\d)-(\d\d\.\d{3})$/.exec(
+    plain.slice(stem.length, plain.length - extension.length),
+  );
+  if (time === null) return undefined;
+  const zone = isLocalTime ? "" : "Z";
+  return Date.parse(`${time[1]}${time[2]}:${time[3]}:${time[4]}${zone}`) || undefined;
+}

@@ -1,0 +1,209 @@
+// Logs the whole configuration in one line with flag names as keys, which operators and their tools
+// search for, and warns of unwise settings.
+
+import { availableParallelism, cpus } from "node:os";
+import { join } from "node:path";
+import { formatDuration } from "../../base/duration-text.ts";
+import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
+import { humanSize } from "../../base/human-size.ts";
+import type { Logger } from "../../base/log.ts";
+import { hideSecrets } from "../../cli/hide-secrets.ts";
+import { architectureName, runtimeName } from "../../cli/product-version.ts";
+import type { Stall } from "../../io/stall-meter.ts";
+import { SUPPORTS_REUSE_PORT } from "../../net/listener.ts";
+import { retentionNumber } from "../config/auto-compaction.ts";
+import { showGates } from "../config/feature-gates.ts";
+import { type EtcdConfig, findFlag } from "../config/flags.ts";
+import type { ClusterUrls } from "../config/initial-cluster.ts";
+import { showClusterUrls, urlTexts } from "../config/urls.ts";
+
+const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
+/** etcd warns above 8 GiB. Ours is measured with 30 GB, for which this quota has room to spare. */
+const QUOTA_BYTES_ADVISED = 100 * 1024 ** 3;
+/** etcd warns above this limit, because requests of that size are not tested. */
+const REQUEST_BYTES_ADVISED = 10 * 1024 ** 2;
+
+interface StartFacts {
+  readonly config: EtcdConfig;
+  readonly memberInitialized: boolean;
+  readonly initialCluster: ClusterUrls;
+}
+
+export function logListening(config: EtcdConfig, log: Logger): void {
+  if (config.socketReuseAddress || config.socketReusePort) {
+    log.info("configuring socket options", {
+      "reuse-address": config.socketReuseAddress,
+      "reuse-port": config.socketReusePort,
+    });
+  }
+  if (config.socketReusePort && !SUPPORTS_REUSE_PORT) {
+    log.warn("ignoring --socket-reuse-port, which requires Linux and Node.js 22.12 or later");
+  }
+  log.info("configuring peer listeners", { "listen-peer-urls": urlTexts(config.listenPeerUrls) });
+  log.info("configuring client listeners", {
+    "listen-client-urls": urlTexts(config.listenClientUrls),
+  });
+}
+
+export function logStart(facts: StartFacts, log: Logger): void {
+  log.info("starting an etcd server", {
+    ...programFields(),
+    ...memberFields(facts),
+    ...addressFields(facts),
+    ...limitFields(facts.config),
+    ...discoveryFields(facts.config),
+    "downgrade-check-interval": shown(facts.config.downgradeCheckMs),
+    "max-learners": facts.config.maxLearners,
+    "v2-deprecation": "write-only",
+  });
+  warnOfSizes(facts.config, log);
+  if (/^simple\b/.test(facts.config.authToken)) {
+    log.warn("simple token is not cryptographically signed");
+  }
+}
+
+function programFields() {
+  return {
+    "etcd-version": ETCD_VERSION,
+    "git-sha": `none (Quorate ${PRODUCT_VERSION})`,
+    "go-version": runtimeName(),
+    "go-os": process.platform,
+    "go-arch": architectureName(),
+    "max-cpu-set": availableParallelism(),
+    "max-cpu-available": cpus().length,
+  };
+}
+
+function memberFields({ config, memberInitialized }: StartFacts) {
+  return {
+    "member-initialized": memberInitialized,
+    name: config.name,
+    "data-dir": config.dataDir,
+    "wal-dir": config.walDir,
+    "wal-dir-dedicated": config.walDir,
+    "member-dir": join(config.dataDir, "member"),
+    "force-new-cluster": config.forceNewCluster,
+    "heartbeat-interval": shown(config.tickMs),
+    "election-timeout": shown(config.electionMs),
+    "initial-election-tick-advance": config.initialElectionTickAdvance,
+    "snapshot-count": config.snapshotCount,
+    "max-wals": config.maxWals,
+    "max-snapshots": config.maxSnapshots,
+    "snapshot-catchup-entries": config.snapshotCatchupEntries,
+  };
+}
+
+function addressFields({ config, initialCluster, memberInitialized }: StartFacts) {
+  return {
+    "initial-advertise-peer-urls": urlTexts(config.advertisePeerUrls),
+    "listen-peer-urls": urlTexts(config.listenPeerUrls),
+    "advertise-client-urls": urlTexts(config.advertiseClientUrls),
+    "listen-client-urls": urlTexts(config.listenClientUrls),
+    "listen-metrics-urls": urlTexts(config.listenMetricsUrls),
+    "local-address": "",
+    cors: config.cors,
+    "host-whitelist": config.hostWhitelist,
+    "initial-cluster": showClusterUrls(initialCluster),
+    "initial-cluster-state": config.initialClusterState,
+    "initial-cluster-token": memberInitialized ? "" : config.initialClusterToken,
+  };
+}
+
+function limitFields(config: EtcdConfig) {
+  const { autoCompactionMode, autoCompactionRetention } = config;
+  const retention = formatDuration(retentionNumber(autoCompactionMode, autoCompactionRetention));
+  return {
+    "quota-backend-bytes": config.quotaBackendBytes || DEFAULT_QUOTA_BYTES,
+    "max-request-bytes": config.maxRequestBytes,
+    "max-concurrent-streams": config.maxConcurrentStreams,
+    "pre-vote": config.preVote,
+    "feature-gates": showGates(config.featureGates),
+    "initial-corrupt-check": false,
+    "corrupt-check-time-interval": shown(config.corruptCheckMs),
+    "compact-check-time-interval": shown(config.compactHashCheckMs),
+    "auto-compaction-mode": config.autoCompactionMode,
+    "auto-compaction-retention": retention,
+    "auto-compaction-interval": retention,
+  };
+}
+
+type Discovery = NonNullable<EtcdConfig["discovery"]>;
+
+const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string | boolean>> = {
+  "discovery-token": ({ token }) => token,
+  "discovery-endpoints": ({ endpoints }) => hideSecrets(endpoints).join(","),
+  "discovery-dial-timeout": ({ dialTimeoutMs }) => shown(dialTimeoutMs),
+  "discovery-request-timeout": ({ requestTimeoutMs }) => shown(requestTimeoutMs),
+  "discovery-keepalive-time": ({ keepaliveTimeMs }) => shown(keepaliveTimeMs),
+  "discovery-keepalive-timeout": ({ keepaliveTimeoutMs }) => shown(keepaliveTimeoutMs),
+  "discovery-insecure-transport": ({ insecureTransport }) => insecureTransport,
+  "discovery-insecure-skip-tls-verify": ({ insecureSkipVerify }) => insecureSkipVerify,
+  "discovery-cert": ({ certFile }) => certFile,
+  "discovery-key": ({ keyFile }) => keyFile,
+  "discovery-cacert": ({ trustedCaFile }) => trustedCaFile,
+  // The flag may contain the password, too.
+  "discovery-user": ({ user }) => user.split(":", 1)[0]!,
+};
+
+/** Without discovery, the fields show the defaults of their flags. */
+function discoveryFields({ discovery }: EtcdConfig) {
+  const fields = Object.entries(DISCOVERY_FIELDS).map(([name, show]) => {
+    return [name, discovery === undefined ? defaultOf(name) : show(discovery)];
+  });
+  return Object.fromEntries(fields);
+}
+
+function defaultOf(name: string): unknown {
+  const { kind, initial } = findFlag(name)!;
+  return kind.goType === "bool" ? initial : kind.show(initial);
+}
+
+function warnOfSizes(config: EtcdConfig, log: Logger): void {
+  if (config.maxRequestBytes > REQUEST_BYTES_ADVISED) {
+    log.warn("exceeded recommended request limit", {
+      "max-request-bytes": config.maxRequestBytes,
+      "max-request-size": humanSize(config.maxRequestBytes),
+      "recommended-request-bytes": REQUEST_BYTES_ADVISED,
+      "recommended-request-size": humanSize(REQUEST_BYTES_ADVISED),
+    });
+  }
+  const quota = config.quotaBackendBytes;
+  const name = { "quota-name": "v3-applier" };
+  if (quota < 0) {
+    log.info("disabled backend quota", { ...name, "quota-size-bytes": quota });
+    return;
+  }
+  if (quota > QUOTA_BYTES_ADVISED) {
+    log.warn("quota exceeds the maximum value", {
+      ...name,
+      "quota-size-bytes": quota,
+      "quota-size": humanSize(quota),
+      "quota-maximum-size-bytes": QUOTA_BYTES_ADVISED,
+      "quota-maximum-size": humanSize(QUOTA_BYTES_ADVISED),
+    });
+  }
+  const bytes = quota || DEFAULT_QUOTA_BYTES;
+  log.info(quota === 0 ? "enabled backend quota with default value" : "enabled backend quota", {
+    ...name,
+    "quota-size-bytes": bytes,
+    "quota-size": humanSize(bytes),
+  });
+}
+
+function shown(ms: number): string {
+  return formatDuration(ms * 1e6);
+}
+
+/**
+ * Logs a long step of the main thread: which client called which method, but never keys or values.
+ */
+export function logStall(log: Logger): (stall: Stall) => void {
+  return ({ tookMs, what, partMs, remoteAddress }) => {
+    log.warn("a long step delayed all other requests", {
+      took: `${tookMs.toFixed(3)}ms`,
+      method: what === "" ? "unknown" : what,
+      "method-took": `${partMs.toFixed(3)}ms`,
+      "remote-addr": remoteAddress,
+    });
+  };
+}

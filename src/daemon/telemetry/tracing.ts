@@ -1,0 +1,442 @@
+// Distributed tracing: spans of requests for an OpenTelemetry collector, named as etcd names them.
+//
+//   etcdserverpb.KV/Put      a call, from its request to its response
+//     put {key: "a"}         what the member does for it
+//
+// The official packages decide which requests are traced, collect their spans and encode them; our
+// own client sends them. This module is loaded only with --enable-distributed-tracing.
+
+import {
+  type Attributes,
+  type Context,
+  ROOT_CONTEXT,
+  type Span,
+  SpanKind,
+  SpanStatusCode,
+  type Tracer,
+  trace,
+} from "@opentelemetry/api";
+import {
+  type ExportResult,
+  ExportResultCode,
+  W3CTraceContextPropagator,
+} from "@opentelemetry/core";
+import { ProtobufTraceSerializer } from "@opentelemetry/otlp-transformer";
+import { resourceFromAttributes } from "@opentelemetry/resources";
+import {
+  AlwaysOffSampler,
+  BatchSpanProcessor,
+  ParentBasedSampler,
+  type ReadableSpan,
+  type SpanExporter,
+  TraceIdRatioBasedSampler,
+  TracerProvider,
+} from "@opentelemetry/sdk-trace";
+import {
+  type Ended,
+  isCreation,
+  ObservedStreamCall,
+  ObservedUnaryCall,
+  observeStream,
+  watcherChange,
+} from "../../api/observed-calls.ts";
+import type { Logger } from "../../base/log.ts";
+import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
+import { dial } from "../../client/rpc/dial.ts";
+import {
+  decodeDeleteRangeRequest,
+  decodePutRequest,
+  decodeRangeRequest,
+} from "../../wire/generated/messages/rpc-kv.ts";
+import {
+  decodeLeaseGrantRequest,
+  decodeLeaseKeepAliveRequest,
+  decodeLeaseRevokeRequest,
+} from "../../wire/generated/messages/rpc-lease.ts";
+import {
+  decodeCompactionRequest,
+  decodeTxnRequest,
+  type RequestOp,
+  type TxnRequest,
+} from "../../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../wire/generated/services.ts";
+import { isLargeTxn, parseWatchRequest } from "../../wire/many-elements.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
+import type { Caller, Method, MethodTable, StreamCall } from "../../wire/rpc.ts";
+import { Code, type RpcError } from "../../wire/status.ts";
+import { codeName } from "../../wire/status-text.ts";
+import type { TracingConfig } from "../config/flags.ts";
+
+const MILLION = 1e6;
+/** Limits how much of a key a span contains: a key may be as large as a request. */
+const TEXT_MAX = 1024;
+/** A larger transaction has only the span of its call, because it takes long to decode. */
+const TXN_ELEMENTS_MAX = 4000;
+/** Spans are encoded on the main thread; the 512 of the default take 20 ms. */
+const BATCH_SPANS = 64;
+const EXPORT_TIMEOUT_MS = 10_000;
+/** The member reads nothing in the responses. */
+const RESPONSE_BYTES_MAX = 65_536;
+/** Limits the time that a member which stops waits for the collector. */
+const CLOSE_TIMEOUT_MS = 1000;
+
+export class Tracing {
+  readonly #provider: TracerProvider;
+  readonly #calls: Tracer;
+  readonly #operations: Tracer;
+  readonly #parents = new W3CTraceContextPropagator();
+
+  constructor({ address, serviceName, instanceId, samplesPerMillion }: TracingConfig, log: Logger) {
+    // As in etcd, a request whose caller is traced is traced, whatever the rate.
+    const root =
+      samplesPerMillion === 0
+        ? new AlwaysOffSampler()
+        : new TraceIdRatioBasedSampler(samplesPerMillion / MILLION);
+    const instance = instanceId === "" ? {} : { "service.instance.id": instanceId };
+    this.#provider = new TracerProvider({
+      sampler: new ParentBasedSampler({ root }),
+      spanLimits: { attributeValueLengthLimit: TEXT_MAX },
+      resource: resourceFromAttributes({ "service.name": serviceName, ...instance }),
+      spanProcessors: [
+        new BatchSpanProcessor({
+          exporter: new Collector(address, log),
+          maxExportBatchSize: BATCH_SPANS,
+        }),
+      ],
+    });
+    this.#calls = this.#provider.getTracer("quorate");
+    this.#operations = this.#provider.getTracer("go.etcd.io/etcd");
+    log.debug("distributed tracing enabled", {
+      address,
+      "service-name": serviceName,
+      "service-instance-id": instanceId,
+      "sampling-rate": samplesPerMillion,
+    });
+  }
+
+  /** Returns the methods with spans around their calls. */
+  trace(methods: MethodTable): MethodTable {
+    return new Map([...methods].map(([path, method]) => [path, this.#traced(path, method)]));
+  }
+
+  /** Sends the last spans. */
+  async close(): Promise<void> {
+    const sent = this.#provider.shutdown().catch(() => {});
+    await Promise.race([sent, new Promise((done) => setTimeout(done, CLOSE_TIMEOUT_MS).unref())]);
+  }
+
+  #traced(path: string, method: Method): Method {
+    switch (method.kind) {
+      case "unary":
+        return {
+          kind: "unary",
+          handle: (call, bytes, start, end) => {
+            const span = this.#open(path, call);
+            if (span === null) {
+              method.handle(call, bytes, start, end);
+              return;
+            }
+            const operation = this.#begin(span, path, bytes, start, end);
+            const isProposed = operation !== undefined && isProposal(path, bytes, start, end);
+            let hasEnded = false;
+            let wasSent = false;
+            const observed = new ObservedUnaryCall(call, (ended) => {
+              hasEnded = true;
+              if (wasSent) operation?.addEvent("Receive raft result");
+              operation?.end();
+              close(span, ended);
+            });
+            method.handle(observed, bytes, start, end);
+            // A request that is refused has its response by now.
+            if (!isProposed || hasEnded) return;
+            wasSent = true;
+            operation?.addEvent("Send raft proposal");
+          },
+        };
+      case "server-stream":
+        return {
+          kind: "server-stream",
+          handle: (call, bytes, start, end) => {
+            const span = this.#open(path, call);
+            if (span === null) return method.handle(call, bytes, start, end);
+            const operation = this.#begin(span, path, bytes, start, end);
+            const observed = new ObservedStreamCall(call, (ended) => {
+              operation?.end();
+              close(span, ended);
+            });
+            const handler = method.handle(observed, bytes, start, end);
+            return {
+              onCancel() {
+                observed.cancelled();
+                handler.onCancel();
+              },
+            };
+          },
+        };
+      case "bidi-stream":
+        return { kind: "bidi-stream", open: (call) => this.#openStream(path, method.open, call) };
+    }
+  }
+
+  #openStream(path: string, open: OpenMethod, call: StreamCall): ReturnType<OpenMethod> {
+    const span = this.#open(path, call);
+    if (span === null) return open(call);
+    /** Operations whose first response is not sent yet, in their order. */
+    const pending: (Span | undefined)[] = [];
+    const watchers = new Map<number, Span | undefined>();
+    const isWatch = path === Paths.Watch.Watch;
+    return observeStream(open, call, {
+      onRequest: (bytes, start, end) => {
+        if (isWatch && !isCreation(bytes, start, end)) return;
+        pending.push(this.#begin(span, path, bytes, start, end));
+      },
+      onResponse(bytes, start, end) {
+        if (!isWatch) {
+          pending.shift()?.end();
+          return;
+        }
+        const change = watcherChange(bytes, start, end);
+        if (change?.isCreated === true) watchers.set(change.watchId, pending.shift());
+        if (change?.isEnded !== true) return;
+        watchers.get(change.watchId)?.end();
+        watchers.delete(change.watchId);
+      },
+      onEnded(ended) {
+        for (const operation of [...pending, ...watchers.values()]) operation?.end();
+        close(span, ended);
+      },
+    });
+  }
+
+  /** Begins the span of a call. Returns null if the call is not traced. */
+  #open(path: string, call: Caller): Span | null {
+    const parent = this.#parents.extract(ROOT_CONTEXT, call, {
+      keys: () => [],
+      get: (from, name) => from.metadata(name),
+    });
+    const method = path.slice(1);
+    const attributes = { "rpc.method": method, "rpc.system.name": "grpc", ...serverOf(call) };
+    const span = this.#calls.startSpan(method, { kind: SpanKind.SERVER, attributes }, parent);
+    return span.isRecording() ? span : null;
+  }
+
+  /** Begins the span of what the member does for a call. */
+  #begin(
+    call: Span,
+    path: string,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): Span | undefined {
+    const operation = OPERATIONS[path];
+    if (operation === undefined) return undefined;
+    const parent: Context = trace.setSpan(ROOT_CONTEXT, call);
+    try {
+      const attributes = operation.describe(bytes, start, end);
+      return this.#operations.startSpan(operation.name, { attributes }, parent);
+    } catch (error) {
+      // The method refuses the request.
+      if (error instanceof ProtoError) return undefined;
+      throw error;
+    }
+  }
+}
+
+type OpenMethod = Extract<Method, { kind: "bidi-stream" }>["open"];
+
+/** Codes that are the server's fault, by the conventions of OpenTelemetry. */
+const FAULTS: ReadonlySet<Code> = new Set([
+  ...[Code.Unknown, Code.DeadlineExceeded, Code.Unimplemented],
+  ...[Code.Internal, Code.Unavailable, Code.DataLoss],
+]);
+
+function close(span: Span, { error }: Ended): void {
+  span.setAttribute("rpc.response.status_code", conventionalName(error));
+  if (error !== null && FAULTS.has(error.code)) {
+    span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });
+  }
+  span.end();
+}
+
+/** Returns the name of a status as gRPC's specification spells it: OUT_OF_RANGE. */
+function conventionalName(error: RpcError | null): string {
+  if (error === null) return "OK";
+  if (error.code === Code.Canceled) return "CANCELLED";
+  return codeName(error.code)
+    .replace(/(?<=[a-z])[A-Z]/g, "_$&")
+    .toUpperCase();
+}
+
+/** Returns the address that the client has called. */
+function serverOf(call: Caller): Attributes {
+  const parts = /^\[?([^\]]+?)\]?:(\d+)$/.exec(call.metadata(":authority") ?? "");
+  if (parts === null) return {};
+  return { "server.address": parts[1]!, "server.port": Number(parts[2]) };
+}
+
+// What etcd notes of each request. Keys are shown, values never.
+
+interface Operation {
+  readonly name: string;
+  /** @throws ProtoError */
+  readonly describe: (bytes: Uint8Array, start: number, end: number) => Attributes;
+}
+
+const utf8 = new TextDecoder();
+/** Decodes no more than is shown: a part of a long string would keep all of it in memory. */
+const textOf = (bytes: Uint8Array): string => utf8.decode(bytes.subarray(0, TEXT_MAX));
+
+/** Returns the id as a number where that is exact: the protocol has 64 bits, the package 53. */
+function idOf(id: bigint): number | string {
+  const number = Number(id);
+  return Number.isSafeInteger(number) ? number : id.toString();
+}
+
+function describeRange(bytes: Uint8Array, start: number, end: number): Attributes {
+  const range = decodeRangeRequest(bytes, start, end);
+  return {
+    range_begin: textOf(range.key),
+    range_end: textOf(range.rangeEnd),
+    rev: range.revision,
+    limit: range.limit,
+    count_only: range.countOnly,
+    keys_only: range.keysOnly,
+  };
+}
+
+function describeTxn(bytes: Uint8Array, start: number, end: number): Attributes {
+  if (isLargeTxn(bytes, start, end, TXN_ELEMENTS_MAX)) throw new ProtoError("not described");
+  const { compare, success, failure } = decodeTxnRequest(bytes, start, end);
+  const first = success.map(partsOf).find(({ key }) => key.length > 0);
+  const put = success.find(({ requestPut }) => requestPut !== undefined)?.requestPut;
+  return {
+    compare_first_key: textOf(compare.find(({ key }) => key.length > 0)?.key ?? new Uint8Array()),
+    success_first_key: textOf(first?.key ?? new Uint8Array()),
+    success_first_type: success[0] === undefined ? "" : partsOf(success[0]).type,
+    success_first_lease: put === undefined ? -1 : idOf(put.lease),
+    compare_len: compare.length,
+    success_len: success.length,
+    failure_len: failure.length,
+    read_only: isReadOnly({ compare, success, failure }),
+  };
+}
+
+function partsOf({ requestPut, requestRange, requestDeleteRange }: RequestOp) {
+  if (requestPut !== undefined) return { type: "put", key: requestPut.key };
+  if (requestRange !== undefined) return { type: "range", key: requestRange.key };
+  if (requestDeleteRange === undefined) return { type: "txn", key: new Uint8Array() };
+  return { type: "delete_range", key: requestDeleteRange.key };
+}
+
+function isReadOnly({ success, failure }: TxnRequest): boolean {
+  return [...success, ...failure].every(
+    ({ requestRange, requestTxn }) =>
+      requestRange !== undefined || (requestTxn !== undefined && isReadOnly(requestTxn)),
+  );
+}
+
+const OPERATIONS: Readonly<Record<string, Operation>> = {
+  [Paths.KV.Range]: { name: "range", describe: describeRange },
+  [Paths.KV.RangeStream]: { name: "range_streaming", describe: describeRange },
+  [Paths.KV.Put]: {
+    name: "put",
+    describe: (...request) => ({ key: textOf(decodePutRequest(...request).key) }),
+  },
+  [Paths.KV.DeleteRange]: {
+    name: "delete_range",
+    describe(...request) {
+      const { key, rangeEnd } = decodeDeleteRangeRequest(...request);
+      return { range_begin: textOf(key), range_end: textOf(rangeEnd) };
+    },
+  },
+  [Paths.KV.Txn]: { name: "txn", describe: describeTxn },
+  [Paths.KV.Compact]: {
+    name: "compact",
+    describe(...request) {
+      const { physical, revision } = decodeCompactionRequest(...request);
+      return { is_physical: physical, rev: revision };
+    },
+  },
+  [Paths.Lease.LeaseGrant]: {
+    name: "lease_grant",
+    describe(...request) {
+      const { id, ttl } = decodeLeaseGrantRequest(...request);
+      return { id: idOf(id), ttl };
+    },
+  },
+  [Paths.Lease.LeaseRevoke]: {
+    name: "lease_revoke",
+    describe: (...request) => ({ id: idOf(decodeLeaseRevokeRequest(...request).id) }),
+  },
+  [Paths.Lease.LeaseKeepAlive]: {
+    name: "lease_renew",
+    describe: (...request) => ({ id: idOf(decodeLeaseKeepAliveRequest(...request).id) }),
+  },
+  [Paths.Watch.Watch]: {
+    name: "watch",
+    describe(...request) {
+      const watch = parseWatchRequest(...request).createRequest!;
+      return {
+        key: textOf(watch.key),
+        range_end: textOf(watch.rangeEnd),
+        start_rev: watch.startRevision,
+        progress_notify: watch.progressNotify,
+        prev_kv: watch.prevKv,
+        fragment: watch.fragment,
+      };
+    },
+  },
+};
+
+const PROPOSED: ReadonlySet<string> = new Set([
+  ...[Paths.KV.Put, Paths.KV.DeleteRange, Paths.KV.Txn, Paths.KV.Compact],
+  ...[Paths.Lease.LeaseGrant, Paths.Lease.LeaseRevoke],
+]);
+
+function isProposal(path: string, bytes: Uint8Array, start: number, end: number): boolean {
+  if (!PROPOSED.has(path)) return false;
+  return path !== Paths.KV.Txn || !isReadOnly(decodeTxnRequest(bytes, start, end));
+}
+
+const EXPORT: UnaryMethod<Uint8Array, void> = {
+  path: "/opentelemetry.proto.collector.trace.v1.TraceService/Export",
+  encode: (spans) => spans,
+  decode: () => {},
+  effect: "write",
+};
+
+/** Sends spans to the collector, over gRPC without TLS, as etcd does. */
+class Collector implements SpanExporter {
+  readonly #address: string;
+  readonly #log: Logger;
+  readonly #client: CallEngine;
+  #isFailing = false;
+
+  constructor(address: string, log: Logger) {
+    this.#address = address;
+    this.#log = log;
+    this.#client = dial({ endpoints: [address], receiveBytesMax: RESPONSE_BYTES_MAX });
+  }
+
+  export(spans: ReadableSpan[], done: (result: ExportResult) => void): void {
+    const message = ProtobufTraceSerializer.serializeRequest(spans) ?? new Uint8Array();
+    this.#client.unary(EXPORT, message, { timeoutMs: EXPORT_TIMEOUT_MS }).then(
+      () => {
+        this.#isFailing = false;
+        done({ code: ExportResultCode.SUCCESS });
+      },
+      (error: Error) => {
+        if (!this.#isFailing) {
+          const fields = { address: this.#address, error: error.message };
+          this.#log.warn("traces are lost, because the collector does not take them", fields);
+        }
+        this.#isFailing = true;
+        done({ code: ExportResultCode.FAILED, error });
+      },
+    );
+  }
+
+  async shutdown(): Promise<void> {
+    this.#client.close();
+  }
+}

@@ -1,0 +1,71 @@
+// Tests a backup as an operator would, with `etcdutl snapshot restore` and `etcdutl doctor`. They
+// run in child processes at low priority, so that the member is not slowed down.
+
+import { execFile } from "node:child_process";
+import { existsSync } from "node:fs";
+import { rm } from "node:fs/promises";
+import { constants, setPriority } from "node:os";
+import { dirname, join } from "node:path";
+import { fileURLToPath } from "node:url";
+import { isOneFile } from "../io/embedded-files.ts";
+import type { TestRestore } from "../server/backup/backups.ts";
+import type { ContentSummary } from "../state/mvcc/content-summary.ts";
+
+/** Limits how much of a child's error output ends up in the log and in `etcdctl status`. */
+const MAX_ERROR_CHARS = 300;
+/** The report contains key names, which may be large. */
+const MAX_OUTPUT_BYTES = 64 << 20;
+
+/** The part of `etcdutl doctor -w json` that is used here. */
+interface DoctorReport {
+  readonly found: readonly { readonly level: string; readonly what: string }[];
+  readonly database: { readonly content: ContentSummary };
+}
+
+export const testRestore: TestRestore = (path, done) => {
+  restoreAndCheck(path).then(done, done);
+};
+
+async function restoreAndCheck(path: string): Promise<ContentSummary> {
+  const dataDir = `${path}.restore`;
+  try {
+    const restore = await etcdutl("snapshot", "restore", path, "--data-dir", dataDir);
+    if (restore.failure !== undefined) throw new Error(`snapshot restore: ${restore.failure}`);
+    const { stdout, failure } = await etcdutl("doctor", dataDir, "--write-out=json");
+    const report = stdout === "" ? undefined : (JSON.parse(stdout) as DoctorReport);
+    if (report !== undefined && failure === undefined) return report.database.content;
+    // Only the finding is reported, because doctor's advice is about the temporary directory.
+    const finding = report?.found.find(({ level }) => level === "bad")?.what;
+    throw new Error(`doctor: ${finding?.slice(0, MAX_ERROR_CHARS) ?? failure}`);
+  } finally {
+    await rm(dataDir, { recursive: true, force: true });
+  }
+}
+
+function etcdutl(...args: string[]): Promise<{ stdout: string; failure: string | undefined }> {
+  // The release binary is etcdutl too. /proc/self/exe works even if an upgrade replaced the file.
+  const [program, ...firstArgs] = isOneFile()
+    ? ["/proc/self/exe", "etcdutl"]
+    : [process.execPath, etcdutlPath()];
+  return new Promise((resolve) => {
+    const options = { maxBuffer: MAX_OUTPUT_BYTES };
+    const child = execFile(program!, [...firstArgs, ...args], options, (error, stdout, stderr) => {
+      const message = /^Error: (.*)/m.exec(stderr)?.[1] ?? error?.signal ?? error?.message;
+      resolve({ stdout, failure: error === null ? undefined : message?.slice(0, MAX_ERROR_CHARS) });
+    });
+    try {
+      if (child.pid !== undefined) setPriority(child.pid, constants.priority.PRIORITY_LOW);
+    } catch {
+      // Not permitted, or the child has already exited. It then runs at normal priority.
+    }
+  });
+}
+
+/** Finds etcdutl in the package's `bin` folder, which is above this file, bundled or not. */
+function etcdutlPath(): string {
+  const pathIn = (folder: string): string => join(folder, "bin", "etcdutl");
+  let folder = dirname(fileURLToPath(import.meta.url));
+  // If it is missing, Node reports that when the child starts.
+  while (!existsSync(pathIn(folder)) && folder !== dirname(folder)) folder = dirname(folder);
+  return pathIn(folder);
+}

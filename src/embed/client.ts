@@ -1,0 +1,3 @@
+// `import { connect } from "quorate"`: the client of the package `quorate-client`.
+
+export * from "../client/index.ts";

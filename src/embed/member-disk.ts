@@ -1,0 +1,172 @@
+// The disk of one run of an embedded member.
+//
+// A member that dies of an error leaves its files open and locked, and perhaps a write under way.
+// The end of a process would tidy up; a program that goes on needs `release`, or it could not start
+// the member again. The dead member never learns how its last writes ended.
+
+import type { LockKind } from "../io/file-lock.ts";
+import type { Disk, Done, File, OpenOptions } from "../io/io.ts";
+
+export class MemberDisk implements Disk {
+  readonly #disk: Disk;
+  readonly #files = new Set<MemberFile>();
+  #isReleased = false;
+
+  constructor(disk: Disk) {
+    this.#disk = disk;
+  }
+
+  /** Closes all files, each as soon as its last write has ended. */
+  async release(): Promise<void> {
+    this.#isReleased = true;
+    await Promise.all([...this.#files].map((file) => file.release()));
+  }
+
+  open(path: string, options: OpenOptions): File {
+    if (this.#isReleased) throw endedError(path);
+    const file = new MemberFile(this.#disk.open(path, options), () => this.#files.delete(file));
+    this.#files.add(file);
+    return file;
+  }
+
+  exists(path: string): boolean {
+    return this.#disk.exists(path);
+  }
+
+  isDirectory(path: string): boolean {
+    return this.#disk.isDirectory(path);
+  }
+
+  freeBytes(path: string): number {
+    return this.#disk.freeBytes(path);
+  }
+
+  list(directory: string): string[] {
+    return this.#disk.list(directory);
+  }
+
+  makeDirectory(path: string): void {
+    this.#disk.makeDirectory(path);
+  }
+
+  rename(from: string, to: string): void {
+    this.#disk.rename(from, to);
+  }
+
+  remove(path: string): void {
+    this.#disk.remove(path);
+  }
+
+  syncDirectory(directory: string, done?: Done): void {
+    if (done === undefined) this.#disk.syncDirectory(directory);
+    else {
+      this.#disk.syncDirectory(directory, (error) => {
+        if (!this.#isReleased) done(error);
+      });
+    }
+  }
+}
+
+class MemberFile implements File {
+  readonly #file: File;
+  readonly #onClosed: () => void;
+  #underWay = 0;
+  /** Called when no write is under way, once the member has died. */
+  #onIdle: (() => void) | undefined;
+
+  constructor(file: File, onClosed: () => void) {
+    this.#file = file;
+    this.#onClosed = onClosed;
+  }
+
+  async release(): Promise<void> {
+    const idle = new Promise<void>((resolve) => {
+      this.#onIdle = resolve;
+    });
+    if (this.#underWay > 0) await idle;
+    this.#file.close();
+    this.#onClosed();
+  }
+
+  get path(): string {
+    return this.#file.path;
+  }
+
+  sizeBytes(): number {
+    return this.#open.sizeBytes();
+  }
+
+  read(target: Uint8Array, position: number): number {
+    return this.#open.read(target, position);
+  }
+
+  readCached(target: Uint8Array, position: number): boolean {
+    return this.#open.readCached(target, position);
+  }
+
+  prefetch(position: number, lengthBytes: number, done: () => void): void {
+    this.#begin(done, (end) => this.#file.prefetch(position, lengthBytes, () => end(null)));
+  }
+
+  writeNow(bytes: Uint8Array, position: number): void {
+    this.#open.writeNow(bytes, position);
+  }
+
+  write(bytes: Uint8Array, position: number, done: Done): void {
+    this.#begin(done, (end) => this.#file.write(bytes, position, end));
+  }
+
+  sync(done: Done): void {
+    this.#begin(done, (end) => this.#file.sync(end));
+  }
+
+  syncNow(): void {
+    this.#open.syncNow();
+  }
+
+  truncate(sizeBytes: number): void {
+    this.#open.truncate(sizeBytes);
+  }
+
+  shorten(sizeBytes: number, done: Done): void {
+    this.#begin(done, (end) => this.#file.shorten(sizeBytes, end));
+  }
+
+  linkCount(): number {
+    return this.#open.linkCount();
+  }
+
+  isOpenElsewhere(): boolean {
+    return this.#open.isOpenElsewhere();
+  }
+
+  tryLock(kind: LockKind): boolean {
+    return this.#open.tryLock(kind);
+  }
+
+  close(): void {
+    if (this.#onIdle !== undefined) return;
+    this.#file.close();
+    this.#onClosed();
+  }
+
+  /** The file's descriptor may belong to another file by now. @throws Error */
+  get #open(): File {
+    if (this.#onIdle !== undefined) throw endedError(this.path);
+    return this.#file;
+  }
+
+  #begin(done: Done, start: (end: Done) => void): void {
+    if (this.#onIdle !== undefined) return;
+    this.#underWay++;
+    start((error) => {
+      this.#underWay--;
+      if (this.#onIdle === undefined) done(error);
+      else if (this.#underWay === 0) this.#onIdle();
+    });
+  }
+}
+
+function endedError(path: string): Error {
+  return new Error(`${path}: the member that used this file has ended`);
+}

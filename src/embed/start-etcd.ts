@@ -1,0 +1,371 @@
+// Runs members inside the caller's process: for tests, and for programs that bring their own store.
+//
+//   await using etcd = await startEtcd({ members: 3 });
+//   const client = await connect(etcd.endpoints);
+//
+// They are complete members with real ports, the real log and the flags of the program. They do not
+// touch what belongs to the process: signals, exits and standard output.
+
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmdirSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import type { Fields } from "../base/log.ts";
+import { loadConfig, StartRefused, type Surroundings } from "../daemon/config/load-config.ts";
+import type { Host } from "../daemon/process.ts";
+import { type Running, start } from "../daemon/start.ts";
+import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
+import type { Disk } from "../io/io.ts";
+import { MemoryDisk } from "../io/memory-disk.ts";
+import { NodeDisk } from "../io/node-disk.ts";
+import { bindAll, type Listener } from "../net/listener.ts";
+import { lookupHost } from "../net/resolver.ts";
+import type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./embedded.ts";
+import { MemberDisk } from "./member-disk.ts";
+
+/**
+ * A member needs an election before it can serve clients. Short timeouts are safe within one
+ * machine.
+ */
+const TIMING_FLAGS = ["--heartbeat-interval=20", "--election-timeout=200"];
+
+class StartedCluster implements EmbeddedCluster {
+  readonly members: readonly StartedMember[];
+  readonly #folder: string | undefined;
+
+  constructor(members: readonly StartedMember[], folder: string | undefined) {
+    this.members = members;
+    this.#folder = folder;
+  }
+
+  get endpoints(): readonly string[] {
+    return this.members.map(({ endpoint }) => endpoint);
+  }
+
+  async stop(): Promise<void> {
+    await Promise.all(this.members.map((member) => member.stop()));
+    if (this.#folder !== undefined) rmSync(this.#folder, { recursive: true, force: true });
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stop();
+  }
+}
+
+/**
+ * Starts a cluster. Resolves when all members serve. @throws Error with the reason when a member
+ * fails
+ */
+export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedCluster> {
+  const count = options.members ?? 1;
+  if (!Number.isInteger(count) || count < 1) {
+    throw new RangeError(`startEtcd: members must be a positive integer, not ${count}`);
+  }
+  if (options.memory === true && options.dataDir !== undefined) {
+    throw new TypeError("startEtcd: dataDir cannot be used together with memory");
+  }
+  const isTemporary = options.dataDir === undefined && options.memory !== true;
+  const folder =
+    options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
+  // Members in memory only write the certificates that they make, so most of them need no folder.
+  if (folder !== undefined && !isTemporary) rmdirSync(folder);
+  const dataDir = options.dataDir ?? folder!;
+  const ports = new HeldPorts();
+  let cluster: StartedCluster | undefined;
+  try {
+    const urls = await holdUrls(options, ports);
+    const common = [
+      ...["--initial-cluster", urls.map(({ peer }, at) => `m${at + 1}=${peer}`).join(",")],
+      ...["--initial-cluster-token", dataDir],
+      ...TIMING_FLAGS,
+      ...(options.flags ?? []),
+    ];
+    const members = urls.map(({ client, peer }, at) => {
+      const name = `m${at + 1}`;
+      const flags = [
+        ...["--name", name, "--data-dir", join(dataDir, name)],
+        ...["--listen-client-urls", client, "--advertise-client-urls", client],
+        ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+        ...common,
+      ];
+      const disk = options.memory === true ? new MemoryDisk() : new NodeDisk({ isTemporary });
+      const { bind } = ports;
+      return new StartedMember({ name, endpoint: client, flags, disk, bind, log: options.log });
+    });
+    cluster = new StartedCluster(members, folder);
+    await Promise.all(members.map((member) => member.start()));
+    return cluster;
+  } catch (error) {
+    // The other members may be waiting for the one that has failed.
+    await cluster?.stop();
+    throw error;
+  } finally {
+    ports.release();
+  }
+}
+
+interface MemberUrls {
+  readonly client: string;
+  readonly peer: string;
+}
+
+/** Binds the ports of all members. Members whose data were kept get their old peer URLs. */
+async function holdUrls(options: StartOptions, ports: HeldPorts): Promise<MemberUrls[]> {
+  const { members: count = 1, dataDir, port, flags = [] } = options;
+  const isSecure = flags.some((flag) => /^--(auto-tls|cert-file)\b/.test(flag));
+  const scheme = isSecure ? "https" : "http";
+  const isKept = dataDir !== undefined && options.memory !== true;
+  const known = isKept ? readPeerUrls(dataDir, count) : undefined;
+  const urls: MemberUrls[] = [];
+  for (let at = 0; at < count; at++) {
+    const client = `${scheme}://127.0.0.1:${port === undefined ? 0 : port + at}`;
+    const peer = known?.[at] ?? "http://127.0.0.1:0";
+    urls.push({ client: await ports.hold(client), peer: await ports.hold(peer) });
+  }
+  if (isKept && known === undefined) {
+    writePeerUrls(
+      dataDir,
+      urls.map(({ peer }) => peer),
+    );
+  }
+  return urls;
+}
+
+// One member in the caller's process, which can be stopped at any time, also while it starts.
+
+export interface StartedMemberOptions {
+  readonly name: string;
+  readonly endpoint: string;
+  readonly flags: readonly string[];
+  readonly disk: Disk;
+  /** Binds the member's ports. Default: `bindAll`. */
+  readonly bind?: Host["bind"];
+  readonly log: StartOptions["log"];
+}
+
+export class StartedMember implements EmbeddedMember {
+  readonly name: string;
+  readonly endpoint: string;
+  readonly #options: StartedMemberOptions;
+  #starting: Promise<void> | undefined;
+  #running: Running | undefined;
+  #isWanted = false;
+  /** Resolves when a member that has died, or could not start, has closed its files. */
+  #released: Promise<void> | undefined;
+  /** Ends the wait for the other members. */
+  #stopWaiting: (() => Promise<void>) | undefined;
+
+  constructor(options: StartedMemberOptions) {
+    this.name = options.name;
+    this.endpoint = options.endpoint;
+    this.#options = options;
+  }
+
+  get isRunning(): boolean {
+    return this.#running?.isStopped === false;
+  }
+
+  async start(): Promise<void> {
+    if (this.isRunning) return;
+    this.#isWanted = true;
+    this.#starting ??= this.#start().finally(() => {
+      this.#starting = undefined;
+      this.#stopWaiting = undefined;
+    });
+    await this.#starting;
+  }
+
+  async stop(): Promise<void> {
+    this.#isWanted = false;
+    await this.#stopWaiting?.();
+    // The caller of `start` gets the error.
+    await this.#starting?.catch(() => {});
+    const running = this.#running;
+    this.#running = undefined;
+    await running?.stop();
+    await this.#released;
+  }
+
+  async #start(): Promise<void> {
+    const { name, flags, bind } = this.#options;
+    let fault = "";
+    const log = (line: LogLine): void => {
+      if (line.level !== "info") {
+        fault = String(line.fields["error"] ?? line.message).split("\n")[0]!;
+      }
+      this.#options.log?.(line);
+    };
+    // A member that has died may still be closing its files.
+    await this.#running?.stop();
+    await this.#released;
+    const disk = new MemberDisk(this.#options.disk);
+    const release = (): void => {
+      this.#released = disk.release();
+    };
+    const host = embeddedHost(disk, {
+      waiting: (stop) => {
+        this.#stopWaiting = stop;
+        if (!this.#isWanted) void stop();
+      },
+      died: release,
+      bind,
+    });
+    try {
+      const running = await start(await loadConfig(embeddedSurroundings(flags, disk, log)), host);
+      if (running.isStopped) {
+        // It closes its ports last, and only with the files of its data still open.
+        await running.stop();
+        throw new MemberFailure(`${name} was stopped while it started`);
+      }
+      this.#running = running;
+    } catch (error) {
+      release();
+      if (error instanceof StartRefused) {
+        throw new MemberFailure(`${name} refused its flags: ${fault}`);
+      }
+      throw error;
+    }
+  }
+}
+
+// Replaces the process for an embedded member: flags, no environment, a log that calls a function,
+// and no way to end the process.
+
+/** Thrown where the `etcd` program would exit. */
+class MemberFailure extends Error {
+  override readonly name = "MemberFailure";
+}
+
+function embeddedSurroundings(
+  args: readonly string[],
+  disk: Disk,
+  log: ((line: LogLine) => void) | undefined,
+): Surroundings {
+  const output: string[] = [];
+  return {
+    args,
+    disk,
+    environment: {},
+    stdout: (text) => output.push(text),
+    stderr: (text) => {
+      log?.({ level: "error", logger: "", message: text.trimEnd(), fields: {} });
+    },
+    makeLogger: () => new FunctionLogger(log ?? (() => {}), ""),
+    resolve: lookupHost,
+  };
+}
+
+/** `waiting` receives a function that stops the member before it is ready. */
+function embeddedHost(disk: Disk, parts: Pick<Host, "bind" | "waiting" | "died">): Host {
+  return { disk, ...parts, opening() {}, ready() {}, removed() {} };
+}
+
+class FunctionLogger implements ProcessLogger {
+  readonly #log: (line: LogLine) => void;
+  readonly #name: string;
+
+  constructor(log: (line: LogLine) => void, name: string) {
+    this.#log = log;
+    this.#name = name;
+  }
+
+  debug(message: string, fields?: Fields): void {
+    this.#write("debug", message, fields);
+  }
+  info(message: string, fields?: Fields): void {
+    this.#write("info", message, fields);
+  }
+  warn(message: string, fields?: Fields): void {
+    this.#write("warn", message, fields);
+  }
+  error(message: string, fields?: Fields): void {
+    this.#write("error", message, fields);
+  }
+  panic(message: string, fields?: Fields): void {
+    this.#write("panic", message, fields);
+  }
+
+  fatal(message: string, fields: Fields = {}): never {
+    this.#write("fatal", message, fields);
+    const { stacktrace: _, ...reasons } = fields;
+    const why = Object.values(reasons).map(String).join(", ");
+    throw new MemberFailure(why === "" ? message : `${message}: ${why}`);
+  }
+
+  named(name: string): ProcessLogger {
+    return new FunctionLogger(this.#log, this.#name === "" ? name : `${this.#name}.${name}`);
+  }
+
+  flush(): void {}
+
+  #write(level: LogLine["level"], message: string, fields: Fields = {}): void {
+    this.#log({ level, logger: this.#name, message, fields });
+  }
+}
+
+// The ports of embedded members. They are bound before any member starts: a port that is only
+// looked up and released again could be taken by another program before its member binds it.
+
+class HeldPorts {
+  readonly #listeners = new Map<string, Listener>();
+
+  /**
+   * Binds a URL. Returns it with the port that was bound: any free one for port 0.
+   * @throws Error (rejects) when the port is in use
+   */
+  async hold(url: string): Promise<string> {
+    const [listener] = await bindAll([url]);
+    const bound = `${url.slice(0, url.indexOf(":"))}://${listener!.address}`;
+    this.#listeners.set(bound, listener!);
+    return bound;
+  }
+
+  /**
+   * Passes on the listeners of a member's URLs. Binds those that are not held, as when the member
+   * starts again. @throws Error (rejects)
+   */
+  readonly bind = async (urls: readonly string[]): Promise<Listener[]> => {
+    const held = urls.map((url) => this.#listeners.get(url));
+    if (held.includes(undefined)) return bindAll(urls);
+    for (const url of urls) this.#listeners.delete(url);
+    return held as Listener[];
+  };
+
+  /** Closes the ports that no member has taken over. */
+  release(): void {
+    for (const listener of this.#listeners.values()) listener.close();
+    this.#listeners.clear();
+  }
+}
+
+// The peer URLs of a cluster whose data are kept. Members find each other by the URLs in their
+// membership, so a later start must use the same ones.
+
+const FILE = "peer-urls.json";
+
+/**
+ * Returns the URLs that the members of this folder must use again, or undefined if they may use
+ * any: there are no data yet, or there is only one member. @throws Error if the folder has the data
+ * of another number of members
+ */
+function readPeerUrls(dataDir: string, count: number): readonly string[] | undefined {
+  const path = join(dataDir, FILE);
+  if (!existsSync(path) || !existsSync(join(dataDir, "m1", "member"))) return undefined;
+  const urls = JSON.parse(readFileSync(path, "utf8")) as string[];
+  if (urls.length !== count) {
+    throw new Error(`${dataDir} has the data of ${urls.length} members, not of ${count}`);
+  }
+  return count === 1 ? undefined : urls;
+}
+
+function writePeerUrls(dataDir: string, urls: readonly string[]): void {
+  mkdirSync(dataDir, { recursive: true });
+  writeFileSync(join(dataDir, FILE), `${JSON.stringify(urls)}\n`);
+}

@@ -1,0 +1,15 @@
+// Vitest exports its hooks from an ES module that cannot be required, so we import it before any
+// test is collected. The CommonJS build of the package leaves this out: see tools/bundle.mjs.
+
+export type Hook = (run: () => Promise<void> | void) => void;
+
+export interface Hooks {
+  readonly beforeAll: Hook;
+  readonly afterAll: Hook;
+  readonly beforeEach: Hook;
+}
+
+const NAME = "vitest";
+
+export const vitest: Hooks | undefined =
+  process.env["VITEST"] === undefined ? undefined : ((await import(NAME)) as Hooks);

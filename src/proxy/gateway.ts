@@ -1,0 +1,161 @@
+// Forwards TCP connections to the members of a cluster in turn. A member that cannot be reached is
+// left out until a later attempt succeeds, or until no other member is left.
+
+import { connect, type Socket } from "node:net";
+import type { Logger } from "../base/log.ts";
+import { Listener } from "../net/listener.ts";
+import { lookupHost } from "../net/resolver.ts";
+import { configureSocket, tcpOptions } from "../net/tcp.ts";
+
+/**
+ * How long to wait for a member before trying another one. Without a limit, a host that drops
+ * packets holds each new client until the kernel gives up, about two minutes later.
+ */
+const DIAL_TIMEOUT_MS = 2000;
+
+interface GatewayOptions {
+  readonly endpoints: readonly string[];
+  readonly retryDelayMs: number;
+  readonly log: Logger;
+}
+
+interface Target {
+  readonly address: string;
+  readonly host: string;
+  readonly port: number;
+  isDown: boolean;
+}
+
+export class Gateway {
+  readonly #options: GatewayOptions;
+  readonly #targets: Target[];
+  #listener: Listener | undefined;
+  readonly #sockets = new Set<Socket>();
+  readonly #retry: NodeJS.Timeout;
+  #next = 0;
+
+  constructor(options: GatewayOptions) {
+    this.#options = options;
+    this.#targets = options.endpoints.map(targetOf);
+    if (this.#targets.length === 0) throw new Error("no endpoints found");
+    this.#retry = setInterval(() => this.#retryAll(), options.retryDelayMs);
+  }
+
+  /**
+   * Returns the port. @throws Error (rejects) when the address cannot be used, or is an endpoint:
+   * the gateway would forward each connection to itself
+   */
+  async listen(address: string): Promise<number> {
+    const { host, port } = targetOf(address);
+    for (const target of this.#targets) {
+      if (target.port !== port) continue;
+      const [own, other] = await Promise.all([addressesOf(host), addressesOf(target.host)]);
+      if (!other.some((one) => own.includes(one))) continue;
+      const what = `SRV or endpoint (${target.address}) should not resolve to`;
+      throw new Error(`${what} the gateway listen addr (${address})`);
+    }
+    const listener = new Listener({ path: null, host, port, acceptsPlain: true, acceptsTls: true });
+    await listener.bind();
+    this.#listener = listener;
+    listener.serve({
+      onSocket: (client) => this.#accept(client),
+      onAcceptError: (error) => this.#options.log.warn("failed to accept a connection", { error }),
+    });
+    return targetOf(listener.address).port;
+  }
+
+  close(): void {
+    clearInterval(this.#retry);
+    this.#listener?.close();
+    for (const socket of this.#sockets) socket.destroy();
+  }
+
+  #accept(client: Socket): void {
+    // A client may send its last bytes and wait for the rest of the response.
+    client.allowHalfOpen = true;
+    this.#track(client);
+    this.#forward(client, this.#targets);
+  }
+
+  /** Connects the client with the next of `untried` that responds, or disconnects it. */
+  #forward(client: Socket, untried: readonly Target[]): void {
+    const up = untried.filter(({ isDown }) => !isDown);
+    const choice = up.length > 0 ? up : untried;
+    const target = choice[this.#next++ % choice.length];
+    if (target === undefined || client.destroyed) {
+      client.destroy();
+      return;
+    }
+    const others = untried.filter((one) => one !== target);
+    // The dial continues if the client gives up, so that impatient clients reveal a dead host too.
+    const member = this.#connect(target, { hasTimeout: others.length > 0 });
+    const failOver = (error: Error): void => {
+      this.#deactivate(target, error);
+      this.#forward(client, others);
+    };
+    member.once("error", failOver);
+    member.once("connect", () => {
+      member.off("error", failOver);
+      if (client.destroyed) {
+        member.destroy();
+        return;
+      }
+      member.once("error", (error: NodeJS.ErrnoException) => {
+        if (error.code === "ETIMEDOUT") this.#deactivate(target, error);
+      });
+      client.once("close", () => member.destroy());
+      member.once("close", () => client.destroy());
+      client.pipe(member).pipe(client);
+    });
+  }
+
+  #deactivate(target: Target, error: Error): void {
+    if (target.isDown) return;
+    target.isDown = true;
+    const interval = `${this.#options.retryDelayMs}ms`;
+    this.#options.log.warn("deactivated endpoint", { address: target.address, interval, error });
+  }
+
+  #retryAll(): void {
+    for (const target of this.#targets) {
+      if (!target.isDown) continue;
+      const member = this.#connect(target, { hasTimeout: true });
+      member.once("connect", () => {
+        target.isDown = false;
+        this.#options.log.info("activated endpoint", { address: target.address });
+        member.destroy();
+      });
+    }
+  }
+
+  #connect({ host, port, address }: Target, { hasTimeout }: { hasTimeout: boolean }): Socket {
+    const socket = configureSocket(connect({ ...tcpOptions(host, port), allowHalfOpen: true }));
+    this.#track(socket);
+    if (hasTimeout) {
+      const expire = () => socket.destroy(new Error(`dial tcp ${address}: i/o timeout`));
+      socket.setTimeout(DIAL_TIMEOUT_MS, expire).once("connect", () => socket.setTimeout(0));
+    }
+    return socket;
+  }
+
+  #track(socket: Socket): void {
+    this.#sockets.add(socket);
+    // The other side of the connection learns of it by "close".
+    socket.on("error", () => {});
+    socket.once("close", () => this.#sockets.delete(socket));
+  }
+}
+
+/** Returns no addresses for a name that does not resolve yet. */
+function addressesOf(host: string): Promise<readonly string[]> {
+  return lookupHost(host || "0.0.0.0").catch(() => []);
+}
+
+/** Splits `host:port` or a URL. @throws Error without a port */
+function targetOf(text: string): Target {
+  const address = text.replace(/^\w+:\/\//, "").replace(/\/.*$/, "");
+  const colon = address.lastIndexOf(":");
+  if (!/^:\d+$/.test(address.slice(colon))) throw new Error(`error parsing endpoint "${text}"`);
+  const host = address.slice(0, colon).replace(/^\[|\]$/g, "");
+  return { address, host, port: Number(address.slice(colon + 1)), isDown: false };
+}

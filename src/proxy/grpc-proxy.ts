@@ -1,0 +1,486 @@
+// Serves etcd's gRPC API by asking the members of a cluster. Messages pass through as they are,
+// with the client's token; clients share the connections to the members.
+//
+//   client ─► ClientServer ─► Method of this file ─► CallEngine ─► a member
+//
+// Reads from any member (`serializable`) are answered from a cache for a second. Watches, and
+// renewals of leases, are joined: see watches.ts and renewals.ts.
+
+import { hostname } from "node:os";
+import { json, notFound, plainText } from "../api/http/health-checks.ts";
+import { counters, gauges, type Metric, renderMetrics } from "../api/metrics/exposition.ts";
+import { ObservedStreamCall } from "../api/observed-calls.ts";
+import { failWith, sendBytes } from "../api/send.ts";
+import { latin1 } from "../base/latin1.ts";
+import type { Logger } from "../base/log.ts";
+import { Gauge } from "../base/metrics.ts";
+import { fetchText } from "../cli/fetch-text.ts";
+import { within } from "../client/rpc/balancer.ts";
+import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
+import { Cluster } from "../client/rpc/cluster.ts";
+import { dial, usesTls } from "../client/rpc/dial.ts";
+import { failureLogger } from "../client/rpc/failure-logger.ts";
+import { grpcMetricRows } from "../daemon/telemetry/metric-rows.ts";
+import { processMetrics } from "../daemon/telemetry/process-facts.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import type { ClientTls } from "../net/grpc/client-tls.ts";
+import { GrpcMetrics } from "../net/grpc/metrics.ts";
+import type { Limits } from "../net/limits.ts";
+import { bindAll } from "../net/listener.ts";
+import { ClientServer } from "../net/server.ts";
+import type { TlsOptions } from "../net/tls/options.ts";
+import { Errors } from "../wire/errors.ts";
+import { decodeRangeResponse } from "../wire/generated/codecs/rpc-kv.ts";
+import { MemberListResponse_DESCRIPTOR } from "../wire/generated/descriptors/rpc-cluster.ts";
+import { RangeRequest_DESCRIPTOR } from "../wire/generated/descriptors/rpc-kv.ts";
+import { METHODS, Paths, type ServiceMethod } from "../wire/generated/services.ts";
+import { toJson } from "../wire/json/to-json.ts";
+import { RangeView, readRange } from "../wire/kv-requests.ts";
+import { encodeMessage } from "../wire/protobuf/message-codec.ts";
+import {
+  type Caller,
+  type HttpHandler,
+  type HttpRequest,
+  type HttpResponse,
+  type Method,
+  type MethodTable,
+  type StreamCall,
+  type StreamHandler,
+  unary,
+} from "../wire/rpc.ts";
+import { Code, RpcError } from "../wire/status.ts";
+import { Leasing } from "./leasing.ts";
+import { hiderOf, rejectionOf, type Translation, translationOf } from "./namespace.ts";
+import { Registration } from "./registration.ts";
+import { JoinedRenewals } from "./renewals.ts";
+import { JoinedWatches, QUEUED_BYTES_MAX } from "./watches.ts";
+
+export interface GrpcProxyOptions {
+  readonly log: Logger;
+  readonly endpoints: readonly string[];
+  readonly membersTls: ClientTls | undefined;
+  /** TLS of the proxy's own port; undefined for none. */
+  readonly tls: TlsOptions | undefined;
+  /** Prefix of all keys; "" for none. */
+  readonly namespace: string;
+  /** What clients learn as the only member; "" shows them the real ones. */
+  readonly advertisedUrl: string;
+  /** Where this proxy and others are registered, which clients see as the members; "" for none. */
+  readonly resolverPrefix: string;
+  readonly resolverTtlSeconds: number;
+  /** How often the members are asked for their URLs; 0 for never. */
+  readonly syncIntervalMs: number;
+  /** Prefix of the keys that let this proxy answer reads itself: see leasing.ts; "" for none. */
+  readonly leasingPrefix: string;
+  /** Reads from any member never return an older state than reads before. */
+  readonly isOrdered: boolean;
+  readonly logsMessages: boolean;
+  /** Serves /debug/pprof/; undefined if that is off. */
+  readonly pprof: HttpHandler | undefined;
+  readonly requestBytesMax: number;
+  readonly responseBytesMax: number;
+  readonly keepaliveTimeMs: number;
+  readonly keepaliveTimeoutMs: number;
+  readonly limits: Partial<Limits>;
+}
+
+/** Calls that may be repeated, because they change nothing. */
+const READS: ReadonlySet<string> = new Set([
+  ...[Paths.KV.Range, Paths.Lease.LeaseTimeToLive, Paths.Lease.LeaseLeases],
+  ...[Paths.Cluster.MemberList, Paths.Election.Leader, Paths.Auth.AuthStatus],
+  ...[Paths.Auth.UserGet, Paths.Auth.UserList, Paths.Auth.RoleGet, Paths.Auth.RoleList],
+  ...[Paths.Maintenance.Status, Paths.Maintenance.Hash, Paths.Maintenance.HashKV],
+]);
+const CACHED_MS = 1000;
+const CACHED_MAX = 2048;
+/** Larger responses are not cached, because they would fill the memory. */
+const CACHED_BYTES_MAX: number = 64 << 10;
+const HEALTH_TIMEOUT_MS = 1000;
+const CLOSE_MS = 5000;
+/** How long a shutdown waits for the revocation of the proxy's leases. */
+const REVOKE_MS = 2000;
+/** How often to look for requests whose clients have given up. */
+const SWEEP_MS = 500;
+/** How often each member is asked for a state that is not older than the last one. */
+const ORDERED_ATTEMPTS = 5;
+const NO_NEWER_STATE = new RpcError(
+  Code.Unknown,
+  "etcdclient: no cluster members have a revision higher than the previously received revision",
+);
+
+const range = new RangeView();
+const same = (bytes: Uint8Array): Uint8Array => bytes;
+/** The bytes are a view into the read buffer of the connection. */
+const copy = (bytes: Uint8Array): Uint8Array => bytes.slice();
+
+export class GrpcProxy {
+  readonly #options: GrpcProxyOptions;
+  readonly #clock = new NodeClock();
+  readonly #members: CallEngine;
+  readonly #watches: JoinedWatches;
+  readonly #renewals: JoinedRenewals;
+  readonly #registration: Registration | undefined;
+  readonly #leasing: Leasing | undefined;
+  readonly #cache = new Map<string, { readonly response: Uint8Array; readonly atMs: number }>();
+  readonly #cacheHits = new Gauge();
+  readonly #cacheMisses = new Gauge();
+  /** The newest revision that a client has seen. */
+  #revision = 0;
+  /** Requests without a response. */
+  readonly #open = new Set<{ readonly call: Caller; readonly ended: AbortController }>();
+  readonly #servers: ClientServer[] = [];
+  readonly #timers: NodeJS.Timeout[] = [];
+
+  constructor(options: GrpcProxyOptions) {
+    const { log, namespace, resolverPrefix, leasingPrefix } = options;
+    this.#options = options;
+    this.#members = dial({
+      endpoints: options.endpoints,
+      tls: options.membersTls,
+      sendBytesMax: options.requestBytesMax,
+      receiveBytesMax: options.responseBytesMax,
+      ...(options.keepaliveTimeMs === 0 ? {} : { keepaliveTimeMs: options.keepaliveTimeMs }),
+      keepaliveTimeoutMs: options.keepaliveTimeoutMs,
+      checksMembers: true,
+      onFailure: failureLogger(log, options.endpoints),
+    });
+    this.#watches = new JoinedWatches(this.#members, hiderOf(namespace));
+    this.#renewals = new JoinedRenewals(this.#members);
+    if (resolverPrefix !== "") {
+      this.#registration = new Registration(this.#members, {
+        prefix: namespace + resolverPrefix,
+        address: options.advertisedUrl,
+        ttlSeconds: options.resolverTtlSeconds,
+        log,
+      });
+    }
+    if (leasingPrefix !== "") {
+      this.#leasing = new Leasing(this.#members, namespace, leasingPrefix, log);
+    }
+  }
+
+  /** `metricsUrl` is another port for metrics and health, or "". @throws Error (rejects) */
+  async serve(address: string, metricsUrl: string): Promise<void> {
+    const methods: MethodTable = new Map(
+      [...METHODS.values()].map((one) => [one.path, this.#methodOf(one)]),
+    );
+    const grpcMetrics = new GrpcMetrics(methods);
+    const pages = this.#pages([
+      ...processMetrics(),
+      ...grpcMetricRows(grpcMetrics),
+      ...this.#metricRows(),
+    ]);
+    const { log, tls, limits, syncIntervalMs, pprof } = this.#options;
+    const common = { clock: this.#clock, log, tls, limits };
+    const open = async (url: string, table: MethodTable, other?: HttpHandler): Promise<void> => {
+      const listeners = await bindAll([url]);
+      const http: HttpHandler = (request) => pages(request) ?? other?.(request) ?? notFound();
+      const server = new ClientServer({ ...common, http, methods: table, grpcMetrics });
+      this.#servers.push(server);
+      server.serve(listeners);
+    };
+    const scheme = tls === undefined ? "http" : "https";
+    // As in etcd, the metrics port has no profiles: it is often open without TLS.
+    await open(`${scheme}://${address}`, methods, pprof);
+    if (metricsUrl !== "") await open(metricsUrl, new Map());
+    void this.#registration?.run();
+    void this.#leasing?.run();
+    this.#timers.push(setInterval(() => this.#sweep(), SWEEP_MS));
+    if (syncIntervalMs > 0) {
+      this.#timers.push(setInterval(() => void this.#syncEndpoints(), syncIntervalMs));
+    }
+  }
+
+  async close(): Promise<void> {
+    for (const timer of this.#timers) clearInterval(timer);
+    const revoked = Promise.all([this.#registration?.close(), this.#leasing?.close()]);
+    // If no member is reachable, the leases expire by themselves.
+    await within(this.#clock, revoked, REVOKE_MS).catch(() => {});
+    await Promise.all(this.#servers.map((server) => server.close(CLOSE_MS)));
+    this.#members.close();
+  }
+
+  #methodOf({ path, kind }: ServiceMethod): Method {
+    if (kind === "unary") return this.#unary(path);
+    const open = (call: StreamCall): StreamHandler => this.#observed(path, call);
+    if (kind === "bidi-stream") return { kind, open };
+    return {
+      kind: "server-stream",
+      handle: (call, bytes, start, end) => {
+        const stream = open(call);
+        stream.onMessage(bytes, start, end);
+        stream.onEnd();
+        return stream;
+      },
+    };
+  }
+
+  #unary(path: string): Method {
+    return unary((call, bytes, start, end) => {
+      const request = bytes.slice(start, end);
+      this.#note(path, call, "request", request);
+      const open = { call, ended: new AbortController() };
+      this.#open.add(open);
+      const answer = async (): Promise<void> => {
+        try {
+          const response = await this.#answer(path, request, call, open.ended.signal);
+          if (call.isCancelled) return;
+          this.#note(path, call, "response", response);
+          sendBytes(call, response);
+        } catch (error) {
+          if (!call.isCancelled) failWith(this.#options, path, call, error);
+        }
+        this.#open.delete(open);
+      };
+      void answer();
+    });
+  }
+
+  async #answer(
+    path: string,
+    bytes: Uint8Array,
+    call: Caller,
+    signal: AbortSignal,
+  ): Promise<Uint8Array> {
+    if (path === Paths.Cluster.MemberList && this.#options.advertisedUrl !== "") {
+      return this.#memberList();
+    }
+    const rejection = rejectionOf(path, this.#options.namespace);
+    if (rejection !== undefined) throw rejection;
+    const { request, response } = translationOf(path, this.#options.namespace);
+    const asked = request(bytes);
+    const key = path === Paths.KV.Range ? this.#cacheKey(call, asked) : "";
+    const cached = key === "" ? undefined : this.#cache.get(key);
+    if (cached !== undefined && this.#clock.monotonicMs() - cached.atMs < CACHED_MS) {
+      this.#cacheHits.add(1);
+      return cached.response;
+    }
+    const effect = READS.has(path) ? "read" : "write";
+    if (effect === "write") this.#cache.clear();
+    const options = { ...optionsOf(call), signal };
+    const method = { path, effect, encode: same, decode: copy } as const;
+    const ask = async (): Promise<Uint8Array> =>
+      (await this.#leasing?.handle(path, asked, options)) ??
+      (await this.#members.unary(method, asked, options));
+    const isOrdered = this.#options.isOrdered && path === Paths.KV.Range;
+    const answer = response(await (isOrdered ? this.#inOrder(ask) : ask()));
+    if (key !== "") this.#remember(key, answer);
+    return answer;
+  }
+
+  /** Asks until the state is not older than what a client has seen before. */
+  async #inOrder(ask: () => Promise<Uint8Array>): Promise<Uint8Array> {
+    const seen = this.#revision;
+    for (let left = ORDERED_ATTEMPTS * this.#members.endpoints.length; left > 0; left--) {
+      const answer = await ask();
+      const { revision } = decodeRangeResponse(answer).header!;
+      this.#revision = Math.max(this.#revision, revision);
+      if (revision >= seen) return answer;
+    }
+    throw NO_NEWER_STATE;
+  }
+
+  /** Returns "" for a read that must see all earlier writes. Users do not share responses. */
+  #cacheKey(call: Caller, request: Uint8Array): string {
+    readRange(request, 0, request.length, range);
+    if (!range.serializable || this.#options.isOrdered) return "";
+    return `${call.metadata("token") ?? ""} ${latin1(request)}`;
+  }
+
+  #remember(key: string, response: Uint8Array): void {
+    this.#cacheMisses.add(1);
+    if (key.length + response.length > CACHED_BYTES_MAX) return;
+    if (this.#cache.size >= CACHED_MAX) this.#cache.clear();
+    this.#cache.set(key, { response, atMs: this.#clock.monotonicMs() });
+  }
+
+  /** Takes requests back that wait for a member although their clients have given up. */
+  #sweep(): void {
+    for (const { call, ended } of this.#open) if (call.isCancelled) ended.abort();
+  }
+
+  /** Opens a stream whose messages are logged if that is wanted. */
+  #observed(path: string, call: StreamCall): StreamHandler {
+    if (!this.#options.logsMessages) return this.#stream(path, call);
+    const seen = new ObservedStreamCall(
+      call,
+      () => {},
+      (bytes, start, end) => this.#note(path, call, "response", bytes.slice(start, end)),
+    );
+    const handler = this.#stream(path, seen);
+    return {
+      onMessage: (bytes, start, end) => {
+        this.#note(path, call, "request", bytes.slice(start, end));
+        handler.onMessage(bytes, start, end);
+      },
+      onEnd: () => handler.onEnd(),
+      onCancel: () => handler.onCancel(),
+    };
+  }
+
+  #stream(path: string, call: StreamCall): StreamHandler {
+    const options = optionsOf(call);
+    const translation = translationOf(path, this.#options.namespace);
+    if (path === Paths.Watch.Watch) return this.#watches.open(call, options, translation.request);
+    if (path === Paths.Lease.LeaseKeepAlive) return this.#renewals.open(call, options);
+    return this.#passOn(path, call, options, translation);
+  }
+
+  /** Passes the messages of a stream on in both directions. */
+  #passOn(
+    path: string,
+    call: StreamCall,
+    callOptions: CallOptions,
+    { request, response }: Translation,
+  ): StreamHandler {
+    const ended = new AbortController();
+    const options = { ...callOptions, signal: ended.signal };
+    const rejection = rejectionOf(path, this.#options.namespace);
+    const stream =
+      rejection === undefined
+        ? this.#members.stream({ path, encode: same, decode: copy }, options)
+        : Promise.reject(rejection);
+    const pass = async (): Promise<void> => {
+      const member = await stream;
+      for (let one = await member.next(); one !== undefined; one = await member.next()) {
+        if (ended.signal.aborted) return;
+        const message = response(one);
+        const at = call.reserve(message.length);
+        call.buffer.set(message, at);
+        call.sendMessage();
+        if (call.queuedBytes <= QUEUED_BYTES_MAX) continue;
+        await new Promise<void>((resolve) => call.whenDrained(QUEUED_BYTES_MAX / 2, resolve));
+      }
+      call.end();
+    };
+    pass().catch((error: unknown) => {
+      if (!ended.signal.aborted) failWith(this.#options, path, call, error);
+    });
+    const then = (act: (member: Awaited<typeof stream>) => void): void => {
+      stream.then(act).catch(() => {});
+    };
+    return {
+      onMessage: (bytes, start, end) => {
+        const message = request(bytes.slice(start, end));
+        then((member) => member.send(message));
+      },
+      onEnd: () => then((member) => member.end()),
+      onCancel: () => ended.abort(),
+    };
+  }
+
+  /** Logs a message as JSON, with etcd's words. */
+  #note(path: string, call: Caller, what: "request" | "response", bytes: Uint8Array): void {
+    if (!this.#options.logsMessages) return;
+    const [service, method] = path.slice(1).split("/");
+    const verb = what === "request" ? "received payload" : "returned response payload";
+    this.#options.log.info(`${verb} logged as grpc.${what}.content field`, {
+      [`grpc.${what}.content`]: toJson(METHODS.get(path)![what], bytes),
+      ...{ "grpc.service": service, "grpc.method": method, "peer.address": call.remoteAddress },
+    });
+  }
+
+  /** Returns the registered proxies. Without any, this one is the only member. */
+  async #memberList(): Promise<Uint8Array> {
+    const members = (await this.#registration?.list()) ?? [];
+    if (members.length === 0) {
+      members.push({ name: hostname(), clientURLs: [this.#options.advertisedUrl] });
+    }
+    return encodeMessage(MemberListResponse_DESCRIPTOR, { members });
+  }
+
+  /** Learns the URLs of members that were added. */
+  async #syncEndpoints(): Promise<void> {
+    try {
+      const { members } = await new Cluster(this.#members).memberList({}, { timeoutMs: CLOSE_MS });
+      const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
+      const { membersTls, endpoints: configured } = this.#options;
+      // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
+      const requiresTls = configured.every((one) => usesTls(one, membersTls));
+      const endpoints = started
+        .flatMap(({ clientURLs }) => clientURLs)
+        .filter((url) => !requiresTls || usesTls(url, membersTls));
+      if (endpoints.length === 0 || `${endpoints}` === `${this.#members.endpoints}`) return;
+      this.#members.setEndpoints(endpoints);
+      this.#options.log.info("set etcd endpoints by autoSync", { endpoints });
+    } catch (error) {
+      this.#options.log.warn("Auto sync endpoints failed.", { error });
+    }
+  }
+
+  #metricRows(): Metric[] {
+    const { savedWatchers, savedResponses } = this.#watches;
+    return [
+      ...gauges({
+        etcd_grpc_proxy_watchers_coalescing_total: [
+          "Watchers of clients that share one at the members.",
+          savedWatchers,
+        ],
+        etcd_grpc_proxy_cache_keys_total: ["Responses in the cache.", () => this.#cache.size],
+        etcd_grpc_proxy_cache_hits_total: ["Reads answered from the cache.", this.#cacheHits],
+        etcd_grpc_proxy_cache_misses_total: [
+          "Reads from any member that were not in the cache.",
+          this.#cacheMisses,
+        ],
+      }),
+      ...counters({
+        etcd_grpc_proxy_events_coalescing_total: [
+          "Responses to watchers that the members did not have to send.",
+          savedResponses,
+        ],
+      }),
+    ];
+  }
+
+  #pages(
+    metrics: readonly Metric[],
+  ): (request: HttpRequest) => ReturnType<HttpHandler> | undefined {
+    return (request) => {
+      switch (request.path) {
+        case "/health":
+        case "/proxy/health":
+          return this.#health();
+        case "/metrics":
+          return this.#memberMetrics();
+        case "/proxy/metrics":
+          return plainText(200, [...renderMetrics(metrics, true)].join(""));
+        default:
+          return undefined;
+      }
+    };
+  }
+
+  /** Returns the metrics of a member that responds. */
+  async #memberMetrics(): Promise<HttpResponse> {
+    for (const endpoint of this.#members.endpoints) {
+      const text = await fetchText(endpoint, "/metrics", this.#options.membersTls);
+      if (text !== undefined) return plainText(200, text);
+    }
+    return plainText(500, "Internal server error\n");
+  }
+
+  /** Reports a healthy cluster if a key can be read, or only a login or the right is missing. */
+  async #health() {
+    const method = { path: Paths.KV.Range, effect: "read", encode: same, decode: copy } as const;
+    const request = encodeMessage(RangeRequest_DESCRIPTOR, { key: Buffer.from("a") });
+    try {
+      await this.#members.unary(method, request, { timeoutMs: HEALTH_TIMEOUT_MS });
+      return json('{"health":"true","reason":""}');
+    } catch (error) {
+      const isDenied =
+        error instanceof RpcError &&
+        (error.code === Code.PermissionDenied || error.message === Errors.UserEmpty.message);
+      if (isDenied) return json('{"health":"true","reason":""}');
+      const reason = `GET ERROR:${(error as Error).message}`;
+      const body = JSON.stringify({ health: "false", reason });
+      return { ...json(body), status: 503 };
+    }
+  }
+}
+
+function optionsOf(call: Caller): CallOptions {
+  return {
+    token: call.metadata("token") ?? "",
+    requireLeader: call.metadata("hasleader") === "true",
+  };
+}

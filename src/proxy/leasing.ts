@@ -1,0 +1,363 @@
+// Answers linearizable reads of single keys without the members, with the protocol of the package
+// `leasing` of etcd's client. The owner of a key's lease key may keep its value:
+//
+//   read   the lease key does not exist ─► create it, in the transaction that reads the key
+//   write  it exists, and is another proxy's ─► put "REVOKE" into it, wait until it is deleted
+//   "REVOKE" in one of ours ─► forget the value, then delete the lease key
+//
+// Every write is a transaction that fails while others have lease keys of what it changes. While a
+// write of this proxy is on its way, reads of the same keys go to the members. If the proxy is cut
+// off, its lease ends, and its lease keys with it; it stops to trust them before that.
+
+import { latin1 } from "../base/latin1.ts";
+import { largest } from "../base/lists.ts";
+import type { Logger } from "../base/log.ts";
+import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
+import { prefixEnd } from "../client/rpc/key-range.ts";
+import { Kv } from "../client/rpc/kv.ts";
+import { Session } from "../client/rpc/session.ts";
+import { Watcher } from "../client/rpc/watcher.ts";
+import type { KeyValue } from "../wire/generated/codecs/kv.ts";
+import {
+  decodeDeleteRangeRequest,
+  decodePutRequest,
+  decodeRangeRequest,
+  encodeDeleteRangeResponse,
+  encodePutResponse,
+  encodeRangeResponse,
+  type RangeResponse,
+} from "../wire/generated/codecs/rpc-kv.ts";
+import {
+  type CompareInit,
+  decodeTxnRequest,
+  encodeTxnResponse,
+  type RequestOp,
+  type TxnResponse,
+} from "../wire/generated/codecs/rpc-txn.ts";
+import { EventType } from "../wire/generated/enums/kv.ts";
+import { CompareResult, CompareTarget } from "../wire/generated/enums/rpc-txn.ts";
+import { Paths } from "../wire/generated/services.ts";
+import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
+
+const REVOKE = "REVOKE";
+/** How long others can write a key before this proxy creates its lease key again. */
+const REVOKED_MS = 2000;
+/** How long to wait for a sign that a lease key is gone, before looking again. */
+const LOOK_AGAIN_MS = 1000;
+const RETRY_MS = 1000;
+/** More keys are read from the members. */
+const KEYS_MAX = 10_000;
+
+/** Keys that a request writes: one, or all from `key` up to `rangeEnd`. */
+interface Written {
+  readonly key: Uint8Array;
+  readonly rangeEnd: Uint8Array;
+}
+
+/** A key whose lease key this proxy has, or is about to create. */
+interface Kept {
+  /** The revision at which the lease key was created; 0 if it is not known. */
+  created: number;
+  /** Undefined while the value is not known. */
+  response: RangeResponse | undefined;
+  isReading: boolean;
+}
+
+export class Leasing {
+  readonly #members: CallEngine;
+  readonly #kv: Kv;
+  readonly #log: Logger;
+  /** Prefix of all keys, then that of lease keys, as Latin-1. */
+  readonly #namespace: string;
+  readonly #prefix: string;
+  #session: Session | undefined;
+  readonly #kept = new Map<string, Kept>();
+  /** When the lease key of a key was revoked. */
+  readonly #revokedMs = new Map<string, number>();
+  readonly #writes = new Set<readonly Written[]>();
+  #onChange: () => void = () => {};
+  #changed: Promise<void> = Promise.resolve();
+
+  constructor(members: CallEngine, namespace: string, prefix: string, log: Logger) {
+    this.#members = members;
+    this.#kv = new Kv(members);
+    this.#log = log;
+    this.#namespace = Buffer.from(namespace).toString("latin1");
+    this.#prefix = Buffer.from(prefix).toString("latin1");
+    this.#expectChange();
+  }
+
+  /** Serves the protocol until the connections to the members are closed. */
+  async run(): Promise<void> {
+    const key = this.#leaseKeyOf("");
+    while (!this.#members.closed.aborted) {
+      const watcher = new Watcher(this.#members, { key, rangeEnd: prefixEnd(key) });
+      const watchEnded = this.#watchRevocations(watcher).catch((error: unknown) => {
+        this.#log.warn("failed to watch the lease keys", { error });
+      });
+      try {
+        this.#session = await Session.open({ caller: this.#members });
+        // Without the watch no value can be trusted. It ends when authentication is enabled.
+        await Promise.race([this.#session.lost, watchEnded]);
+      } catch (error) {
+        this.#log.warn("failed to create a session", { error });
+      }
+      watcher.close();
+      void this.close();
+      this.#session = undefined;
+      this.#kept.clear();
+      await this.#pause(RETRY_MS);
+    }
+  }
+
+  /** Gives all lease keys back. */
+  async close(): Promise<void> {
+    await this.#session?.close().catch(() => {});
+  }
+
+  /** Returns the response to a request of the KV service, or undefined if it is none of ours. */
+  async handle(
+    path: string,
+    request: Uint8Array,
+    options: CallOptions,
+  ): Promise<Uint8Array | undefined> {
+    switch (path) {
+      case Paths.KV.Range: {
+        const response = await this.#read(request, options);
+        return response === undefined ? undefined : encodeRangeResponse(response);
+      }
+      case Paths.KV.Put: {
+        const requestPut = decodePutRequest(request);
+        const { header, responses } = await this.#write({ requestPut }, options);
+        return encodePutResponse({ ...responses[0]!.responsePut!, header });
+      }
+      case Paths.KV.DeleteRange: {
+        const requestDeleteRange = decodeDeleteRangeRequest(request);
+        const { header, responses } = await this.#write({ requestDeleteRange }, options);
+        return encodeDeleteRangeResponse({ ...responses[0]!.responseDeleteRange!, header });
+      }
+      case Paths.KV.Txn: {
+        const requestTxn = decodeTxnRequest(request);
+        if (writtenBy({ requestTxn }).length === 0) return undefined;
+        const { header, responses } = await this.#write({ requestTxn }, options);
+        return encodeTxnResponse({ ...responses[0]!.responseTxn!, header });
+      }
+      default:
+        return undefined;
+    }
+  }
+
+  async #read(bytes: Uint8Array, options: CallOptions): Promise<RangeResponse | undefined> {
+    // All clients share the values, so a value that needs a login is never kept.
+    if (options.token) return undefined;
+    const { key, ...rest } = decodeRangeRequest(bytes);
+    // Whatever is more than a key is a question for the members.
+    const isPlain = Object.values(rest).every((value) =>
+      value instanceof Uint8Array ? value.length === 0 : !value,
+    );
+    const session = this.#session;
+    if (!isPlain || session === undefined || session.leftMs <= 0) return undefined;
+    const name = latin1(key);
+    if ([...this.#writes].some((writes) => writes.some((one) => isIn(name, one)))) return undefined;
+    const known = this.#kept.get(name);
+    if (known?.response !== undefined) return known.response;
+    if (known?.isReading || !this.#mayKeep(name)) return undefined;
+    const kept: Kept = { created: 0, response: undefined, isReading: true };
+    this.#kept.set(name, kept);
+    let created = 0;
+    try {
+      const read = await this.#acquire(key, session.lease, options);
+      created = read.created;
+      // After a write or a revocation, which replace the entry, nobody sees this value.
+      kept.created = created;
+      kept.response = read.response;
+      return read.response;
+    } finally {
+      kept.isReading = false;
+      if (created === 0 && this.#kept.get(name) === kept) this.#kept.delete(name);
+    }
+  }
+
+  #mayKeep(name: string): boolean {
+    const revokedMs = this.#revokedMs.get(name) ?? Number.NEGATIVE_INFINITY;
+    if (this.#members.clock.monotonicMs() - revokedMs < REVOKED_MS) return false;
+    this.#revokedMs.delete(name);
+    return this.#kept.size < KEYS_MAX;
+  }
+
+  /**
+   * Reads the key, and creates its lease key unless it exists. `created` is the revision of
+   * ours, or 0.
+   */
+  async #acquire(
+    key: Uint8Array,
+    lease: bigint,
+    options: CallOptions,
+  ): Promise<{ created: number; response: RangeResponse }> {
+    const leaseKey = this.#leaseKeyOf(latin1(key));
+    const { EQUAL } = CompareResult;
+    const read = { requestRange: { key } };
+    const { header, succeeded, responses } = await this.#kv.txn(
+      {
+        compare: [
+          { result: EQUAL, target: CompareTarget.CREATE, key: leaseKey, createRevision: 0 },
+          // A key that ends with a lease would end without a write.
+          { result: EQUAL, target: CompareTarget.LEASE, key, lease: 0n },
+        ],
+        success: [read, { requestPut: { key: leaseKey, lease } }],
+        failure: [read, { requestRange: { key: leaseKey } }],
+      },
+      options,
+    );
+    const response = { ...responses[0]!.responseRange!, header };
+    if (succeeded) return { created: header!.revision, response };
+    const owner = responses[1]!.responseRange!.kvs[0];
+    const isOurs = owner?.lease === lease && owner.value.length === 0;
+    return { created: isOurs ? owner.createRevision : 0, response };
+  }
+
+  /** Makes the request when no other proxy has a lease key of what it writes. */
+  async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
+    const written = writtenBy(request);
+    this.#writes.add(written);
+    let created = written.map((one) => this.#forget(one));
+    try {
+      for (;;) {
+        const changed = this.#changed;
+        const response = await this.#kv.txn(
+          {
+            compare: written.map((one, at) => this.#compare(one, created[at]! + 1)),
+            success: [request],
+            failure: written.map((one) => ({ requestRange: this.#leaseKeysOf(one) })),
+          },
+          options,
+        );
+        if (response.succeeded) return response;
+        const found = response.responses.map(({ responseRange }) => responseRange!.kvs);
+        created = found.map((kvs) =>
+          largest(
+            kvs.map((kv) => kv.createRevision),
+            0,
+          ),
+        );
+        const others = found.flat().filter(({ lease }) => lease !== this.#session?.lease);
+        if (others.length === 0) continue;
+        created.fill(0);
+        for (const one of others) await this.#revoke(one, options);
+        await Promise.race([changed, this.#pause(LOOK_AGAIN_MS)]);
+      }
+    } finally {
+      this.#writes.delete(written);
+      // Reads that began meanwhile may have found what was there before.
+      for (const one of written) this.#forget(one);
+    }
+  }
+
+  /** Forgets the values. Returns the revision of our lease key, if it is a single one. */
+  #forget(written: Written): number {
+    if (written.rangeEnd.length === 0) {
+      const name = latin1(written.key);
+      const created = this.#kept.get(name)?.created ?? 0;
+      if (created === 0) this.#kept.delete(name);
+      else this.#kept.set(name, { created, response: undefined, isReading: false });
+      return created;
+    }
+    for (const name of this.#kept.keys()) if (isIn(name, written)) this.#kept.delete(name);
+    return 0;
+  }
+
+  #compare(written: Written, createRevision: number): CompareInit {
+    const { LESS } = CompareResult;
+    const { CREATE } = CompareTarget;
+    return { result: LESS, target: CREATE, createRevision, ...this.#leaseKeysOf(written) };
+  }
+
+  async #revoke(leaseKey: KeyValue, options: CallOptions): Promise<void> {
+    if (textOf(leaseKey.value) === REVOKE) return;
+    const { key, createRevision } = leaseKey;
+    const { EQUAL } = CompareResult;
+    const put = { key, value: Buffer.from(REVOKE), ignoreLease: true };
+    await this.#kv.txn(
+      {
+        compare: [{ result: EQUAL, target: CompareTarget.CREATE, key, createRevision }],
+        success: [{ requestPut: put }],
+      },
+      options,
+    );
+  }
+
+  /** Gives back the lease keys that others revoke. */
+  async #watchRevocations(watcher: Watcher): Promise<void> {
+    const key = this.#leaseKeyOf("");
+    for await (const { events } of watcher) {
+      for (const { type, kv } of events) {
+        const name = this.#namespace + latin1(kv!.key, key.length, kv!.key.length);
+        const isRevoked = textOf(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
+        if (isRevoked || type === EventType.DELETE) this.#kept.delete(name);
+        if (!isRevoked) continue;
+        this.#revokedMs.set(name, this.#members.clock.monotonicMs());
+        await this.#giveBack(kv!);
+      }
+      const onChange = this.#onChange;
+      this.#expectChange();
+      onChange();
+    }
+  }
+
+  async #giveBack({ key, createRevision }: KeyValue): Promise<void> {
+    const { EQUAL } = CompareResult;
+    const compare = [{ result: EQUAL, target: CompareTarget.CREATE, key, createRevision }];
+    const success = [{ requestDeleteRange: { key } }];
+    while (!this.#members.closed.aborted) {
+      try {
+        await this.#kv.txn({ compare, success }, { isRepeatable: true });
+        return;
+      } catch (error) {
+        this.#log.warn("a key cannot be given back", { key: textOf(key), error });
+        await this.#pause(RETRY_MS);
+      }
+    }
+  }
+
+  #expectChange(): void {
+    this.#changed = new Promise((resolve) => {
+      this.#onChange = resolve;
+    });
+  }
+
+  #pause(ms: number): Promise<void> {
+    return new Promise((resolve) => void this.#members.clock.after(ms, resolve));
+  }
+
+  /** Returns the lease key of a key, which is given as Latin-1. */
+  #leaseKeyOf(name: string): Uint8Array {
+    const own = name.slice(this.#namespace.length);
+    return Buffer.from(this.#namespace + this.#prefix + own, "latin1");
+  }
+
+  #leaseKeysOf({ key, rangeEnd }: Written): Written {
+    const of = (bytes: Uint8Array): Uint8Array => this.#leaseKeyOf(latin1(bytes));
+    if (rangeEnd.length === 0) return { key: of(key), rangeEnd };
+    const isOpen =
+      Buffer.compare(rangeEnd, prefixEnd(Buffer.from(this.#namespace, "latin1"))) === 0;
+    return { key: of(key), rangeEnd: isOpen ? prefixEnd(this.#leaseKeyOf("")) : of(rangeEnd) };
+  }
+}
+
+function textOf(bytes: Uint8Array): string {
+  return Buffer.from(bytes).toString();
+}
+
+function isIn(name: string, { key, rangeEnd }: Written): boolean {
+  const from = latin1(key);
+  if (rangeEnd.length === 0) return name === from;
+  const end = latin1(rangeEnd);
+  return name >= from && (end === "\0" || name < end);
+}
+
+/** Returns the keys that an operation writes, in any of its branches. */
+function writtenBy({ requestPut, requestDeleteRange, requestTxn }: Partial<RequestOp>): Written[] {
+  if (requestPut !== undefined) return [{ key: requestPut.key, rangeEnd: EMPTY_BYTES }];
+  if (requestDeleteRange !== undefined) return [requestDeleteRange];
+  return [...(requestTxn?.success ?? []), ...(requestTxn?.failure ?? [])].flatMap(writtenBy);
+}

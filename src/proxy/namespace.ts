@@ -1,0 +1,119 @@
+// Lets clients see only the keys below a prefix, and hides the prefix from them.
+
+import { prefixEnd } from "../client/rpc/key-range.ts";
+import { METHODS, Paths } from "../wire/generated/services.ts";
+import type { MessageDescriptor } from "../wire/protobuf/descriptor.ts";
+import { decodeMessage, encodeMessage } from "../wire/protobuf/message-codec.ts";
+import { Code, RpcError } from "../wire/status.ts";
+
+/** Changes the messages of a method on their way. */
+export interface Translation {
+  request(bytes: Uint8Array): Uint8Array;
+  response(bytes: Uint8Array): Uint8Array;
+}
+
+/**
+ * The methods whose messages contain keys. Locks and elections are stored under their names, so
+ * unlike etcd's proxy we prefix those too.
+ */
+const KEYED: ReadonlySet<string> = new Set([
+  ...Object.values(Paths.KV),
+  ...Object.values(Paths.Lock),
+  ...Object.values(Paths.Election),
+  Paths.Watch.Watch,
+  Paths.Lease.LeaseTimeToLive,
+]);
+
+/** etcd's other services, which pass through. A service that is added later is rejected. */
+const PASSED: ReadonlySet<string> = new Set(
+  [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
+    Object.values<string>(service),
+  ),
+);
+
+/** Returns the error for a method that would reach outside the namespace, else undefined. */
+export function rejectionOf(path: string, prefix: string): RpcError | undefined {
+  if (prefix === "" || KEYED.has(path)) return undefined;
+  const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member`;
+  if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
+  // Our tools treat `Unimplemented` as "this is etcd", and fall back to its API.
+  return PASSED.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
+}
+
+const same = (bytes: Uint8Array): Uint8Array => bytes;
+const UNCHANGED: Translation = { request: same, response: same };
+
+/** Returns what happens to the messages of the method `path` below `prefix`. */
+export function translationOf(path: string, prefix: string): Translation {
+  if (prefix === "" || !KEYED.has(path)) return UNCHANGED;
+  const head = Buffer.from(prefix);
+  const { request, response } = METHODS.get(path)!;
+  return {
+    request: through(request, (one) => addPrefix(one, head, path === Paths.Watch.Watch)),
+    response: through(response, (one) => removePrefix(one, head)),
+  };
+}
+
+/** Returns what hides the prefix in a response that is decoded already. */
+export function hiderOf(prefix: string): (response: object) => void {
+  const head = Buffer.from(prefix);
+  return prefix === "" ? () => {} : (response) => removePrefix(response, head);
+}
+
+function through(
+  descriptor: MessageDescriptor,
+  change: (message: object) => void,
+): (bytes: Uint8Array) => Uint8Array {
+  return (bytes) => {
+    const message = decodeMessage(descriptor, bytes) as object;
+    change(message);
+    return encodeMessage(descriptor, message);
+  };
+}
+
+interface Keyed {
+  /** Of a lock or an election. */
+  name?: Uint8Array;
+  key?: Uint8Array;
+  rangeEnd?: Uint8Array;
+}
+
+/** Visits the message and all messages in it. */
+function visit(value: unknown, change: (message: Keyed) => void): void {
+  if (typeof value !== "object" || value === null || value instanceof Uint8Array) return;
+  if (!Array.isArray(value)) change(value as Keyed);
+  for (const part of Object.values(value)) visit(part, change);
+}
+
+/**
+ * As in etcd: the end "\0" means all keys from `key` on, which is now the end of the prefix. Only a
+ * watch may have no key.
+ */
+function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void {
+  visit(message, (one) => {
+    if (one.name instanceof Uint8Array) one.name = Buffer.concat([prefix, one.name]);
+    if (!(one.key instanceof Uint8Array) || (!isWatch && isEmptyRange(one))) return;
+    one.key = Buffer.concat([prefix, one.key]);
+    const end = one.rangeEnd;
+    if (end === undefined || end.length === 0) return;
+    const isOpen = end.length === 1 && end[0] === 0;
+    one.rangeEnd = isOpen ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
+  });
+}
+
+/** Without a key the members refuse the request; with the prefix alone they would not. */
+function isEmptyRange({ key, rangeEnd }: Keyed): boolean {
+  return key!.length === 0 && (rangeEnd?.length ?? 0) === 0;
+}
+
+function removePrefix(message: object, prefix: Uint8Array): void {
+  visit(message, (one) => {
+    if (one.name instanceof Uint8Array) one.name = one.name.subarray(prefix.length);
+    if (one.key instanceof Uint8Array) one.key = one.key.subarray(prefix.length);
+    // A lease may have keys outside of the namespace, too.
+    const lease = one as { keys?: Uint8Array[] };
+    lease.keys &&= lease.keys
+      .filter((key) => Buffer.compare(key.subarray(0, prefix.length), prefix) === 0)
+      .map((key) => key.subarray(prefix.length));
+  });
+}

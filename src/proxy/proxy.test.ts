@@ -1,0 +1,608 @@
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../test/compat/member-process.ts";
+import { LinkProxy } from "../../test/integration/cluster/link-proxy.ts";
+import { FakeStream } from "../../test/simulation/watch/fake-call.ts";
+import { Authority } from "../../test/support/net/authority.ts";
+import { freePort, freePorts } from "../../test/support/ports.ts";
+import { atIntervals, until } from "../../test/support/until.ts";
+import { plainText } from "../api/http/health-checks.ts";
+import { type Fields, silentLogger } from "../base/log.ts";
+import { bytes, text } from "../client/rpc/bytes.ts";
+import { Client } from "../client/rpc/client.ts";
+import { dial } from "../client/rpc/dial.ts";
+import { unaryMethod } from "../client/rpc/methods.ts";
+import type { Watcher } from "../client/rpc/watcher.ts";
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+  type WatchResponse,
+} from "../wire/generated/codecs/rpc-watch.ts";
+import type { KeyValue } from "../wire/generated/messages/kv.ts";
+import { METHODS, Paths } from "../wire/generated/services.ts";
+import { Code } from "../wire/status.ts";
+import { Gateway } from "./gateway.ts";
+import { GrpcProxy, type GrpcProxyOptions } from "./grpc-proxy.ts";
+import { JoinedWatches } from "./watches.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-proxy-"));
+let member: MemberProcess;
+before(async () => {
+  member = await MemberProcess.start(OUR_ETCD, join(root, "m1"), await freePorts());
+});
+after(async () => {
+  await member.stop();
+  rmSync(root, { recursive: true, force: true });
+});
+
+async function proxyWith(
+  options: Partial<GrpcProxyOptions>,
+  metricsUrl = "",
+): Promise<[Client, string]> {
+  const address = `127.0.0.1:${await freePort()}`;
+  const proxy = new GrpcProxy({
+    ...{ log: silentLogger, endpoints: [member.endpoint], membersTls: undefined, tls: undefined },
+    ...{
+      namespace: "",
+      advertisedUrl: options.resolverPrefix === undefined ? "" : address,
+      requestBytesMax: 1 << 21,
+      responseBytesMax: 2 ** 31 - 1,
+    },
+    ...{ keepaliveTimeMs: 0, keepaliveTimeoutMs: 20_000, limits: {}, syncIntervalMs: 0 },
+    ...{ resolverPrefix: "", resolverTtlSeconds: 0, leasingPrefix: "" },
+    ...{ isOrdered: false, logsMessages: false, pprof: undefined },
+    ...options,
+  });
+  await proxy.serve(address, metricsUrl);
+  const client = new Client({ endpoints: [address] });
+  after(async () => {
+    client.close();
+    await proxy.close();
+  });
+  return [client, address];
+}
+
+test("the gateway forwards connections, and leaves out a member that is down", async () => {
+  const port = await freePort();
+  const gateway = new Gateway({
+    endpoints: [`127.0.0.1:${port}`, `http://${member.endpoint}`],
+    ...{ retryDelayMs: 20, log: silentLogger },
+  });
+  const address = `127.0.0.1:${await gateway.listen("127.0.0.1:0")}`;
+  for (const key of ["a", "b", "c"]) {
+    const client = new Client({ endpoints: [address] });
+    await client.kv.put({ key: bytes(key), value: bytes("1") });
+    client.close();
+  }
+  const second = new Gateway({
+    endpoints: [member.endpoint],
+    retryDelayMs: 1000,
+    log: silentLogger,
+  });
+  await second.listen(`127.0.0.1:${port}`);
+  // The first endpoint works again, so both get connections.
+  await until(async () => {
+    const response = await fetch(`http://${address}/health`);
+    return response.ok;
+  }, atIntervals);
+  gateway.close();
+  second.close();
+  const circle = new Gateway({
+    ...{ endpoints: [`127.0.0.1:${port}`], retryDelayMs: 1000, log: silentLogger },
+  });
+  const expected = { message: /should not resolve to the gateway listen addr/ };
+  await assert.rejects(circle.listen(`localhost:${port}`), expected);
+  circle.close();
+  await assert.rejects(fetch(`http://${address}/health`));
+});
+
+test("clients use keys, transactions, watches, leases and locks through the proxy", async () => {
+  const [client, address] = await proxyWith({ advertisedUrl: "http://proxy.test:23790" });
+  const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
+  const watch = client.watcher({ key: bytes("w/"), rangeEnd: bytes("w0") });
+  const first = watch[Symbol.asyncIterator]().next();
+  await until(async () => {
+    await client.kv.put({ key: bytes("w/1"), value: bytes("v"), lease });
+    return Promise.race([
+      first.then(() => true),
+      new Promise<false>((r) => setTimeout(r, 50, false)),
+    ]);
+  });
+  assert.equal(text((await client.kv.range({ key: bytes("w/1") })).kvs[0]!.value), "v");
+  const { members } = await client.cluster.memberList();
+  assert.deepEqual(members[0]!.clientURLs, ["http://proxy.test:23790"]);
+  await client.lease.leaseRevoke({ id: lease });
+  assert.equal((await client.kv.range({ key: bytes("w/1") })).count, 0);
+  const health = await fetch(`http://${address}/health`);
+  assert.deepEqual(await health.json(), { health: "true", reason: "" });
+  assert.match(await page(`${address}/proxy/metrics`), /^etcd_grpc_proxy_cache_hits_total 0$/m);
+  assert.match(await page(`${address}/metrics`), /^etcd_server_has_leader 1$/m);
+});
+
+async function page(address: string): Promise<string> {
+  return (await fetch(`http://${address}`)).text();
+}
+
+async function watchersAtMember(): Promise<number> {
+  const metrics = await page(`${member.endpoint}/metrics`);
+  return Number(/^etcd_debugging_mvcc_watcher_total (\d+)$/m.exec(metrics)![1]);
+}
+
+test("many watchers are one at the members, and each sees every change once", async () => {
+  const [client, address] = await proxyWith({});
+  const before = await watchersAtMember();
+  const range = { key: bytes("many/"), rangeEnd: bytes("many0") };
+  const put = async (n: number): Promise<number> =>
+    (await member.client.kv.put({ key: bytes(`many/${n % 7}`), value: bytes(`${n}`) })).header!
+      .revision;
+  const revisions: number[] = [];
+  for (let n = 0; n < 50; n++) revisions.push(await put(n));
+  const seen: { readonly from: number; readonly revisions: number[] }[] = [];
+  const watchers: Watcher[] = [];
+  const begin = async (startRevision: number): Promise<void> => {
+    const watcher = client.watcher({ ...range, startRevision });
+    const one = { from: startRevision, revisions: [] as number[] };
+    watchers.push(watcher);
+    void (async () => {
+      for await (const { events } of watcher) {
+        for (const { kv } of events) one.revisions.push(kv!.modRevision);
+      }
+    })();
+    const { header } = await watcher.created;
+    seen.push({ ...one, from: startRevision === 0 ? header!.revision + 1 : startRevision });
+  };
+  for (let n = 50; n < 150; n++) {
+    if (n % 10 === 0) void begin(n % 20 === 0 ? 0 : revisions[(n * 7) % revisions.length]!);
+    revisions.push(await put(n));
+  }
+  const last = revisions.at(-1)!;
+  await until(() => seen.length === 10 && seen.every((one) => one.revisions.at(-1) === last));
+  for (const { from, revisions: got } of seen) {
+    assert.deepEqual(
+      got,
+      revisions.filter((revision) => revision >= from),
+    );
+  }
+  await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
+  assert.match(
+    await page(`${address}/proxy/metrics`),
+    /^etcd_grpc_proxy_watchers_coalescing_total 9$/m,
+  );
+  for (const watcher of watchers) watcher.close();
+  await until(async () => (await watchersAtMember()) === before, atIntervals);
+});
+
+test("a client that reads slowly leaves the others, and misses nothing", async () => {
+  const members = dial({ endpoints: [member.endpoint], checksMembers: true });
+  const watches = new JoinedWatches(members, () => {});
+  const before = await watchersAtMember();
+  /** Opens a stream with two watchers of the same key, and returns what it receives. */
+  const open = async (): Promise<[FakeStream, WatchResponse[]]> => {
+    const received: WatchResponse[] = [];
+    const call = new FakeStream((bytes) => void received.push(decodeWatchResponse(bytes)));
+    const handler = watches.open(call, {}, (bytes) => bytes);
+    const request = encodeWatchRequest({ createRequest: { key: bytes("slow") } });
+    for (let n = 0; n < 2; n++) handler.onMessage(request, 0, request.length);
+    await until(() => received.length === 2);
+    return [call, received];
+  };
+  const [, fast] = await open();
+  const [slowCall, slow] = await open();
+  await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
+  slowCall.isFast = false;
+  const revisions: number[] = [];
+  for (let n = 0; n < 20; n++) {
+    const put = { key: bytes("slow"), value: new Uint8Array(200_000) };
+    revisions.push((await member.client.kv.put(put)).header!.revision);
+  }
+  const seenBy = (received: readonly WatchResponse[], id: number): number[] =>
+    received
+      .filter(({ watchId }) => watchId === id)
+      .flatMap(({ events }) => events.map(({ kv }) => kv!.modRevision));
+  await until(() => seenBy(fast, 1).length === 20);
+  assert.ok(slowCall.queuedBytes < 2 << 20);
+  await until(() => {
+    slowCall.take(1);
+    return seenBy(slow, 0).length === 20 && seenBy(slow, 1).length === 20;
+  });
+  for (const received of [fast, slow]) {
+    assert.deepEqual([seenBy(received, 0), seenBy(received, 1)], [revisions, revisions]);
+  }
+  await until(async () => (await watchersAtMember()) === before + 1, atIntervals);
+  members.close();
+});
+
+test("a stream of watchers reports its progress, and refuses what members refuse", async () => {
+  const [client] = await proxyWith({ namespace: "progress/" });
+  const stream = await client.watch.watch();
+  const next = async () => (await stream.next())!;
+  stream.send({ createRequest: { key: bytes("a") } });
+  stream.send({ createRequest: { key: bytes("b"), watchId: 7 } });
+  stream.send({ createRequest: { key: bytes("b"), watchId: 7 } });
+  stream.send({ createRequest: { key: bytes("b"), rangeEnd: bytes("a") } });
+  stream.send({ createRequest: { key: bytes("c") } });
+  const created = [await next(), await next(), await next(), await next(), await next()];
+  assert.deepEqual(
+    created.map(({ watchId, cancelReason }) => [watchId, cancelReason]),
+    [
+      [0, ""],
+      [7, ""],
+      [-1, "mvcc: duplicate watch ID provided on the WatchStream"],
+      [-1, "mvcc: watcher range is empty"],
+      [1, ""],
+    ],
+  );
+  const { header } = await client.kv.put({ key: bytes("b"), value: bytes("1") });
+  const change = await next();
+  assert.deepEqual([change.watchId, text(change.events[0]!.kv!.key)], [7, "b"]);
+  stream.send({ progressRequest: {} });
+  const progress = await next();
+  assert.deepEqual([progress.watchId, progress.header!.revision], [-1, header!.revision]);
+  stream.send({ cancelRequest: { watchId: 7 } });
+  assert.deepEqual([(await next()).canceled, stream.cancel()], [true, undefined]);
+});
+
+test("proxies with the same prefix are each other's members", async () => {
+  const resolver = { resolverPrefix: "proxies", resolverTtlSeconds: 5 };
+  const [one, address] = await proxyWith(resolver);
+  const [, other] = await proxyWith(resolver);
+  const expected = [address, other].sort();
+  await until(async () => {
+    const { members } = await one.cluster.memberList();
+    return `${members.flatMap(({ clientURLs }) => clientURLs).sort()}` === `${expected}`;
+  }, atIntervals);
+});
+
+test("a proxy with a leasing prefix answers reads alone until another one writes", async () => {
+  const readsOf = async (): Promise<string | undefined> =>
+    /^grpc_server_started_total\{grpc_method="Txn".* (\d+)$/m.exec(
+      await page(`${member.endpoint}/metrics`),
+    )?.[1];
+  const [one] = await proxyWith({ leasingPrefix: "leases/" });
+  const [other] = await proxyWith({ leasingPrefix: "leases/" });
+  const read = async (client: Client): Promise<string> =>
+    text((await client.kv.range({ key: bytes("leased") })).kvs[0]!.value);
+  await one.kv.put({ key: bytes("leased"), value: bytes("1") });
+  // Until it has its session, the members answer.
+  await until(async () => {
+    await read(one);
+    return (await member.client.kv.range({ key: bytes("leases/leased") })).count === 1;
+  }, atIntervals);
+  const before = await readsOf();
+  for (let n = 0; n < 10; n++) assert.equal(await read(one), "1");
+  assert.equal(await readsOf(), before);
+  await other.kv.put({ key: bytes("leased"), value: bytes("2") });
+  assert.equal(await read(one), "2");
+  await one.kv.txn({ success: [{ requestPut: { key: bytes("leased"), value: bytes("3") } }] });
+  assert.deepEqual([await read(one), await read(other)], ["3", "3"]);
+  const { deleted } = await other.kv.deleteRange({
+    key: bytes("lease"),
+    rangeEnd: bytes("leasee"),
+  });
+  assert.equal(deleted, 1);
+  assert.equal((await one.kv.range({ key: bytes("leased") })).count, 0);
+});
+
+test("when all members were gone, watches, leases and reads go on", async () => {
+  const ports = await freePorts();
+  const start = (): Promise<MemberProcess> =>
+    MemberProcess.start(OUR_ETCD, join(root, "m2"), ports);
+  let alone = await start();
+  const [client] = await proxyWith({ endpoints: [alone.endpoint] });
+  const { id } = await client.lease.leaseGrant({ ttl: 60 });
+  const renewals = await client.lease.leaseKeepAlive();
+  const watcher = client.watcher({ key: bytes("a") });
+  const change = watcher.next();
+  await watcher.created;
+  await alone.kill();
+  renewals.send({ id });
+  const read = client.kv.range({ key: bytes("a") });
+  const abandoned = client.kv.put({ key: bytes("b"), value: bytes("1") }, { timeoutMs: 100 });
+  await assert.rejects(abandoned, { code: Code.DeadlineExceeded });
+  // The proxy takes it back within half a second.
+  await new Promise((resolve) => setTimeout(resolve, 1000));
+  alone = await start();
+  assert.equal((await read).count, 0);
+  assert.equal((await renewals.next())!.ttl, 60);
+  renewals.cancel();
+  await alone.client.kv.put({ key: bytes("a"), value: bytes("2") });
+  assert.equal(text((await change)!.events[0]!.kv!.value), "2");
+  watcher.close();
+  assert.equal((await alone.client.kv.range({ key: bytes("b") })).count, 0);
+  await alone.stop();
+});
+
+test("with --experimental-enable-grpc-logging, messages are in the log", async () => {
+  const lines: string[] = [];
+  const info = (message: string, fields?: Fields): void => {
+    lines.push(`${message} ${JSON.stringify(fields)}`);
+  };
+  const log = { ...silentLogger, info };
+  const [client] = await proxyWith({ logsMessages: true, isOrdered: true, log });
+  await client.kv.range({ key: bytes("logged"), serializable: true });
+  await client.lease.leaseKeepAliveOnce(1n).catch(() => {});
+  assert.deepEqual(
+    lines.map((line) => /grpc.(\w+).content field .*"grpc.method":"(\w+)"/.exec(line)?.slice(1, 3)),
+    [
+      ["request", "Range"],
+      ["response", "Range"],
+      ["request", "LeaseKeepAlive"],
+      ["response", "LeaseKeepAlive"],
+    ],
+  );
+});
+
+test("with a namespace, clients do not see its prefix, and nothing outside", async () => {
+  const [client] = await proxyWith({ namespace: "tenant/" });
+  await member.client.kv.put({ key: bytes("other"), value: bytes("0") });
+  await client.kv.put({ key: bytes("a"), value: bytes("1") });
+  const inside = await client.kv.range({ key: bytes("\0"), rangeEnd: bytes("\0") });
+  assert.deepEqual(
+    inside.kvs.map(({ key }) => text(key)),
+    ["a"],
+  );
+  const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
+  await member.client.kv.put({ key: bytes("another tenant's"), value: bytes("0"), lease });
+  await client.kv.put({ key: bytes("own"), value: bytes("1"), lease });
+  const { keys } = await client.lease.leaseTimeToLive({ id: lease, keys: true });
+  assert.deepEqual(keys.map(text), ["own"]);
+  const outside = await member.client.kv.range({ key: bytes("tenant/a") });
+  assert.equal(text(outside.kvs[0]!.value), "1");
+  await assert.rejects(client.kv.range({ key: bytes("") }), {
+    message: "etcdserver: key is not provided",
+  });
+  // Members take a watch without a key for one of the first key of all.
+  const watcher = client.watcher({ key: bytes("") });
+  const change = watcher.next();
+  await watcher.created;
+  await member.client.kv.put({ key: bytes("\0"), value: bytes("outside") });
+  await member.client.kv.put({ key: bytes("tenant/"), value: bytes("inside") });
+  const { events } = (await change)!;
+  assert.equal(text(events[0]!.kv!.value), "inside");
+  watcher.close();
+});
+
+test("a certificate for the members must not name a user", () => {
+  const { certFile, keyFile } = new Authority(root).issue("ann");
+  const flags = ["--cert", certFile, "--key", keyFile];
+  const { status, stderr } = spawnSync(OUR_ETCD, ["grpc-proxy", "start", ...flags]);
+  assert.equal(`${status} ${stderr}`, `1 cert has non empty Common Name (ann): ${certFile}\n`);
+});
+
+test("a large response is not cached", async () => {
+  const [client] = await proxyWith({});
+  const key = bytes("large");
+  for (const letter of ["a", "b"]) {
+    await member.client.kv.put({ key, value: Buffer.alloc(100_000, letter) });
+    const { kvs } = await client.kv.range({ key, serializable: true });
+    assert.equal(text(kvs[0]!.value).charAt(0), letter);
+  }
+});
+
+test("a malformed request fails alone", async () => {
+  const [client, address] = await proxyWith({ namespace: "tenant/" });
+  const caller = dial({ endpoints: [address] });
+  const malformed = {
+    encode: () => Uint8Array.of(0x0a, 0x05),
+    decode: (bytes: Uint8Array) => bytes,
+  };
+  const expected = { message: /error unmarshalling request/ };
+  await assert.rejects(
+    caller.unary({ ...malformed, path: Paths.KV.Range, effect: "read" }, {}),
+    expected,
+  );
+  const watch = await caller.stream({ ...malformed, path: Paths.Watch.Watch });
+  watch.send({});
+  await assert.rejects(watch.next(), expected);
+  caller.close();
+  await client.kv.put({ key: bytes("after"), value: bytes("1") });
+});
+
+test("a gateway whose members were all gone uses the first one that is back", async () => {
+  const port = await freePort();
+  const options = { retryDelayMs: 3_600_000, log: silentLogger };
+  const gateway = new Gateway({ ...options, endpoints: [`127.0.0.1:${port}`] });
+  const back = new Gateway({ ...options, endpoints: [member.endpoint] });
+  after(() => gateway.close());
+  after(() => back.close());
+  const url = `http://127.0.0.1:${await gateway.listen("127.0.0.1:0")}/health`;
+  await assert.rejects(fetch(url));
+  await back.listen(`127.0.0.1:${port}`);
+  assert.equal((await fetch(url)).status, 200);
+});
+
+/** Starts a member with the user root. Authentication is not enabled yet. */
+async function memberWithRoot(name: string): Promise<MemberProcess> {
+  const guarded = await MemberProcess.start(OUR_ETCD, join(root, name), await freePorts());
+  after(() => guarded.stop());
+  await guarded.client.auth.userAdd({ name: "root", password: "words" });
+  await guarded.client.auth.userGrantRole({ user: "root", role: "root" });
+  return guarded;
+}
+
+test("a proxy is healthy when its members ask for a login", async () => {
+  const guarded = await memberWithRoot("healthy");
+  await guarded.client.auth.authEnable();
+  const [, address] = await proxyWith({ endpoints: [guarded.endpoint] });
+  await until(async () => (await fetch(`http://${address}/health`)).ok, atIntervals);
+});
+
+test("once users must log in, a proxy with a leasing prefix shows strangers nothing", async () => {
+  const guarded = await memberWithRoot("leasing");
+  const [client] = await proxyWith({ endpoints: [guarded.endpoint], leasingPrefix: "leases/" });
+  const [before, secret] = [{ key: bytes("before") }, { key: bytes("secret") }];
+  await until(async () => {
+    await client.kv.range(before);
+    return (await guarded.client.kv.range({ key: bytes("leases/before") })).count === 1;
+  }, atIntervals);
+  await guarded.client.auth.authEnable();
+  const { token } = await client.auth.authenticate({ name: "root", password: "words" });
+  await client.kv.range(secret, { token });
+  await assert.rejects(client.kv.range(secret), { message: /user name is empty/ });
+  const isRefused = (): Promise<boolean> =>
+    client.kv.range(before).then(
+      () => false,
+      () => true,
+    );
+  await until(isRefused, atIntervals);
+});
+
+test("a watcher that is cancelled does not hold up the progress of the others", async () => {
+  const [client] = await proxyWith({});
+  const stream = await client.watch.watch({ timeoutMs: 30_000 });
+  stream.send({ createRequest: { key: bytes("stays") } });
+  stream.send({ createRequest: { key: bytes("goes") } });
+  stream.send({ progressRequest: {} });
+  stream.send({ cancelRequest: { watchId: 1 } });
+  while ((await stream.next())!.watchId !== -1);
+  stream.cancel();
+});
+
+test("renewals do not pile up while no member responds", async () => {
+  const [client] = await proxyWith({ endpoints: [`127.0.0.1:${await freePort()}`] });
+  const stream = await client.lease.leaseKeepAlive({ timeoutMs: 30_000 });
+  for (let n = 0; n <= 100_000; n++) stream.send({ id: 1n });
+  await assert.rejects(stream.next(), { message: /too many requests/ });
+});
+
+test("an oversized token fails only its own call", async () => {
+  const [client] = await proxyWith({});
+  const { id } = await client.lease.leaseGrant({ ttl: 60 });
+  const { id: waiter } = await client.lease.leaseGrant({ ttl: 60 });
+  const name = bytes("token-lock");
+  const { key } = await invoke(client, Paths.Lock.Lock, { name, lease: id });
+  // A write that is in flight on the shared connection until the lock is released.
+  const waiting = invoke(client, Paths.Lock.Lock, { name, lease: waiter });
+  for (const length of [20_000, 32_300, 32_380]) {
+    await client.kv.range({ key: name }, { token: "~".repeat(length) }).catch(() => {});
+  }
+  await invoke(client, Paths.Lock.Unlock, { key });
+  await waiting;
+});
+
+test("thousands of pipelined watch requests do not end the stream", async () => {
+  const [client] = await proxyWith({});
+  const stream = await client.watch.watch();
+  const count = 1500;
+  for (let n = 0; n <= count; n++) stream.send({ createRequest: { key: bytes("burst") } });
+  for (let watchId = 1; watchId <= count; watchId++) stream.send({ cancelRequest: { watchId } });
+  for (let canceled = 0; canceled < count; ) if ((await stream.next())!.canceled) canceled++;
+  await client.kv.put({ key: bytes("burst"), value: bytes("1") });
+  assert.equal((await stream.next())!.events.length, 1);
+  stream.cancel();
+});
+
+test("a proxied watch continues after its token has become invalid", async () => {
+  const guarded = await memberWithRoot("token");
+  await guarded.client.auth.authEnable();
+  const port = await freePort();
+  const link = await LinkProxy.listen(port, Number(guarded.endpoint.split(":").at(-1)));
+  const [, address] = await proxyWith({ endpoints: [`127.0.0.1:${port}`] });
+  const login = { username: "root", password: "words" };
+  const client = new Client({ endpoints: [address], ...login });
+  const direct = new Client({ endpoints: [guarded.endpoint], ...login });
+  after(() => {
+    for (const one of [client, direct, link]) one.close();
+  });
+  const watcher = client.watcher({ key: bytes("k") });
+  const change = watcher.next();
+  await watcher.created;
+  link.fail("cut");
+  // Changing the password invalidates the user's tokens.
+  await direct.auth.userChangePassword({ name: "root", password: "words" });
+  await direct.kv.put({ key: bytes("k"), value: bytes("1") });
+  link.heal();
+  assert.equal((await change)!.events.length, 1);
+});
+
+/** Calls a unary method for which `Client` has no service. */
+function invoke(client: Client, path: string, request: object): Promise<Record<string, unknown>> {
+  const method = METHODS.get(path)!;
+  const response = client.caller.unary(
+    unaryMethod(path, "write", method.request, method.response),
+    request as never,
+  );
+  return response as Promise<Record<string, unknown>>;
+}
+
+test("locks and elections stay inside the namespace", async () => {
+  const [client] = await proxyWith({ namespace: "locks/" });
+  const outside = { key: bytes("foreign/key") };
+  await member.client.kv.put({ ...outside, value: bytes("secret") });
+  await assert.rejects(invoke(client, Paths.Election.Leader, { name: bytes("foreign") }), {
+    message: /no leader/,
+  });
+  await invoke(client, Paths.Lock.Unlock, outside);
+  assert.equal((await member.client.kv.range(outside)).count, 1);
+
+  const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
+  const name = bytes("e");
+  const key = bytes(`e/${lease.toString(16)}`);
+  const { leader } = await invoke(client, Paths.Election.Campaign, { name, lease });
+  await invoke(client, Paths.Election.Proclaim, { leader, value: bytes("me") });
+  assert.equal(text((await client.kv.range({ key })).kvs[0]!.value), "me");
+  const { kv } = await invoke(client, Paths.Election.Leader, { name });
+  assert.equal(text((kv as KeyValue).key), text(key));
+  await invoke(client, Paths.Election.Resign, { leader });
+  assert.equal((await client.kv.range({ key })).count, 0);
+  const lock = await invoke(client, Paths.Lock.Lock, { name, lease });
+  assert.equal((await client.kv.range({ key })).count, 1);
+  await invoke(client, Paths.Lock.Unlock, { key: lock["key"] });
+  assert.equal((await client.kv.range({ key })).count, 0);
+});
+
+test("a namespace rejects snapshots and the admin API, which cover all keys", async () => {
+  const [client] = await proxyWith({ namespace: "tenant/" });
+  await assert.rejects(client.maintenance.snapshot().next(), { code: Code.PermissionDenied });
+  for (const path of Object.values(Paths.Care)) {
+    await assert.rejects(invoke(client, path, {}), { code: Code.Unimplemented }, path);
+  }
+  assert.notEqual((await client.maintenance.status()).version, "");
+});
+
+test("incomplete TLS flags are an error, not a plaintext proxy", async () => {
+  const { certFile, keyFile } = new Authority(root).issue("");
+  const listen = ["grpc-proxy", "start", "--listen-addr", `127.0.0.1:${await freePort()}`];
+  for (const [flags, message] of [
+    [["--trusted-ca-file", certFile], /KeyFile and CertFile are not presented/],
+    [["--key", keyFile], /KeyFile and CertFile must both be present/],
+    [["--cacert", join(root, "missing")], /ENOENT|no such file/],
+  ] as const) {
+    const { status, stderr } = spawnSync(OUR_ETCD, [...listen, ...flags], { timeout: 15_000 });
+    assert.match(`${stderr}`, message);
+    assert.equal(status, 1);
+  }
+});
+
+test("the metrics port does not serve profiles", async () => {
+  const metricsUrl = `http://127.0.0.1:${await freePort()}`;
+  const [, address] = await proxyWith({ pprof: () => plainText(200, "profile") }, metricsUrl);
+  assert.equal(await page(`${address}/debug/pprof/`), "profile");
+  assert.equal((await fetch(`${metricsUrl}/debug/pprof/`)).status, 404);
+});
+
+test("endpoint sync does not replace TLS endpoints with plaintext ones", async () => {
+  const [ports, tlsPort] = [await freePorts(), await freePort()];
+  const secure = `https://127.0.0.1:${tlsPort}`;
+  const plain = `http://127.0.0.1:${ports.client}`;
+  const urls = ["--listen-client-urls", "--advertise-client-urls"];
+  const flags = ["--auto-tls", ...urls.flatMap((flag) => [flag, `${plain},${secure}`])];
+  const both = await MemberProcess.start(OUR_ETCD, join(root, "both"), ports, flags);
+  after(() => both.stop());
+  let synced: unknown;
+  const info = (_: string, fields?: Fields): void => {
+    synced ??= fields?.["endpoints"];
+  };
+  await proxyWith({
+    endpoints: [`127.0.0.1:${tlsPort}`],
+    membersTls: { rejectUnauthorized: false },
+    syncIntervalMs: 50,
+    log: { ...silentLogger, info },
+  });
+  await until(() => synced !== undefined, atIntervals);
+  assert.deepEqual(synced, [secure]);
+});

@@ -1,0 +1,82 @@
+// Lists the proxies of a cluster among themselves: each has a key that lives as long as it does, in
+// the form of the package `naming` of etcd's client. So clients learn of all proxies, as if they
+// were the members.
+
+import { hostname } from "node:os";
+import type { Logger } from "../base/log.ts";
+import type { CallEngine } from "../client/rpc/call-engine.ts";
+import { prefixEnd } from "../client/rpc/key-range.ts";
+import { Kv } from "../client/rpc/kv.ts";
+import { Session } from "../client/rpc/session.ts";
+
+/** Pause before a proxy that has lost its lease registers again. */
+const RETRY_MS = 1000;
+
+interface RegistrationOptions {
+  readonly prefix: string;
+  readonly address: string;
+  readonly ttlSeconds: number;
+  readonly log: Logger;
+}
+
+interface ListedProxy {
+  readonly name: string;
+  readonly clientURLs: readonly string[];
+}
+
+export class Registration {
+  readonly #members: CallEngine;
+  readonly #options: RegistrationOptions;
+  #session: Session | undefined;
+
+  constructor(members: CallEngine, options: RegistrationOptions) {
+    this.#members = members;
+    this.#options = options;
+  }
+
+  /** Keeps the proxy registered until the connections to the members are closed. */
+  async run(): Promise<void> {
+    const { log, address, ttlSeconds } = this.#options;
+    while (!this.#members.closed.aborted) {
+      try {
+        this.#session = await Session.open({ caller: this.#members }, { ttlSeconds });
+        await this.#put(this.#session.lease);
+        log.info("registered session with lease", { addr: address, "lease-ttl": ttlSeconds });
+        await this.#session.lost;
+        log.warn("session expired; possible network partition or server restart");
+      } catch (error) {
+        log.warn("failed to create a session", { error });
+      }
+      await new Promise<void>((resolve) => void this.#members.clock.after(RETRY_MS, resolve));
+    }
+  }
+
+  /** Removes the proxy from the list. */
+  async close(): Promise<void> {
+    await this.#session?.close().catch(() => {});
+  }
+
+  async #put(lease: bigint): Promise<void> {
+    const { prefix, address } = this.#options;
+    const value = { Op: 0, Addr: address, Metadata: JSON.stringify({ name: hostname() }) };
+    await new Kv(this.#members).put({
+      key: Buffer.from(`${prefix}/${address}`),
+      value: Buffer.from(JSON.stringify(value)),
+      lease,
+    });
+  }
+
+  /** Returns all registered proxies. Keys in another form are left out. */
+  async list(): Promise<ListedProxy[]> {
+    const key = Buffer.from(`${this.#options.prefix}/`);
+    const { kvs } = await new Kv(this.#members).range({ key, rangeEnd: prefixEnd(key) });
+    return kvs.flatMap(({ value }) => {
+      try {
+        const { Addr, Metadata } = JSON.parse(Buffer.from(value).toString());
+        return [{ name: String(JSON.parse(Metadata).name), clientURLs: [String(Addr)] }];
+      } catch {
+        return [];
+      }
+    });
+  }
+}

@@ -1,0 +1,457 @@
+// Joins the watches of clients: many watchers of the same keys are one at the members.
+//
+// Each watcher begins alone. So a member checks the user's rights and the revision, and its
+// response goes to the client. Once a watcher has seen everything up to now, it joins the others
+// with the same request and token, and the events are encoded once for all of them. Events that it
+// has seen already are left out:
+//
+//   create ─► alone ── has caught up ──► joined ──┐
+//               ▲                                 │ the client reads too slowly
+//               └──── when it has read enough ◄───┘
+//
+// The client library's `Watcher` goes on at another member when one is lost.
+
+import { latin1 } from "../base/latin1.ts";
+import { Counter, Gauge } from "../base/metrics.ts";
+import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
+import type { WatchCreate } from "../client/rpc/watch.ts";
+import { Watcher } from "../client/rpc/watcher.ts";
+import { Errors } from "../wire/errors.ts";
+import {
+  encodeWatchCreateRequest,
+  encodeWatchResponse,
+  type WatchCreateRequest,
+  type WatchRequest,
+  type WatchResponse,
+  type WatchResponseInit,
+} from "../wire/generated/codecs/rpc-watch.ts";
+import { parseWatchRequest } from "../wire/many-elements.ts";
+import { sizeNumber, writeNumber } from "../wire/protobuf/writer.ts";
+import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
+import { Code, RpcError } from "../wire/status.ts";
+
+/** Field `watch_id` of a response. */
+const WATCH_ID_TAG = 2 << 3;
+/** The id in responses that concern no watcher, or all of them. */
+const NO_WATCHER = -1;
+const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
+/**
+ * Limits the requests of a stream that wait behind a create. Clients create or cancel all their
+ * watchers in one burst, so this is far above that number; the memory budget limits the bytes.
+ */
+const HELD_MAX = 100_000;
+/** What a waiting request costs in addition to its bytes. */
+const HELD_OVERHEAD_BYTES = 1024;
+/** How often to ask whether a watch has caught up. */
+const ASK_MS = 500;
+/** A client that reads slower than its members write gets no more until it has caught up. */
+export const QUEUED_BYTES_MAX: number = 1 << 20;
+
+export class JoinedWatches {
+  /** Watchers that need none of their own at the members. */
+  readonly savedWatchers: Gauge = new Gauge();
+  readonly savedResponses: Counter = new Counter();
+  readonly members: CallEngine;
+  /** Hides the prefix of the namespace in events. */
+  readonly translate: (response: WatchResponse) => void;
+  /** The watch that others join, by request and token. */
+  readonly #joined = new Map<string, MemberWatch>();
+
+  constructor(members: CallEngine, translate: (response: WatchResponse) => void) {
+    this.members = members;
+    this.translate = translate;
+  }
+
+  /** Serves a client's stream. `request` adds the prefix of the namespace. */
+  open(
+    call: StreamCall,
+    options: CallOptions,
+    request: (bytes: Uint8Array) => Uint8Array,
+  ): StreamHandler {
+    return new ClientStream(this, call, options, request);
+  }
+
+  /** Begins a watch at the members for one client, after what the client has seen. */
+  start(client: ClientWatcher): void {
+    const watch = new MemberWatch(this, client);
+    watch.run().catch((error: unknown) => watch.fail(error));
+  }
+
+  /** Joins a watch that has caught up with the others. The one that has seen less goes on. */
+  join(watch: MemberWatch): void {
+    const other = this.#joined.get(watch.key);
+    if (other === watch) return;
+    if (other === undefined) {
+      this.#joined.set(watch.key, watch);
+      return;
+    }
+    const [stays, goes] =
+      other.nextRevision <= watch.nextRevision ? [other, watch] : [watch, other];
+    this.#joined.set(watch.key, stays);
+    for (const client of goes.clients) {
+      client.nextRevision = Math.max(client.nextRevision, goes.nextRevision);
+      stays.add(client);
+    }
+    this.savedWatchers.add(1);
+    goes.close();
+    // Some of its clients may wait for a report that the other watch had asked for.
+    stays.requestProgress();
+  }
+
+  leave(watch: MemberWatch): void {
+    if (this.#joined.get(watch.key) === watch) this.#joined.delete(watch.key);
+  }
+}
+
+/** One watch at the members, for the watchers of several clients. */
+class MemberWatch {
+  readonly key: string;
+  readonly clients: Set<ClientWatcher> = new Set();
+  /** Everything before it was delivered. */
+  nextRevision: number;
+  readonly #owner: JoinedWatches;
+  readonly #watcher: Watcher;
+  #isBehind = false;
+
+  constructor(owner: JoinedWatches, client: ClientWatcher) {
+    this.#owner = owner;
+    this.key = client.key;
+    this.nextRevision = client.nextRevision;
+    const create = { ...client.create, startRevision: client.nextRevision };
+    this.#watcher = new Watcher(owner.members, create, client.stream.options);
+    this.add(client);
+  }
+
+  add(client: ClientWatcher): void {
+    client.watch = this;
+    this.clients.add(client);
+  }
+
+  remove(client: ClientWatcher): void {
+    this.clients.delete(client);
+    client.watch = undefined;
+    if (this.clients.size === 0) this.close();
+    else this.#owner.savedWatchers.add(-1);
+  }
+
+  close(): void {
+    this.clients.clear();
+    this.#owner.leave(this);
+    this.#watcher.close();
+  }
+
+  fail(error: unknown): void {
+    for (const { stream } of [...this.clients]) stream.fail(error);
+  }
+
+  requestProgress(): void {
+    this.#watcher.requestProgress();
+  }
+
+  async run(): Promise<void> {
+    void this.#watcher.created.then((response) => this.#onCreated(response));
+    for (;;) {
+      const response = await this.#watcher.next();
+      if (response === undefined) return;
+      for (const { stream } of this.clients) stream.header = response.header;
+      if (response.canceled) this.#end(response);
+      else if (response.events.length === 0) this.#report(response);
+      else this.#deliver(response);
+      await this.#waitForSlow();
+    }
+  }
+
+  #onCreated(response: WatchResponse): void {
+    const next = response.header!.revision + 1;
+    const hasCaughtUp = this.nextRevision === 0 || this.nextRevision >= next;
+    if (this.nextRevision === 0) this.nextRevision = next;
+    for (const client of this.clients) {
+      client.nextRevision = this.nextRevision;
+      client.created(response);
+    }
+    if (this.clients.size === 0) return;
+    if (hasCaughtUp) this.#owner.join(this);
+    else this.#catchUp();
+  }
+
+  /** Asks until the members say that everything up to now was sent. Before that they are silent. */
+  #catchUp(): void {
+    this.#isBehind = true;
+    const ask = (): void => {
+      if (!this.#isBehind || this.clients.size === 0) return;
+      this.requestProgress();
+      this.#owner.members.clock.after(ASK_MS, ask).unref?.();
+    };
+    ask();
+  }
+
+  #deliver(response: WatchResponse): void {
+    const first = response.events[0]!.kv!.modRevision;
+    this.nextRevision = response.events.at(-1)!.kv!.modRevision + 1;
+    this.#owner.translate(response);
+    this.#owner.savedResponses.add(this.clients.size - 1);
+    const message = encodeWatchResponse({ ...response, watchId: 0 });
+    for (const client of this.clients) {
+      if (first >= client.nextRevision) client.stream.sendEncoded(client.id, message);
+      else client.sendUnseen(response);
+    }
+  }
+
+  /** Passes on up to which revision the clients have seen everything. */
+  #report(response: WatchResponse): void {
+    const { revision } = response.header!;
+    this.nextRevision = Math.max(this.nextRevision, revision + 1);
+    const isRequested = response.watchId === NO_WATCHER;
+    for (const client of this.clients) {
+      const seen = Math.max(revision, client.nextRevision - 1);
+      if (isRequested) client.stream.reported(client, seen);
+      else {
+        const header = { ...response.header!, revision: seen };
+        client.stream.send({ header, watchId: client.id });
+      }
+    }
+    if (!isRequested) return;
+    this.#isBehind = false;
+    this.#owner.join(this);
+  }
+
+  /** The members have refused or ended the watch. */
+  #end(response: WatchResponse): void {
+    for (const client of [...this.clients]) {
+      this.remove(client);
+      client.ended(response);
+    }
+  }
+
+  /** A slow client stops a watch of its own, and leaves one that it shares. */
+  async #waitForSlow(): Promise<void> {
+    for (const client of [...this.clients]) {
+      const { stream } = client;
+      if (stream.call.queuedBytes <= QUEUED_BYTES_MAX) continue;
+      if (this.clients.size === 1) {
+        this.#owner.leave(this);
+        await stream.drained();
+        this.#catchUp();
+        return;
+      }
+      client.nextRevision = Math.max(client.nextRevision, this.nextRevision);
+      this.remove(client);
+      void stream.drained().then(() => {
+        if (stream.has(client)) this.#owner.start(client);
+      });
+    }
+  }
+}
+
+/** A watcher as its client sees it. */
+class ClientWatcher {
+  readonly stream: ClientStream;
+  readonly create: WatchCreate;
+  /** Watchers with the same key may join. */
+  readonly key: string;
+  /** Resolves when the client has a response to its request. */
+  readonly answered: Promise<void>;
+  onAnswered: () => void = () => {};
+  #isCreated = false;
+  id: number;
+  /** The client has seen everything before this revision; 0 for one that begins now. */
+  nextRevision: number;
+  watch: MemberWatch | undefined;
+
+  constructor(stream: ClientStream, request: WatchCreateRequest) {
+    this.stream = stream;
+    this.id = request.watchId;
+    this.nextRevision = request.startRevision;
+    // The client library puts fragments together.
+    this.create = { ...request, watchId: 0, startRevision: 0, fragment: false };
+    const { token = "", requireLeader = false } = stream.options;
+    const bytes = encodeWatchCreateRequest(this.create);
+    this.key = `${token} ${requireLeader} ${latin1(bytes)}`;
+    this.answered = new Promise((resolve) => {
+      this.onAnswered = resolve;
+    });
+  }
+
+  created({ header }: WatchResponse): void {
+    // After a pause the client has a new watch at the members, and knows nothing of it.
+    if (this.#isCreated) return;
+    this.#isCreated = true;
+    this.stream.header = header;
+    this.stream.register(this);
+    this.stream.send({ header, watchId: this.id, created: true });
+    this.onAnswered();
+  }
+
+  ended({ header, compactRevision, cancelReason }: WatchResponse): void {
+    const created = !this.#isCreated;
+    const watchId = created ? NO_WATCHER : this.id;
+    if (cancelReason === Errors.NoLeader.message) this.stream.fail(Errors.NoLeader);
+    else if (!created && compactRevision === 0) {
+      // The watch could not be resumed, usually because the client's token has expired. Only the
+      // client can get a new one. It reconnects and resumes after `Unavailable`, whereas etcd's
+      // client takes a canceled watcher for one that it has closed itself.
+      this.stream.fail(new RpcError(Code.Unavailable, `failed to resume watch: ${cancelReason}`));
+    } else {
+      const rest = { compactRevision, cancelReason };
+      this.stream.send({ header, watchId, created, canceled: true, ...rest });
+      this.stream.forget(this);
+    }
+    this.onAnswered();
+  }
+
+  /** Sends the events that the client has not seen before it joined. */
+  sendUnseen(response: WatchResponse): void {
+    const events = response.events.filter(({ kv }) => kv!.modRevision >= this.nextRevision);
+    if (events.length > 0) this.stream.send({ ...response, watchId: this.id, events });
+  }
+}
+
+/** A client's stream. Its requests are handled one after the other. */
+class ClientStream implements StreamHandler {
+  readonly call: StreamCall;
+  readonly options: CallOptions;
+  readonly #owner: JoinedWatches;
+  readonly #request: (bytes: Uint8Array) => Uint8Array;
+  readonly #watchers = new Map<number, ClientWatcher>();
+  #nextId = 0;
+  #last: Promise<void> = Promise.resolve();
+  #held = 0;
+  /** The watcher that is being created. */
+  #pending: ClientWatcher | undefined;
+  #isClosed = false;
+  #drained: Promise<void> | undefined;
+  /** That of the newest response. */
+  header: WatchResponse["header"];
+  /** Watchers whose progress a report to the client needs, and the least revision of the others. */
+  #unreported = new Set<ClientWatcher>();
+  #reportedRevision = 0;
+
+  constructor(
+    owner: JoinedWatches,
+    call: StreamCall,
+    options: CallOptions,
+    request: (bytes: Uint8Array) => Uint8Array,
+  ) {
+    this.#owner = owner;
+    this.call = call;
+    this.options = options;
+    this.#request = request;
+  }
+
+  onMessage(bytes: Uint8Array, start: number, end: number): void {
+    // The request keeps views of the bytes, which belong to the connection.
+    const request = parseWatchRequest(this.#request(bytes.slice(start, end)));
+    if (++this.#held > HELD_MAX) this.fail(Errors.RequestTooManyRequests);
+    const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
+    this.call.charge?.(sizeBytes);
+    this.#last = this.#last.then(async () => {
+      if (!this.#isClosed) await this.#handle(request);
+      this.#held--;
+      this.call.charge?.(-sizeBytes);
+    });
+  }
+
+  /** The client sends no more requests but keeps listening. */
+  onEnd(): void {}
+
+  onCancel(): void {
+    this.#isClosed = true;
+    this.#pending?.watch?.remove(this.#pending);
+    this.#pending?.onAnswered();
+    for (const one of this.#watchers.values()) one.watch?.remove(one);
+    this.#watchers.clear();
+  }
+
+  fail(error: unknown): void {
+    if (this.#isClosed) return;
+    this.onCancel();
+    this.call.fail(error instanceof RpcError ? error : new RpcError(Code.Internal, `${error}`));
+  }
+
+  /** Resolves when the client has read enough. The call has room for one task that waits for it. */
+  drained(): Promise<void> {
+    this.#drained ??= new Promise((resolve) => {
+      this.call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
+        this.#drained = undefined;
+        resolve();
+      });
+    });
+    return this.#drained;
+  }
+
+  has(watcher: ClientWatcher): boolean {
+    return this.#watchers.get(watcher.id) === watcher;
+  }
+
+  /** Gives a new watcher its id. */
+  register(watcher: ClientWatcher): void {
+    if (watcher.id === 0) {
+      while (this.#watchers.has(this.#nextId)) this.#nextId++;
+      watcher.id = this.#nextId++;
+    }
+    this.#watchers.set(watcher.id, watcher);
+  }
+
+  /** Forgets a watcher after the client was told of its end. */
+  forget(watcher: ClientWatcher): void {
+    if (this.has(watcher)) this.#watchers.delete(watcher.id);
+    // A report of the others' progress must not wait for this watcher.
+    this.reported(watcher, Number.POSITIVE_INFINITY);
+  }
+
+  send(response: WatchResponseInit): void {
+    this.sendEncoded(0, encodeWatchResponse(response));
+  }
+
+  /** Notes the progress of a watcher. The client gets one report for all that it asked about. */
+  reported(watcher: ClientWatcher, revision: number): void {
+    if (!this.#unreported.delete(watcher)) return;
+    this.#reportedRevision = Math.min(this.#reportedRevision, revision);
+    if (this.#unreported.size > 0 || this.#reportedRevision === Number.POSITIVE_INFINITY) return;
+    const header = { ...this.header!, revision: this.#reportedRevision };
+    this.send({ header, watchId: NO_WATCHER });
+  }
+
+  /** Sends a response of several clients. Fields may have any order, so the id can come last. */
+  sendEncoded(id: number, message: Uint8Array): void {
+    const at = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
+    const { buffer } = this.call;
+    buffer.set(message, at);
+    if (id !== 0) {
+      buffer[at + message.length] = WATCH_ID_TAG;
+      writeNumber(buffer, at + message.length + 1, id);
+    }
+    this.call.sendMessage();
+  }
+
+  async #handle({ createRequest, cancelRequest, progressRequest }: WatchRequest): Promise<void> {
+    if (createRequest !== undefined) await this.#create(createRequest);
+    else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
+    else if (progressRequest !== undefined) {
+      this.#unreported = new Set(this.#watchers.values());
+      this.#reportedRevision = Number.POSITIVE_INFINITY;
+      for (const { watch } of this.#unreported) watch?.requestProgress();
+    }
+  }
+
+  /** Later requests wait, because clients expect the responses in the order of their requests. */
+  async #create(request: WatchCreateRequest): Promise<void> {
+    if (request.watchId !== 0 && this.#watchers.has(request.watchId)) {
+      const refusal = { created: true, canceled: true, cancelReason: DUPLICATE_ID };
+      this.send({ header: this.header, watchId: NO_WATCHER, ...refusal });
+      return;
+    }
+    this.#pending = new ClientWatcher(this, request);
+    this.#owner.start(this.#pending);
+    await this.#pending.answered;
+    this.#pending = undefined;
+  }
+
+  #cancel(id: number): void {
+    const watcher = this.#watchers.get(id);
+    if (watcher === undefined) return;
+    watcher.watch?.remove(watcher);
+    this.send({ header: this.header, watchId: id, canceled: true });
+    this.forget(watcher);
+  }
+}

@@ -1,0 +1,400 @@
+// Limits how many keys may exist below a prefix, and how many bytes their newest records may take.
+// The quotas are keys themselves (quota-keys.ts), so all members have the same ones.
+//
+// Like the quota of the whole store, they are checked before a request is proposed, never when it
+// is applied. A Go member would apply what we refuse, now or when it replays our log years later,
+// and the stores would differ. So a prefix may exceed its quota through requests that other members
+// admit at the same moment, and through writes via a Go member.
+//
+//   rights ─► Admission: its puts count ─► proposed ─► result ─► what was not applied is free again
+//
+// History does not count: clients who write there cannot control when it is compacted.
+
+import type { Job } from "../../base/job.ts";
+import { latin1, latin1Bytes } from "../../base/latin1.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { JobQueue } from "../../io/job-queue.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
+import type { Outcome } from "../../state/outcome.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import { PutView, readPut } from "../../wire/kv-requests.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import type { Waiter } from "../replication/proposals.ts";
+import { type PrefixQuota, parseQuota, QUOTA_KEYS, QUOTAS_MAX } from "./quota-keys.ts";
+import { type Setting, SettingKeys } from "./setting-keys.ts";
+
+/**
+ * Maximum number of quotas to list: those in force, and as many again with the reason why they are
+ * not.
+ */
+const QUOTAS_LISTED_MAX: number = 2 * QUOTAS_MAX;
+/** Puts per step when a request has its result: a tenth of a millisecond. */
+const RELEASED_PER_STEP = 512;
+
+const put = new PutView();
+
+interface QuotaState {
+  readonly prefix: string;
+  /** The limits as written in the quota's key. */
+  readonly limits: string;
+  /** The quota, or the reason why it is not in force. */
+  readonly quota: PrefixQuota | string;
+  readonly room: QuotaRoom;
+}
+
+export class PrefixQuotas {
+  readonly #mvcc: Mvcc;
+  readonly #log: Logger;
+  readonly #clock: Clock;
+  #states: QuotaState[] = [];
+  readonly #keys: SettingKeys;
+
+  constructor(mvcc: Mvcc, log: Logger, clock: Clock) {
+    this.#clock = clock;
+    this.#mvcc = mvcc;
+    this.#log = log;
+    this.#keys = new SettingKeys(mvcc, QUOTA_KEYS, QUOTAS_LISTED_MAX);
+  }
+
+  get states(): readonly QuotaState[] {
+    return this.#states;
+  }
+
+  /** Reloads the quotas if they have changed. */
+  refresh(): void {
+    const settings = this.#keys.readIfChanged();
+    if (settings !== undefined) this.#load(settings);
+  }
+
+  /** True if there are no quotas to enforce. */
+  get isEmpty(): boolean {
+    return this.#states.length === 0;
+  }
+
+  /**
+   * Checks a request that the user may make and `waiter` waits for. Unless the result has a
+   * refusal, propose the request with it as the waiter.
+   */
+  admission(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    waiter: Waiter,
+  ): Admission {
+    const admission = new Admission(this.#states, this.#clock, waiter);
+    admission.check(field, bytes, start, end);
+    return admission;
+  }
+
+  #load(settings: readonly Setting[]): void {
+    const before = new Map(this.#states.map((state) => [state.prefix, state]));
+    this.#states = [];
+    for (const { name, value } of settings) this.#add(name, value, before.get(name));
+    const inForce = this.#states.filter(({ quota }) => typeof quota !== "string");
+    this.#mvcc.space.hold(inForce.map(({ prefix }) => prefix));
+    // The size of a large prefix is only known after some turns.
+    for (const { room } of inForce) room.bytes();
+  }
+
+  #add(prefix: string, limits: string, before: QuotaState | undefined): void {
+    const isTooMany = this.#states.length >= QUOTAS_MAX;
+    const quota = isTooMany
+      ? `there are more than ${QUOTAS_MAX} quotas`
+      : parseQuota(prefix, limits);
+    const room = before?.room ?? new QuotaRoom(this.#mvcc, prefix, this.#clock);
+    this.#states.push({ prefix, limits, quota, room });
+    const isKnown = before?.limits === limits && typeof before.quota === typeof quota;
+    if (isKnown) return;
+    const fields = { prefix: Buffer.from(latin1Bytes(prefix)).toString(), limits };
+    if (typeof quota !== "string") this.#log.info("quota of a prefix is in force", fields);
+    else this.#log.warn("quota of a prefix is not in force", { ...fields, problem: quota });
+  }
+}
+
+/**
+ * Counts the puts of one request towards their quotas until the request has its result, whatever
+ * that is. Both branches of a transaction count, because only apply decides between them.
+ */
+export class Admission implements Waiter {
+  /** Why the request cannot be proposed, or null. */
+  refusal: RpcError | null = null;
+  entryBytes = 0;
+  readonly #states: readonly QuotaState[];
+  readonly #clock: Clock;
+  readonly #waiter: Waiter;
+  #held: { readonly room: QuotaRoom; readonly key: string }[] = [];
+
+  constructor(states: readonly QuotaState[], clock: Clock, waiter: Waiter) {
+    this.#states = states;
+    this.#clock = clock;
+    this.#waiter = waiter;
+  }
+
+  check(field: number, bytes: Uint8Array, start: number, end: number): void {
+    if (field === RequestField.Put) this.#hold(bytes, start, end);
+    else if (field === RequestField.Txn) {
+      new TxnParts(bytes, start, end).visit({
+        compare: () => true,
+        op: (op, ...part) => op !== OpField.Put || this.#hold(...part),
+      });
+    }
+    if (this.refusal !== null) this.cancel();
+  }
+
+  /** Ends the effect on the quotas when the request is not proposed after all. */
+  cancel(): void {
+    this.#release(false);
+  }
+
+  get proposedAtMs(): number {
+    return this.#waiter.proposedAtMs!;
+  }
+
+  set proposedAtMs(proposedAtMs: number) {
+    this.#waiter.proposedAtMs = proposedAtMs;
+  }
+
+  settle(outcome: Outcome): void {
+    this.#release(outcome.error === null);
+    this.#waiter.settle(outcome);
+  }
+
+  fail(error: RpcError): void {
+    this.#release(false);
+    this.#waiter.fail(error);
+  }
+
+  /** Counts a put. Returns false if a quota has no room for it. */
+  #hold(bytes: Uint8Array, start: number, end: number): boolean {
+    readPut(bytes, start, end, put);
+    const key = latin1(bytes, put.keyStart, put.keyEnd);
+    if (key.startsWith(QUOTA_KEYS)) return true;
+    for (const { quota, room } of this.#states) {
+      if (typeof quota === "string" || !key.startsWith(quota.prefix)) continue;
+      this.#held.push({ room, key });
+      const full = room.hold(quota, key, put.valueEnd - put.valueStart);
+      if (full === null) continue;
+      const prefix = JSON.stringify(quota.prefix);
+      const text = `etcdserver: quota of prefix ${prefix} exceeded: ${full}`;
+      this.refusal = new RpcError(Code.ResourceExhausted, text);
+      return false;
+    }
+    return true;
+  }
+
+  /** In slices, because a transaction may have ten thousand puts, and each many quotas. */
+  #release(isApplied: boolean): void {
+    const held = this.#held;
+    this.#held = [];
+    const step = (): boolean => {
+      for (const { room, key } of held.splice(-RELEASED_PER_STEP)) room.release(key, isApplied);
+      return held.length === 0;
+    };
+    JobQueue.of(this.#clock).own.run(
+      { step },
+      { what: "quotas of a transaction", peer: null },
+      () => {},
+    );
+  }
+}
+
+// Tracks how much of a prefix's quota is used: keys are counted in the index, bytes come from the
+// space accounting. Puts that are proposed and not applied yet count too.
+
+/**
+ * How long to reuse the sum of the bytes below a prefix. This member's puts are added to it
+ * meanwhile.
+ */
+const SUM_MS = 100;
+/**
+ * Additional time per key when the accounting has no node for the prefix and all keys must be
+ * scanned.
+ */
+const SUM_MS_PER_KEY = 0.02;
+/** Bytes of a record besides its key and value: revision, tags, lengths. */
+const RECORD_BYTES = 40;
+
+/** Growth is measured from a level that is one to two of these periods old. */
+const GROWTH_PERIOD_MS: number = 30 * 60_000;
+
+interface Level {
+  readonly atMs: number;
+  readonly bytes: number;
+  readonly keys: number;
+}
+
+/** The puts of one key that are proposed and not applied yet. */
+interface PendingPut {
+  count: number;
+  /** By how much the largest of them makes the key grow. */
+  addedBytes: number;
+  readonly isNewKey: boolean;
+}
+
+export class QuotaRoom {
+  readonly #mvcc: Mvcc;
+  readonly #prefix: string;
+  readonly #end: string | undefined;
+  readonly #clock: Clock;
+  readonly #pending = new Map<string, PendingPut>();
+  #pendingBytes = 0;
+  #pendingKeys = 0;
+  /** The bytes below the prefix when they were last summed up, and what this member added since. */
+  #sumBytes = 0;
+  #sumUntilMs = Number.NEGATIVE_INFINITY;
+  #isScanning = false;
+  #levels: Level[] = [];
+
+  constructor(mvcc: Mvcc, prefix: string, clock: Clock) {
+    this.#mvcc = mvcc;
+    this.#prefix = prefix;
+    this.#end = rangeEndOfPrefix(prefix);
+    this.#clock = clock;
+  }
+
+  /** The number of keys with puts that are proposed and have no result yet. */
+  get pendingCount(): number {
+    return this.#pending.size;
+  }
+
+  keys(): number {
+    return this.#mvcc.index.countLive(this.#prefix, this.#end);
+  }
+
+  /** Returns the last known sum while the keys of a large prefix are scanned; 0 at first. */
+  bytes(): number {
+    const known = this.#exactBytes();
+    if (known !== undefined) return known;
+    if (!this.#isScanning) this.#scan();
+    return this.#sumBytes;
+  }
+
+  /** The level to compare with for the growth; undefined in the first seconds. */
+  get earlier(): Level | undefined {
+    return this.#levels[0];
+  }
+
+  /** Keeps the present level if it is time for it. Call it regularly. */
+  noteLevel(): void {
+    const atMs = this.#clock.monotonicMs();
+    const last = this.#levels.at(-1);
+    if (this.#isScanning || (last !== undefined && atMs - last.atMs < GROWTH_PERIOD_MS)) return;
+    this.#levels = [...this.#levels.slice(-1), { atMs, bytes: this.bytes(), keys: this.keys() }];
+  }
+
+  /** Counts a put until `release`. Returns the limit that it exceeds, or null. */
+  hold({ bytesMax, keysMax }: PrefixQuota, key: string, valueBytes: number): string | null {
+    const sizeBytes = this.#sizeOf(key);
+    let pending = this.#pending.get(key);
+    if (pending === undefined) {
+      pending = { count: 0, addedBytes: 0, isNewKey: sizeBytes === 0 };
+      this.#pending.set(key, pending);
+      if (pending.isNewKey) this.#pendingKeys++;
+    }
+    pending.count++;
+    const addedBytes = key.length + valueBytes + RECORD_BYTES - sizeBytes;
+    if (addedBytes > pending.addedBytes) {
+      this.#pendingBytes += addedBytes - pending.addedBytes;
+      pending.addedBytes = addedBytes;
+    }
+    if (bytesMax !== Number.POSITIVE_INFINITY && addedBytes > 0 && this.#isOver(bytesMax)) {
+      return `${this.#sumBytes} of ${bytesMax} bytes`;
+    }
+    if (sizeBytes > 0 || keysMax === Number.POSITIVE_INFINITY) return null;
+    const keys = this.keys();
+    return keys + this.#pendingKeys > keysMax ? `${keys} of ${keysMax} keys` : null;
+  }
+
+  /** Ends the effect of one `hold`; `isApplied`: the put may have been applied. */
+  release(key: string, isApplied: boolean): void {
+    const pending = this.#pending.get(key)!;
+    if (isApplied) this.#sumBytes += pending.addedBytes;
+    if (--pending.count > 0) return;
+    this.#pending.delete(key);
+    this.#pendingBytes -= pending.addedBytes;
+    if (pending.isNewKey) this.#pendingKeys--;
+  }
+
+  #isOver(bytesMax: number): boolean {
+    const isOver = (): boolean => this.#sumBytes + this.#pendingBytes > bytesMax;
+    const nowMs = this.#clock.monotonicMs();
+    const isOld = nowMs >= this.#sumUntilMs;
+    if (!isOld && !isOver()) return false;
+    const known = this.#exactBytes();
+    if (known !== undefined) {
+      this.#sumBytes = known;
+      this.#sumUntilMs = nowMs + SUM_MS;
+    } else if (isOld) {
+      this.#sumUntilMs = nowMs + SUM_MS + SUM_MS_PER_KEY * this.keys();
+      this.bytes();
+    }
+    return isOver();
+  }
+
+  /** Returns undefined if the prefix has no account of its own. */
+  #exactBytes(): number | undefined {
+    return this.#mvcc.space.tree.sumBelow(this.#prefix, [Column.LiveBytes]);
+  }
+
+  /** Returns the size of the key's newest record; 0 if the key does not exist. */
+  #sizeOf(key: string): number {
+    const slot = this.#mvcc.index.findText(key);
+    return slot < 0 ? 0 : this.#mvcc.space.sizeOf(slot);
+  }
+
+  #scan(): void {
+    this.#isScanning = true;
+    const scan = new PrefixScan(this.#mvcc, this.#prefix);
+    const purpose = { what: "size of a prefix with a quota", peer: null };
+    JobQueue.of(this.#clock).own.run(scan, purpose, () => {
+      this.#isScanning = false;
+      this.#sumBytes = scan.bytes;
+    });
+  }
+}
+
+// Adds up the sizes of all keys below a prefix that has no account of its own, because it was
+// merged into its parent before it had a quota: some keys per step.
+
+const KEYS_PER_STEP = 2000;
+/** Used only within one step, so all scans share it. */
+const slots = new Uint32Array(KEYS_PER_STEP);
+
+class PrefixScan implements Job {
+  /** The sum, once `step` has returned true. */
+  bytes = 0;
+  readonly #mvcc: Mvcc;
+  readonly #end: string | undefined;
+  #from: string;
+
+  constructor(mvcc: Mvcc, prefix: string) {
+    this.#mvcc = mvcc;
+    this.#from = prefix;
+    this.#end = rangeEndOfPrefix(prefix);
+  }
+
+  step(): boolean {
+    const { index, space } = this.#mvcc;
+    const count = index.collectLive(this.#from, this.#end, slots, KEYS_PER_STEP);
+    for (let at = 0; at < count; at++) this.bytes += space.sizeOf(slots[at]!);
+    if (count < KEYS_PER_STEP) return true;
+    this.#from = `${index.keyOf(slots[count - 1]!)}\0`;
+    return false;
+  }
+}
+
+/**
+ * Returns the first key after all that begin with `prefix`, or undefined when there is none. Texts
+ * are latin1.
+ */
+function rangeEndOfPrefix(prefix: string): string | undefined {
+  for (let at = prefix.length - 1; at >= 0; at--) {
+    const code = prefix.charCodeAt(at);
+    if (code < 0xff) return prefix.slice(0, at) + String.fromCharCode(code + 1);
+  }
+  return undefined;
+}

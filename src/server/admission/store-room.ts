@@ -1,0 +1,172 @@
+// Tells how much room the database has for new data. With self-care, free pages and history count
+// as room, because the member can use their space again:
+//
+//   0 ─────────── needed ───────────── used ───────────── quota
+//     live data          history, what          free
+//                        is being written
+//
+//   needed + put > quota     the put is refused, and the NOSPACE alarm is raised
+//   used + put > quota       the put waits for a compaction, but not for long: the member may only
+//                            be slower than the others
+//   used + put > 2 quotas    the put waits for seconds, and then it is refused
+//
+// History that --auto-compaction-retention keeps cannot be compacted, so with that flag a put may
+// exceed the quota only while a compaction is running.
+//
+// Without self-care the size of the file decides, as in etcd.
+
+import type { Logger } from "../../base/log.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import { idText } from "../../state/members.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { MemberOptions } from "../options.ts";
+import type { Proposals } from "../replication/proposals.ts";
+
+/**
+ * How long a put waits for a compaction that makes room. A second is normal on a busy machine;
+ * a writer of 100 KB that waits this long adds 400 KB a second to the file.
+ */
+const PATIENCE_MS = 250;
+/** How much larger than the quota the database may become when compactions do not come in time. */
+const EXCESS_FACTOR = 2;
+/** Only so much history, as a share of the quota, is a reason to exceed it. */
+const EXCESS_HISTORY_MIN = 0.05;
+
+interface StoreRoomParts {
+  readonly state: State;
+  readonly backend: Backend;
+  readonly options: Pick<MemberOptions, "selfCare" | "autoCompaction">;
+}
+
+export class StoreRoom {
+  readonly #state: State;
+  readonly #backend: Backend;
+  readonly #isManaged: boolean;
+  readonly #hasRetention: boolean;
+
+  constructor({ state, backend, options }: StoreRoomParts) {
+    this.#state = state;
+    this.#backend = backend;
+    this.#isManaged = options.selfCare === "on";
+    this.#hasRetention = options.autoCompaction !== undefined;
+    state.quota.spareBytes = () => this.#spareBytes();
+  }
+
+  /** The size of what is in the database or about to be written to it. */
+  get usedBytes(): number {
+    return this.#backend.sizeInUseBytes + this.#backend.uncommittedBytes;
+  }
+
+  /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
+  has(bytes: number, waitedMs: number): boolean {
+    const { quota, mvcc, alarms, compaction } = this.#state;
+    const { quotaBytes } = quota;
+    const neededBytes = this.usedBytes + bytes;
+    if (!this.#isManaged || neededBytes < quotaBytes) return true;
+    // While the alarm is active, members refuse the put when they apply it.
+    if (alarms.isActive(AlarmType.NOSPACE)) return true;
+    if (waitedMs < PATIENCE_MS) return false;
+    if (this.#hasRetention && compaction.current === undefined) return false;
+    const historyBytes = mvcc.space.total(Column.HistoryBytes);
+    return (
+      historyBytes >= EXCESS_HISTORY_MIN * quotaBytes &&
+      neededBytes + this.#backend.heldBytes < EXCESS_FACTOR * quotaBytes
+    );
+  }
+
+  #spareBytes(): number {
+    if (!this.#isManaged) return 0;
+    return Math.max(0, this.#backend.sizeBytes - this.#liveBytes());
+  }
+
+  /** Returns the least that live data can take, so that no put is refused that might fit. */
+  #liveBytes(): number {
+    return Math.min(this.usedBytes, this.#state.mvcc.space.total(Column.LiveBytes));
+  }
+}
+
+// Raises the NOSPACE alarm through the log, and ends the alarms of removed members: nobody else
+// would, and they would block all writes for ever. Go members apply a removal without ending
+// alarms, so this takes an entry of its own. At most one proposal of each kind is pending.
+
+interface SpaceAlarmParts {
+  readonly log: Logger;
+  readonly memberId: bigint;
+  readonly state: State;
+  readonly proposals: Proposals;
+}
+
+export class SpaceAlarm {
+  readonly #parts: SpaceAlarmParts;
+  #isRaising = false;
+  #isEnding = false;
+  #waiting: (() => void)[] = [];
+
+  constructor(parts: SpaceAlarmParts) {
+    this.#parts = parts;
+  }
+
+  raise(): void {
+    const { log, memberId, state, proposals } = this.#parts;
+    if (this.#isRaising || state.alarms.isActive(AlarmType.NOSPACE)) return;
+    this.#isRaising = true;
+    const body = encodeAlarmRequest({
+      action: AlarmAction.ACTIVATE,
+      memberID: memberId,
+      alarm: AlarmType.NOSPACE,
+    });
+    const done = (): void => {
+      this.#isRaising = false;
+      for (const then of this.#waiting.splice(0)) then();
+    };
+    log.warn("alarm raised", { alarm: "NOSPACE", from: idText(memberId) });
+    const waiter = { settle: done, fail: done };
+    proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  }
+
+  /**
+   * Ends an alarm of a removed member, if there is one. Call it after each batch of entries: the
+   * entry that ends one alarm leads to the next. Every member proposes this, because a Go leader
+   * would not.
+   */
+  endRemoved(): void {
+    const { log, state, proposals } = this.#parts;
+    const { alarms, members } = state;
+    if (alarms.count === 0 || this.#isEnding) return;
+    const ended = alarms.list(AlarmType.NONE).find(({ memberID }) => members.isRemoved(memberID));
+    if (ended === undefined) return;
+    this.#isEnding = true;
+    const body = encodeAlarmRequest({ ...ended, action: AlarmAction.DEACTIVATE });
+    const fields = {
+      alarm: ended.alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
+      from: idText(ended.memberID),
+    };
+    const settle = (): void => {
+      this.#isEnding = false;
+      log.info("ended the alarm of a removed member", fields);
+    };
+    const fail = (): void => {
+      this.#isEnding = false;
+    };
+    proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
+  }
+
+  /** Raises the alarm and calls `fail` when that is applied. */
+  refuse(fail: () => void): void {
+    this.raise();
+    this.afterRaising(fail);
+  }
+
+  /** Calls `then` when the proposed alarm is applied; at once if none is proposed. */
+  afterRaising(then: () => void): void {
+    if (this.#isRaising) this.#waiting.push(then);
+    else then();
+  }
+}

@@ -1,0 +1,169 @@
+// Write rate limits for clients that an operator has selected (`etcdctl throttle`).
+//
+// Throttles are replicated as keys (throttle-keys.ts), so they apply on every member and survive
+// restarts. They are enforced before a write is proposed, never at apply time, because apply must
+// be deterministic. Each member therefore has its own token buckets, and a client that spreads its
+// writes over three members gets up to three times the rate.
+//
+// Expiry is an absolute wall-clock time. A lease would be immune to clock skew, but leader changes
+// extend leases, and restoring an old backup would reactivate the throttle.
+
+import { latin1Bytes } from "../../base/latin1.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
+import { TokenBucket } from "../../base/token-bucket.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Who } from "../../state/auth/rights.ts";
+import type { State } from "../../state/state.ts";
+import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
+import {
+  CompareResult,
+  CompareTarget,
+  encodeTxnRequest,
+} from "../../wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { Origin } from "../../wire/rpc.ts";
+import type { Proposals } from "../replication/proposals.ts";
+import { hostOf, shortText } from "../usage/writers.ts";
+import { type Setting, SettingKeys } from "./setting-keys.ts";
+import {
+  decodeLimit,
+  decodeSelector,
+  MAX_THROTTLES,
+  selectorText,
+  THROTTLE_PREFIX,
+  type ThrottleLimit,
+} from "./throttle-keys.ts";
+
+interface ThrottlesDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly state: Pick<State, "mvcc">;
+  /** The identity of the member's own requests. */
+  readonly systemUser: () => Who;
+  readonly proposals: Pick<Proposals, "propose">;
+}
+
+interface ThrottleState extends ThrottleLimit {
+  readonly setting: Setting;
+  readonly selector: ClientSelector;
+  readonly bucket: TokenBucket;
+  rejected: number;
+}
+
+export class Throttles {
+  /** Writes that this member has rejected. */
+  readonly rejected: Counter = new Counter();
+  readonly #deps: ThrottlesDeps;
+  readonly #keys: SettingKeys;
+  /** Includes expired throttles until their keys are deleted. */
+  #throttles: ThrottleState[] = [];
+
+  constructor(deps: ThrottlesDeps) {
+    this.#deps = deps;
+    // The margin is for expired keys, and for additions that race on different members.
+    this.#keys = new SettingKeys(deps.state.mvcc, THROTTLE_PREFIX, 2 * MAX_THROTTLES);
+    this.refresh();
+  }
+
+  /** True if `admit` need not be called. */
+  get isEmpty(): boolean {
+    return this.#throttles.length === 0;
+  }
+
+  /** The throttles that have not expired, as the API reports them. */
+  get active(): (Throttle & { selector: ClientSelector })[] {
+    const wallMs = this.#deps.clock.wallMs();
+    return this.#throttles
+      .filter(({ expiresUnixMs }) => expiresUnixMs > wallMs)
+      .map(({ selector, writesPerSecond, expiresUnixMs, rejected }) => {
+        const expiresInMs = Number.isFinite(expiresUnixMs) ? Math.ceil(expiresUnixMs - wallMs) : -1;
+        return { selector, writesPerSecond, expiresInMs, rejected };
+      });
+  }
+
+  /** Reloads the throttles if their keys have changed. */
+  refresh(): void {
+    const settings = this.#keys.readIfChanged();
+    if (settings === undefined) return;
+    const previous = new Map(this.#throttles.map((throttle) => [throttle.setting.name, throttle]));
+    this.#throttles = settings.flatMap((setting) => {
+      const known = previous.get(setting.name);
+      previous.delete(setting.name);
+      return known?.setting.modRevision === setting.modRevision ? known : this.#load(setting);
+    });
+    for (const { selector, rejected } of previous.values()) {
+      this.#deps.log.info("throttle removed", { client: selectorText(selector), rejected });
+    }
+  }
+
+  #load(setting: Setting): ThrottleState[] {
+    const { clock, log } = this.#deps;
+    const selector = decodeSelector(setting.name);
+    const limit = decodeLimit(setting.value);
+    if (selector === undefined || limit === undefined) {
+      log.warn("ignoring a malformed throttle", { key: THROTTLE_PREFIX + shortText(setting.name) });
+      return [];
+    }
+    if (limit.expiresUnixMs > clock.wallMs()) {
+      log.warn("throttle active", { client: selectorText(selector), limit: setting.value });
+    }
+    const bucket = new TokenBucket(limit.writesPerSecond, clock.monotonicMs());
+    return [{ ...limit, setting, selector, bucket, rejected: 0 }];
+  }
+
+  /** Reports whether a write may proceed. If so, it is charged to every throttle that matches. */
+  admit(user: string, origin: Origin): boolean {
+    const { clock } = this.#deps;
+    const wallMs = clock.wallMs();
+    const nowMs = clock.monotonicMs();
+    const address = hostOf(origin.remoteAddress);
+    const matching = this.#throttles.filter(
+      ({ selector, expiresUnixMs }) =>
+        expiresUnixMs > wallMs &&
+        matches(selector.user, user) &&
+        matches(selector.certificateName, origin.commonName) &&
+        matches(selector.address, address) &&
+        matches(selector.agent, origin.agent),
+    );
+    const exhausted = matching.find(({ bucket }) => !bucket.hasToken(nowMs));
+    if (exhausted !== undefined) {
+      exhausted.rejected++;
+      this.rejected.add();
+      return false;
+    }
+    for (const { bucket } of matching) bucket.take();
+    return true;
+  }
+
+  /**
+   * Deletes the keys of expired throttles. Every member calls this periodically, because the leader
+   * may be an etcd member, so a failed attempt needs no handling.
+   */
+  deleteExpired(): void {
+    const { clock, proposals, systemUser } = this.#deps;
+    for (const { setting, expiresUnixMs } of this.#throttles) {
+      if (expiresUnixMs > clock.wallMs()) continue;
+      const key = latin1Bytes(THROTTLE_PREFIX + setting.name);
+      const { modRevision } = setting;
+      // The comparison protects a throttle that was renewed in the meantime.
+      const txn = encodeTxnRequest({
+        compare: [{ key, target: CompareTarget.MOD, result: CompareResult.EQUAL, modRevision }],
+        success: [{ requestDeleteRange: { key } }],
+      });
+      proposals.propose(
+        RequestField.Txn,
+        txn,
+        0,
+        txn.length,
+        { settle() {}, fail() {} },
+        systemUser(),
+      );
+    }
+  }
+}
+
+/** `etcdctl writers` truncates long values, so a truncated value matches too. */
+function matches(wanted: string, actual: string): boolean {
+  return wanted === "" || wanted === actual || wanted === shortText(actual);
+}

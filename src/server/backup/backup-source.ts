@@ -1,0 +1,104 @@
+// What backups need from a running member: proof that it has caught up, a snapshot together with
+// the content that it must have, and a comparison with the rest of the cluster.
+
+import type { Clock } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { Agreement } from "../health/agreement.ts";
+import { compareMarks, type Mark } from "../health/marks.ts";
+import type { ReadWaiter } from "../replication/reads.ts";
+
+/** How often to check for a leader, or to retry a failed ReadIndex request. */
+const CATCH_UP_RETRY_MS = 500;
+/** Peers that do not respond within this time are left out of the comparison. */
+const PEER_TIMEOUT_MS = 2000;
+
+export interface BackupSourceDeps {
+  readonly clock: Clock;
+  readonly memberId: bigint;
+  readonly state: Pick<State, "alarms" | "mvcc">;
+  readonly backend: Backend;
+  readonly raft: Pick<Raft, "lead">;
+  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "isSuspect" | "own">;
+}
+
+export class BackupSource {
+  readonly #deps: BackupSourceDeps;
+  #isStopped = false;
+
+  constructor(deps: BackupSourceDeps) {
+    this.#deps = deps;
+  }
+
+  get sizeBytes(): number {
+    return this.#deps.backend.sizeBytes;
+  }
+
+  get keyCount(): number {
+    return summarize(this.#deps.state.mvcc).keyCount;
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /**
+   * Calls `done` when the member has applied everything that the cluster had committed at the time
+   * of this call. This is the barrier of a linearizable read, retried until it succeeds.
+   */
+  awaitCaughtUp(done: () => void): void {
+    const { clock, confirmRead, raft } = this.#deps;
+    if (this.#isStopped) return;
+    const retry = (): void => {
+      if (!this.#isStopped) clock.after(CATCH_UP_RETRY_MS, () => this.awaitCaughtUp(done));
+    };
+    if (raft.lead === 0n) retry();
+    else if (confirmRead({ ready: done, fail: retry })) done();
+  }
+
+  /** Pins a snapshot. `expected` comes from the in-memory index at exactly the same log entry. */
+  snapshot(
+    ready: (snapshot: BackendSnapshot, expected: ContentSummary) => void,
+    failed: (error: Error) => void,
+  ): void {
+    const { backend, state } = this.#deps;
+    let expected: ContentSummary;
+    backend.atNextCut(() => {
+      expected = summarize(state.mvcc);
+    });
+    backend.snapshot((snapshot) => ready(snapshot, expected), failed);
+  }
+
+  /**
+   * Compares the member's revision and checksum with its peers' at a common log entry. Calls `done`
+   * with the number of peers compared, or with an error if the member may have diverged. etcd
+   * members report no checksum, so the result of the periodic HashKV comparison counts too.
+   */
+  compareWithCluster(done: (result: number | Error) => void): void {
+    const { clock, memberId, state } = this.#deps;
+    const agreement = this.#deps.agreement();
+    const askedMs = clock.monotonicMs();
+    agreement.askOthers(PEER_TIMEOUT_MS, () => {
+      const marks = new Map<bigint, readonly Mark[]>();
+      for (const [id, { atMs, response }] of agreement.heard) {
+        if (atMs >= askedMs && response !== "unaware") marks.set(id, response.marks);
+      }
+      marks.set(memberId, agreement.own([...marks.values()].flat().map(({ index }) => index)));
+      const compared = compareMarks(marks);
+      const own = compared.get(memberId);
+      // Member ID 0 means that the check could not tell which member is wrong.
+      const hasAlarm = state.alarms
+        .list(AlarmType.CORRUPT)
+        .some(({ memberID }) => memberID === memberId || memberID === 0n);
+      if (own?.differs || agreement.isSuspect)
+        done(new Error("this member's data does not match a majority of its peers"));
+      else if (hasAlarm) done(new Error("the CORRUPT alarm is active for this member"));
+      else done(own === undefined ? 0 : compared.size - 1);
+    });
+  }
+}

@@ -1,0 +1,410 @@
+// Automatic backups, in the format of `etcdctl snapshot save`: the database and its SHA-256.
+//
+// A well-formed file is not necessarily a good backup. A member that has just joined has a valid
+// but empty database, and a diverged member has a valid but wrong one. So an attempt has these
+// steps, and the file gets its final name (backup-files.ts) only if all of them succeed:
+//
+//   1. Wait until the member has caught up with the cluster.
+//   2. Pin a snapshot, and record the member's revision, key count and checksum at that entry.
+//   3. Compare the member's checksum with its peers'.
+//   4. Write and sync a temporary file.
+//   5. Restore the file as a test, and compare what it contains with the values from step 2.
+//
+// Old backups are deleted only after a success. A step that hangs, for example on NFS, cannot be
+// canceled. It is reported as a failure after a timeout, and the attempt continues if it recovers.
+
+import { createHash } from "node:crypto";
+import { spanText } from "../../base/duration-text.ts";
+import { humanSize } from "../../base/human-size.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter, Family } from "../../base/metrics.ts";
+import { type Clock, type Disk, type File, removeQuietly, type Timer } from "../../io/io.ts";
+import {
+  type ContentSummary,
+  loadFile,
+  summarize,
+  summaryText,
+} from "../../state/mvcc/content-summary.ts";
+import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
+import type { BackupOptions } from "../options.ts";
+import {
+  type BackupFile,
+  backupName,
+  expiredBackups,
+  oldestFirst,
+  parseBackupName,
+} from "./backup-files.ts";
+import type { BackupSource } from "./backup-source.ts";
+
+/** Restores the backup at `path` to `<path>.restore`, checks the result, and removes it again. */
+export type TestRestore = (path: string, done: (result: ContentSummary | Error) => void) => void;
+
+/**
+ * Calls `done` when the file system of a path responds. A network file system may hang, and a
+ * synchronous call would then block the member.
+ */
+export type WhenReachable = (path: string, done: () => void) => void;
+
+interface BackupsDeps {
+  readonly clock: Clock;
+  readonly disk: Disk;
+  readonly log: Logger;
+  readonly clusterId: bigint;
+  readonly memberId: bigint;
+  readonly options: BackupOptions;
+  readonly source: BackupSource;
+  readonly testRestore: TestRestore;
+  readonly whenReachable: WhenReachable;
+}
+
+const CHUNK_BYTES = 1 << 20;
+/** How often to check whether an early backup is due. */
+const POLL_MS = 10_000;
+/** Exponential backoff after a failure. It never exceeds the backup interval. */
+const MIN_RETRY_MS = 30_000;
+const MAX_RETRY_MS = 10 * 60_000;
+/** Timeouts after which a step is reported as a failure. */
+const DIRECTORY_TIMEOUT_MS = 60_000;
+const CATCH_UP_TIMEOUT_MS = 5 * 60_000;
+const COPY_TIMEOUT_MS = 60 * 60_000;
+
+export class Backups {
+  /** Attempts by result: "good" or "failed". */
+  readonly results: Family<Counter> = new Family(["result"], () => new Counter());
+  /** The newest verified backup, which may be from before a restart. */
+  latest: BackupFile | undefined;
+  /** Its size; NaN if it is from before a restart. */
+  latestBytes: number = Number.NaN;
+  /** Why the most recent attempt failed or is stuck; null after a success. */
+  lastFailure: string | null = null;
+  readonly #deps: BackupsDeps;
+  readonly #prefix: string;
+  /** When `latest` was taken. Monotonic, like all times below, because the wall clock may jump. */
+  #latestMs = Number.NaN;
+  #dueMs = 0;
+  #retryMs = MIN_RETRY_MS;
+  /** Until `untilMs`, a backup is due as soon as the store has `keyCount` keys. */
+  #early = { untilMs: 0, keyCount: 0 };
+  /** The next poll, or the timeout of the current step while an attempt is running. */
+  #timer: Timer | undefined;
+  #isStopped = false;
+
+  constructor(deps: BackupsDeps) {
+    this.#deps = deps;
+    // Prometheus sees the first failure as an increase only if it has scraped the zero before.
+    for (const result of ["good", "failed"]) this.results.with(result);
+    this.#prefix = `${deps.clusterId.toString(16)}-${deps.memberId.toString(16)}-`;
+  }
+
+  /** Age of `latest`; NaN if there is none. */
+  get ageSeconds(): number {
+    return (this.#deps.clock.monotonicMs() - this.#latestMs) / 1000;
+  }
+
+  /** Starts the schedule. The first backup is due immediately, unless a recent one exists. */
+  start(): void {
+    const { clock, options } = this.#deps;
+    this.#awaitDirectory(() => {
+      const wallMs = clock.wallMs();
+      const files = this.#list(wallMs);
+      const newest = files.at(-1);
+      if (newest !== undefined && newest.unixMs <= wallMs) {
+        this.latest = newest;
+        this.#latestMs = clock.monotonicMs() - (wallMs - newest.unixMs);
+        this.#dueMs = this.#latestMs + options.intervalMs;
+        this.#planEarlyBackup(files);
+        this.lastFailure = null;
+      }
+      this.#poll();
+    });
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+    this.#deps.source.stop();
+  }
+
+  #poll(): void {
+    const { clock, source } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const isEarlyDue =
+      this.lastFailure === null &&
+      nowMs < this.#early.untilMs &&
+      source.keyCount >= this.#early.keyCount;
+    if (nowMs >= this.#dueMs || isEarlyDue) this.#begin();
+    else this.#schedule();
+  }
+
+  #schedule(): void {
+    const leftMs = this.#dueMs - this.#deps.clock.monotonicMs();
+    this.#setTimer(Math.max(1, Math.min(POLL_MS, Math.ceil(leftMs))), () => this.#poll());
+  }
+
+  /**
+   * The first backup of a new cluster is empty or nearly so, and a day is too long to wait for the
+   * next. So another one is taken whenever the key count has doubled, until a backup with keys is
+   * one interval old. Doubling bounds the extra work, and the deadline keeps a runaway client from
+   * rotating the older backups of an established cluster away.
+   */
+  #planEarlyBackup(files: readonly BackupFile[]): void {
+    const { clock, options } = this.#deps;
+    const oldest = files.find(({ keyCount }) => keyCount > 0);
+    const ageMs = oldest === undefined ? 0 : Math.abs(clock.wallMs() - oldest.unixMs);
+    this.#early = {
+      untilMs: clock.monotonicMs() - ageMs + options.intervalMs,
+      keyCount: files.reduce((max, { keyCount }) => Math.max(max, 2 * keyCount), 1),
+    };
+  }
+
+  #begin(): void {
+    const { source } = this.#deps;
+    this.#reportIfStuck(CATCH_UP_TIMEOUT_MS, "this member has not caught up with a leader");
+    source.awaitCaughtUp(() => {
+      this.#awaitDirectory(() => {
+        const error = attempt(() => this.#prepareDirectory());
+        if (error !== null) {
+          this.#fail(error);
+          return;
+        }
+        this.#reportIfStuck(COPY_TIMEOUT_MS, "the backup has not finished");
+        source.snapshot(
+          (snapshot, expected) => this.#save(snapshot, expected),
+          (error) => this.#fail(error),
+        );
+      });
+    });
+  }
+
+  /** @throws Error if the directory is not accessible or lacks space */
+  #prepareDirectory(): void {
+    const { disk, options, source } = this.#deps;
+    const { directory } = options;
+    if (!disk.exists(directory)) disk.makeDirectory(directory);
+    // Left by a crash. Other files with our prefix, such as `….db.gz`, belong to the operator.
+    for (const name of disk.list(directory)) {
+      if (name.startsWith(this.#prefix) && /\.db\.part(\.restore)?$/.test(name)) {
+        disk.remove(`${directory}/${name}`);
+      }
+    }
+    const what = "a backup and its test restore";
+    checkDiskRoom(disk, directory, what, 2 * source.sizeBytes, KEPT_FOR_LOG_BYTES);
+  }
+
+  #save(snapshot: BackendSnapshot, expected: ContentSummary): void {
+    const { clock, disk, log, options, source, testRestore } = this.#deps;
+    const startedMs = clock.monotonicMs();
+    const about = {
+      unixMs: clock.wallMs(),
+      revision: expected.revision,
+      keyCount: expected.keyCount,
+    };
+    const file = { ...about, name: backupName(this.#prefix, about) };
+    const path = `${options.directory}/${file.name}`;
+    const part = `${path}.part`;
+    const discard = (error: Error): void => {
+      removeQuietly(disk, part);
+      this.#fail(error);
+    };
+    const publish = (restored: ContentSummary | Error, sizeBytes: number, peers: number): void => {
+      const error =
+        checkRestored(restored, expected) ??
+        attempt(() => {
+          disk.rename(part, path);
+          disk.syncDirectory(options.directory);
+        });
+      if (error !== null) {
+        discard(error);
+        return;
+      }
+      log.info("saved a backup and verified it", {
+        path,
+        revision: file.revision,
+        keys: file.keyCount,
+        size: humanSize(sizeBytes),
+        "compared-peers": peers,
+        took: `${Math.round(clock.monotonicMs() - startedMs)}ms`,
+      });
+      this.#succeed(file, sizeBytes, startedMs);
+    };
+    source.compareWithCluster((peers) => {
+      if (peers instanceof Error) {
+        snapshot.close();
+        this.#fail(peers);
+        return;
+      }
+      writeSnapshot(disk, snapshot, part, (written) => {
+        if (written instanceof Error) discard(written);
+        else if (!this.#isStopped) {
+          testRestore(part, (restored) => {
+            this.#awaitDirectory(() => publish(restored, written, peers));
+          });
+        }
+      });
+    });
+  }
+
+  #succeed(file: BackupFile, sizeBytes: number, startedMs: number): void {
+    const { clock, disk, log, options } = this.#deps;
+    this.results.with("good").add();
+    this.latest = file;
+    this.latestBytes = sizeBytes;
+    this.#latestMs = startedMs;
+    this.lastFailure = null;
+    // Relative to the new backup's own time, so that it sorts last even if the clock has jumped.
+    const files = this.#list(file.unixMs);
+    for (const { name } of expiredBackups(files, options.keepCount)) {
+      const path = `${options.directory}/${name}`;
+      const error = name === file.name ? null : attempt(() => disk.remove(path));
+      if (error !== null)
+        log.warn("failed to delete an old backup", { path, error: error.message });
+    }
+    this.#planEarlyBackup(files);
+    this.#retryMs = MIN_RETRY_MS;
+    this.#dueMs = clock.monotonicMs() + options.intervalMs;
+    this.#schedule();
+  }
+
+  #fail(error: Error): void {
+    const { clock, options } = this.#deps;
+    this.#report(error.message);
+    this.#dueMs = clock.monotonicMs() + Math.min(this.#retryMs, options.intervalMs);
+    this.#retryMs = Math.min(2 * this.#retryMs, MAX_RETRY_MS);
+    this.#schedule();
+  }
+
+  #report(failure: string): void {
+    const { log, options } = this.#deps;
+    this.results.with("failed").add();
+    this.lastFailure = failure;
+    log.error("backup failed", { directory: options.directory, error: failure });
+  }
+
+  #reportIfStuck(timeoutMs: number, what: string): void {
+    this.#setTimer(timeoutMs, () => this.#report(`${what} within ${spanText(timeoutMs)}`));
+  }
+
+  #awaitDirectory(then: () => void): void {
+    const { options, whenReachable } = this.#deps;
+    this.#reportIfStuck(DIRECTORY_TIMEOUT_MS, `${options.directory} has not responded`);
+    whenReachable(options.directory, () => {
+      if (!this.#isStopped) then();
+    });
+  }
+
+  #setTimer(delayMs: number, task: () => void): void {
+    this.#timer?.cancel();
+    if (!this.#isStopped) this.#timer = this.#deps.clock.after(delayMs, task);
+  }
+
+  /** Returns this member's backups, oldest first; none if the directory is unreadable. */
+  #list(wallMs: number): BackupFile[] {
+    const { disk, options } = this.#deps;
+    try {
+      const names = disk.list(options.directory);
+      return oldestFirst(
+        names.flatMap((name) => parseBackupName(this.#prefix, name) ?? []),
+        wallMs,
+      );
+    } catch {
+      return [];
+    }
+  }
+}
+
+function checkRestored(restored: ContentSummary | Error, expected: ContentSummary): Error | null {
+  if (restored instanceof Error) return new Error(`the test restore failed: ${restored.message}`);
+  const [found, wanted] = [summaryText(restored), summaryText(expected)];
+  return found === wanted
+    ? null
+    : new Error(`the backup has ${found}, but the member had ${wanted}`);
+}
+
+/** Writes and syncs a snapshot and its hash, and closes the snapshot. Yields the size in bytes. */
+function writeSnapshot(
+  disk: Disk,
+  snapshot: BackendSnapshot,
+  path: string,
+  done: (result: number | Error) => void,
+): void {
+  let file: File;
+  try {
+    file = disk.open(path, { mode: "create" });
+  } catch (error) {
+    snapshot.close();
+    done(error as Error);
+    return;
+  }
+  const finish = (result: number | Error): void => {
+    snapshot.close();
+    // A network file system may report that it is full only when the file is closed.
+    const closeError = attempt(() => file.close());
+    done(result instanceof Error ? result : (closeError ?? result));
+  };
+  const hash = createHash("sha256");
+  const writeHash = (at: number): void => {
+    const digest = Uint8Array.from(hash.digest());
+    file.write(digest, at, (error) => {
+      if (error !== null) finish(error);
+      else file.sync((syncError) => finish(syncError ?? at + digest.length));
+    });
+  };
+  const copyFrom = (at: number): void => {
+    snapshot.prefetch(at, CHUNK_BYTES, () => {
+      const chunk = new Uint8Array(Math.min(CHUNK_BYTES, snapshot.sizeBytes - at));
+      const readError = attempt(() => snapshot.read(at, chunk));
+      if (readError !== null) {
+        finish(readError);
+        return;
+      }
+      hash.update(chunk);
+      const end = at + chunk.length;
+      file.write(chunk, at, (error) => {
+        if (error !== null) finish(error);
+        else if (end < snapshot.sizeBytes) copyFrom(end);
+        else writeHash(end);
+      });
+    });
+  };
+  copyFrom(0);
+}
+
+/**
+ * A test restore on the calling thread, for the simulator and embedded members. It blocks until it
+ * is done, so the server runs `etcdutl` in a child process instead (daemon/test-restore.ts).
+ */
+export function testRestoreInProcess(disk: Disk, path: string): ContentSummary | Error {
+  const target = `${path}.restore`;
+  try {
+    const source = disk.open(path, { mode: "read" });
+    try {
+      copyBackup(disk, source, target, { skipHashCheck: false });
+    } finally {
+      source.close();
+    }
+    const store = openDatabase(disk.open(target, { mode: "read" }));
+    try {
+      const [problem] = store.problems();
+      if (problem !== undefined) return new Error(problem);
+      return summarize(loadFile(store, { low: 0, high: 0 }).mvcc);
+    } finally {
+      store.retire();
+    }
+  } catch (error) {
+    return error as Error;
+  } finally {
+    removeQuietly(disk, target);
+  }
+}
+
+/** Returns what `task` throws, or null. */
+function attempt(task: () => void): Error | null {
+  try {
+    task();
+    return null;
+  } catch (error) {
+    return error as Error;
+  }
+}

@@ -1,0 +1,687 @@
+// Creates the parts of a member from its data directory, on the first start and on every later one.
+//
+//   no WAL   ids from the configuration ─► WAL with metadata ─► raft.bootstrap
+//            or from the cluster to join (join.ts): an empty log, which its leader fills
+//   WAL      newest valid snapshot record ─► entries after it ─► raft, applied = backend's index
+//
+// The database may be ahead of the log's commit index, which is not synced on its own. It is never
+// behind the snapshot record, because the database is committed first.
+//
+// If the database is corrupted and there are peers to repair it, or if it was set aside earlier,
+// the member starts on a placeholder (placeholder.ts).
+
+import { dirname } from "node:path/posix";
+import { InvariantError } from "../../base/assert.ts";
+import { CorruptionError } from "../../base/corruption-error.ts";
+import { crc32c } from "../../base/crc32c.ts";
+import { durationText } from "../../base/duration-text.ts";
+import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import { humanSize } from "../../base/human-size.ts";
+import type { Logger } from "../../base/log.ts";
+import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
+import { drawHashKey } from "../../io/node-random.ts";
+import { Raft } from "../../raft/raft.ts";
+import type { Entry } from "../../raft/ready.ts";
+import { encodeMember, idText, type MemberRecord } from "../../state/members.ts";
+import type { ChangesHook } from "../../state/mvcc/changes.ts";
+import type { SavedParts } from "../../state/mvcc/restore.ts";
+import { State, type StateOptions } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { DamagedError } from "../../storage/damaged-error.ts";
+import { checkWritable, DataDir, DiskRoomError, memberPaths } from "../../storage/data-dir.ts";
+import { sizeFields } from "../../storage/defragmentation.ts";
+import { Bucket, isOurs, MetaKey, uint64Bytes } from "../../storage/schema.ts";
+import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
+import {
+  parseStorageVersion,
+  STORAGE_VERSION,
+  storageVersionProblem,
+} from "../../storage/storage-version.ts";
+import { DatabaseDamagedError } from "../../storage/store.ts";
+import {
+  findingNewest,
+  NO_SNAPSHOT,
+  readingLog,
+  type WalContents,
+  type WalSnapshot,
+} from "../../storage/wal/read-log.ts";
+import { Wal, type WalOptions } from "../../storage/wal/wal.ts";
+import { decodeMetadata, encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
+import { ProtoError } from "../../wire/protobuf/reader.ts";
+import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memory-room.ts";
+import { QUOTA_KEYS } from "../admission/quota-keys.ts";
+import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
+import { FORMAT, type Mark } from "../health/marks.ts";
+import { setAsideCorrupted } from "../health/quarantine.ts";
+import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
+import { uncommittedBytesMax } from "../replication/proposals.ts";
+import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
+import { advise } from "./advice.ts";
+import { clusterIdOf, memberIdOf } from "./identity.ts";
+import { checkLearners } from "./join.ts";
+import {
+  type BackendOptionName,
+  checkBeginning,
+  checkHasDatabase,
+  checkIsNew,
+  checkRest,
+  openingBackend,
+  takeReceivedDatabase,
+} from "./log-and-database.ts";
+import { correctMembers } from "./logged-members.ts";
+import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
+import { findV2Keys, V2DataError } from "./v2-data.ts";
+
+/** Maximum size of the entries in a message, and of the committed entries in a Ready. */
+const MESSAGE_BYTES_MAX = 1024 * 1024;
+const INFLIGHT_MESSAGES_MAX = 512;
+/**
+ * etcd has no such limit. A follower that is far behind would be sent half a gigabyte in one step,
+ * most of which the link drops.
+ */
+const INFLIGHT_BYTES_MAX = 16 * 1024 * 1024;
+/** How long a start takes to sort and save a key. */
+const SAVING_MS_PER_KEY = 0.005;
+/** A changed byte can surface as any of these before a checksum is compared. */
+const SIGNS_OF_DAMAGE = [
+  CorruptionError,
+  InvariantError,
+  ProtoError,
+  SyntaxError,
+  RangeError,
+  TypeError,
+];
+/** Log records to read before other work may run: a few milliseconds. */
+const STEP_RECORDS = 5000;
+/** Time between two log lines about the progress of a restore. */
+const PROGRESS_MS = 1000;
+/**
+ * When to save what was read so far. A supervisor may kill a start that takes long; the next one
+ * then goes on from there. Saving may take as long again, and must end before the kill.
+ */
+const SAVED_AFTER_MS = 5000;
+const SAVED_AGAIN_FACTOR = 3;
+
+export interface Booted {
+  /** The member that is made of these parts sets its callbacks here. */
+  readonly hooks: BootHooks;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly wal: Wal;
+  readonly backend: Backend;
+  readonly state: State;
+  readonly raft: Raft;
+  readonly dataDir: DataDir;
+  /** The index of the newest snapshot record. */
+  readonly snapshotIndex: number;
+  /** Members of the cluster to join. The log will add them. */
+  readonly remotes: readonly MemberRecord[];
+  /** Members of a new cluster, including this one. */
+  readonly founders: readonly MemberRecord[];
+  /** The size of the records that were read, because no saved index had them. */
+  readonly readBytes: number;
+  /** The state to which a backup has restored this member, if one has. */
+  readonly restored: Mark | undefined;
+  /** True if the member is quarantined: `backend` and `state` are placeholders. */
+  readonly isRepairing: boolean;
+}
+
+/** The options that decide how a data directory is opened. */
+export type BootOptions = Pick<
+  MemberOptions,
+  | "name"
+  | "dataDir"
+  | "walDir"
+  | "initialCluster"
+  | "initialClusterToken"
+  | "joined"
+  | "tickMs"
+  | "electionMs"
+  | "preVote"
+  | "quotaBackendBytes"
+  | BackendOptionName
+  | "compactionBatchLimit"
+  | "unsafeNoFsync"
+  | "maxLearners"
+  | "discardsV2Data"
+  | "sliceKeys"
+  | "catchupBytes"
+  | "maxRequestBytes"
+>;
+
+interface BootParts {
+  readonly world: Pick<World, "clock" | "disk" | "random">;
+  readonly log: Logger;
+  readonly options: BootOptions;
+  readonly onFatal: (error: Error) => void;
+  readonly memory?: ProcessMemory;
+}
+
+/**
+ * Callbacks of the parts. They do nothing until the member exists; there are no requests or
+ * watchers before that.
+ */
+interface BootHooks {
+  isAwaited: (idHigh: number, idLow48: number) => boolean;
+  onChanges: ChangesHook;
+  onFatal: (error: Error) => void;
+  onCorruption: (error: CorruptionError) => void;
+  /** What a background check found before the member existed. */
+  corruption?: CorruptionError;
+}
+
+/** @throws DamagedError, which says what to do about this member, or another Error */
+export function* boot(parts: BootParts): Generator<undefined, Booted> {
+  const { world, options } = parts;
+  try {
+    return yield* booting(parts);
+  } catch (error) {
+    const fault = isSignOfDamage(error)
+      ? new DatabaseDamagedError(memberPaths(options).database, (error as Error).message)
+      : error;
+    advise(fault, world.disk, options);
+    throw fault;
+  }
+}
+
+function isSignOfDamage(error: unknown): boolean {
+  return SIGNS_OF_DAMAGE.some((kind) => error instanceof kind);
+}
+
+function* booting(parts: BootParts): Generator<undefined, Booted> {
+  const { world, options, log } = parts;
+  const hooks: BootHooks = {
+    isAwaited: () => false,
+    onChanges: () => {},
+    onFatal: parts.onFatal,
+    onCorruption: (error) => {
+      hooks.corruption ??= error;
+    },
+  };
+  checkWritable(world.disk, options);
+  const dataDir = DataDir.open(world.disk, log, options);
+  const walOptions = {
+    disk: world.disk,
+    clock: world.clock,
+    log,
+    directory: dataDir.walDirectory,
+    durable: !options.unsafeNoFsync,
+  };
+  const { hasWal, walDirectory } = dataDir;
+  const recorded = hasWal ? yield* findingNewest(world.disk, walDirectory) : [];
+  const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
+  if (!hasTaken && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
+  const snapshot = recorded.at(-1);
+  let loaded: Loaded | undefined;
+  try {
+    if (!dataDir.isQuarantined)
+      loaded = yield* loadDatabase(parts, hooks, dataDir, snapshot?.index ?? 0);
+  } catch (error) {
+    const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseDamagedError;
+    if (!isCorrupted || snapshot === undefined) throw error;
+    if (!hasPeers(world.disk, dataDir, snapshot, options.maxLearners)) throw error;
+    setAsideCorrupted(dataDir, log, error instanceof DamagedError ? new Error(error.what) : error);
+    delete hooks.corruption;
+  }
+  const isRepairing = loaded === undefined;
+  loaded ??= yield* loadPlaceholder(parts, hooks, dataDir, snapshot ?? NO_SNAPSHOT);
+  const { backend, state } = loaded;
+  const isRestart =
+    isRepairing || (hasWal && !(yield* canBeginAgain(walOptions, backend, options, recorded)));
+  const booted = isRestart
+    ? yield* restart(parts, walOptions, { backend, state, dataDir, isRepairing }, recorded)
+    : begin(parts, walOptions, { backend, dataDir });
+  return { ...booted, ...loaded, hooks, dataDir, isRepairing };
+}
+
+type Loaded = Pick<Booted, "backend" | "state" | "readBytes">;
+
+function openBackend(
+  { world, log, options }: BootParts,
+  hooks: BootHooks,
+  path: string,
+): Generator<undefined, Backend> {
+  return openingBackend({
+    ...world,
+    log,
+    options,
+    path,
+    onFatal: (error) => hooks.onFatal(error),
+    onCorruption: (error) => hooks.onCorruption(error),
+  });
+}
+
+/** @throws CorruptionError, DatabaseDamagedError, or an error that does not prove corruption */
+function* loadDatabase(
+  parts: BootParts,
+  hooks: BootHooks,
+  dataDir: DataDir,
+  snapshotIndex: number,
+): Generator<undefined, Loaded> {
+  const { options, log } = parts;
+  const backend = yield* openBackend(parts, hooks, dataDir.databasePath);
+  try {
+    if (backend.appliedIndex < snapshotIndex && backend.hasInvalidMeta) {
+      throw new CorruptionError("the meta page of its last commit is invalid");
+    }
+    checkVersion(backend, dataDir.databasePath);
+    yield* defragmentAtStart(backend, options, log);
+    const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
+    const { state, readBytes } = yield* restore(restoring);
+    // With too much, self-care would compact recent history, and puts would be refused.
+    backend.expectInUse(state.mvcc.space.recordBytes);
+    log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
+    if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
+    return { backend, state, readBytes };
+  } catch (error) {
+    if (!isSignOfDamage(error)) throw error;
+    // A bug could throw the same errors, and must not get a healthy database set aside.
+    const problem = error instanceof CorruptionError ? error.message : backend.problems()[0];
+    backend.freeze();
+    backend.close(() => {});
+    throw problem === undefined ? error : new CorruptionError(problem);
+  }
+}
+
+function* loadPlaceholder(
+  parts: BootParts,
+  hooks: BootHooks,
+  dataDir: DataDir,
+  snapshot: WalSnapshot,
+): Generator<undefined, Loaded> {
+  parts.log.warn("starting in quarantine; this member rejects clients until it is repaired", {
+    "corrupted-database": dataDir.corruptedPath,
+  });
+  const backend = yield* openBackend(parts, hooks, placeholderPath(dataDir));
+  fillPlaceholder(backend, parts.world.disk, dataDir, snapshot);
+  return { backend, state: State.open(stateOptionsOf(parts, backend, hooks)), readBytes: 0 };
+}
+
+function stateOptionsOf(
+  { world, log, options, memory }: BootParts,
+  backend: Backend,
+  hooks: BootHooks,
+): StateOptions {
+  return {
+    records: backend,
+    log,
+    quotaBytes: options.quotaBackendBytes,
+    pinnedPrefixes: [QUOTA_KEYS, THROTTLE_PREFIX],
+    minLeaseTtl: minLeaseTtlSeconds(options),
+    maxLearners: options.maxLearners,
+    compactionBatchLimit: options.compactionBatchLimit,
+    serverVersion: ETCD_VERSION,
+    hashKey: drawHashKey(world.random),
+    savesMemory: memory !== undefined && isTight(memory, backend),
+    isAwaited: (high, low) => hooks.isAwaited(high, low),
+    sliceKeys: options.sliceKeys,
+    onChanges: (changes) => hooks.onChanges(changes),
+    onCorruption: (error) => hooks.onCorruption(error),
+  };
+}
+
+/** Reports whether the keys may not fit into memory twice. They take less than their records. */
+function isTight(memory: ProcessMemory, { sizeInUseBytes }: Backend): boolean {
+  const { usedBytes, limitBytes } = memory.read();
+  return limitBytes - usedBytes < 2 * sizeInUseBytes;
+}
+
+interface Restoring extends Pick<BootParts, "world" | "log" | "memory"> {
+  readonly backend: Backend;
+  readonly dataDir: DataDir;
+  readonly state: StateOptions;
+}
+
+type StateRead = Pick<Booted, "state" | "readBytes">;
+
+/** Restores the state: with the saved index if there is one, otherwise from all records. */
+function* restore(parts: Restoring): Generator<undefined, StateRead> {
+  const { world, log, backend, dataDir } = parts;
+  const saved = findSavedIndex(world.disk, dataDir, backend.savedIndex);
+  if (saved !== undefined) {
+    try {
+      return yield* restoreWith(parts, () => saved.next());
+    } catch (error) {
+      log.warn("the index is built again from all records", { error });
+    } finally {
+      saved.close();
+    }
+  }
+  discardSavedIndex({ backend, disk: world.disk, dataDir });
+  return yield* restoreWith(parts, undefined);
+}
+
+function* restoreWith(
+  parts: Restoring,
+  saved: SavedParts | undefined,
+): Generator<undefined, StateRead> {
+  const { world, log, backend, state, memory } = parts;
+  const { clock, disk, random } = world;
+  const opening = State.opening(state, saved);
+  const forecast = memory && new MemoryForecast(memory, log);
+  const beganMs = clock.monotonicMs();
+  let loggedMs = beganMs;
+  let saveAtMs = SAVED_AFTER_MS;
+  let first = 0;
+  while (!opening.step(STEP_RECORDS)) {
+    const nowMs = clock.monotonicMs();
+    const tookMs = nowMs - beganMs;
+    const revision = opening.state.mvcc.currentRevision;
+    if (opening.recordCount === 0) first = revision;
+    const leftMs = (tookMs * (backend.lastRevision - revision)) / Math.max(1, revision - first);
+    if (nowMs - loggedMs >= PROGRESS_MS) {
+      loggedMs = nowMs;
+      // Revisions say too much after an import of large values, bytes after one of small ones.
+      const byBytesMs = tookMs * (backend.sizeInUseBytes / Math.max(1, opening.readBytes) - 1);
+      const seconds = Math.ceil(Math.max(0, Math.min(leftMs, byBytesMs)) / 1000);
+      const left = { remaining: durationText(1000 * seconds) };
+      const fields = { records: opening.recordCount, ...(revision > first ? left : {}) };
+      log.info("restoring kvstore", fields);
+      if (opening.recordCount > 0) forecast?.check(tookMs / (tookMs + leftMs));
+    }
+    // Save only if that is quicker than the rest. Small keys take as long to save as to read.
+    const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
+    if (tookMs >= saveAtMs && leftMs > savingMs && opening.canSave) {
+      yield* savingPart(opening, { ...parts, disk, random });
+      saveAtMs = SAVED_AGAIN_FACTOR * (clock.monotonicMs() - beganMs);
+    }
+    yield;
+  }
+  if (saved === undefined) backend.checkRecordsSum(opening.recordsSum);
+  const { recordCount, readBytes } = opening;
+  const fields = { records: recordCount, "with-saved-index": saved !== undefined };
+  log.info("read the records that the key index lacked", fields);
+  return { state: opening.state, readBytes };
+}
+
+/** Refuses a database of a later version, whose data this version could misread. @throws Error */
+function checkVersion(backend: Backend, path: string): void {
+  const bytes = backend.get(Bucket.meta, MetaKey.storageVersion);
+  if (bytes === undefined) return;
+  const current = parseStorageVersion(Buffer.from(bytes).toString("latin1"));
+  const problem = current && storageVersionProblem(current, STORAGE_VERSION);
+  if (problem === undefined) return;
+  throw new Error(
+    `${problem}: ${path} was written by another version of etcd; start that one, and let it come ` +
+      'down with "etcdctl downgrade" or "etcdutl migrate"',
+  );
+}
+
+type Agreement = Pick<
+  Booted,
+  "memberId" | "clusterId" | "wal" | "raft" | "snapshotIndex" | "remotes" | "founders" | "restored"
+>;
+
+/**
+ * Reports whether a crash interrupted the first start of a new cluster's member. Nothing was
+ * committed, so the member can be created again. A member that joins a cluster gets its log from
+ * the others anyway.
+ */
+function* canBeginAgain(
+  { disk, directory }: WalOptions,
+  backend: Backend,
+  options: BootOptions,
+  recorded: readonly WalSnapshot[],
+): Generator<undefined, boolean> {
+  if (backend.appliedIndex > 0) return false;
+  // The log may begin with a leader's snapshot, and then it cannot be read from the start.
+  if ((recorded.at(-1)?.index ?? 0) > 0) return false;
+  const { contents } = yield* readingLog(disk, directory, NO_SNAPSHOT);
+  const { metadata, hardState, snapshots } = contents;
+  if ((hardState !== undefined && hardState.term > 0) || snapshots.length > 1) return false;
+  const own = initialMembers(options).find((member) => member.name === options.name);
+  return own?.id === decodeMetadata(metadata).nodeID;
+}
+
+function begin(
+  parts: BootParts,
+  walOptions: WalOptions,
+  { backend, dataDir }: Pick<Booted, "backend" | "dataDir">,
+): Agreement {
+  const { options, log } = parts;
+  checkIsNew(backend.appliedIndex, dataDir);
+  log.info("bootstrapping cluster");
+  // Create the buckets now, because etcd's tools cannot read a database without them.
+  backend.commit();
+  const { joined } = options;
+  const members = initialMembers(options);
+  const clusterId = joined?.clusterId ?? clusterIdOf(members.map((member) => member.id));
+  const memberId = joined?.memberId ?? members.find(({ name }) => name === options.name)!.id;
+  const wal = Wal.create(walOptions, encodeMetadata({ nodeID: memberId, clusterID: clusterId }));
+  const raft = newRaft(parts, memberId, NEW, []);
+  if (joined === undefined) {
+    raft.bootstrap(members.map((member) => ({ id: member.id, context: encodeMember(member) })));
+  }
+  log.info("starting local member", {
+    "local-member-id": idText(memberId),
+    "cluster-id": idText(clusterId),
+  });
+  const others =
+    joined === undefined
+      ? { founders: members, remotes: [] }
+      : { founders: [], remotes: joined.members };
+  return { memberId, clusterId, wal, raft, snapshotIndex: 0, restored: undefined, ...others };
+}
+
+/**
+ * Returns the members of a new cluster. Their ids are derived from their URLs and the cluster
+ * token.
+ */
+export function initialMembers(
+  options: Pick<MemberOptions, "initialCluster" | "initialClusterToken">,
+): MemberRecord[] {
+  return [...options.initialCluster].map(([name, urls]) => {
+    const peerUrls = [...urls].sort();
+    const id = memberIdOf(peerUrls, options.initialClusterToken);
+    return { id, peerUrls, isLearner: false, name, clientUrls: [] };
+  });
+}
+
+function* restart(
+  parts: BootParts,
+  walOptions: WalOptions,
+  {
+    backend,
+    state,
+    dataDir,
+    isRepairing,
+  }: Pick<Booted, "backend" | "state" | "dataDir" | "isRepairing">,
+  recorded: readonly WalSnapshot[],
+): Generator<undefined, Agreement> {
+  const { log, world, options } = parts;
+  const { appliedIndex } = backend;
+  const snapshot = checkBeginning(recorded, appliedIndex, state, dataDir);
+  dataDir.checkSnapshots(recorded);
+  const { voters, learners } = state.members.confState();
+  const hasFollowers = voters.length + learners.length > 1;
+  const wish = {
+    storedIndex: appliedIndex,
+    storedBytes: hasFollowers ? options.catchupBytes : 0,
+    withSmall: !isOurs(backend),
+  };
+  const { wal, contents } = yield* Wal.opening(walOptions, snapshot, wish);
+  const { nodeID, clusterID } = decodeMetadata(contents.metadata);
+  checkRest(contents, appliedIndex, state, dataDir);
+  if (!isOurs(backend)) {
+    const { maxLearners } = options;
+    const entries = [...contents.leftOut, ...contents.entries];
+    const v2Keys = findV2Keys(
+      readV2Dump(world.disk, dataDir.snapDirectory, snapshot.index),
+      entries,
+    );
+    if (v2Keys.length > 0) {
+      if (!options.discardsV2Data) throw new V2DataError(v2Keys);
+      log.warn("discarding the keys of the v2 store", { keys: v2Keys.length });
+    }
+    const members = { snapshot, entries, appliedIndex, maxLearners };
+    correctMembers({ ...members, disk: world.disk, log, state, dataDir });
+  }
+  checkLearners(state.members.all(), options.maxLearners);
+  const hardState = contents.hardState ?? NEW.hardState;
+  const { base } = contents;
+  const commit = Math.max(hardState.commit, base.index);
+  const confState = state.members.confState();
+  const restored = {
+    hardState: { ...hardState, commit },
+    confState: { ...confState, votersOutgoing: [], learnersNext: [], autoLeave: false },
+    base,
+    applied: Math.max(appliedIndex, snapshot.index),
+  };
+  const raft = newRaft(parts, nodeID, restored, contents.entries as Entry[]);
+  log.info("restarting local member", {
+    "cluster-id": idText(clusterID),
+    "local-member-id": idText(nodeID),
+    "commit-index": commit,
+  });
+  return {
+    ...{ memberId: nodeID, clusterId: clusterID, wal, raft, snapshotIndex: snapshot.index },
+    ...{ remotes: [], founders: [] },
+    restored: restoredMark(
+      world.disk,
+      dataDir,
+      !isRepairing && isJustRestored(snapshot, contents, state) ? state : undefined,
+    ),
+  };
+}
+
+interface Restored {
+  readonly hardState: { readonly term: number; readonly vote: bigint; readonly commit: number };
+  readonly confState: {
+    readonly voters: bigint[];
+    readonly learners: bigint[];
+    readonly votersOutgoing: bigint[];
+    readonly learnersNext: bigint[];
+    readonly autoLeave: boolean;
+  };
+  /** The entry before the first one that raft knows. */
+  readonly base: { readonly index: number; readonly term: number };
+  readonly applied: number;
+}
+
+const NEW: Restored = {
+  hardState: { term: 0, vote: 0n, commit: 0 },
+  confState: { voters: [], learners: [], votersOutgoing: [], learnersNext: [], autoLeave: false },
+  base: { index: 0, term: 0 },
+  applied: 0,
+};
+
+function newRaft(
+  { world, options, log }: BootParts,
+  id: bigint,
+  { hardState, confState, base, applied }: Restored,
+  entries: readonly Entry[],
+): Raft {
+  const { random } = world;
+  return new Raft({
+    id,
+    electionTicks: Math.floor(options.electionMs / options.tickMs),
+    heartbeatTicks: 1,
+    preVote: options.preVote,
+    checkQuorum: true,
+    maxSizePerMessageBytes: MESSAGE_BYTES_MAX,
+    inflightCountMax: INFLIGHT_MESSAGES_MAX,
+    inflightBytesMax: INFLIGHT_BYTES_MAX,
+    uncommittedBytesMax: uncommittedBytesMax(options),
+    randomBelow: (bound) => random.below(bound),
+    log: log.named("raft"),
+    restored: {
+      hardState,
+      confState,
+      snapshotIndex: base.index,
+      snapshotTerm: base.term,
+      entries,
+      applied,
+    },
+  });
+}
+
+// Remembers the state to which a backup has restored a member, for as long as its data directory
+// lives. Members compare it, because those restored from different backups must not form a cluster.
+// The file is not in the database, because a later backup would contain it.
+
+const NAME = "quorate-restored";
+const { alarm, auth, authRoles, authUsers, lease } = Bucket;
+const RESTORED_BUCKETS = [alarm, auth, authRoles, authUsers, lease];
+
+/**
+ * Reports whether a member has done nothing since "etcdutl snapshot restore", ours or etcd's. Only
+ * that writes a vote in term 1: the first election begins term 2.
+ */
+function isJustRestored(snapshot: WalSnapshot, contents: WalContents, state: State): boolean {
+  const { entries, hardState } = contents;
+  const isUntouched = entries.length === 0 && hardState?.term === 1 && hardState.vote !== 0n;
+  return snapshot.index > 0 && isUntouched && state.appliedIndex === snapshot.index;
+}
+
+/**
+ * Returns the state that a backup has restored, or undefined if the member began without one. Pass
+ * `state` if it is that state, to record it.
+ */
+function restoredMark(disk: Disk, dataDir: DataDir, state: State | undefined): Mark | undefined {
+  const directory = dirname(dataDir.snapDirectory);
+  const path = `${directory}/${NAME}`;
+  if (state !== undefined) {
+    const { currentRevision: revision } = state.mvcc;
+    const mark = {
+      format: FORMAT,
+      index: state.appliedIndex,
+      revision,
+      fingerprint: hashOf(state),
+    };
+    if (disk.exists(path)) disk.remove(path);
+    writeSmall(disk, path, `${JSON.stringify(mark)}\n`);
+    disk.syncDirectory(directory);
+    return mark;
+  }
+  return disk.exists(path) ? parse(readSmall(disk, path)) : undefined;
+}
+
+/** Returns a hash of all that comes from the backup: keys, leases, users, roles and alarms. */
+function hashOf({ mvcc, records }: State): number {
+  let hash = crc32c(uint64Bytes(mvcc.checksums.sum));
+  for (const bucket of RESTORED_BUCKETS) {
+    records.forEach(bucket, (key, value) => {
+      hash = crc32c(value, 0, value.length, crc32c(key, 0, key.length, hash));
+    });
+  }
+  return hash;
+}
+
+function parse(text: string): Mark | undefined {
+  try {
+    const mark = JSON.parse(text) as Mark & { readonly format: number };
+    return mark.format === FORMAT ? mark : undefined;
+  } catch {
+    // A damaged note only means that nothing is known.
+    return undefined;
+  }
+}
+
+// --bootstrap-defrag-threshold-megabytes: defragments during the start, when no client is waiting
+// yet.
+
+/** Defragments if the free pages add up to at least the threshold. */
+export function* defragmentAtStart(
+  backend: Backend,
+  options: Pick<MemberOptions, "bootstrapDefragThresholdBytes">,
+  log: Logger,
+): Generator<undefined, void> {
+  const thresholdBytes = options.bootstrapDefragThresholdBytes;
+  if (thresholdBytes === 0) return;
+  const { sizeBytes, sizeInUseBytes } = backend;
+  if (sizeBytes - sizeInUseBytes >= thresholdBytes) {
+    try {
+      yield* backend.defragmentNow();
+    } catch (error) {
+      if (!(error instanceof DiskRoomError)) throw error;
+      // The member can serve without it and free the space later.
+      log.warn("skipping defragmentation", { error: error.message });
+    }
+    return;
+  }
+  log.info("Skipping defragmentation", {
+    ...sizeFields(sizeBytes, sizeInUseBytes),
+    "bootstrap-defrag-threshold-bytes": thresholdBytes,
+    "bootstrap-defrag-threshold": humanSize(thresholdBytes),
+  });
+}

@@ -1,0 +1,66 @@
+// The database of a quarantined member (health/quarantine.ts). Raft and the peer transport need
+// the membership, which normally comes from the database. The placeholder gets it from the `.snap`
+// file at which the log begins; the log then replays the later changes. It has no other content.
+
+import { Job } from "../../base/job.ts";
+import { latin1Bytes } from "../../base/latin1.ts";
+import type { Disk } from "../../io/io.ts";
+import { encodeMember, idText } from "../../state/members.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { DamagedError } from "../../storage/damaged-error.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
+import { readingLog, type WalSnapshot } from "../../storage/wal/read-log.ts";
+import { dumpedMembers, loggedMembers } from "./logged-members.ts";
+
+/** Returns the path of the placeholder. Its prefix makes the next startup remove it. */
+export function placeholderPath({ snapDirectory }: DataDir): string {
+  return `${snapDirectory}/tmp-placeholder.db`;
+}
+
+/**
+ * Fills an empty placeholder with the state at `snapshot`. @throws DamagedError if the membership
+ * at that point is unknown
+ */
+export function fillPlaceholder(
+  backend: Backend,
+  disk: Disk,
+  dataDir: DataDir,
+  snapshot: WalSnapshot,
+): void {
+  const dumped = dumpedMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
+  if (dumped === undefined) {
+    throw new DamagedError(
+      `the database was corrupted and has been moved to ${dataDir.corruptedPath}, and the log ` +
+        "does not say who the other members are",
+    );
+  }
+  for (const member of dumped.members) {
+    backend.put(Bucket.members, latin1Bytes(idText(member.id)), encodeMember(member));
+  }
+  for (const id of dumped.removed) {
+    backend.put(Bucket.membersRemoved, latin1Bytes(idText(id)), MEMBER_REMOVED);
+  }
+  if (dumped.version !== undefined) {
+    backend.put(Bucket.cluster, ClusterKey.clusterVersion, latin1Bytes(dumped.version));
+  }
+  backend.setApplied(snapshot.index, snapshot.term);
+}
+
+/**
+ * Reports whether the log shows a working cluster with other members, which could repair this one.
+ * @throws WalError, SnapError
+ */
+export function hasPeers(
+  disk: Disk,
+  { walDirectory, snapDirectory }: DataDir,
+  snapshot: WalSnapshot,
+  maxLearners: number,
+): boolean {
+  const { entries, hardState } = Job.finish(readingLog(disk, walDirectory, snapshot)).contents;
+  // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
+  if (hardState === undefined || hardState.term < 2) return false;
+  const logged = { disk, snapDirectory, snapshot, entries, maxLearners };
+  const members = loggedMembers({ ...logged, appliedIndex: Number.POSITIVE_INFINITY });
+  return members !== undefined && members.all().length > 1;
+}

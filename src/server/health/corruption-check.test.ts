@@ -1,0 +1,276 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AppliedState } from "../../../test/model/applied-state.ts";
+import { hashOf } from "../../../test/model/hash-of.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import type { Logger } from "../../base/log.ts";
+import type { PeerResponse } from "../../io/io.ts";
+import type { KeyValueHash } from "../../state/mvcc/hash.ts";
+import { decodeAlarmRequest } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { CorruptionCheck } from "./corruption-check.ts";
+import type { Digests } from "./divergence.ts";
+
+const OWN = 0x11n;
+const TWO = 0x12n;
+const THREE = 0x13n;
+
+interface PeerHash {
+  readonly hash: number;
+  readonly compactRevision: number;
+  readonly revision?: number;
+}
+
+class Fixture {
+  readonly clock: ManualClock = new ManualClock();
+  readonly applied: AppliedState = new AppliedState();
+  readonly check: CorruptionCheck;
+  readonly lines: string[] = [];
+  /** Members for which the alarm was raised. */
+  readonly alarms: bigint[] = [];
+  /** The peers' answers by URL: a hash, or a status with its text. */
+  readonly peers: Map<string, PeerHash | [number, string]> = new Map();
+  readonly asked: number[] = [];
+  /** Members that cannot apply what the leader has. */
+  readonly unsettled: Set<string> = new Set();
+
+  constructor(members = 3) {
+    const { clock, applied } = this;
+    for (let at = 0; at < members; at++) {
+      const id = OWN + BigInt(at);
+      const context = Buffer.from(`{"id":${id},"peerURLs":["http://${at + 1}"]}`);
+      const index = applied.state.appliedIndex + 1;
+      const change = { type: 0, nodeId: id, context, id: 1n } as const;
+      applied.state.applyConfChange(index, 1, change, () => ({
+        voters: [],
+        learners: [],
+        votersOutgoing: [],
+        learnersNext: [],
+        autoLeave: false,
+      }));
+    }
+    const write = (text: string): void => void this.lines.push(text);
+    const log: Logger = { debug() {}, info: write, warn: write, error: write, named: () => log };
+    this.check = new CorruptionCheck({
+      ...{ clock, log, memberId: OWN, clusterId: 0xccn, state: applied.state },
+      metrics: new ServerMetrics(),
+      network: {
+        ask: (url, request, done) => {
+          if (request.path === "/downgrade/enabled") {
+            const status = this.unsettled.has(url) ? 500 : 200;
+            done({ status, headers: {}, body: Buffer.from("false") });
+            return;
+          }
+          const asked = JSON.parse(Buffer.from(request.body!).toString()) as { revision?: number };
+          this.asked.push(asked.revision ?? 0);
+          done(this.#answer(url, asked.revision ?? 0));
+        },
+      },
+      proposals: {
+        propose: (_field, bytes) => void this.alarms.push(decodeAlarmRequest(bytes).memberID),
+      },
+      confirmRead: () => true,
+      isLeader: () => true,
+      options: { electionMs: 1000, corruptCheckMs: 60_000, compactHashCheckMs: 30_000 },
+    });
+  }
+
+  own(revision = 0): KeyValueHash {
+    return hashOf(this.applied.state, revision);
+  }
+
+  /** Makes both peers answer the same. */
+  agree(hash: PeerHash = this.own()): void {
+    this.peers.set("http://2", hash).set("http://3", hash);
+  }
+
+  checkAtStart(): string | null {
+    let result: string | null | undefined;
+    this.check.checkAtStart((error) => {
+      result = error?.message ?? null;
+    });
+    this.clock.pass(0);
+    assert.ok(result !== undefined);
+    return result;
+  }
+
+  checkNow(): void {
+    let isDone = false;
+    this.check.checkNow(() => {
+      isDone = true;
+    });
+    this.clock.pass(0);
+    assert.ok(isDone);
+  }
+
+  #answer(url: string, revision: number): PeerResponse | Error {
+    const hash = this.peers.get(url);
+    if (hash === undefined) return new Error("connection refused");
+    if (Array.isArray(hash)) {
+      return { status: hash[0], headers: {}, body: Buffer.from(`${hash[1]}\n`) };
+    }
+    const body = JSON.stringify({
+      header: { revision: hash.revision ?? revision },
+      hash: hash.hash,
+      compact_revision: hash.compactRevision,
+    });
+    return { status: 200, headers: {}, body: Buffer.from(body) };
+  }
+}
+
+test("at the start: a member starts if the others are equal or cannot be compared", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("k", "v");
+  const { hash, compactRevision } = fixture.own();
+  fixture.agree();
+  assert.equal(fixture.checkAtStart(), null);
+  fixture.peers.set("http://3", { hash: hash + 1, compactRevision: compactRevision + 1 });
+  assert.equal(fixture.checkAtStart(), null);
+  assert.ok(fixture.lines.includes("found different compact revision values from remote peer"));
+  fixture.peers.set("http://2", [400, "mvcc: required revision is a future revision"]);
+  fixture.peers.set("http://3", [400, "mvcc: required revision has been compacted"]);
+  assert.equal(fixture.checkAtStart(), null);
+  assert.ok(fixture.lines.includes("cannot fetch hash from slow remote peer"));
+  assert.ok(fixture.lines.includes("cannot fetch hash from remote peer; local member is behind"));
+  fixture.peers.set("http://2", [412, "cluster ID mismatch"]);
+  fixture.peers.delete("http://3");
+  assert.equal(fixture.checkAtStart(), null);
+  assert.ok(fixture.lines.includes("cluster ID mismatch"));
+});
+
+test("at the start: a member whose data differs does not start", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("k", "v");
+  fixture.agree();
+  fixture.peers.set("http://3", { ...fixture.own(), hash: 1 });
+  assert.equal(fixture.checkAtStart(), "11 found data inconsistency with peers");
+});
+
+test("periodically: a follower that differs from its leader gets the alarm", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("k", "v");
+  fixture.agree();
+  fixture.checkNow();
+  assert.deepEqual(fixture.alarms, []);
+  fixture.peers.set("http://3", { ...fixture.own(), hash: 1 });
+  fixture.checkNow();
+  assert.deepEqual(fixture.alarms, [THREE]);
+  assert.ok(fixture.lines.includes("same compact revision then hashes must match"));
+});
+
+test("periodically: a follower that is ahead of its leader gets the alarm", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("k", "v");
+  fixture.agree();
+  fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
+  fixture.checkNow();
+  assert.deepEqual(fixture.alarms, [TWO]);
+  fixture.peers.set("http://2", { hash: 1, compactRevision: 9 });
+  fixture.checkNow();
+  assert.deepEqual(fixture.alarms, [TWO, TWO]);
+});
+
+function collect(fixture: Fixture): Digests | undefined {
+  let digests: Digests | undefined;
+  fixture.check.collectHashes((collected) => {
+    digests = collected;
+  });
+  fixture.clock.pass(0);
+  return digests;
+}
+
+test("a peer that has applied everything must have the revision, and no later one", () => {
+  const fixture = new Fixture();
+  fixture.applied.put("k", "v");
+  fixture.agree();
+  assert.equal(new Set(collect(fixture)!.values()).size, 1);
+  fixture.peers.set("http://3", [400, "mvcc: required revision is a future revision"]);
+  fixture.unsettled.add("http://3");
+  assert.deepEqual([...collect(fixture)!.keys()], [OWN, TWO]);
+  fixture.unsettled.clear();
+  fixture.peers.set("http://2", { ...fixture.own(), revision: 3 });
+  assert.deepEqual([collect(fixture)!.get(TWO), collect(fixture)!.get(THREE)], ["ahead", "behind"]);
+});
+
+test("after a compaction to revision 0, hashes are still requested for an explicit revision", () => {
+  const fixture = new Fixture();
+  fixture.applied.compact(0);
+  fixture.applied.finishCompaction();
+  fixture.applied.put("k", "v");
+  // The peer has restarted, and has forgotten the compaction.
+  fixture.agree({ hash: fixture.own(2).hash, compactRevision: -1, revision: 2 });
+  assert.deepEqual([...collect(fixture)!.values()], Array(3).fill(collect(fixture)!.get(OWN)));
+  fixture.checkNow();
+  assert.deepEqual(new Set(fixture.asked), new Set([2]));
+  assert.deepEqual(fixture.alarms, []);
+});
+
+test("hashes are not compared during a compaction, or after one while no key is live", () => {
+  const fixture = new Fixture();
+  const assertSkipped = (): void => {
+    fixture.agree({ ...fixture.own(), hash: 1 });
+    assert.equal(collect(fixture), undefined);
+    fixture.checkNow();
+    assert.deepEqual(fixture.alarms, []);
+  };
+  for (const value of ["a", "b", "c"]) fixture.applied.put("k", value);
+  fixture.applied.compact(3);
+  assertSkipped();
+  fixture.applied.finishCompaction();
+  fixture.applied.delete("k");
+  assertSkipped();
+  assert.equal(fixture.checkAtStart(), null);
+});
+
+/** Returns a leader that has compacted twice. */
+function compacted(members = 3): Fixture {
+  const fixture = new Fixture(members);
+  for (const revision of [2, 3]) {
+    fixture.applied.put("k", "v");
+    fixture.applied.compact(revision);
+    while (fixture.applied.state.compaction.step() !== "idle");
+  }
+  fixture.check.start();
+  return fixture;
+}
+
+test("after compactions: the newest hash that all members have is compared once", () => {
+  const fixture = compacted();
+  const [older, newer] = fixture.applied.state.hashes.all();
+  assert.deepEqual([older?.revision, newer?.revision], [2, 3]);
+  fixture.agree(older);
+  fixture.clock.pass(30_000);
+  assert.ok(fixture.lines.includes("Skipped peer's hash"));
+  assert.deepEqual(fixture.asked, [3, 3, 2, 2]);
+  fixture.agree(newer);
+  fixture.clock.pass(30_000);
+  assert.ok(fixture.lines.includes("successfully checked hash on whole cluster"));
+  const count = fixture.asked.filter((revision) => revision > 0).length;
+  fixture.agree();
+  fixture.clock.pass(29_000);
+  assert.equal(fixture.asked.filter((revision) => revision === 2).length, 2);
+  assert.ok(count >= 6);
+  assert.deepEqual(fixture.alarms, []);
+});
+
+test("after compactions: a minority with another hash is corrupt", () => {
+  const fixture = compacted();
+  const newer = fixture.applied.state.hashes.all().at(-1)!;
+  fixture.agree(newer);
+  fixture.peers.set("http://2", { ...newer, hash: 1 });
+  fixture.clock.pass(30_000);
+  assert.deepEqual(fixture.alarms, [TWO]);
+  // The leader itself can be the corrupt member.
+  fixture.agree({ ...newer, hash: 1 });
+  fixture.clock.pass(30_000);
+  assert.ok(fixture.alarms.includes(OWN));
+});
+
+test("after compactions: without a majority the alarm is for the whole cluster", () => {
+  const fixture = compacted();
+  const newer = fixture.applied.state.hashes.all().at(-1)!;
+  fixture.peers.set("http://2", { ...newer, hash: 1 });
+  fixture.peers.set("http://3", { ...newer, hash: 2 });
+  fixture.clock.pass(30_000);
+  assert.deepEqual(fixture.alarms, [0n]);
+});

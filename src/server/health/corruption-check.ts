@@ -1,0 +1,657 @@
+// etcd's corruption checks, which compare HashKV (state/mvcc/hash.ts) between members. Each is
+// enabled by one of etcd's flags and, as in etcd, responds by raising the CORRUPT alarm or by
+// refusing to start:
+//
+//   at startup         this member compares itself with the others before it serves clients
+//   periodically       the leader compares all members at its current revision
+//   after compactions  the leader compares the hashes that members computed while they compacted
+//
+// `collectHashes` serves the default check instead, for peers that run etcd (agreement.ts).
+//
+// Two hashes are comparable only if they cover the same revision and the same compaction. Two
+// quirks of HashKV have caused false alarms beyond that:
+//
+// - Revision 0 means "now", except after a compaction to revision 0, whose stored hash it returns
+//   until the member restarts. So we always name the revision.
+// - If no key is live, the hash includes records that a compaction has yet to delete, and we cannot
+//   see how far a peer has come. So we do not compare an empty store that has been compacted.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
+import { JobQueue } from "../../io/job-queue.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { State } from "../../state/state.ts";
+import { checksumText } from "../../storage/checksum.ts";
+import { Errors } from "../../wire/errors.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import { RpcError } from "../../wire/status.ts";
+import { askAll, askPeer } from "../cluster/ask-peer.ts";
+import { requestTimeoutMs } from "../options.ts";
+import { faultOf } from "../replication/fault.ts";
+import type { Proposals } from "../replication/proposals.ts";
+import type { ReadWaiter } from "../replication/reads.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import type { Digests } from "./divergence.ts";
+
+interface CorruptionCheckParts {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly metrics: ServerMetrics;
+  readonly state: State;
+  readonly network: Pick<Network, "ask">;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly proposals: Pick<Proposals, "propose">;
+  readonly confirmRead: (waiter: ReadWaiter) => boolean;
+  readonly isLeader: () => boolean;
+  readonly options: {
+    readonly electionMs: number;
+    /** 0 disables the check. */
+    readonly corruptCheckMs: number;
+    readonly compactHashCheckMs: number;
+  };
+}
+
+type Revisions = Pick<Mvcc, "currentRevision" | "compactRevision">;
+
+export class CorruptionCheck {
+  readonly #parts: CorruptionCheckParts;
+  readonly #compactHashes: CompactHashCheck;
+  readonly #timers: (Timer | undefined)[] = [];
+  #isStopped = false;
+
+  constructor(parts: CorruptionCheckParts) {
+    this.#parts = parts;
+    this.#compactHashes = new CompactHashCheck({
+      log: parts.log,
+      memberId: parts.memberId,
+      timeoutMs: requestTimeoutMs(parts.options),
+      hashes: () => parts.state.hashes.all(),
+      askHashes: (revision, done) => this.#askHashes(revision, undefined, done),
+      raise: (id) => this.raise(id),
+    });
+  }
+
+  /** Starts the periodic checks. */
+  start(): void {
+    const { options, log, memberId } = this.#parts;
+    if (options.corruptCheckMs > 0) {
+      log.info("enabled corruption checking", {
+        "local-member-id": idText(memberId),
+        interval: `${options.corruptCheckMs / 1000}s`,
+      });
+      this.#repeat(0, options.corruptCheckMs, (done) => this.checkNow(done));
+    }
+    if (options.compactHashCheckMs > 0) {
+      this.#repeat(1, options.compactHashCheckMs, (done) => this.#compactHashes.check(done));
+    }
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+    for (const timer of this.#timers) timer?.cancel();
+  }
+
+  /**
+   * Compares this member with all members that can be reached. If `done` gets an error, this member
+   * must not start. If `some` members are given, only they are compared, and must have this
+   * member's revision.
+   */
+  checkAtStart(done: (error: Error | null) => void, some?: readonly MemberRecord[]): void {
+    const { log, memberId, options } = this.#parts;
+    const local = { "local-member-id": idText(memberId) };
+    const timeout = `${requestTimeoutMs(options) / 1000}s`;
+    log.info("starting initial corruption check", { ...local, timeout });
+    this.#hash((own) => {
+      if (own instanceof RpcError) {
+        done(new Error(`${idText(memberId)} failed to fetch hash (${own.message})`));
+        return;
+      }
+      const isStable = this.#isHashStable;
+      this.#askHashes(own.revision, some, (peers) => {
+        const isBehind = ({ response }: PeerHash): boolean => response === Errors.FutureRev;
+        const mismatches = peers.filter(
+          (peer) =>
+            (isStable && this.#isMismatch(own, peer)) || (some !== undefined && isBehind(peer)),
+        ).length;
+        if (mismatches > 0) {
+          done(new Error(`${idText(memberId)} found data inconsistency with peers`));
+          return;
+        }
+        log.info("initial corruption checking passed; no corruption", local);
+        done(null);
+      });
+    });
+  }
+
+  /** Compares the other members with this leader, and raises the alarm for those that differ. */
+  checkNow(done: () => void): void {
+    const { log, state, confirmRead } = this.#parts;
+    if (!this.#canCompare) {
+      done();
+      return;
+    }
+    const failed = ({ message }: RpcError): void => {
+      log.warn("failed to check hash KV", { error: message });
+      done();
+    };
+    const compare = (first: KeyValueHash, peers: PeerHash[]): void => {
+      const { currentRevision, compactRevision } = state.mvcc;
+      this.#hash((second) => {
+        if (second instanceof RpcError) {
+          failed(second);
+          return;
+        }
+        this.#compare(first, second, { currentRevision, compactRevision }, peers);
+        done();
+      });
+    };
+    this.#hash((first) => {
+      if (first instanceof RpcError) {
+        failed(first);
+        return;
+      }
+      this.#askHashes(first.revision, undefined, (peers) => {
+        const ready = (): void => compare(first, peers);
+        if (confirmRead({ ready, fail: failed })) ready();
+      });
+    });
+  }
+
+  /**
+   * Collects every member's hash at this member's current revision. Members whose hash is not
+   * comparable are left out. Passes undefined if no comparison is possible right now.
+   */
+  collectHashes(done: (digests: Digests | undefined) => void): void {
+    const { state, memberId, confirmRead } = this.#parts;
+    if (!this.#canCompare) {
+      done(undefined);
+      return;
+    }
+    const collect = (own: KeyValueHash, peers: readonly PeerHash[]): void => {
+      const digests = new Map([[memberId, checksumText(own.hash)]]);
+      for (const { id, response } of peers) {
+        // The peer had applied all that this member had, and this member has now caught up with it.
+        if (response === Errors.FutureRev) digests.set(id, "behind");
+        else if (response instanceof RpcError || response instanceof Error) continue;
+        else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
+        // After a compaction to revision 0, a member that has restarted reports -1.
+        else if (Math.max(0, response.compactRevision) === Math.max(0, own.compactRevision)) {
+          digests.set(id, checksumText(response.hash));
+        }
+      }
+      done(digests);
+    };
+    this.#hash((own) => {
+      if (own instanceof RpcError) {
+        done(undefined);
+        return;
+      }
+      const others = state.members.all().filter(({ id }) => id !== memberId);
+      this.#settle(others, (settled) => {
+        this.#askHashes(own.revision, settled, (peers) => {
+          const ready = (): void => collect(own, peers);
+          if (confirmRead({ ready, fail: () => done(undefined) })) ready();
+        });
+      });
+    });
+  }
+
+  // ---
+
+  /** True if the hash of the current revision does not depend on the progress of a compaction. */
+  get #isHashStable(): boolean {
+    const { index, compactRevision } = this.#parts.state.mvcc;
+    return index.liveCount > 0 || compactRevision <= 0;
+  }
+
+  get #canCompare(): boolean {
+    const { mvcc, compaction } = this.#parts.state;
+    // The live count of a half-applied transaction does not belong to any revision.
+    return !mvcc.isPaused && compaction.current === undefined && this.#isHashStable;
+  }
+
+  /**
+   * Passes on the members that have applied everything that was committed before. This request
+   * makes a member, etcd's too, wait for that.
+   */
+  #settle(
+    members: readonly MemberRecord[],
+    done: (settled: readonly MemberRecord[]) => void,
+  ): void {
+    const { network, options } = this.#parts;
+    const timeoutMs = requestTimeoutMs(options);
+    const request = { method: "GET", path: "/downgrade/enabled", timeoutMs } as const;
+    const read = ({ status }: PeerResponse): object => {
+      if (status !== 200) throw new Error(`status ${status}`);
+      return {};
+    };
+    const askOne = (member: MemberRecord, onResult: (settled: MemberRecord[]) => void): void =>
+      askPeer({ network, urls: member.peerUrls, request, read }, (result) =>
+        onResult(result instanceof Error ? [] : [member]),
+      );
+    askAll(members, askOne, (settled) => {
+      if (!this.#isStopped) done(settled.flat());
+    });
+  }
+
+  /**
+   * Repeats a check while this member leads. A new one starts only after the previous one has
+   * ended.
+   */
+  #repeat(at: number, everyMs: number, check: (done: () => void) => void): void {
+    this.#timers[at] = this.#parts.clock.after(everyMs, () => {
+      const again = (): void => {
+        if (!this.#isStopped) this.#repeat(at, everyMs, check);
+      };
+      if (this.#parts.isLeader()) check(again);
+      else again();
+    });
+  }
+
+  #hash(done: (hash: KeyValueHash | RpcError) => void): void {
+    hashKv(this.#parts, this.#parts.state.mvcc.currentRevision, done, () => this.#isStopped);
+  }
+
+  #askHashes(
+    revision: number,
+    some: readonly MemberRecord[] | undefined,
+    done: (hashes: PeerHash[]) => void,
+  ): void {
+    const { network, log, memberId, clusterId, state, options } = this.#parts;
+    const members = some ?? state.members.all();
+    const timeoutMs = requestTimeoutMs(options);
+    const question = { network, log, memberId, clusterId, members, revision, timeoutMs };
+    askHashes(question, (hashes) => {
+      if (!this.#isStopped) done(hashes);
+    });
+  }
+
+  #isMismatch(own: KeyValueHash, { id, urls, response }: PeerHash): boolean {
+    const { log, memberId } = this.#parts;
+    const local = {
+      "local-member-id": idText(memberId),
+      "local-member-revision": own.revision,
+      "local-member-compact-revision": own.compactRevision,
+      "local-member-hash": own.hash,
+      "remote-peer-id": idText(id),
+      "remote-peer-endpoints": urls,
+    };
+    if (response instanceof RpcError) {
+      const text = INITIAL_REFUSALS.get(response);
+      if (text !== undefined) log.warn(text, { ...local, error: response.message });
+      return false;
+    }
+    if (response instanceof Error || response.hash === own.hash) return false;
+    const isComparable = response.compactRevision === own.compactRevision;
+    const what = isComparable ? "hash" : "compact revision";
+    log.warn(`found different ${what} values from remote peer`, {
+      ...local,
+      "remote-peer-revision": response.currentRevision,
+      "remote-peer-compact-revision": response.compactRevision,
+      "remote-peer-hash": response.hash,
+    });
+    return isComparable;
+  }
+
+  #compare(first: KeyValueHash, second: KeyValueHash, leader: Revisions, peers: PeerHash[]): void {
+    const { log, memberId } = this.#parts;
+    let wrong: bigint | undefined;
+    if (
+      first.hash !== second.hash &&
+      first.revision === second.revision &&
+      first.compactRevision === second.compactRevision
+    ) {
+      log.warn("found hash mismatch", {
+        "revision-1": first.revision,
+        "compact-revision-1": first.compactRevision,
+        "hash-1": first.hash,
+        "revision-2": second.revision,
+        "compact-revision-2": second.compactRevision,
+        "hash-2": second.hash,
+      });
+      wrong = memberId;
+    }
+    let checked = 0;
+    for (const { id, response } of peers) {
+      if (response instanceof RpcError || response instanceof Error) continue;
+      checked++;
+      if (this.#isWrong(id, response, first, leader)) wrong ??= id;
+    }
+    if (wrong !== undefined) this.raise(wrong);
+    log.info("finished peer corruption check", { "number-of-peers-checked": checked });
+  }
+
+  /**
+   * Reports whether a follower is corrupt: it is ahead of its leader, or its hash of the same
+   * compaction differs.
+   */
+  #isWrong(
+    id: bigint,
+    follower: HashResponse,
+    first: KeyValueHash,
+    { currentRevision: revision, compactRevision }: Revisions,
+  ): boolean {
+    const { log } = this.#parts;
+    const peer = { "follower-peer-id": idText(id) };
+    let isWrong = false;
+    if (follower.currentRevision > revision) {
+      const fields = {
+        "leader-revision": revision,
+        "follower-revision": follower.currentRevision,
+      };
+      const text = "revision from follower must be less than or equal to leader's";
+      log.warn(text, { ...fields, ...peer });
+      isWrong = true;
+    }
+    const compactions = {
+      "leader-compact-revision": compactRevision,
+      "follower-compact-revision": follower.compactRevision,
+    };
+    if (follower.compactRevision > compactRevision) {
+      const text = "compact revision from follower must be less than or equal to leader's";
+      log.warn(text, { ...compactions, ...peer });
+      isWrong = true;
+    }
+    if (follower.compactRevision === first.compactRevision && follower.hash !== first.hash) {
+      log.warn("same compact revision then hashes must match", {
+        ...compactions,
+        "leader-hash": first.hash,
+        "follower-hash": follower.hash,
+        ...peer,
+      });
+      isWrong = true;
+    }
+    return isWrong;
+  }
+
+  /** Raises the alarm for a member; 0 if it is unknown which one is corrupt. */
+  raise(memberID: bigint): void {
+    const { proposals } = this.#parts;
+    const alarm = AlarmType.CORRUPT;
+    const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
+    const ignore = (): void => {};
+    const waiter = { settle: ignore, fail: ignore };
+    proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  }
+}
+
+const INITIAL_REFUSALS: ReadonlyMap<RpcError, string> = new Map([
+  [Errors.FutureRev, "cannot fetch hash from slow remote peer"],
+  [Errors.Compacted, "cannot fetch hash from remote peer; local member is behind"],
+  [Errors.ClusterIDMismatch, "cluster ID mismatch"],
+]);
+
+// The leader compares the hashes that all members computed at their compactions. The newest
+// compaction for which all members have a hash decides. If a majority has the same hash, the others
+// are corrupt. Without a majority it is unknown which members are corrupt, and the alarm is raised
+// for the whole cluster.
+
+interface CompactHashCheckParts {
+  readonly log: Logger;
+  readonly memberId: bigint;
+  readonly timeoutMs: number;
+  /** Returns the hashes of this member's last compactions, in ascending order of revision. */
+  readonly hashes: () => readonly KeyValueHash[];
+  readonly askHashes: (revision: number, done: (hashes: PeerHash[]) => void) => void;
+  /** Raises the CORRUPT alarm for a member; 0 if it is unknown which one is corrupt. */
+  readonly raise: (id: bigint) => void;
+}
+
+class CompactHashCheck {
+  readonly #parts: CompactHashCheckParts;
+  #lastCheckedRevision = 0;
+
+  constructor(parts: CompactHashCheckParts) {
+    this.#parts = parts;
+  }
+
+  check(done: () => void): void {
+    const { log, memberId, timeoutMs, hashes } = this.#parts;
+    log.info("starting compact hash check", {
+      "local-member-id": idText(memberId),
+      timeout: `${timeoutMs / 1000}s`,
+    });
+    const unchecked = hashes()
+      .filter(({ revision }) => revision > this.#lastCheckedRevision)
+      .reverse();
+    this.#checkNext(unchecked, 0, done);
+  }
+
+  #checkNext(hashes: readonly KeyValueHash[], at: number, done: () => void): void {
+    const { log, askHashes } = this.#parts;
+    const finish = (count: number): void => {
+      log.info("finished compaction hash check", { "number-of-hashes-checked": count });
+      done();
+    };
+    const own = hashes[at];
+    if (own === undefined) {
+      finish(hashes.length);
+      return;
+    }
+    askHashes(own.revision, (peers) => {
+      if (peers.length > 0 && this.#isDecided(own, peers)) finish(at + 1);
+      else this.#checkNext(hashes, at + 1, done);
+    });
+  }
+
+  /**
+   * Compares one hash with those of the peers. Returns false if some members did not have it, so
+   * that an older one is tried.
+   */
+  #isDecided(own: KeyValueHash, peers: readonly PeerHash[]): boolean {
+    const { memberId } = this.#parts;
+    const byHash = new Map<number, bigint[]>([[own.hash, [memberId]]]);
+    let checked = 0;
+    for (const peer of peers) {
+      const hash = this.#comparableHash(own, peer, peers.length);
+      if (hash === undefined) continue;
+      checked++;
+      const members = byHash.get(hash) ?? [];
+      members.push(peer.id);
+      byHash.set(hash, members);
+    }
+    if (byHash.size === 1) return this.#isComplete(own, checked, peers.length);
+    this.#logMismatch(own, byHash, peers.length + 1);
+    return true;
+  }
+
+  #comparableHash(own: KeyValueHash, peer: PeerHash, peers: number): number | undefined {
+    const { response } = peer;
+    const isMissing = response instanceof Error || response instanceof RpcError;
+    if (!isMissing && response.compactRevision === own.compactRevision) return response.hash;
+    this.#parts.log.warn("Skipped peer's hash", {
+      "number-of-peers": peers,
+      "leader-id": idText(this.#parts.memberId),
+      "peer-id": idText(peer.id),
+      reason: isMissing
+        ? "no response"
+        : `the peer's CompactRevision ${response.compactRevision} doesn't match leader's ` +
+          `CompactRevision ${own.compactRevision}`,
+    });
+    return undefined;
+  }
+
+  #isComplete(own: KeyValueHash, checked: number, peers: number): boolean {
+    const { log } = this.#parts;
+    const revisions = { revision: own.revision, compactRevision: own.compactRevision };
+    if (checked < peers) {
+      const text = "skipped revision in compaction hash check; was not able to check all peers";
+      const counts = { "number-of-peers-checked": checked, "number-of-peers": peers };
+      log.warn(text, { ...counts, ...revisions });
+      return false;
+    }
+    const text = "successfully checked hash on whole cluster";
+    log.info(text, { "number-of-peers-checked": checked, ...revisions });
+    this.#lastCheckedRevision = Math.max(this.#lastCheckedRevision, own.revision);
+    return true;
+  }
+
+  #logMismatch(own: KeyValueHash, byHash: Map<number, bigint[]>, members: number): void {
+    const { log, memberId, raise } = this.#parts;
+    const leader = {
+      "leader-id": idText(memberId),
+      "leader-revision": own.revision,
+      "leader-compact-revision": own.compactRevision,
+      "leader-hash": own.hash,
+    };
+    const right = [...byHash].find(([, ids]) => ids.length >= quorumOf(members));
+    if (right !== undefined) byHash.delete(right[0]);
+    else {
+      log.error(
+        "Detected compaction hash mismatch but cannot identify the corrupted members, " +
+          "so intentionally set the memberID as 0",
+        leader,
+      );
+      raise(0n);
+    }
+    for (const [hash, ids] of byHash) {
+      if (right !== undefined) for (const id of ids) raise(id);
+      log.error("Detected compaction hash mismatch", {
+        ...leader,
+        "peer-hash": hash,
+        "peer-ids": ids.map(idText).join(","),
+        "quorum-exist": right !== undefined,
+      });
+    }
+  }
+}
+
+// Asks each of the other members for the hash of its store at a revision.
+
+export interface PeerHash {
+  readonly id: bigint;
+  readonly urls: readonly string[];
+  /**
+   * The hash, or why there is none: FutureRev, Compacted, ClusterIDMismatch, or a network error.
+   */
+  readonly response: HashResponse | RpcError | Error;
+}
+
+interface HashResponse {
+  readonly hash: number;
+  readonly compactRevision: number;
+  /** The member's current revision when it answered. */
+  readonly currentRevision: number;
+}
+
+interface HashQuestion {
+  readonly network: Pick<Network, "ask">;
+  readonly log: Logger;
+  readonly members: readonly MemberRecord[];
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  readonly revision: number;
+  readonly timeoutMs: number;
+}
+
+/** Asks all members except this one. */
+function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): void {
+  const { members, memberId, clusterId, revision, timeoutMs, log, network } = question;
+  const request = {
+    method: "GET",
+    path: "/members/hashkv",
+    headers: { "content-type": "application/json", "x-etcd-cluster-id": idText(clusterId) },
+    body: Buffer.from(JSON.stringify(revision === 0 ? {} : { revision })),
+    timeoutMs,
+  } as const;
+  const askOne = ({ id, peerUrls: urls }: MemberRecord, onHash: (hash: PeerHash) => void): void => {
+    let refusal: RpcError | undefined;
+    const read = (response: PeerResponse): HashResponse => {
+      refusal = refusalOf(response);
+      if (refusal !== undefined) throw new Error(refusal.message);
+      return readHash(response);
+    };
+    const onFailure = (url: string, error: Error): void =>
+      log.warn("failed hash kv request", {
+        "local-member-id": idText(memberId),
+        "requested-revision": revision,
+        "remote-peer-endpoint": url,
+        error,
+      });
+    askPeer({ network, urls, request, read, onFailure }, (response) => {
+      onHash({ id, urls, response: response instanceof Error ? (refusal ?? response) : response });
+    });
+  };
+  const others = members.filter(({ id, peerUrls }) => id !== memberId && peerUrls.length > 0);
+  askAll(others, askOne, done);
+}
+
+/** Returns the error with which a healthy member refused the request, if any. */
+function refusalOf({ status, body }: PeerResponse): RpcError | undefined {
+  const text = Buffer.from(body).toString("utf8");
+  if (status === 400) {
+    return [Errors.Compacted, Errors.FutureRev].find(({ message }) =>
+      text.includes(message.replace(/^etcdserver: /, "")),
+    );
+  }
+  const isOther = status === 412 && text.includes("cluster ID mismatch");
+  return isOther ? Errors.ClusterIDMismatch : undefined;
+}
+
+/** @throws Error */
+function readHash({ status, body }: PeerResponse): HashResponse {
+  const text = Buffer.from(body).toString("utf8");
+  if (status !== 200) throw new Error(`unknown error: ${text.trim()}`);
+  const parsed = JSON.parse(text) as {
+    readonly header?: { readonly revision?: number };
+    readonly hash?: number;
+    readonly compact_revision?: number;
+  } | null;
+  return {
+    hash: Number(parsed?.hash ?? 0),
+    compactRevision: Number(parsed?.compact_revision ?? 0),
+    currentRevision: Number(parsed?.header?.revision ?? 0),
+  };
+}
+
+// Computes HashKV of a revision in steps, so that requests are served in between.
+
+/** Keys or records per step: half a millisecond of work. */
+const STEP = 500;
+
+interface Parts {
+  readonly clock: Clock;
+  readonly state: State;
+  readonly metrics: ServerMetrics;
+  readonly log: Logger;
+}
+
+/** Does not call `done` once `isCancelled` says so. Compaction waits for each hash under way. */
+export function hashKv(
+  { clock, state, metrics, log }: Parts,
+  revision: number,
+  done: (result: KeyValueHash | RpcError) => void,
+  isCancelled: () => boolean = () => false,
+): void {
+  const job = state.hashJob(revision);
+  if (!(job instanceof KeyValueHashJob)) {
+    done(job);
+    return;
+  }
+  const beganMs = clock.monotonicMs();
+  let fault: RpcError | undefined;
+  const step = (): boolean => {
+    try {
+      return isCancelled() || job.step(STEP);
+    } catch (error) {
+      fault = faultOf(log, error);
+      return true;
+    }
+  };
+  const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
+  JobQueue.of(clock).clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
+    job.close();
+    if (isCancelled()) return;
+    metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
+    done(fault ?? job.result());
+  });
+}

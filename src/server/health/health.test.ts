@@ -1,0 +1,189 @@
+// The output for each failure condition is in test/simulation/status. These tests cover the rest of
+// the report.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import {
+  DAY_MS,
+  MINUTE_MS,
+  StatusCluster,
+} from "../../../test/simulation/status/status-cluster.ts";
+import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
+import { evaluateCluster } from "./problems.ts";
+import { evaluateResource } from "./resources.ts";
+
+test("every member of a healthy cluster gives the same report", () => {
+  const cluster = new StatusCluster(3);
+  for (const at of [1, 2, 3]) {
+    const { status, faultTolerance, members, problems } = cluster.report(at);
+    assert.deepEqual([status, faultTolerance, problems], ["HEALTHY", 1, []]);
+    assert.deepEqual(
+      members.map(({ role }) => role),
+      ["leader", "follower", "follower"],
+    );
+    assert.equal(new Set(members.map(({ checksum }) => checksum)).size, 1);
+    for (const { reachable, diverged, raftLag, revision, etcdVersion } of members) {
+      assert.deepEqual([reachable, diverged, raftLag, revision], [true, false, 0, 2]);
+      assert.match(etcdVersion, /^3\.7\./);
+    }
+  }
+});
+
+test("memory is RSS against the limit of the cgroup, even if the heap is fuller", () => {
+  const cluster = new StatusCluster(1);
+  cluster.stats.set(1, { rssBytes: 20e6 });
+  const memory = cluster
+    .member(1)
+    .health.resources(false)
+    .find(({ kind }) => kind === "memory")!;
+  assert.deepEqual([memory.used, memory.limit], [20e6, 2e9]);
+});
+
+test("a member's name and URL cannot inject a command into the suggested fixes", () => {
+  const report = new StatusCluster(3).report(1);
+  const hostile = { name: "it's\nid", peerUrls: ["http://a;$(id):1"] };
+  const down = { ...report.members[2]!, ...hostile, reachable: false, lastContactMs: DAY_MS };
+  const { problems } = evaluateCluster({
+    ...report,
+    members: report.members.with(2, down),
+    uptimeMs: DAY_MS,
+    alarms: [],
+    leaderChanges: 0,
+  });
+  const { fixes, checks } = problems[0]!;
+  assert.equal(fixes.at(-1), "etcdctl member add 'it'\\''s?id' --peer-urls 'http://a;$(id):1'");
+  assert.doesNotMatch([...fixes, ...checks].join(""), /\n/);
+});
+
+test("a member that lags, or that responds but has no leader, is a problem", () => {
+  const report = new StatusCluster(3).report(1);
+  const [m1, m2, m3] = report.members;
+  const { problems, faultTolerance } = evaluateCluster({
+    ...report,
+    members: [
+      m1!,
+      { ...m2!, raftLag: 10_001 },
+      { ...m3!, report: { ...m3!.report!, leaderId: 0n } },
+    ],
+    uptimeMs: DAY_MS,
+    alarms: [],
+    leaderChanges: 0,
+  });
+  assert.deepEqual(
+    problems.map(({ summary }) => summary),
+    ["m2 is 10,001 Raft entries behind", "m3 is running but has no leader"],
+  );
+  assert.equal(faultTolerance, 0);
+});
+
+test("only administrators see clients, and only authenticated users see addresses", () => {
+  const cluster = new StatusCluster(3);
+  const client = { subject: "CN=payroll", source: "10.0.0.21", expiresUnixMs: cluster.wallMs };
+  cluster.setStats({ certificates: [{ kind: "client", ...client }] });
+  cluster.put(cluster.member(1), `${THROTTLE_PREFIX}user=payroll`, "rate=0");
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+  cluster.failProbes(1, 3, "dial tcp 10.0.0.13:2380: connect: connection refused");
+  const visible = (audience: "admin" | "user" | "unauthenticated"): boolean[] => {
+    const text = JSON.stringify(cluster.report(1, audience), (_, value) =>
+      typeof value === "bigint" ? "" : value,
+    );
+    return [/payroll|10\.0\.0\.21/, /10\.0\.0\.13|m\d:23/, /refused/].map((one) => one.test(text));
+  };
+  assert.deepEqual(visible("admin"), [true, true, true]);
+  assert.deepEqual(visible("user"), [false, true, true]);
+  assert.deepEqual(visible("unauthenticated"), [false, false, true]);
+  const { problems } = cluster.report(1, "user");
+  assert.ok(
+    problems.some(({ summary }) => summary === "a throttle is blocking writes from a client"),
+  );
+});
+
+test("projected exhaustion is critical within a day, unless less than half is used", () => {
+  const severity = (used: number, days: number): string => {
+    const growthPerMs = (100 - used) / (days * DAY_MS);
+    return evaluateResource({ kind: "backend-quota", used, limit: 100, growthPerMs }).severity;
+  };
+  assert.deepEqual(
+    [severity(60, 5), severity(60, 3), severity(60, 0.5), severity(40, 0.5), severity(90, 99)],
+    ["", "WARNING", "CRITICAL", "WARNING", "WARNING"],
+  );
+});
+
+test("a growing prefix has a projected time to exhaustion", () => {
+  const cluster = new StatusCluster(1);
+  const member = cluster.member(1);
+  cluster.put(member, "quorate.io/quotas//jobs/", ":132");
+  cluster.put(member, "quorate.io/quotas//idle/", ":132");
+  for (let minute = 0; minute < 12; minute++) {
+    cluster.world.runFor(MINUTE_MS);
+    cluster.put(member, `/jobs/${minute}`, "");
+  }
+  assert.ok(cluster.awaitResponses());
+  const { prefixQuotas, problems } = cluster.report(1);
+  const of = (prefix: string) => prefixQuotas.find(({ scope }) => scope === prefix)!;
+  assert.equal(Math.round(of("/jobs/").exhaustedInMs / 3600_000), 2);
+  assert.equal(of("/idle/").exhaustedInMs, -1);
+  assert.match(problems[0]!.summary, /^prefix quota \/jobs\/ .* is projected to run out in/);
+});
+
+test("failed requests stop counting after about a minute", () => {
+  const cluster = new StatusCluster(1);
+  cluster.setStats({ requests: { reads: 100, failedReads: 10, writes: 0, failedWrites: 0 } });
+  cluster.world.runFor(50_000);
+  assert.equal(cluster.report(1).summary, "10% of reads failed in the last minute.");
+  cluster.world.runFor(25_000);
+  assert.equal(cluster.report(1).status, "HEALTHY");
+});
+
+test("a single stall is not reported", () => {
+  const cluster = new StatusCluster(1);
+  cluster.world.runFor(6 * MINUTE_MS);
+  cluster.setStats({ longestStepMs: 3000 });
+  cluster.world.runFor(MINUTE_MS);
+  assert.equal(cluster.report(1).status, "HEALTHY");
+});
+
+test("the status recovers when a failed backup is retried successfully", () => {
+  const cluster = new StatusCluster(1);
+  cluster.kill(1);
+  const { disk } = cluster.world.machine(1n);
+  const makeDirectory = disk.makeDirectory.bind(disk);
+  disk.makeDirectory = (path) => {
+    if (path === "/backups") throw new Error("mkdir /backups: permission denied");
+    makeDirectory(path);
+  };
+  cluster.start(1, { backup: { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 } });
+  assert.ok(cluster.awaitReady());
+  cluster.world.runFor(5000);
+  assert.equal(cluster.report(1).problems[0]?.code, "backup-failed");
+  assert.doesNotMatch(cluster.report(1, "user").problems[0]!.details.join(), /permission denied/);
+  disk.makeDirectory = makeDirectory;
+  cluster.world.runFor(10 * MINUTE_MS);
+  assert.equal(cluster.report(1).status, "HEALTHY");
+});
+
+test("concurrent requests share one report, and are answered over several iterations", () => {
+  const cluster = new StatusCluster(3);
+  cluster.kill(3);
+  cluster.world.runFor(5000);
+  let measurements = 0;
+  cluster.setStats({
+    get connections() {
+      return ++measurements;
+    },
+  });
+  let responses = 0;
+  for (let n = 0; n < 500; n++) {
+    cluster.member(1).health.report(n % 2 === 0 ? "admin" : "user", () => responses++);
+  }
+  let largestBatch = 0;
+  let before = 0;
+  const isDone = (): boolean => {
+    largestBatch = Math.max(largestBatch, responses - before);
+    before = responses;
+    return responses === 500;
+  };
+  assert.ok(cluster.world.runUntil(isDone, 5000));
+  assert.ok(largestBatch < 20, `${largestBatch} responses in one iteration`);
+  assert.ok(measurements < 20, `${measurements} measurements`);
+});

@@ -1,0 +1,404 @@
+// Builds the health report of the cluster as this member sees it. It works without a quorum.
+//
+//   each member's MemberReport ─┐
+//   probe results, checksums ───┼─► ClusterObservation ─► problems.ts ─► HealthReport
+//   alarms, prefix quotas ──────┘
+//
+// This file only gathers facts, and problems.ts interprets them. To report a new condition, add the
+// fact to `MemberReport` (proto/quorate.proto) and `localReport`, a rule to problems.ts, and a
+// scenario to test/simulation/status.
+//
+// Members exchange their reports in the consistency check (health/agreement.ts), every 10 s and
+// on demand. The reports are encoded as protobuf so that a member of another version, with more or
+// fewer fields, can still be decoded during a rolling upgrade.
+
+import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { Job } from "../../base/job.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Network } from "../../io/io.ts";
+import { JobQueue } from "../../io/job-queue.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { MemberRecord } from "../../state/members.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import {
+  type BackupHealth,
+  type Certificate,
+  decodeMemberReport,
+  encodeMemberReport,
+  type HealthReport,
+  type MemberHealth,
+  type MemberReport,
+  type Resource,
+} from "../../wire/generated/messages/quorate.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import { displayName } from "../../wire/health-report.ts";
+import type { MemoryRoom } from "../admission/memory-room.ts";
+import type { Care } from "../care/care.ts";
+import { askVersions } from "../cluster/version-monitor.ts";
+import { copyBytesOf } from "../maintenance/policy.ts";
+import type { MemberOptions } from "../options.ts";
+import type { Agreement, Heard } from "./agreement.ts";
+import { compareMarks, type Mark } from "./marks.ts";
+import { evaluateCluster, printable } from "./problems.ts";
+import type { Quarantine } from "./quarantine.ts";
+import type { Repair } from "./repair.ts";
+import { NO_REQUESTS } from "./request-window.ts";
+import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
+
+/** A healthy member responds within milliseconds. */
+const PROBE_TIMEOUT_MS = 1000;
+/** Requests within this time reuse the last round of probes. */
+const PROBE_CACHE_MS = 1000;
+/** Requests within this time share one report, because 1,000 reports take about 500 ms to build. */
+const REPORT_CACHE_MS = 100;
+/** A backup is overdue after two intervals, plus the time that a large one may take. */
+const BACKUP_OVERDUE_INTERVALS = 2;
+const BACKUP_DURATION_MAX_MS: number = 60 * 60_000;
+/** Latencies are the median over this window, so that a single spike is not reported. */
+const LATENCY_WINDOW_MINUTES = 10;
+/** Five minutes of samples. */
+const LATENCY_SAMPLES_MIN = 30;
+/** Growth over a shorter time says nothing about the next few days. */
+const FORECAST_WINDOW_MIN_MS: number = 10 * 60_000;
+
+interface HealthDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly network: Pick<Network, "ask" | "activeSinceMs">;
+  readonly options: MemberOptions;
+  readonly memberId: bigint;
+  readonly state: State;
+  readonly backend: Backend;
+  readonly raft: Raft;
+  readonly care: Pick<
+    Care,
+    "backups" | "history" | "now" | "quotas" | "requests" | "self" | "throttles" | "uptimeMs"
+  >;
+  readonly quarantine: Pick<Quarantine, "phase">;
+  readonly repair: Pick<Repair, "obstacle"> | undefined;
+  readonly agreement: () => Pick<
+    Agreement,
+    "askOthers" | "hasDiverged" | "heard" | "own" | "probeErrors"
+  >;
+  readonly memory: Pick<MemoryRoom, "stats">;
+  readonly program: (() => ProcessStats) | undefined;
+}
+
+/**
+ * Who receives a report. Only an administrator sees key prefixes and the identity of clients. An
+ * unauthenticated caller sees no addresses or checksums either, which leaves what /metrics exposes.
+ */
+export type Audience = "admin" | "user" | "unauthenticated";
+
+export class Health {
+  readonly #deps: HealthDeps;
+  /** Callers that are waiting for the current round of probes. */
+  readonly #waiting: (() => void)[] = [];
+  /** The versions of members that run Go etcd and therefore send no report. */
+  readonly #goVersions = new Map<bigint, string>();
+  #probeStartedMs = Number.NEGATIVE_INFINITY;
+  readonly #cache = new Map<Audience, { readonly atMs: number; readonly report: HealthReport }>();
+
+  constructor(deps: HealthDeps) {
+    this.#deps = deps;
+  }
+
+  /** Probes all members and calls `done` with the report, whose header is left unset. */
+  report(audience: Audience, done: (report: HealthReport) => void): void {
+    const { clock, agreement } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const respond = (): void => done(this.#cachedReport(audience));
+    if (this.#waiting.length === 0 && nowMs - this.#probeStartedMs < PROBE_CACHE_MS) {
+      respond();
+      return;
+    }
+    this.#waiting.push(respond);
+    if (this.#waiting.length > 1) return;
+    this.#probeStartedMs = nowMs;
+    this.#cache.clear();
+    agreement().askOthers(PROBE_TIMEOUT_MS, () => {
+      this.#fetchGoVersions(() => {
+        const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
+        JobQueue.of(clock).own.run(job, { what: "health reports", peer: null }, () => {});
+      });
+    });
+  }
+
+  /** Returns what this member reports about itself. */
+  localReport(): MemberReport {
+    const { raft, backend, care, clock, program, quarantine, repair } = this.#deps;
+    const stats = program?.();
+    return {
+      version: PRODUCT_VERSION,
+      etcdVersion: ETCD_VERSION,
+      supervisor: stats?.supervisor ?? "",
+      leaderId: raft.lead,
+      appliedIndex: backend.appliedIndex,
+      dbSize: backend.sizeBytes,
+      dbSizeInUse: backend.sizeInUseBytes,
+      resources: this.#resources(stats),
+      certificates: (stats?.certificates ?? []).map((one) => certificateOf(one, clock.wallMs())),
+      requests: care.requests.recent(stats?.requests ?? NO_REQUESTS),
+      walFsyncP99Ms: this.#medianMs("log_p99_us"),
+      longestStallMs: this.#medianMs("longest_step_us"),
+      backup: this.backup(),
+      throttles: care.throttles.active,
+      quarantined: quarantine.phase !== undefined,
+      repairError: repair?.obstacle ?? "",
+    };
+  }
+
+  /** Returns `localReport` in the form in which it is sent to other members. */
+  encodedLocalReport(): string {
+    return Buffer.from(encodeMemberReport(this.localReport())).toString("base64");
+  }
+
+  /** Returns the resources of this member. Prefix quotas reveal key names, so they are optional. */
+  resources(includePrefixQuotas: boolean): Resource[] {
+    const own = this.#resources(this.#deps.program?.());
+    return includePrefixQuotas ? [...own, ...this.#prefixQuotas()] : own;
+  }
+
+  /** Returns undefined if automatic backups are off. */
+  backup(): BackupHealth | undefined {
+    const { care, options } = this.#deps;
+    if (care.backups === undefined || options.backup === undefined) return undefined;
+    const { ageSeconds, lastFailure, latest } = care.backups;
+    const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
+    const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + BACKUP_DURATION_MAX_MS;
+    const isOverdue = (ageMs < 0 ? care.uptimeMs : ageMs) > overdueMs;
+    return {
+      ageMs,
+      lastError: lastFailure ?? "",
+      failing: lastFailure !== null || isOverdue,
+      revision: latest?.revision ?? 0,
+      keyCount: latest?.keyCount ?? 0,
+    };
+  }
+
+  #cachedReport(audience: Audience): HealthReport {
+    const atMs = this.#deps.clock.monotonicMs();
+    let cached = this.#cache.get(audience);
+    if (cached === undefined || atMs - cached.atMs >= REPORT_CACHE_MS) {
+      cached = { atMs, report: this.#buildReport(audience) };
+      this.#cache.set(audience, cached);
+    }
+    return cached.report;
+  }
+
+  #buildReport(audience: Audience): HealthReport {
+    const { state, care, clock, raft, memberId } = this.#deps;
+    const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
+    const unixMs = Math.round(clock.wallMs());
+    const changes = care.history.recent("leader_changes", THRESHOLDS.leaderChangesWindowMinutes);
+    // Redact the facts before they are evaluated, so that no message can leak them.
+    const evaluation = evaluateCluster({
+      reporterId: memberId,
+      leaderId: raft.lead,
+      unixMs,
+      uptimeMs: care.uptimeMs,
+      members: this.#members().map((member) => redact(member, audience)),
+      prefixQuotas,
+      alarms: state.alarms.list(AlarmType.NONE),
+      leaderChanges: changes.reduce((sum, count) => sum + count, 0),
+    });
+    return {
+      ...evaluation,
+      header: undefined,
+      reporterId: memberId,
+      leaderId: raft.lead,
+      unixMs,
+      prefixQuotas,
+      endpoints: [],
+      selfCare: care.self.mode,
+    };
+  }
+
+  #fetchGoVersions(done: () => void): void {
+    const { state } = this.#deps;
+    const { clusterVersion } = state.members;
+    const members = state.members.all().filter(({ id }) => this.#responseOf(id) === "unaware");
+    askVersions({ ...this.#deps, members, clusterVersion, timeoutMs: PROBE_TIMEOUT_MS }, (all) => {
+      for (const { id, versions } of all) {
+        if (versions !== undefined) this.#goVersions.set(id, versions.etcdserver);
+      }
+      done();
+    });
+  }
+
+  /** Returns a member's response to the latest round of probes, or undefined if it failed. */
+  #responseOf(id: bigint): Heard["response"] | undefined {
+    const heard = this.#deps.agreement().heard.get(id);
+    return heard !== undefined && heard.atMs >= this.#probeStartedMs ? heard.response : undefined;
+  }
+
+  #members(): MemberHealth[] {
+    const { state, memberId, clock, agreement, raft, network } = this.#deps;
+    const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
+    const { heard, probeErrors } = agreement();
+    const comparisons = this.#compareChecksums(records);
+    const local = this.localReport();
+    const newestIndex = Math.max(raft.commit, local.appliedIndex);
+    return records.map((record): MemberHealth => {
+      const { id, isLearner } = record;
+      const isLocal = id === memberId;
+      const last = heard.get(id);
+      const reachable = isLocal || this.#responseOf(id) !== undefined;
+      const report = isLocal ? local : decodeReport(last);
+      const silentMs = last === undefined ? -1 : Math.round(clock.monotonicMs() - last.atMs);
+      const lag = report === undefined ? this.#matchLag(id) : newestIndex - report.appliedIndex;
+      const compared = comparisons.get(id);
+      return {
+        id,
+        name: printable(record.name),
+        peerUrls: record.peerUrls.map(printable),
+        clientUrls: record.clientUrls.map(printable),
+        role: isLearner ? "learner" : id === raft.lead ? "leader" : "follower",
+        status: "",
+        reachable,
+        probeError: reachable ? "" : printable(probeErrors.get(id) ?? ""),
+        raftConnected: isLocal || network.activeSinceMs(id) !== undefined,
+        lastContactMs: reachable ? 0 : silentMs,
+        etcdVersion: printable(report?.etcdVersion ?? this.#goVersions.get(id) ?? ""),
+        raftLag: reachable && lag !== undefined ? Math.max(0, lag) : -1,
+        revision: compared?.revision ?? 0,
+        checksum: compared?.fingerprint ?? "",
+        comparedIndex: compared?.comparedIndex ?? 0,
+        diverged: compared?.differs === true || agreement().hasDiverged(id),
+        report,
+      };
+    });
+  }
+
+  #compareChecksums(records: readonly MemberRecord[]): ReturnType<typeof compareMarks> {
+    const marks = new Map<bigint, readonly Mark[]>();
+    for (const { id } of records) {
+      const response = this.#responseOf(id);
+      if (typeof response === "object") marks.set(id, response.marks);
+    }
+    const indexes = [...marks.values()].flat().map(({ index }) => index);
+    marks.set(this.#deps.memberId, this.#deps.agreement().own(indexes));
+    return compareMarks(marks);
+  }
+
+  /** Returns the lag of a member that sends no report. Only the leader knows it. */
+  #matchLag(id: bigint): number | undefined {
+    const { commit, progress } = this.#deps.raft.status();
+    const match = progress.get(id)?.match;
+    return match === undefined ? undefined : commit - match;
+  }
+
+  /** Returns 0 if there are too few samples. */
+  #medianMs(series: "log_p99_us" | "longest_step_us"): number {
+    const values = this.#deps.care.history.recent(series, LATENCY_WINDOW_MINUTES);
+    if (values.length < LATENCY_SAMPLES_MIN) return 0;
+    return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);
+  }
+
+  #resources(stats: ProcessStats | undefined): Resource[] {
+    const { history } = this.#deps.care;
+    const resources = [this.#backendQuota()];
+    if (stats === undefined) return resources;
+    for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
+      // Only the data directory's file system has a history.
+      const growthPerMs = at === 0 ? history.trend("disk_used_bytes") : 0;
+      resources.push(evaluateResource({ kind: "disk", scope: path, used, limit, growthPerMs }));
+    }
+    const memory = this.#deps.memory.stats();
+    if (memory !== undefined) {
+      // The key index grows steadily, whereas RSS rises and falls with garbage collection.
+      resources.push(evaluateMemory(stats.rssBytes, memory, history.trend("index_bytes")));
+    }
+    const { connections: used, connectionsMax: limit } = stats;
+    resources.push(evaluateResource({ kind: "connections", unit: "count", used, limit }));
+    return resources;
+  }
+
+  /**
+   * With auto-maintenance, history is reclaimed before the quota fills, so only live data counts.
+   */
+  #backendQuota(): Resource {
+    const { care, state, options } = this.#deps;
+    const now = care.now();
+    const rates = care.history.rates(now);
+    const isMaintained = care.self.mode === "on" && options.autoCompaction === undefined;
+    const isCompacted = isMaintained || state.mvcc.compactRevision > 0;
+    const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
+    const recordCount = state.mvcc.index.liveCount;
+    const compactedBytes = copyBytesOf({ liveBytes: now.liveBytes, historyBytes: 0, recordCount });
+    return evaluateResource({
+      kind: "backend-quota",
+      used: isMaintained ? Math.min(now.inUseBytes, compactedBytes) : now.inUseBytes,
+      limit: state.quota.quotaBytes,
+      growthPerMs: rates.windowMs < FORECAST_WINDOW_MIN_MS ? 0 : growthPerMs,
+    });
+  }
+
+  #prefixQuotas(): Resource[] {
+    const { care, clock } = this.#deps;
+    return care.quotas.states.flatMap(({ prefix, quota, room }): Resource[] => {
+      if (typeof quota === "string") return [];
+      const scope = printable(Buffer.from(prefix, "latin1").toString());
+      const now = { atMs: clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };
+      const earlier = room.earlier ?? now;
+      const windowMs = now.atMs - earlier.atMs;
+      const evaluate = (level: "bytes" | "keys", limit: number): Resource[] => {
+        if (!Number.isFinite(limit)) return [];
+        const used = now[level];
+        const growthPerMs =
+          windowMs < FORECAST_WINDOW_MIN_MS ? 0 : (used - earlier[level]) / windowMs;
+        const unit = level === "bytes" ? "bytes" : "count";
+        return [evaluateResource({ kind: "prefix-quota", scope, unit, used, limit, growthPerMs })];
+      };
+      return [...evaluate("bytes", quota.bytesMax), ...evaluate("keys", quota.keysMax)];
+    });
+  }
+}
+
+function certificateOf(inUse: ProcessStats["certificates"][number], nowMs: number): Certificate {
+  const expiresUnixMs = inUse.expiresUnixMs || 0;
+  const leftSeconds = (expiresUnixMs - nowMs) / 1000;
+  let severity = leftSeconds < THRESHOLDS.certificateWarningSeconds ? "WARNING" : "";
+  // One client's certificate does not endanger the cluster.
+  if (inUse.kind !== "client" && leftSeconds < THRESHOLDS.certificateCriticalSeconds) {
+    severity = "CRITICAL";
+  }
+  const { kind, subject, source } = inUse;
+  return { kind, subject: printable(subject), source: printable(source), expiresUnixMs, severity };
+}
+
+/**
+ * Returns undefined for a Go member, and for a malformed report, which must not crash this member.
+ */
+function decodeReport(heard: Heard | undefined): MemberReport | undefined {
+  if (typeof heard?.response !== "object" || heard.response.report === undefined) return undefined;
+  try {
+    return decodeMemberReport(Buffer.from(heard.response.report, "base64"));
+  } catch {
+    return undefined;
+  }
+}
+
+/** The parts of a probe error that contain no host name or address. */
+const ANONYMOUS_ERROR =
+  /connection refused|i\/o timeout|no route to host|no such host|cluster ID mismatch|tls: [a-z ]+/;
+
+function redact(member: MemberHealth, audience: Audience): MemberHealth {
+  if (audience === "admin") return member;
+  const backup = member.report?.backup;
+  const report = member.report && {
+    ...member.report,
+    certificates: member.report.certificates.map((one) =>
+      one.kind === "client" ? { ...one, subject: "", source: "" } : one,
+    ),
+    throttles: member.report.throttles.map((one) => ({ ...one, selector: undefined })),
+    // A verification error can contain key names and checksums.
+    backup: backup?.lastError ? { ...backup, lastError: "visible to administrators only" } : backup,
+  };
+  if (audience === "user") return { ...member, report };
+  const probeError = ANONYMOUS_ERROR.exec(member.probeError)?.[0] ?? "";
+  if (report?.repairError) report.repairError = "see its log";
+  return { ...member, report, probeError, peerUrls: [], clientUrls: [], checksum: "" };
+}

@@ -1,0 +1,675 @@
+// Turns one member's observations of the cluster into a health status and a list of problems. This
+// module is pure.
+//
+// Wrong advice during an outage is worse than none, so every rule follows these conventions:
+//
+// - State what was observed and by which member. One member cannot distinguish a failed peer from a
+//   network partition; `etcdctl status` can, by comparing the reports of several members.
+// - If the cause is not known, say so and suggest a read-only check instead of a fix.
+// - Suggest a destructive command only after the evidence has ruled out a transient failure.
+// - CRITICAL means that clients are failing or soon will be. WARNING can wait for working hours.
+
+import { spanText } from "../../base/duration-text.ts";
+import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { quorumOf } from "../../raft/quorum.ts";
+import { idText } from "../../state/members.ts";
+import type {
+  Certificate,
+  HealthReport,
+  MemberHealth,
+  MemberReport,
+  Problem,
+  Resource,
+} from "../../wire/generated/messages/quorate.ts";
+import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import {
+  backupText,
+  displayName,
+  nameIn,
+  newProblem,
+  type Runbook,
+  requestTotals,
+  resourceName,
+  summarize,
+  usageText,
+} from "../../wire/health-report.ts";
+import { selectorText, sumRejections } from "../admission/throttle-keys.ts";
+import { PREVIOUS_INCARNATION } from "../cluster/incarnation.ts";
+
+/** What one member knows about the cluster. */
+interface ClusterObservation {
+  readonly reporterId: bigint;
+  /** 0 if the reporter has no leader. */
+  readonly leaderId: bigint;
+  readonly unixMs: number;
+  readonly uptimeMs: number;
+  /** Their `status` is not set yet. */
+  readonly members: readonly MemberHealth[];
+  readonly prefixQuotas: readonly Resource[];
+  readonly alarms: readonly AlarmMember[];
+  /** Within `THRESHOLDS.leaderChangesWindowMinutes`. */
+  readonly leaderChanges: number;
+}
+
+/** An observation, with the values that several rules derive from it. */
+interface Cluster extends ClusterObservation {
+  /** The display name of the reporter. */
+  readonly reporter: string;
+  readonly voters: readonly MemberHealth[];
+  readonly hasQuorum: boolean;
+  /** The members that responded with a report. Reports of the others are stale. */
+  readonly reporting: readonly ReportingMember[];
+}
+
+type ReportingMember = MemberHealth & { readonly report: MemberReport };
+
+/** Problems of equal severity are listed in this order, which puts causes before symptoms. */
+const RULES: readonly ((cluster: Cluster) => Problem[])[] = [
+  quarantineProblems,
+  quorumProblems,
+  divergenceProblems,
+  noSpaceProblems,
+  unreachableProblems,
+  replicationProblems,
+  certificateProblems,
+  resourceProblems,
+  throttleProblems,
+  failedRequestProblems,
+  voterCountProblems,
+  backupProblems,
+  latencyProblems,
+];
+
+/**
+ * Replacing a member is not suggested earlier, because a reboot or an upgrade can take this long.
+ */
+const REPLACE_AFTER_MS: number = 30 * 60_000;
+
+export function evaluateCluster(
+  observation: ClusterObservation,
+): Pick<HealthReport, "status" | "summary" | "faultTolerance" | "members" | "problems"> {
+  const { reporterId, leaderId } = observation;
+  const members = observation.members.map((one) => ({ ...one, status: statusOf(one, leaderId) }));
+  const voters = members.filter(({ role }) => role !== "learner");
+  const quorum = quorumOf(voters.length);
+  const hasQuorum = leaderId !== 0n && voters.filter(isConnected).length >= quorum;
+  const dependable = voters.filter(
+    ({ reachable, status }) => reachable && status !== "no leader" && status !== "quarantined",
+  );
+  const faultTolerance = hasQuorum ? Math.max(0, dependable.length - quorum) : -1;
+  const cluster: Cluster = {
+    ...observation,
+    members,
+    voters,
+    hasQuorum,
+    reporter: nameIn({ members }, reporterId),
+    reporting: members.filter(
+      (one): one is ReportingMember => one.reachable && one.report !== undefined,
+    ),
+  };
+  const problems = RULES.flatMap((rule) => rule(cluster));
+  return { ...summarize({ members, faultTolerance, problems }), members, faultTolerance };
+}
+
+function statusOf(member: MemberHealth, leaderId: bigint): string {
+  if (!member.reachable) {
+    if (hasTlsError(member)) return "TLS error";
+    return member.name === "" && member.lastContactMs < 0 ? "not started" : "unreachable";
+  }
+  if (member.report?.quarantined) return "quarantined";
+  if (member.diverged) return "diverged";
+  if ((member.report?.leaderId ?? leaderId) === 0n) return "no leader";
+  if (member.raftLag > THRESHOLDS.raftLagWarningEntries) return "lagging";
+  // Go etcd sends no report, so all that is known is that it responds.
+  return member.report === undefined ? "reachable" : "healthy";
+}
+
+function hasTlsError({ probeError }: MemberHealth): boolean {
+  return /\b(tls|x509): /.test(probeError);
+}
+
+/** Raft streams outlive the certificates with which they were opened, so they can work on. */
+function isConnected(member: MemberHealth): boolean {
+  return member.reachable || (member.raftConnected && hasTlsError(member));
+}
+
+// Quorum and membership.
+
+function quorumProblems(cluster: Cluster): Problem[] {
+  const { hasQuorum, voters, reporter, reporterId: memberId } = cluster;
+  if (hasQuorum) return [];
+  const missing = voters.filter((voter) => !isConnected(voter));
+  const quorum = quorumOf(voters.length);
+  const connected = voters.length - missing.length;
+  const observed = `${reporter} can reach ${connected} of ${voters.length} voting members, including itself. Quorum is ${quorum}.`;
+  const checks = ["etcdctl status --cluster"];
+  if (connected >= quorum) {
+    return [
+      newProblem("no-leader", {
+        severity: "CRITICAL",
+        memberId,
+        summary: `${reporter} has no leader`,
+        details: [
+          observed,
+          "An election normally takes a few seconds. If this persists, the cause is not known.",
+        ],
+        checks,
+        runbook: "no-leader",
+      }),
+    ];
+  }
+  const others = missing.length >= quorum ? `; ${namesOf(missing)} may still be serving` : "";
+  const isTls = missing.some(hasTlsError);
+  return [
+    newProblem("no-quorum", {
+      severity: "CRITICAL",
+      memberId,
+      summary: `${reporter} cannot reach a quorum${isTls ? " because TLS handshakes are failing" : ""}${others}`,
+      details: [observed, `${reporter} cannot serve writes or linearizable reads.`],
+      checks,
+      // The runbook for quorum loss ends in a forced recovery, which a certificate never warrants.
+      runbook: isTls ? "certificates" : "quorum-loss",
+    }),
+  ];
+}
+
+function unreachableProblems(cluster: Cluster): Problem[] {
+  return cluster.members.flatMap((member) => {
+    if (member.status === "TLS error") return [peerTlsProblem(cluster, member)];
+    if (member.status === "not started") return [notStartedProblem(cluster, member)];
+    return member.status === "unreachable" ? [unreachableProblem(cluster, member)] : [];
+  });
+}
+
+function unreachableProblem(cluster: Cluster, member: MemberHealth): Problem {
+  const { reporter, hasQuorum, uptimeMs } = cluster;
+  const { id, lastContactMs, probeError, peerUrls, role } = member;
+  const name = displayName(member);
+  const contact =
+    lastContactMs < 0
+      ? `no contact since ${reporter} started ${spanText(uptimeMs)} ago`
+      : `last contact ${spanText(lastContactMs)} ago`;
+  if (probeError === PREVIOUS_INCARNATION) {
+    return newProblem("member-previous-incarnation", {
+      severity: "WARNING",
+      memberId: id,
+      summary: `${name} appears to have data from before the last restore`,
+      details: [
+        `${reporter} rejects it, because it could overwrite newer writes.`,
+        "It can still serve stale serializable reads. Stop it, then replace it.",
+      ],
+      runbook: "member-down",
+    });
+  }
+  const problem = newProblem("member-unreachable", {
+    severity: "WARNING",
+    memberId: id,
+    summary: `${name} is unreachable`,
+    details: [`From ${reporter}: ${probeError || "no response"} (${contact}).`],
+    runbook: "member-down",
+  });
+  if (probeError.includes("cluster ID mismatch")) {
+    problem.summary = `${name}'s peer URL is served by a different cluster`;
+    problem.details.push("It may have been restored, forced or initialized separately.");
+    problem.checks.push("etcdctl status --cluster");
+    problem.runbook = "split-brain";
+    return problem;
+  }
+  problem.details.push(
+    probeError.includes("connection refused")
+      ? "Its process is probably not running, unless a firewall is rejecting the connection."
+      : "The cause is not known: it may be down, overloaded or cut off by the network.",
+  );
+  problem.checks = serviceCommand(cluster, member, "status");
+  if (hasQuorum && (lastContactMs < 0 ? uptimeMs : lastContactMs) >= REPLACE_AFTER_MS) {
+    const urls = shellWord(peerUrls.join(","), "<url>");
+    const learner = role === "learner" ? " --learner" : "";
+    problem.details.push("Replace it only if its host or its data is permanently lost.");
+    problem.fixes.push(
+      `etcdctl member remove ${idText(id)}`,
+      `etcdctl member add ${shellWord(member.name, "<name>")} --peer-urls ${urls}${learner}`,
+    );
+  }
+  return problem;
+}
+
+function peerTlsProblem({ reporter, unixMs }: Cluster, member: MemberHealth): Problem {
+  const expired = (member.report?.certificates ?? []).filter(
+    ({ kind, expiresUnixMs }) => kind !== "client" && expiresUnixMs > 0 && expiresUnixMs <= unixMs,
+  );
+  const name = displayName(member);
+  const details = [
+    `From ${reporter}: ${member.probeError}.`,
+    ...expired.map(
+      (one) =>
+        `${name} last reported the ${certificateName(one)} in ${one.source}, which expired ${spanText(unixMs - one.expiresUnixMs)} ago.`,
+    ),
+  ];
+  if (member.raftConnected) {
+    details.push("Its established Raft connection still works, but cannot be reopened.");
+  }
+  return newProblem("peer-tls", {
+    severity: "WARNING",
+    memberId: member.id,
+    summary: `the TLS handshake with ${name} is failing`,
+    details,
+    runbook: "certificates",
+  });
+}
+
+function notStartedProblem(cluster: Cluster, member: MemberHealth): Problem {
+  return newProblem("member-not-started", {
+    severity: "WARNING",
+    memberId: member.id,
+    summary: `member ${displayName(member)} was added but has not started`,
+    details: [
+      `From ${cluster.reporter}: ${member.probeError || "no response"}.`,
+      'Start it with the settings that "etcdctl member add" printed.',
+    ],
+    checks: serviceCommand(cluster, member, "status"),
+    runbook: "member-down",
+  });
+}
+
+function replicationProblems(cluster: Cluster): Problem[] {
+  return cluster.members.flatMap((member) => {
+    const name = displayName(member);
+    const common = { severity: "WARNING", memberId: member.id } as const;
+    if (member.status === "lagging") {
+      return newProblem("raft-lag", {
+        ...common,
+        summary: `${name} is ${countOf(member.raftLag, "Raft entry", "Raft entries")} behind`,
+        details: ["It is catching up after an outage, or its disk, CPU or network is too slow."],
+        checks: ["etcdctl endpoint status --cluster -w table"],
+        runbook: "slow-disk",
+      });
+    }
+    if (member.status !== "no leader" || !cluster.hasQuorum) return [];
+    return newProblem("member-without-leader", {
+      ...common,
+      summary: `${name} is running but has no leader`,
+      details: [
+        `${name} responds to ${cluster.reporter} but is not receiving heartbeats. It may be starting, or unable to connect to the leader.`,
+      ],
+      checks: serviceCommand(cluster, member, "logs"),
+      runbook: "no-leader",
+    });
+  });
+}
+
+function voterCountProblems({ voters, members, hasQuorum }: Cluster): Problem[] {
+  // A single member is a deliberate choice. Two are less available than one.
+  if (voters.length !== 2 || !hasQuorum) return [];
+  const learner = members.find(({ role }) => role === "learner");
+  return [
+    newProblem("no-fault-tolerance", {
+      severity: "WARNING",
+      summary: "no fault tolerance",
+      details: ["The cluster has 2 voting members and needs both for quorum. Add a third."],
+      fixes: [
+        learner === undefined
+          ? "etcdctl member add <name> --peer-urls <url> --learner"
+          : `etcdctl member promote ${idText(learner.id)}`,
+      ],
+      runbook: "no-fault-tolerance",
+    }),
+  ];
+}
+
+// Data and capacity.
+
+function quarantineProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { quarantined, repairError } = member.report;
+    if (!quarantined) return [];
+    const isStuck = repairError !== "";
+    return newProblem("quarantined", {
+      severity: isStuck ? "CRITICAL" : "WARNING",
+      memberId: member.id,
+      summary: `${displayName(member)} is quarantined because its database is corrupted`,
+      details: [
+        "It rejects clients and cannot lead, but still votes.",
+        isStuck
+          ? `Automatic repair is failing: ${printable(repairError)}.`
+          : "It is fetching a snapshot from a peer and will return to service by itself.",
+      ],
+      checks: serviceCommand(cluster, member, "logs"),
+      runbook: "corrupted-member",
+    });
+  });
+}
+
+function divergenceProblems({ members, alarms }: Cluster): Problem[] {
+  const corrupt = alarms.filter(({ alarm }) => alarm === AlarmType.CORRUPT);
+  const diverged = members.filter(
+    ({ id, diverged }) => diverged || corrupt.some(({ memberID }) => memberID === id),
+  );
+  if (diverged.length === 0 && corrupt.length === 0) return [];
+  const isMinority = diverged.length > 0 && diverged.length <= members.length / 2;
+  const details = ["Possible causes are disk corruption, copied files or a partial restore."];
+  if (corrupt.length > 0) details.push("The CORRUPT alarm is active, so writes are rejected.");
+  return [
+    newProblem("diverged", {
+      severity: "CRITICAL",
+      summary: isMinority
+        ? `${namesOf(diverged)} ${diverged.length === 1 ? "has" : "have"} diverged from the majority`
+        : "members have diverged, and no majority agrees",
+      details,
+      checks: ["etcdctl endpoint hashkv --cluster -w table"],
+      runbook: "corrupted-member",
+    }),
+  ];
+}
+
+function noSpaceProblems({ members, alarms }: Cluster): Problem[] {
+  const raisedBy = alarms
+    .filter(({ alarm }) => alarm === AlarmType.NOSPACE)
+    .map(({ memberID }) => nameIn({ members }, memberID));
+  if (raisedBy.length === 0) return [];
+  return [
+    newProblem("no-space", {
+      severity: "CRITICAL",
+      summary: "the backend quota is exhausted, and writes are rejected",
+      details: [
+        `${listOf(raisedBy)} raised the NOSPACE alarm. Delete keys or raise the quota, then reclaim the space.`,
+      ],
+      checks: ["etcdctl du", "etcdctl writers"],
+      fixes: ["etcdctl reclaim"],
+      runbook: "database-space",
+    }),
+  ];
+}
+
+interface ResourceAdvice {
+  readonly impact: string;
+  readonly checks: string[];
+  readonly runbook: Runbook;
+}
+
+/** By `Resource.kind`. */
+export const RESOURCE_ADVICE: Readonly<Record<string, ResourceAdvice>> = {
+  "backend-quota": {
+    impact: "Writes are rejected when the quota is exhausted.",
+    checks: ["etcdctl du", "etcdctl forecast"],
+    runbook: "database-space",
+  },
+  "prefix-quota": {
+    impact: "Writes under the prefix are rejected when its quota is exhausted.",
+    checks: ["etcdctl quota list"],
+    runbook: "database-space",
+  },
+  disk: {
+    impact: "A member exits when it cannot write its WAL or database.",
+    checks: [],
+    runbook: "disk-space",
+  },
+  memory: {
+    impact:
+      "To avoid being OOM-killed, a member rejects new keys and leases before its RSS or its JavaScript heap reaches the limit.",
+    checks: ["etcdctl du"],
+    runbook: "memory",
+  },
+  connections: {
+    impact: "At the limit, connections from the address that has the most are closed.",
+    checks: ["etcdctl writers"],
+    runbook: "runaway-client",
+  },
+};
+
+function resourceProblems({ reporting, prefixQuotas, alarms }: Cluster): Problem[] {
+  const isNoSpace = alarms.some(({ alarm }) => alarm === AlarmType.NOSPACE);
+  const affected = reporting
+    .flatMap((member) => member.report.resources.map((resource) => ({ member, resource })))
+    .filter(({ resource }) => resource.severity !== "")
+    .filter(({ resource }) => !(isNoSpace && resource.kind === "backend-quota"));
+  // Members hold the same data and tend to fill up together, so report them together.
+  const groups = groupBy(affected, ({ resource }) => `${resource.kind} ${resource.severity}`);
+  const problems = groups.map(([{ member, resource }, ...others]) => {
+    const problem = resourceProblem(resource, member);
+    const also = others.map(({ member, resource }) => {
+      return `${resourceName(resource)} on ${displayName(member)} (${percentOf(resource.used, resource.limit)})`;
+    });
+    if (also.length > 0) problem.details.push(`Also affected: ${listOf(also)}.`);
+    return problem;
+  });
+  const fullPrefixes = prefixQuotas.filter(({ severity }) => severity !== "");
+  return [...problems, ...fullPrefixes.map((quota) => resourceProblem(quota, undefined))];
+}
+
+function resourceProblem(resource: Resource, member: MemberHealth | undefined): Problem {
+  const { kind, scope, used, limit, exhaustedInMs } = resource;
+  const advice = RESOURCE_ADVICE[kind];
+  const subject = `${resourceName(resource)}${member ? ` on ${displayName(member)}` : ""}`;
+  let summary = `${subject} is at ${percentOf(used, limit)} of its limit`;
+  if (exhaustedInMs > 0) summary += ` and is projected to run out in ${spanText(exhaustedInMs)}`;
+  if (kind === "memory" && member !== undefined && exhaustedInMs === 0) {
+    summary = `${displayName(member)} is low on memory and is rejecting new keys and leases`;
+  }
+  const diskCheck = kind === "disk" && member ? [onHost(`df -h ${shellWord(scope)}`, member)] : [];
+  return newProblem(kind, {
+    severity: resource.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
+    memberId: member?.id ?? 0n,
+    summary,
+    details: [`Usage is ${usageText(resource)}.`, ...(advice ? [advice.impact] : [])],
+    checks: [...diskCheck, ...(advice?.checks ?? [])],
+    runbook: advice?.runbook,
+  });
+}
+
+function certificateName({ kind, subject }: Certificate): string {
+  const noun = kind === "member" ? "certificate" : `${kind === "ca" ? "CA" : kind} certificate`;
+  return subject === "" ? noun : `${noun} "${subject}"`;
+}
+
+function certificateProblems({ reporting, unixMs }: Cluster): Problem[] {
+  const expiring = reporting
+    .flatMap((member) => member.report.certificates.map((certificate) => ({ member, certificate })))
+    .filter(({ certificate }) => certificate.severity !== "")
+    .sort((a, b) => a.certificate.expiresUnixMs - b.certificate.expiresUnixMs);
+  // A CA, or a client, is usually the same on all members.
+  const groups = groupBy(expiring, ({ certificate }) =>
+    [certificateName(certificate), certificate.expiresUnixMs].join(),
+  );
+  return groups.map((group) => {
+    const [{ member, certificate }] = group;
+    const { kind, expiresUnixMs, source } = certificate;
+    const places = groupBy(group, (one) => one.certificate.source).map((same) => {
+      const { source } = same[0].certificate;
+      const names = namesOf(same.map((one) => one.member));
+      if (kind !== "client") return `${source} on ${names}`;
+      return source === "" ? names : `${names} from ${source}`;
+    });
+    const common = {
+      severity: certificate.severity === "CRITICAL" ? "CRITICAL" : "WARNING",
+      memberId: member.id,
+      runbook: "certificates",
+    } as const;
+    if (expiresUnixMs === 0) {
+      return newProblem("certificate-unreadable", {
+        ...common,
+        summary: `${source} on ${displayName(member)} contains no certificate`,
+        details: [
+          ...(group.length > 1 ? [`Affected: ${listOf(places)}.`] : []),
+          "The previous certificate stays in use, but the member would fail to restart.",
+        ],
+      });
+    }
+    const leftMs = expiresUnixMs - unixMs;
+    const when = leftMs > 0 ? `expires in ${spanText(leftMs)}` : `expired ${spanText(-leftMs)} ago`;
+    return newProblem("certificate-expiry", {
+      ...common,
+      summary: `the ${certificateName(certificate)} ${when}`,
+      details: [
+        kind === "client"
+          ? `The client is connected to ${listOf(places)}.`
+          : `It is in ${listOf(places)}. Replaced files are reloaded without a restart.`,
+        "New connections that depend on it fail once it has expired.",
+      ],
+    });
+  });
+}
+
+function backupProblems(cluster: Cluster): Problem[] {
+  return cluster.reporting.flatMap((member) => {
+    const { backup } = member.report;
+    if (backup?.failing !== true) return [];
+    const name = displayName(member);
+    const { ageMs, lastError } = backup;
+    return newProblem("backup-failed", {
+      severity: "WARNING",
+      memberId: member.id,
+      summary: lastError === "" ? `${name}'s backup is overdue` : `${name}'s last backup failed`,
+      details: [
+        ...(lastError === "" ? [] : [`Error: ${printable(lastError)}.`]),
+        ageMs < 0 ? "It has no good backup." : `Last good backup: ${backupText(backup)}.`,
+      ],
+      checks: serviceCommand(cluster, member, "logs"),
+      runbook: "backup-failed",
+    });
+  });
+}
+
+// Performance.
+
+function throttleProblems({ reporting, reporterId }: Cluster): Problem[] {
+  const reporter = reporting.filter(({ id }) => id === reporterId);
+  const others = reporting.filter(({ id }) => id !== reporterId);
+  const throttles = sumRejections([...reporter, ...others].map(({ report }) => report.throttles));
+  return throttles.map(({ selector, writesPerSecond, expiresInMs, rejected }) => {
+    const client = selector === undefined ? "a client" : selectorText(selector);
+    const effect = writesPerSecond === 0 ? "blocking" : "limiting";
+    const rate = `Each member admits ${countOf(writesPerSecond, "write")} per second.`;
+    const expiry = expiresInMs < 0 ? "never expires" : `expires in ${spanText(expiresInMs)}`;
+    return newProblem("throttle-active", {
+      severity: "WARNING",
+      summary: `a throttle is ${effect} writes from ${client}`,
+      details: [
+        ...(writesPerSecond === 0 ? [] : [rate]),
+        `It has rejected ${countOf(rejected, "write")} and ${expiry}. Remove it if it is no longer needed.`,
+      ],
+      checks: ["etcdctl throttle list"],
+      fixes: selector === undefined ? [] : [`etcdctl throttle remove ${client}`],
+      runbook: "runaway-client",
+    });
+  });
+}
+
+function failedRequestProblems({ members }: Cluster): Problem[] {
+  const { reads, failedReads, writes, failedWrites } = requestTotals(members);
+  // Evaluated separately, because successful reads would hide that every write is failing.
+  const kinds = [
+    ["write", failedWrites, writes],
+    ["read", failedReads, reads],
+  ] as const;
+  return kinds.flatMap(([noun, failed, total]) => {
+    const ratio = failed / total;
+    if (failed < THRESHOLDS.failedRequestsMinCount) return [];
+    if (ratio <= THRESHOLDS.failedRequestsWarningRatio) return [];
+    return newProblem("failed-requests", {
+      severity: ratio > THRESHOLDS.failedRequestsCriticalRatio ? "CRITICAL" : "WARNING",
+      summary: `${percentOf(failed, total)} of ${noun}s failed in the last minute`,
+      details: [
+        `${numberText(failed)} of ${countOf(total, noun)} were rejected by a limit, timed out or ended with a server error.`,
+      ],
+      checks: noun === "write" ? ["etcdctl writers"] : [],
+      runbook: "failed-requests",
+    });
+  });
+}
+
+function latencyProblems(cluster: Cluster): Problem[] {
+  const problems: Problem[] = [];
+  for (const member of cluster.reporting) {
+    const { walFsyncP99Ms, longestStallMs } = member.report;
+    const name = displayName(member);
+    const common = { severity: "WARNING", memberId: member.id } as const;
+    if (walFsyncP99Ms > 1000 * THRESHOLDS.walFsyncWarningSeconds) {
+      problems.push(
+        newProblem("slow-disk", {
+          ...common,
+          summary: `${name}'s disk is slow`,
+          details: [`Its p99 WAL fsync latency has been about ${walFsyncP99Ms} ms for minutes.`],
+          checks: [onHost("iostat -x 1 5", member)],
+          runbook: "slow-disk",
+        }),
+      );
+    }
+    if (longestStallMs > 1000 * THRESHOLDS.stallWarningSeconds) {
+      problems.push(
+        newProblem("event-loop-stalls", {
+          ...common,
+          summary: `${name}'s event loop is stalling for ${longestStallMs} ms`,
+          details: ['All requests wait during a stall. The log names the cause as a "long step".'],
+          checks: [...serviceCommand(cluster, member, "logs"), "etcdctl writers"],
+          runbook: "runaway-client",
+        }),
+      );
+    }
+  }
+  if (cluster.leaderChanges > THRESHOLDS.leaderChangesWarningCount) {
+    problems.push(
+      newProblem("leader-changes", {
+        severity: "WARNING",
+        summary: `the leader changed ${cluster.leaderChanges} times in the last ${THRESHOLDS.leaderChangesWindowMinutes} minutes`,
+        details: [
+          "Unless members were restarted, suspect the network, a slow disk or CPU starvation.",
+        ],
+        runbook: "no-leader",
+      }),
+    );
+  }
+  return problems;
+}
+
+// Formatting.
+
+function namesOf(members: readonly MemberHealth[]): string {
+  return listOf(members.map(displayName));
+}
+
+/** Replaces control characters. Clients choose names and URLs, which end up in a terminal. */
+export function printable(text: string): string {
+  return text.replace(/\p{Cc}/gu, "?");
+}
+
+/** Quotes text as one shell word, so that a copied command cannot run anything else. */
+function shellWord(text: string, placeholder = "''"): string {
+  if (text === "") return placeholder;
+  return /^[\w.:/,@-]+$/.test(text) ? text : `'${printable(text).replaceAll("'", "'\\''")}'`;
+}
+
+function onHost(command: string, member: MemberHealth): string {
+  const [url = ""] = member.peerUrls;
+  const host = URL.canParse(url) ? new URL(url).hostname : "";
+  return `${command}    # on ${host || `${displayName(member)}'s host`}`;
+}
+
+/**
+ * Returns the command that shows a member's process or log, or none if its supervisor is not known.
+ * A member that has never reported is assumed to be deployed like the reporter.
+ */
+function serviceCommand(cluster: Cluster, member: MemberHealth, what: "status" | "logs"): string[] {
+  const reporter = cluster.members.find(({ id }) => id === cluster.reporterId);
+  const supervisor = (member.report ?? reporter?.report)?.supervisor ?? "";
+  if (supervisor === "kubeadm") {
+    // Not kubectl, because the API server may be down along with etcd.
+    const logs = "crictl logs --tail 50 $(crictl ps -a -q --name etcd --latest)";
+    return [onHost(what === "status" ? "crictl ps -a --name etcd" : logs, member)];
+  }
+  if (!supervisor.startsWith("systemd:")) return [];
+  const unit = shellWord(supervisor.slice("systemd:".length));
+  const command = what === "status" ? `systemctl status ${unit}` : `journalctl -n 50 -u ${unit}`;
+  return [onHost(command, member)];
+}
+
+/** Groups items by key, in the order of first appearance. */
+function groupBy<Item>(items: readonly Item[], keyOf: (item: Item) => string): [Item, ...Item[]][] {
+  const groups = new Map<string, [Item, ...Item[]]>();
+  for (const item of items) {
+    const group = groups.get(keyOf(item));
+    if (group === undefined) groups.set(keyOf(item), [item]);
+    else group.push(item);
+  }
+  return [...groups.values()];
+}

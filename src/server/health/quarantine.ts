@@ -1,0 +1,103 @@
+// Takes a member with a corrupted database out of service, without stopping the cluster.
+//
+// Corruption can surface anywhere: in the middle of a transaction, a commit or a compaction. No
+// attempt is made to recover from those half-finished states. As in crash-only software, the member
+// restarts instead (inside the same process), so that there is only one recovery path, the one that
+// also handles corruption found at startup:
+//
+//   serving ─ corruption ─► stopping ─ restart ─► repairing ─ snapshot ─► restart ─► serving
+//
+//   stopping    commits are frozen and `db` is renamed to `db.corrupted`. A leader hands over.
+//   repairing   the member runs on an empty placeholder database (boot.ts). It keeps its log
+//               and its vote, so it still counts toward the quorum, but it never leads, applies
+//               only membership changes and rejects clients. Meanwhile it fetches a snapshot from a
+//               peer (repair.ts).
+//
+// The rename is the only persistent state: a data directory with `db.corrupted` and no `db` is
+// quarantined. Both transitions are therefore atomic and survive a crash, and neither this member
+// nor etcd can start from the damaged file by accident.
+
+import type { CorruptionError } from "../../base/corruption-error.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+
+/** Ticks that a former leader keeps forwarding the proposals that followers still send to it. */
+const FORWARDING_TICKS = 2;
+
+interface QuarantineDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly raft: Pick<Raft, "isLeader" | "resign">;
+  readonly backend: Pick<Backend, "freeze">;
+  readonly dataDir: DataDir;
+  readonly tickMs: number;
+  /** True if the member was started on a placeholder database. */
+  readonly isRepairing: boolean;
+  /** Stops everything that uses the state. Raft and the peer transport keep running. */
+  readonly stopServices: () => void;
+  /** Tells the loop that raft has work. */
+  readonly wake: () => void;
+  readonly restart: () => void;
+  readonly fatal: (error: Error) => void;
+}
+
+export class Quarantine {
+  /** Undefined while the member is in service. */
+  phase: "stopping" | "repairing" | undefined;
+  readonly #deps: QuarantineDeps;
+
+  constructor(deps: QuarantineDeps) {
+    this.#deps = deps;
+    if (!deps.isRepairing) return;
+    this.phase = "repairing";
+    deps.raft.resign();
+  }
+
+  /**
+   * Begins the quarantine. It may be called from deep inside a read or an apply, so it changes only
+   * what must not wait, and leaves the rest to the next event-loop iteration.
+   */
+  enter(error: CorruptionError): void {
+    const { clock, log, raft, backend, dataDir, stopServices, wake, fatal } = this.#deps;
+    if (this.phase === "repairing") {
+      fatal(error);
+      return;
+    }
+    error.isContained = true;
+    if (this.phase === "stopping") return;
+    this.phase = "stopping";
+    backend.freeze();
+    const wasLeader = raft.isLeader;
+    raft.resign();
+    wake();
+    try {
+      setAsideCorrupted(dataDir, log, error);
+    } catch (failure) {
+      fatal(failure as Error);
+      return;
+    }
+    clock.endOfTurn(() => {
+      stopServices();
+      this.#restartAsFollower(wasLeader ? FORWARDING_TICKS : 0);
+    });
+  }
+
+  #restartAsFollower(ticksLeft: number): void {
+    const { clock, raft, tickMs, restart } = this.#deps;
+    if (!raft.isLeader && ticksLeft === 0) restart();
+    else clock.after(tickMs, () => this.#restartAsFollower(ticksLeft - (raft.isLeader ? 0 : 1)));
+  }
+}
+
+/** Logs the finding and marks the data directory as quarantined. @throws what the disk throws */
+export function setAsideCorrupted(dataDir: DataDir, log: Logger, error: Error): void {
+  log.error("database is corrupted; quarantining this member", {
+    path: dataDir.databasePath,
+    "moved-to": dataDir.corruptedPath,
+    error: error.message,
+  });
+  dataDir.setDatabaseAside();
+}

@@ -1,0 +1,110 @@
+// The finite resources of a member (backend quota, disk, memory, connections, prefix quotas): how
+// much of each is used, when it is projected to run out, and how severe that is.
+
+import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import type { Resource } from "../../wire/generated/messages/quorate.ts";
+import type { MemoryStats } from "../admission/memory-room.ts";
+import { reachedInMs } from "../usage/usage.ts";
+import type { RequestTotals } from "./request-window.ts";
+
+/** Measurements of the process and its host. Absent in the simulator unless a test injects them. */
+export interface ProcessStats {
+  /** CPU time since startup. */
+  readonly cpuMs: number;
+  /** The longest event-loop stall in the last few minutes. */
+  readonly longestStepMs: number;
+  readonly rssBytes: number;
+  readonly connections: number;
+  readonly connectionsMax: number;
+  /** Each file system that the member writes to, starting with the data directory's. */
+  readonly disks: readonly DiskUsage[];
+  readonly certificates: readonly CertificateInUse[];
+  readonly requests: RequestTotals;
+  /** See `MemberReport.supervisor` in proto/quorate.proto. */
+  readonly supervisor: string;
+}
+
+interface DiskUsage {
+  readonly path: string;
+  readonly usedBytes: number;
+  readonly totalBytes: number;
+}
+
+/** See `Certificate` in proto/quorate.proto. */
+interface CertificateInUse {
+  readonly kind: "member" | "ca" | "client";
+  readonly subject: string;
+  readonly source: string;
+  /** NaN if the file contains no certificate. */
+  readonly expiresUnixMs: number;
+}
+
+/** A measured level. `kind`, `scope` and `limit` are those of `Resource`. */
+interface Level {
+  readonly kind: "backend-quota" | "disk" | "memory" | "connections" | "prefix-quota";
+  readonly scope?: string;
+  readonly unit?: "bytes" | "count";
+  readonly used: number;
+  /** Infinity if there is none. */
+  readonly limit: number;
+  /** Omitted if the level does not grow steadily. */
+  readonly growthPerMs?: number;
+}
+
+/** Trends are measured over at most a day, so projections beyond a year are noise. */
+const PROJECTION_MAX_MS: number = 365 * 24 * 3600_000;
+
+function project(used: number, growthPerMs: number, limit: number): number {
+  const leftMs = reachedInMs(used, growthPerMs, limit);
+  return leftMs > PROJECTION_MAX_MS ? -1 : leftMs;
+}
+
+function severityOf({ kind, used, limit }: Level, exhaustedInMs: number): string {
+  const isWithin = (seconds: number): boolean =>
+    exhaustedInMs >= 0 && exhaustedInMs < 1000 * seconds;
+  const isCritical =
+    // A full prefix is the quota working as intended, and other clients are not affected.
+    kind !== "prefix-quota" &&
+    isWithin(THRESHOLDS.exhaustionCriticalSeconds) &&
+    used >= THRESHOLDS.exhaustionCriticalMinRatio * limit;
+  if (isCritical) return "CRITICAL";
+  const isNearlyFull = used >= THRESHOLDS.usageWarningRatio * limit;
+  return isNearlyFull || isWithin(THRESHOLDS.exhaustionWarningSeconds) ? "WARNING" : "";
+}
+
+/** Evaluates a level against the thresholds. */
+export function evaluateResource(
+  level: Level,
+  exhaustedInMs: number = project(level.used, level.growthPerMs ?? 0, level.limit),
+): Resource {
+  const { kind, scope = "", unit = "bytes", used, limit } = level;
+  return {
+    kind,
+    scope,
+    unit,
+    used: Math.round(used),
+    limit: Number.isFinite(limit) ? Math.round(limit) : 0,
+    exhaustedInMs,
+    severity: severityOf(level, exhaustedInMs),
+  };
+}
+
+/**
+ * Reports memory as RSS against the limit of the cgroup or host, so that it matches `top` and
+ * `kubectl top`. Admission control rejects new keys well before that limit, so the projection and
+ * the severity follow admission control instead.
+ */
+export function evaluateMemory(
+  rssBytes: number,
+  stats: MemoryStats,
+  growthPerMs: number,
+): Resource {
+  const { limitBytes, headroomBytes, pressure } = stats;
+  // Negative headroom without pressure is garbage that has not been collected yet.
+  const exhaustedInMs = headroomBytes > 0 ? project(0, growthPerMs, headroomBytes) : -1;
+  const level = { kind: "memory", used: rssBytes, limit: limitBytes } as const;
+  const resource = evaluateResource(level, pressure === "exhausted" ? 0 : exhaustedInMs);
+  if (pressure === "exhausted") resource.severity = "CRITICAL";
+  if (pressure === "high") resource.severity ||= "WARNING";
+  return resource;
+}

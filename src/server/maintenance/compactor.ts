@@ -1,0 +1,200 @@
+// Carries out scheduled compactions in slices of the key index, or of records, with pauses in
+// between, so that requests are hardly delayed. The steps themselves are in `state/`.
+//
+// `--compaction-sleep-interval` is the minimum pause per batch of records. It is divided among the
+// batch's slices, because five slices in a row would noticeably delay requests. Deletions reach the
+// disk with the backend's next regular commit. etcd commits after each batch, which blocks the log
+// for two syncs every few milliseconds.
+
+import { durationText } from "../../base/duration-text.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter, exponentialBounds, Gauge, Histogram } from "../../base/metrics.ts";
+import type { Clock, Timer } from "../../io/io.ts";
+import { SLICE_MS, SLICE_STEPS } from "../../io/job-queue.ts";
+import type { CompactionJob } from "../../state/mvcc/compaction.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { sizeFields } from "../../storage/defragmentation.ts";
+import type { IndexSaver } from "../snapshots/index-saver.ts";
+import { FIRST_WATERMARK } from "./policy.ts";
+
+/**
+ * Length of the pause after a slice, relative to the slice. A compaction so takes at most a ninth
+ * of the thread, and its commits another ninth. A million revisions take half a minute.
+ */
+const PAUSE_FACTOR = 8;
+/**
+ * A compaction takes half of the thread while puts, or the next compaction, wait for it, and when
+ * writers outrun it.
+ */
+const AWAITED_PAUSE_FACTOR = 1;
+/** Writers outrun a compaction if they add this share of the quota to a half full store. */
+const OUTRUN_SHARE = 1 / 32;
+/**
+ * Maximum pause after a slice: one that was slow because the machine is busy must not stall the
+ * compaction.
+ */
+const PAUSE_MS_MAX = 50;
+/** Delay before checking again when readers or the saved index still need the revisions. */
+const BLOCKED_RETRY_MS = 10;
+/** Limits the size of the records that one commit deletes: it holds their pages in memory. */
+const COMMIT_BYTES = 4 << 20;
+
+class CompactionMetrics {
+  readonly keys: Counter = new Counter();
+  readonly lastUnixSeconds: Gauge = new Gauge();
+  readonly indexPauseMs: Histogram = new Histogram(exponentialBounds(0.5, 2, 14));
+  readonly pauseMs: Histogram = new Histogram(exponentialBounds(1, 2, 13));
+  readonly totalMs: Histogram = new Histogram(exponentialBounds(100, 2, 14));
+}
+
+export class Compactor {
+  readonly metrics: CompactionMetrics = new CompactionMetrics();
+  readonly #clock: Clock;
+  readonly #log: Logger;
+  readonly #state: State;
+  readonly #backend: Backend;
+  readonly #sleepMs: number;
+  readonly #isAwaited: () => boolean;
+  readonly #indexSaver: IndexSaver;
+  #timer: Timer | undefined;
+  #isRunning = false;
+  #isStopped = false;
+  #job: CompactionJob | undefined;
+  #beganMs = 0;
+  #deletedBefore = 0;
+  #writtenBefore = 0;
+  /** `Compaction.deletedBytes` at the last commit that this has asked for. */
+  #committedBytes = 0;
+
+  constructor(parts: {
+    clock: Clock;
+    log: Logger;
+    state: State;
+    backend: Backend;
+    sleepMs: number;
+    /** Reports whether clients wait for the space that a compaction frees. */
+    isAwaited: () => boolean;
+    indexSaver: IndexSaver;
+  }) {
+    this.#clock = parts.clock;
+    this.#log = parts.log;
+    this.#state = parts.state;
+    this.#backend = parts.backend;
+    this.#sleepMs = parts.sleepMs;
+    this.#isAwaited = parts.isAwaited;
+    this.#indexSaver = parts.indexSaver;
+  }
+
+  /** Called when a compaction was scheduled, or when a restart has interrupted one. */
+  readonly wake = (): void => {
+    if (this.#isRunning || this.#isStopped || this.#state.compaction.current === undefined) return;
+    this.#isRunning = true;
+    this.#clock.endOfTurn(this.#step);
+  };
+
+  stop(): void {
+    this.#isStopped = true;
+    this.#timer?.cancel();
+  }
+
+  readonly #step = (): void => {
+    if (this.#isStopped) return;
+    const { compaction } = this.#state;
+    const job = compaction.current;
+    if (job !== this.#job) this.#begin(job);
+    if (job !== undefined) {
+      const isUrgent = this.#isAwaited();
+      if (job.fromKey !== undefined && !this.#indexSaver.mayChangeKeys(job, isUrgent)) {
+        this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
+        return;
+      }
+      job.mayDelete = this.#indexSaver.mayDelete(job, isUrgent);
+    }
+    const beganMs = this.#clock.monotonicMs();
+    let result = compaction.step();
+    // Clients write megabytes in a turn, so one step in each would not keep up with them.
+    for (
+      let left = SLICE_STEPS - 1;
+      left > 0 && result === "records" && this.#isAwaited();
+      left--
+    ) {
+      if (this.#clock.monotonicMs() - beganMs < SLICE_MS) result = compaction.step();
+    }
+    const tookMs = this.#clock.monotonicMs() - beganMs;
+    switch (result) {
+      case "idle":
+        this.#isRunning = false;
+        return;
+      case "blocked":
+        this.#timer = this.#clock.after(BLOCKED_RETRY_MS, this.#step);
+        return;
+      case "index":
+        this.metrics.indexPauseMs.observe(tookMs);
+        this.#timer = this.#clock.after(this.#pauseMs(tookMs, 0), this.#step);
+        return;
+      case "records":
+        this.metrics.pauseMs.observe(tookMs);
+        this.#continueAfter(this.#pauseMs(tookMs, this.#sleepMs * compaction.stepShare));
+        return;
+      case "finished":
+        this.metrics.pauseMs.observe(tookMs);
+        this.#end(job);
+        // The next one does not wait for the disk: a slow member would fall behind the others, and
+        // its file would grow.
+        this.#backend.commit();
+        this.#timer = this.#clock.after(this.#pauseMs(0, this.#sleepMs), this.#step);
+    }
+  };
+
+  /** Schedules the next slice of records, which also waits for the disk where that is behind. */
+  #continueAfter(pauseMs: number): void {
+    const pause = (): void => {
+      if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);
+    };
+    const { deletedBytes } = this.#state.compaction;
+    const mayGoOn = deletedBytes - this.#committedBytes < COMMIT_BYTES || this.#isAwaited();
+    if (mayGoOn && !this.#backend.isOverloaded) {
+      this.#backend.afterPrefetch(pause);
+      return;
+    }
+    this.#committedBytes = deletedBytes;
+    this.#backend.commit(pause);
+  }
+
+  #pauseMs(tookMs: number, leastMs: number): number {
+    if (this.#isAwaited()) return Math.min(tookMs * AWAITED_PAUSE_FACTOR, PAUSE_MS_MAX);
+    const { current, last } = this.#state.compaction;
+    const factor = current === last && !this.#isOutrun ? PAUSE_FACTOR : AWAITED_PAUSE_FACTOR;
+    return Math.max(leastMs, Math.min(tookMs * factor, PAUSE_MS_MAX));
+  }
+
+  get #isOutrun(): boolean {
+    const { quotaBytes } = this.#state.quota;
+    const { sizeInUseBytes, writtenBytes } = this.#backend;
+    const isHalfFull = sizeInUseBytes >= FIRST_WATERMARK * quotaBytes;
+    return isHalfFull && writtenBytes - this.#writtenBefore >= OUTRUN_SHARE * quotaBytes;
+  }
+
+  #begin(job: CompactionJob | undefined): void {
+    this.#job = job;
+    this.#beganMs = this.#clock.monotonicMs();
+    this.#writtenBefore = this.#backend.writtenBytes;
+    this.#deletedBefore = this.#state.compaction.deletedTotal;
+  }
+
+  #end(job: CompactionJob | undefined): void {
+    const tookMs = this.#clock.monotonicMs() - this.#beganMs;
+    this.metrics.totalMs.observe(tookMs);
+    const deleted = this.#state.compaction.deletedTotal - this.#deletedBefore;
+    this.metrics.keys.add(deleted);
+    this.metrics.lastUnixSeconds.set(Math.floor(this.#clock.wallMs() / 1000));
+    this.#log.info("finished scheduled compaction", {
+      "compact-revision": job?.revision,
+      took: durationText(tookMs),
+      "number-of-keys-compacted": deleted,
+      hash: job?.hasher?.result().hash,
+      ...sizeFields(this.#backend.sizeBytes, this.#backend.sizeInUseBytes),
+    });
+  }
+}

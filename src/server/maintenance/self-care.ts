@@ -1,0 +1,426 @@
+// Carries out the policy's decisions, one action at a time (only a compaction may run beside a
+// defragmentation): proposes compactions, defragments, disarms the alarm. Each action is logged,
+// recorded as an event and counted, with its reason and its gain.
+//
+//   check ─ decide ──► none │ warn ─ logged once an hour
+//                      observe: logged, not carried out
+//                      on: act ──► done: decide again at once (space that a compaction freed can be
+//                               │        given back, and then the alarm disarmed)
+//                               └► failed: retried later, with twice the delay each time
+
+import { humanSize } from "../../base/human-size.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter, Family } from "../../base/metrics.ts";
+import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import { idText, type MemberRecord } from "../../state/members.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { Errors } from "../../wire/errors.ts";
+import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
+import type { SelfCareMode } from "../options.ts";
+import type { Proposals } from "../replication/proposals.ts";
+import { type Decision, decide, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
+
+/** Maximum number of events to keep. */
+const EVENTS_MAX = 200;
+/** Minimum time before the same warning or observation is logged again. */
+const REPEAT_MS = 3600_000;
+/**
+ * Timeout for asking the other members: a member that is down must not delay an urgent compaction.
+ */
+const TIMEOUT_MS = 2000;
+const URGENT_TIMEOUT_MS = 100;
+const RETRY_FIRST_MS = 30_000;
+/** Writes may wait for an urgent compaction, and a change of the leader can make it fail. */
+const URGENT_RETRY_FIRST_MS = 200;
+const RETRY_MAX_MS = 3600_000;
+
+/** The name under which failures of urgent compactions are counted. */
+const URGENT = "compact urgently";
+
+interface CareEvent {
+  readonly unixMs: number;
+  readonly action: Exclude<Decision["action"], "none">;
+  readonly reason: string;
+  /** "done", "failed: …", "observed", "logged". */
+  readonly result: string;
+  readonly revision: number;
+  readonly bytesBefore: number;
+  readonly bytesAfter: number;
+  readonly tookMs: number;
+}
+
+/** An error of a request or of a file operation. */
+interface Failure {
+  readonly message: string;
+}
+
+/** The figures that self-care tracks itself. */
+export type OwnFigures = Pick<
+  Figures,
+  "compactionMs" | "isCompactionBlocked" | "isUrgentCompactionBlocked" | "isDefragmentationBlocked"
+>;
+
+interface SelfCareParts {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly state: State;
+  readonly backend: Backend;
+  readonly proposals: Pick<Proposals, "propose">;
+  readonly memberId: bigint;
+  readonly mode: SelfCareMode;
+  /** Completes the figures with those of the store. */
+  readonly figures: (own: OwnFigures) => Figures;
+  /** Asks the other members which history their clients need. */
+  readonly askPeers: (timeoutMs: number, done: (needs: PeerNeeds) => void) => void;
+}
+
+export class SelfCare {
+  readonly events: CareEvent[] = [];
+  readonly actions: Family<Counter> = new Family(["action", "result"], () => new Counter());
+  readonly bytesWon: Counter = new Counter();
+  readonly #parts: SelfCareParts;
+  readonly #loggedAtMs = new Map<string, number>();
+  readonly #acting = new Set<Decision["action"]>();
+  #isStopped = false;
+  /** Failed actions: when each may be retried, and the delay after the next failure. */
+  readonly #blocked = new Map<string, { untilMs: number; retryMs: number }>();
+  #compactionMs = 0;
+
+  constructor(parts: SelfCareParts) {
+    this.#parts = parts;
+  }
+
+  get mode(): SelfCareMode {
+    return this.#parts.mode;
+  }
+
+  get isActing(): boolean {
+    return this.#acting.size > 0;
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  /** Returns what self-care would do now, for status requests. */
+  next(): Decision {
+    return decide(this.figures());
+  }
+
+  figures(): Figures {
+    return this.#parts.figures({
+      compactionMs: this.#compactionMs,
+      isCompactionBlocked: this.#isBlocked("compact"),
+      isUrgentCompactionBlocked: this.#isBlocked(URGENT),
+      isDefragmentationBlocked: this.#isBlocked("defragment"),
+    });
+  }
+
+  /** Decides what to do now and begins it, unless an action is under way. */
+  check(): void {
+    const { mode } = this.#parts;
+    if (mode === "off" || this.#isStopped) return;
+    const isDefragmenting = this.#acting.has("defragment");
+    if (this.#acting.size > (isDefragmenting ? 1 : 0)) return;
+    const figures = isDefragmenting ? { ...this.figures(), isDefragmenting } : this.figures();
+    const decision = decide(figures);
+    if (decision.action === "none" || this.#isBlocked(nameOf(decision))) return;
+    if (decision.action === "warn") this.#logOnce(decision, "logged");
+    else if (mode === "observe") this.#logOnce(decision, "observed");
+    else this.#act(decision, figures);
+  }
+
+  #act(decision: Exclude<Decision, { action: "none" | "warn" }>, figures: Figures): void {
+    const { clock, backend } = this.#parts;
+    this.#acting.add(decision.action);
+    const beganMs = clock.monotonicMs();
+    const isCompaction = decision.action === "compact";
+    const size = (): number => (isCompaction ? backend.sizeInUseBytes : backend.sizeBytes);
+    const bytesBefore = isCompaction ? figures.inUseBytes : figures.fileBytes;
+    this.#perform(decision, (failure) => {
+      this.#acting.delete(decision.action);
+      if (this.#isStopped) return;
+      const tookMs = clock.monotonicMs() - beganMs;
+      const result = failure === null ? "done" : `failed: ${failure}`;
+      this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter: size(), tookMs });
+      // The end of the file may be part of a snapshot that is being sent.
+      const isWon =
+        decision.action !== "defragment" ||
+        2 * (bytesBefore - size()) >= figures.fileBytes - figures.inUseBytes;
+      if (failure === null && isWon) this.#blocked.delete(nameOf(decision));
+      else this.#block(nameOf(decision));
+      // A slow one counts for some time, because the machine may be busy again.
+      if (isCompaction && failure === null) {
+        this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
+      }
+      if (failure === null) clock.endOfTurn(() => this.check());
+    });
+  }
+
+  #block(action: string): void {
+    const last = this.#blocked.get(action);
+    const firstMs = action === URGENT ? URGENT_RETRY_FIRST_MS : RETRY_FIRST_MS;
+    const retryMs = last === undefined ? firstMs : Math.min(2 * last.retryMs, RETRY_MAX_MS);
+    this.#blocked.set(action, { untilMs: this.#parts.clock.monotonicMs() + retryMs, retryMs });
+  }
+
+  #isBlocked(action: string): boolean {
+    const blocked = this.#blocked.get(action);
+    return blocked !== undefined && this.#parts.clock.monotonicMs() < blocked.untilMs;
+  }
+
+  #perform(
+    decision: Exclude<Decision, { action: "none" | "warn" }>,
+    done: (failure: string | null) => void,
+  ): void {
+    const { backend, memberId } = this.#parts;
+    const ended = (error: Failure | null): void => done(error === null ? null : error.message);
+    switch (decision.action) {
+      case "compact":
+        this.#compact(decision, ended);
+        return;
+      case "defragment":
+        backend.defragment(ended);
+        return;
+      case "disarm": {
+        const alarm = { action: AlarmAction.DEACTIVATE, alarm: AlarmType.NOSPACE };
+        const body = encodeAlarmRequest({ ...alarm, memberID: memberId });
+        this.#propose(RequestField.Alarm, body, ended);
+      }
+    }
+  }
+
+  /**
+   * Compacts. The action ends when all records are deleted and that is on disk: only then is the
+   * gain known.
+   */
+  #compact(
+    { revision: wanted, leastRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
+    done: (error: Failure | null) => void,
+  ): void {
+    this.#parts.askPeers(isUrgent ? URGENT_TIMEOUT_MS : TIMEOUT_MS, (needs) => {
+      if (needs.unknown !== null && !isUrgent) {
+        done(new Error(needs.unknown));
+        return;
+      }
+      const watched = needs.watched < leastRevision ? wanted : needs.watched;
+      const needed = isUrgent ? watched : needs.revision;
+      const revision = Math.min(wanted, needed);
+      if (revision > this.#parts.state.mvcc.compactRevision) {
+        this.#proposeCompaction(revision, done);
+      } else {
+        done(new Error(`clients of another member need history from revision ${needed} on`));
+      }
+    });
+  }
+
+  #proposeCompaction(revision: number, done: (error: Failure | null) => void): void {
+    const { proposals, backend } = this.#parts;
+    const body = encodeCompactionEntry({ revision, selfCare: true });
+    proposals.propose(RequestField.Compaction, body, 0, body.length, {
+      settle: ({ error, compaction }) => {
+        // Another client has already compacted this revision, which is just as good.
+        if (error !== null && error !== Errors.Compacted) done(error);
+        else if (compaction === null) done(null);
+        else compaction.whenDone(() => backend.commit(() => done(null)));
+      },
+      fail: done,
+    });
+  }
+
+  #propose(field: number, body: Uint8Array, done: (error: Failure | null) => void): void {
+    this.#parts.proposals.propose(field, body, 0, body.length, {
+      settle: ({ error }) => done(error),
+      fail: done,
+    });
+  }
+
+  /** Logs a decision, unless the same one was logged recently. */
+  #logOnce(decision: Exclude<Decision, { action: "none" }>, result: "logged" | "observed"): void {
+    const { clock, backend } = this.#parts;
+    const nowMs = clock.monotonicMs();
+    const last = this.#loggedAtMs.get(decision.action);
+    if (last !== undefined && nowMs - last < REPEAT_MS) return;
+    this.#loggedAtMs.set(decision.action, nowMs);
+    const bytes = backend.sizeBytes;
+    const sizes = { bytesBefore: bytes, bytesAfter: bytes, tookMs: 0 };
+    this.#record({ ...eventOf(decision), result, ...sizes });
+  }
+
+  #record(event: Omit<CareEvent, "unixMs">): void {
+    const { clock, log } = this.#parts;
+    const { action, reason, result, bytesBefore, bytesAfter, tookMs } = event;
+    const won = Math.max(0, bytesBefore - bytesAfter);
+    this.events.push({ unixMs: clock.wallMs(), ...event });
+    if (this.events.length > EVENTS_MAX) this.events.shift();
+    this.actions.with(action, result.startsWith("failed") ? "failed" : result).add();
+    this.bytesWon.add(won);
+    const fields = {
+      ...{ action, reason, result },
+      ...(event.revision === 0 ? {} : { revision: event.revision }),
+      ...(result === "done" ? { "bytes-won": won, won: humanSize(won) } : {}),
+      took: `${Math.round(tookMs)}ms`,
+    };
+    if (result === "done") log.info("self-care", fields);
+    else log.warn("self-care", fields);
+  }
+}
+
+/**
+ * Returns the name under which failures are counted. Urgent compactions have their own, so that a
+ * failed normal one does not delay them.
+ */
+function nameOf(decision: Exclude<Decision, { action: "none" }>): string {
+  return decision.action === "compact" && decision.isUrgent ? URGENT : decision.action;
+}
+
+function eventOf(decision: Exclude<Decision, { action: "none" }>) {
+  const revision = decision.action === "compact" ? decision.revision : 0;
+  return { action: decision.action, reason: decision.reason, revision };
+}
+
+// Measures how fast clients write right now, to tell how soon the quota will be used up. Unlike the
+// hourly rates of the forecast, it soon forgets a burst.
+
+/** How many samples the window has. */
+const SAMPLES = 20;
+
+export class WriteRate {
+  /** What was written in the window, or since the last call before it. */
+  writtenBytes = 0;
+  readonly #windowMs: number;
+  readonly #samples: { readonly atMs: number; readonly bytes: number }[] = [];
+
+  constructor(windowMs: number) {
+    this.#windowMs = windowMs;
+  }
+
+  /** Notes how much was written so far and returns the bytes per millisecond. */
+  note(bytes: number, atMs: number): number {
+    const samples = this.#samples;
+    // Keep one from before the window: there is none from a compaction, and clients go on writing.
+    while (samples.length > 1 && atMs - samples[1]!.atMs >= this.#windowMs) samples.shift();
+    const oldest = samples[0];
+    const newest = samples.at(-1);
+    const stepMs = this.#windowMs / SAMPLES;
+    if (newest === undefined || atMs - newest.atMs >= stepMs) samples.push({ atMs, bytes });
+    this.writtenBytes = Math.max(0, bytes - (oldest?.bytes ?? bytes));
+    if (oldest === undefined || atMs - oldest.atMs < stepMs) return 0;
+    return this.writtenBytes / (atMs - oldest.atMs);
+  }
+}
+
+// Before a leader compacts, it asks the other members which history their clients still need.
+//
+//   the member …                   history older than five minutes   recent history, when writes
+//                                                                    would be refused otherwise
+//   tells what it needs            compacted up to there             … up to its lagging watchers
+//   cannot tell (a Go member)      kept                              compacted as far as needed
+//   is silent for five minutes     kept                              compacted as far as needed
+//   is silent for longer           compacted                         compacted as far as needed
+//
+// A write that fits comes before history, so a full quota outweighs what a member might need. After
+// five minutes of silence its clients have gone to other members. Should it only have been paused,
+// its watchers still see all events in order, because it applies the compaction after them.
+
+export const NEEDED_REVISION_PATH = "/quorate/needed-revision";
+
+/** The oldest revisions that a member's clients need; Infinity if they need none. */
+interface Needs {
+  /**
+   * Needed by a lagging watcher, or by a client that got this revision in a response in the last
+   * minutes.
+   */
+  readonly revision: number;
+  /** The oldest revision that a lagging watcher has not received yet. */
+  readonly watched: number;
+}
+
+/** The combined needs of all members that can tell them, and why they may be incomplete. */
+export interface PeerNeeds extends Needs {
+  /** Names a member whose clients may need all history; null if there is none. */
+  readonly unknown: string | null;
+}
+
+interface NeedsQuestion {
+  readonly network: Pick<Network, "ask">;
+  readonly members: readonly MemberRecord[];
+  readonly memberId: bigint;
+  readonly timeoutMs: number;
+  readonly clock: Pick<Clock, "monotonicMs">;
+  /** Since when each member has been silent. The caller keeps this map for the next question. */
+  readonly silentSinceMs: Map<bigint, number>;
+}
+
+export function answerNeeds({ revision, watched }: Needs): PeerResponse {
+  const known = (value: number): number | undefined => (Number.isFinite(value) ? value : undefined);
+  const body = JSON.stringify({ revision: known(revision), watched: known(watched) });
+  return jsonResponse(200, body);
+}
+
+/** Asks all other members and returns the oldest revisions that any of them needs. */
+export function askNeeds(question: NeedsQuestion, done: (needs: PeerNeeds) => void): void {
+  const { network, members, memberId, timeoutMs } = question;
+  const request: PeerRequest = { method: "GET", path: NEEDED_REVISION_PATH, timeoutMs };
+  const others = members.filter(({ id }) => id !== memberId);
+  const read = (response: PeerResponse): PeerResponse => response;
+  const askOne = ({ id, peerUrls: urls }: MemberRecord, onNeeds: (needs: PeerNeeds) => void) =>
+    askPeer({ network, urls, request, read }, (response) =>
+      onNeeds(needsOf(question, id, response)),
+    );
+  askAll(others, askOne, (all) => done(all.reduce(bothOf, NOTHING)));
+}
+
+function bothOf(one: PeerNeeds, other: PeerNeeds): PeerNeeds {
+  return {
+    revision: Math.min(one.revision, other.revision),
+    watched: Math.min(one.watched, other.watched),
+    unknown: one.unknown ?? other.unknown,
+  };
+}
+
+const NOTHING: PeerNeeds = {
+  revision: Number.POSITIVE_INFINITY,
+  watched: Number.POSITIVE_INFINITY,
+  unknown: null,
+};
+
+function needsOf(
+  { clock, silentSinceMs }: NeedsQuestion,
+  id: bigint,
+  response: PeerResponse | Error,
+): PeerNeeds {
+  if (!(response instanceof Error)) {
+    silentSinceMs.delete(id);
+    const unknown = `member ${idText(id)} cannot tell which history its watchers need`;
+    return readNeeds(response) ?? { ...NOTHING, unknown };
+  }
+  const nowMs = clock.monotonicMs();
+  const sinceMs = silentSinceMs.get(id) ?? nowMs;
+  silentSinceMs.set(id, sinceMs);
+  if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NOTHING;
+  const unknown = `member ${idText(id)} does not respond, and its watchers may need all history`;
+  return { ...NOTHING, unknown };
+}
+
+/** Returns undefined if the member does not know the request. */
+function readNeeds({ status, body }: PeerResponse): PeerNeeds | undefined {
+  if (status !== 200) return undefined;
+  try {
+    const needs = JSON.parse(Buffer.from(body).toString()) as Record<string, unknown>;
+    const { revision = Number.POSITIVE_INFINITY, watched = Number.POSITIVE_INFINITY } = needs;
+    if (typeof revision !== "number" || typeof watched !== "number") return undefined;
+    return { revision, watched, unknown: null };
+  } catch {
+    // A response that is not JSON also means that the member does not support the request.
+    return undefined;
+  }
+}

@@ -1,0 +1,99 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { AppliedState } from "../../../test/model/applied-state.ts";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { silentLogger } from "../../base/log.ts";
+import { type Entry, EntryType } from "../../raft/ready.ts";
+import type { ConfState } from "../../state/members.ts";
+import type { ConfChangeOutcome } from "../../state/state.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { Applier, type ApplierParts } from "./applier.ts";
+
+const NO_DATA = new Uint8Array(0);
+const NO_MEMBERS: ConfState = {
+  voters: [],
+  learners: [],
+  votersOutgoing: [],
+  learnersNext: [],
+  autoLeave: false,
+};
+
+/** An applier with a fake raft whose role and term the test sets. */
+class SmallApplier {
+  readonly raft = { isLeader: false, term: 1, applyConfChange: () => NO_MEMBERS };
+  /** Errors of the membership changes that were refused. */
+  readonly refusals: string[] = [];
+  promotions = 0;
+  readonly fatal: string[] = [];
+  readonly #applied = new AppliedState();
+  readonly #applier: Applier;
+
+  constructor() {
+    const parts: Partial<Record<keyof ApplierParts, unknown>> = {
+      clock: new ManualClock(),
+      log: silentLogger,
+      metrics: new ServerMetrics(),
+      warningApplyMs: 100,
+      state: this.#applied.state,
+      raft: this.raft,
+      membershipChanged: ({ error }: ConfChangeOutcome) => this.refusals.push(`${error?.message}`),
+      proposals: { firstCommitInTerm: () => {} },
+      reads: { firstCommitInTerm: () => {} },
+      publisher: { checkVersion: () => {} },
+      leaseClock: {
+        promote: () => {
+          this.promotions++;
+        },
+      },
+      fatal: (error: Error) => this.fatal.push(error.message),
+    };
+    this.#applier = new Applier(parts as unknown as ApplierParts);
+  }
+
+  /** Applies an entry without data; returns how many promotions it caused. */
+  apply(term: number, type: Entry["type"] = EntryType.Normal, data = NO_DATA): number {
+    const before = this.promotions;
+    this.#applier.apply({ term, index: this.appliedIndex + 1, type, data });
+    return this.promotions - before;
+  }
+
+  get appliedIndex(): number {
+    return this.#applied.state.appliedIndex;
+  }
+}
+
+test("a leader is promoted by the first empty entry of its term, and by no other", () => {
+  const applier = new SmallApplier();
+  assert.equal(applier.apply(1), 0, "who does not lead");
+  Object.assign(applier.raft, { isLeader: true, term: 2 });
+  assert.equal(applier.apply(1), 0, "an entry of the leader before");
+  assert.equal(applier.apply(2), 1, "its first");
+  assert.equal(applier.apply(2), 0, "a refused change");
+  // The member lost leadership and regained it without the applier hearing of it in between.
+  applier.raft.term = 4;
+  assert.equal(applier.apply(2), 0, "a refused change of its earlier term");
+  assert.equal(applier.apply(4), 1, "its first again");
+  assert.equal(applier.apply(4), 0, "a refused change");
+});
+
+test("a configuration change V2, which etcd never proposes, is fatal", () => {
+  const applier = new SmallApplier();
+  applier.apply(1, EntryType.ConfChangeV2);
+  assert.match(applier.fatal.join(), /^entry 1 .*several changes .* cannot carry out/);
+});
+
+test("a request of a later version stops the member with a clear error and is not applied", () => {
+  const applier = new SmallApplier();
+  const data = Uint8Array.of(0xc2, 0xb8, 0x02, 0x00); // field 5000, empty
+  applier.apply(1, EntryType.Normal, data);
+  assert.match(applier.fatal.join(), /^entry 1 .*unknown kind 5000.* start a version that can/);
+  assert.equal(applier.appliedIndex, 0);
+});
+
+test("a membership change that cannot be decoded is refused, as on all members", () => {
+  const applier = new SmallApplier();
+  applier.apply(1, EntryType.ConfChange, Uint8Array.of(0x0a, 0x7f));
+  assert.deepEqual(applier.fatal, []);
+  assert.equal(applier.appliedIndex, 1);
+  assert.match(applier.refusals.join(), /cannot be read/);
+});

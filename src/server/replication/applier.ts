@@ -1,0 +1,200 @@
+// Applies committed entries to the state and triggers what follows from them: answers the waiting
+// client, starts the lease clock of a new leader, wakes the compactor, updates the peers.
+//
+//   entry ─┬ normal, empty   the first of a leader's term, or a change that the leader refused
+//          ├ normal          apply ─► outcome ─► proposals.settle
+//          └ conf change     validated ─► raft ─► members ─► peers
+
+import { assert } from "../../base/assert.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import { stallMeter } from "../../io/stall-meter.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { type Entry, EntryType } from "../../raft/ready.ts";
+import { apply, applySlice, UnsupportedEntry } from "../../state/apply.ts";
+import type { Outcome } from "../../state/outcome.ts";
+import type { ConfChangeOutcome, State } from "../../state/state.ts";
+import { Errors } from "../../wire/errors.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import { changeOf } from "../cluster/membership.ts";
+import type { Publisher } from "../cluster/publisher.ts";
+import type { LeaseClock } from "../leases/clock.ts";
+import type { Compactor } from "../maintenance/compactor.ts";
+import { fieldName, type ServerMetrics } from "../server-metrics.ts";
+import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
+import type { Proposals } from "./proposals.ts";
+import type { Reads } from "./reads.ts";
+
+export interface ApplierParts {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly metrics: ServerMetrics;
+  readonly warningApplyMs: number;
+  readonly state: State;
+  readonly raft: Raft;
+  readonly proposals: Proposals;
+  readonly reads: Reads;
+  readonly publisher: Publisher;
+  readonly snapshots: LogSnapshots;
+  readonly compactor: Compactor;
+  readonly leaseClock: LeaseClock;
+  readonly raiseNoSpace: () => void;
+  readonly membershipChanged: (outcome: ConfChangeOutcome) => void;
+  readonly fatal: (error: Error) => void;
+}
+
+export class Applier {
+  readonly #parts: ApplierParts;
+  /** The monotonic clock as last read. Updated with every applied entry. */
+  nowMs = 0;
+  /** The term in which this member was last promoted to primary. */
+  #leadsInTerm = 0;
+  /** The entry that is partly applied, if any. */
+  #half: { readonly entry: Entry; readonly outcome: Outcome; readonly beganMs: number } | undefined;
+
+  constructor(parts: ApplierParts) {
+    this.#parts = parts;
+  }
+
+  /**
+   * Applies an entry. Returns false if only the first slice is done; the caller must then call
+   * `applySlice`.
+   */
+  apply(entry: Entry): boolean {
+    if (entry.type === EntryType.Normal) return this.#applyNormal(entry);
+    if (entry.type === EntryType.ConfChange) this.#applyConfChange(entry);
+    else {
+      const what = "several changes of the configuration at once";
+      this.#parts.fatal(new UnsupportedEntry(entry.index, what));
+    }
+    return true;
+  }
+
+  /**
+   * Applies an entry to the placeholder state of a quarantined member, which tracks only the
+   * membership and the applied index.
+   */
+  applyMembership(entry: Entry): void {
+    const { state } = this.#parts;
+    if (entry.type !== EntryType.Normal) this.apply(entry);
+    else if (entry.index > state.appliedIndex) state.records.setApplied(entry.index, entry.term);
+  }
+
+  /** Applies the next slice. Returns true when the entry is completely applied. */
+  applySlice(): boolean {
+    const half = this.#half;
+    assert(half !== undefined, "the apply queue continues an entry, but none is partly applied");
+    const { entry, outcome, beganMs } = half;
+    stallMeter.about(`apply ${fieldName(outcome.field)}`);
+    try {
+      if (!applySlice(this.#parts.state, outcome)) return false;
+    } catch (error) {
+      this.#stopBefore(error);
+      return true;
+    }
+    this.#half = undefined;
+    this.#applied(entry, outcome, beganMs);
+    return true;
+  }
+
+  #applyNormal(entry: Entry): boolean {
+    const { clock, state } = this.#parts;
+    const beganMs = clock.monotonicMs();
+    let outcome: Outcome;
+    try {
+      outcome = apply(state, entry.index, entry.term, entry.data);
+    } catch (error) {
+      this.#stopBefore(error);
+      return true;
+    }
+    if (outcome.rest === null) {
+      this.#applied(entry, outcome, beganMs);
+      return true;
+    }
+    this.#half = { entry, outcome, beganMs };
+    return false;
+  }
+
+  #applied(entry: Entry, outcome: Outcome, beganMs: number): void {
+    const { clock, state } = this.#parts;
+    const nowMs = clock.monotonicMs();
+    this.nowMs = nowMs;
+    if (outcome.isReplay) return;
+    this.#observe(outcome, entry, nowMs - beganMs);
+    if (entry.data.length === 0) {
+      this.#applyEmpty(entry);
+      return;
+    }
+    if (outcome.field === RequestField.ClusterVersionSet) this.#parts.publisher.followVersion();
+    // During a downgrade, save a snapshot at this entry, so that a member of the older version
+    // finds its own version in the snapshot it starts from.
+    if (outcome.field === RequestField.ClusterVersionSet && state.members.downgrade.enabled) {
+      this.#parts.snapshots.saveNow(entry.index, entry.term);
+    }
+    if (outcome.compaction !== null) this.#parts.compactor.wake();
+    if (outcome.shouldRaiseNoSpace) this.#parts.raiseNoSpace();
+    this.#parts.proposals.settle(outcome, nowMs);
+  }
+
+  /** Stops the member before an entry that this version cannot apply. */
+  #stopBefore(error: unknown): void {
+    if (!(error instanceof UnsupportedEntry)) throw error;
+    this.#parts.fatal(error);
+  }
+
+  /**
+   * Handles an empty entry. Only the first one of a term starts the term; a later one stands in for
+   * a change that the leader refused.
+   */
+  #applyEmpty({ term }: Entry): void {
+    const { raft, leaseClock, proposals, reads, publisher } = this.#parts;
+    if (raft.isLeader && term === raft.term && term !== this.#leadsInTerm) {
+      this.#leadsInTerm = term;
+      leaseClock.promote();
+    }
+    // Calling these more than once per term does no harm.
+    proposals.firstCommitInTerm(term);
+    reads.firstCommitInTerm();
+    publisher.checkVersion();
+  }
+
+  #observe(outcome: Outcome, entry: Entry, tookMs: number): void {
+    const { metrics, log, warningApplyMs } = this.#parts;
+    const isOk = outcome.error === null;
+    if (outcome.skipped !== null) {
+      log.warn("skipped an entry that no member can carry out", {
+        index: entry.index,
+        kind: fieldName(outcome.field),
+        error: outcome.skipped,
+      });
+    }
+    metrics.applySeconds.observe(outcome.field, isOk, tookMs / 1000);
+    if (!isOk && outcome.error === Errors.NoSpace) {
+      log.error("failed to apply request", {
+        took: `${tookMs.toFixed(3)}ms`,
+        request:
+          `header:<ID:${outcome.idLow48} > ` +
+          `${fieldName(outcome.field)}:<${entry.data.length} bytes>`,
+        error: outcome.error.message,
+      });
+    }
+    if (tookMs < warningApplyMs) return;
+    metrics.slowApply.add();
+    log.warn("apply request took too long", {
+      took: `${tookMs.toFixed(3)}ms`,
+      "expected-duration": `${warningApplyMs}ms`,
+      prefix: "",
+      request: `${fieldName(outcome.field)}:<${entry.data.length} bytes>`,
+    });
+  }
+
+  #applyConfChange(entry: Entry): void {
+    const { state, raft, membershipChanged } = this.#parts;
+    const change = changeOf(entry);
+    membershipChanged(
+      state.applyConfChange(entry.index, entry.term, change, (given) =>
+        raft.applyConfChange(given),
+      ),
+    );
+  }
+}

@@ -1,0 +1,125 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { Clock, Timer } from "../../io/io.ts";
+import { type Entry, EntryType } from "../../raft/ready.ts";
+import { ApplyQueue } from "./apply-queue.ts";
+
+/** A clock that advances when the bench applies a slice, and ends turns when the test says so. */
+class TurnClock implements Clock {
+  nowMs = 0;
+  #tasks: (() => void)[] = [];
+
+  monotonicMs(): number {
+    return this.nowMs;
+  }
+
+  wallMs(): number {
+    return this.nowMs;
+  }
+
+  after(): Timer {
+    return { cancel() {} };
+  }
+
+  endOfTurn(task: () => void): void {
+    this.#tasks.push(task);
+  }
+
+  runTurn(): void {
+    for (const task of this.#tasks.splice(0)) task();
+  }
+}
+
+/** Applies entries whose data is their number of slices. Each slice takes one millisecond. */
+class Bench {
+  readonly clock = new TurnClock();
+  readonly applied: number[] = [];
+  /** The applied indexes, with " | " between turns: "3 4 | 5". */
+  turns = "";
+  drained = 0;
+  readonly queue: ApplyQueue;
+  #slicesLeft = 0;
+  #index = 0;
+
+  constructor() {
+    const hooks = {
+      apply: (entry: Entry) => {
+        this.#index = entry.index;
+        this.#slicesLeft = entry.data[0]!;
+        return hooks.applySlice();
+      },
+      applySlice: () => {
+        this.clock.nowMs += 1;
+        if (--this.#slicesLeft > 0) return false;
+        this.applied.push(this.#index);
+        this.turns += ` ${this.#index}`;
+        return true;
+      },
+      isOverloaded: false,
+      whenReady: (task: () => void) => task(),
+      applied: () => {
+        this.turns += " |";
+      },
+      nowMs: 0,
+    };
+    Object.defineProperty(hooks, "nowMs", { get: () => this.clock.nowMs });
+    this.queue = new ApplyQueue(this.clock, hooks, () => this.drained++);
+  }
+
+  /** Adds entries with the given numbers of slices to the queue, all in one turn. */
+  add(first: number, ...slices: number[]): void {
+    slices.forEach((count, at) => {
+      const data = Uint8Array.of(count);
+      this.queue.add({ term: 1, index: first + at, type: EntryType.Normal, data });
+    });
+    this.queue.flush();
+  }
+}
+
+test("small entries are applied at once and reported together", () => {
+  const bench = new Bench();
+  bench.add(1, 1, 1, 1);
+  assert.deepEqual([bench.turns, bench.queue.isBehind], [" 1 2 3 |", false]);
+});
+
+test("a large entry is applied over several turns, and later ones wait in order", () => {
+  const bench = new Bench();
+  bench.add(1, 1, 10, 1);
+  bench.add(4, 1);
+  assert.deepEqual(bench.applied, [1]);
+  assert.ok(bench.queue.isBehind);
+  bench.clock.runTurn();
+  assert.deepEqual(bench.applied, [1], "others may go first");
+  while (bench.queue.isBehind) bench.clock.runTurn();
+  assert.equal(bench.turns, " 1 | | 2 3 | 4 |");
+  assert.equal(bench.drained, 1);
+  bench.add(5, 1);
+  assert.deepEqual(bench.applied, [1, 2, 3, 4, 5]);
+});
+
+test("thousands of small entries do not block the thread either", () => {
+  const bench = new Bench();
+  bench.add(1, ...Array<number>(20).fill(1));
+  assert.ok(bench.applied.length < 8, `${bench.applied.length} in one turn`);
+  while (bench.queue.isBehind) bench.clock.runTurn();
+  assert.deepEqual(
+    bench.applied,
+    Array.from({ length: 20 }, (_, at) => at + 1),
+  );
+});
+
+test("a stop waits only for the entry that is partly applied", () => {
+  const bench = new Bench();
+  bench.add(1, 20, 1);
+  let isStopped = false;
+  bench.queue.stop(() => (isStopped = true));
+  assert.ok(!isStopped);
+  for (let turn = 0; turn < 20; turn++) bench.clock.runTurn();
+  assert.ok(isStopped);
+  assert.deepEqual(bench.applied, [1]);
+  const idle = new Bench();
+  idle.queue.stop(() => (isStopped = false));
+  assert.ok(!isStopped, "at once when nothing is half done");
+  idle.add(1, 20);
+  assert.equal(idle.turns, "", "a write that ends after the stop adds entries");
+});

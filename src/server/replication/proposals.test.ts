@@ -1,0 +1,150 @@
+import assert from "node:assert/strict";
+import { describe, it, test } from "node:test";
+import fc from "fast-check";
+import { ManualClock } from "../../../test/support/manual-clock.ts";
+import { silentLogger } from "../../base/log.ts";
+import { Errors } from "../../wire/errors.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { RpcError } from "../../wire/status.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { Proposals, UNCOMMITTED_BYTES_MAX, WaiterRing } from "./proposals.ts";
+
+type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
+
+function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
+  return new Proposals({
+    ...{ clock, log: silentLogger, raft, memberId: 1n },
+    ...{ metrics: new ServerMetrics(), options: { maxRequestBytes: 10_000, electionMs: 1000 } },
+    timeouts: { reason: () => Errors.Timeout },
+    room: { has: () => true, refuse: () => {}, refuseGrowth: () => null },
+    appliedIndex: () => 0,
+    wake() {},
+  });
+}
+
+test("while the member lags behind its log, only requests that free space get in", () => {
+  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => "ok" as const };
+  const proposals = proposalsTo(raft);
+  const propose = (field: number): RpcError | null => {
+    let refusal: RpcError | null = null;
+    const fail = (error: RpcError): void => {
+      refusal = error;
+    };
+    proposals.propose(field, new Uint8Array(1), 0, 1, { settle() {}, fail });
+    return refusal;
+  };
+  const { Put, DeleteRange, LeaseRevoke, Compaction } = RequestField;
+  const expected: readonly (readonly [number, readonly (RpcError | null)[]])[] = [
+    [5000, [null, null, null, null]],
+    [5001, [Errors.RequestTooManyRequests, null, null, null]],
+    [10_001, Array(4).fill(Errors.RequestTooManyRequests)],
+  ];
+  for (const [commit, refusals] of expected) {
+    raft.commit = commit;
+    assert.deepEqual([Put, DeleteRange, LeaseRevoke, Compaction].map(propose), refusals);
+  }
+  raft.commit = 0;
+  raft.uncommittedBytes = UNCOMMITTED_BYTES_MAX;
+  assert.equal(propose(Put), Errors.RequestTooManyRequests, "the disks hang");
+});
+
+test("what is held while there is no leader counts as uncommitted", () => {
+  const clock = new ManualClock();
+  const uncommittedBytes = UNCOMMITTED_BYTES_MAX - 1000;
+  const propose = () => "not now" as const;
+  const proposals = proposalsTo({ commit: 0, lead: 0n, term: 1, uncommittedBytes, propose }, clock);
+  const refusals: string[] = [];
+  const fail = ({ message }: RpcError): void => void refusals.push(message);
+  const put = (): void =>
+    proposals.propose(RequestField.Put, new Uint8Array(600), 0, 600, { settle() {}, fail });
+  put();
+  put();
+  assert.deepEqual(refusals, [Errors.RequestTooManyRequests.message]);
+  clock.pass(60_000);
+  proposals.expire();
+  clock.pass(1000);
+  assert.equal(refusals.length, 2, "the first one has timed out");
+  put();
+  assert.equal(refusals.length, 2);
+});
+
+test("a request that was lost with its leader fails soon after the next one has begun", () => {
+  const clock = new ManualClock();
+  const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => result };
+  let result: "ok" | "not now" = "ok";
+  const proposals = proposalsTo(raft, clock);
+  const failed: string[] = [];
+  const put = (name: string): void =>
+    proposals.propose(RequestField.Put, new Uint8Array(6), 0, 6, {
+      settle() {},
+      fail: ({ message }) => void failed.push(`${name}: ${message}`),
+    });
+  const pass = (ms: number): void => {
+    clock.pass(ms);
+    proposals.expire();
+    clock.pass(1);
+  };
+  proposals.leaderKnown();
+  proposals.firstCommitInTerm(1);
+  put("lost");
+  // The same leader is found again.
+  proposals.leaderKnown();
+  pass(2000);
+  assert.deepEqual(failed, []);
+  result = "not now";
+  put("held");
+  result = "ok";
+  raft.term = 2;
+  proposals.leaderKnown();
+  put("new");
+  proposals.firstCommitInTerm(1);
+  pass(1000);
+  assert.deepEqual(failed, [], "entries of the leader before are still being applied");
+  proposals.firstCommitInTerm(2);
+  pass(600);
+  assert.deepEqual(failed, [`lost: ${Errors.TimeoutDueToLeaderFail.message}`]);
+});
+
+describe("WaiterRing", () => {
+  it("behaves like a Map for any order of responses and any gaps between ids", () => {
+    const step = fc.oneof(
+      fc.record({ kind: fc.constant("add" as const), gap: fc.integer({ min: 1, max: 700 }) }),
+      fc.record({ kind: fc.constant("take" as const), at: fc.nat() }),
+    );
+    fc.assert(
+      fc.property(fc.array(step, { maxLength: 200 }), fc.boolean(), (steps, isFar) => {
+        const room = new WaiterRing<object>();
+        const model = new Map<number, object>();
+        let id = isFar ? 2 ** 47 + 123 : 0;
+        for (const step of steps) {
+          if (step.kind === "add") {
+            const waiter = {};
+            id += step.gap;
+            room.add(id, waiter);
+            model.set(id, waiter);
+          } else {
+            const ids = [...model.keys()];
+            const taken = ids[step.at % Math.max(1, ids.length)] ?? id + 1;
+            assert.equal(room.take(taken), model.get(taken));
+            model.delete(taken);
+            assert.equal(room.take(taken), undefined);
+          }
+          assert.equal(room.size, model.size);
+          assert.equal(room.oldest(), model.keys().next().value);
+          assert.deepEqual(room.ids(), [...model.keys()]);
+          for (const [at, waiter] of model) assert.equal(room.get(at), waiter);
+        }
+      }),
+    );
+  });
+
+  it("finds no waiter before the first id or after the last", () => {
+    const room = new WaiterRing<string>();
+    assert.equal(room.get(5), undefined);
+    room.add(5000, "a");
+    assert.equal(room.get(5000 - 1024), undefined);
+    assert.equal(room.get(5000 + 1024), undefined);
+    assert.equal(room.take(5000), "a");
+    assert.equal(room.oldest(), undefined);
+  });
+});

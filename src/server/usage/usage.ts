@@ -1,0 +1,349 @@
+// The tree of prefixes, each with sums over everything below it, as `etcdctl du` shows it.
+
+import { Heap } from "../../base/heap.ts";
+import { humanSize } from "../../base/human-size.ts";
+import { COLUMNS, Column, PREFIX_NODES_MAX, ROOT } from "../../state/accounting/prefix-tree.ts";
+import type { SpaceAccount } from "../../state/accounting/space-account.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import { percent } from "../maintenance/policy.ts";
+
+/** How many prefixes a warning names. */
+const FULLEST_COUNT = 3;
+
+export interface PrefixRow {
+  readonly node: number;
+  readonly prefix: string;
+  /** Levels below the requested prefix. */
+  readonly depth: number;
+  /** The sums, indexed by Column. */
+  readonly sums: Float64Array;
+  largestBytes: number;
+  largestKey: string;
+  isCoarse: boolean;
+}
+
+/**
+ * Returns the rows of the prefix and of up to `depthMax` levels below it, parents first. Deeper
+ * subtrees are included in their parents' sums. Returns undefined if the prefix is unknown.
+ */
+export function usageOf(
+  space: SpaceAccount,
+  prefix: string,
+  depthMax: number,
+  survey: KeySurvey | undefined,
+): PrefixRow[] | undefined {
+  const node = prefix === "" ? ROOT : space.tree.at(prefix);
+  if (node === undefined) return undefined;
+  const rows: PrefixRow[] = [];
+  const visit = (row: PrefixRow): void => {
+    if (row.depth <= depthMax) rows.push(row);
+    for (const child of space.tree.childrenOf(row.node)) {
+      const path = row.prefix + space.tree.nameOf(child);
+      const below = newRow(space, child, path, row.depth + 1, survey);
+      visit(below);
+      addTo(row, below);
+    }
+  };
+  visit(newRow(space, node, prefix, 0, survey));
+  // Leave out directories that are always tracked but have never had a key.
+  return rows.filter(({ depth, sums }) => depth === 0 || sums.some((sum) => sum > 0));
+}
+
+/** Returns a row with the figures of the keys directly in the node. */
+function newRow(
+  { tree }: SpaceAccount,
+  node: number,
+  prefix: string,
+  depth: number,
+  survey: KeySurvey | undefined,
+): PrefixRow {
+  return {
+    node,
+    prefix,
+    depth,
+    sums: tree.counters.slice(node * COLUMNS, (node + 1) * COLUMNS),
+    largestBytes: survey?.largestBytes[node] ?? 0,
+    largestKey: survey?.largestKeyOf(node) ?? "",
+    isCoarse: tree.isClosed(node),
+  };
+}
+
+function addTo(row: PrefixRow, below: PrefixRow): void {
+  for (let i = 0; i < COLUMNS; i++) row.sums[i]! += below.sums[i]!;
+  row.isCoarse ||= below.isCoarse;
+  if (below.largestBytes <= row.largestBytes) return;
+  row.largestBytes = below.largestBytes;
+  row.largestKey = below.largestKey;
+}
+
+/**
+ * Names the prefixes with most of the live data, largest first: "/registry/pods/ (120 MB), /jobs/
+ * (3.0 MB)".
+ */
+export function fullestText(space: SpaceAccount): string {
+  const { tree } = space;
+  const liveOf = ({ node }: PrefixRow): number => tree.counters[node * COLUMNS + Column.LiveBytes]!;
+  const rows = usageOf(space, "", Number.POSITIVE_INFINITY, undefined)!;
+  return rows
+    .sort((a, b) => liveOf(b) - liveOf(a))
+    .slice(0, FULLEST_COUNT)
+    .filter((row) => liveOf(row) > 0)
+    .map((row) => `${row.prefix || "(no prefix)"} (${humanSize(liveOf(row))})`)
+    .join(", ");
+}
+
+// Scans the rows of all keys for the largest values, overall and per prefix, and the most often
+// written keys. Keeping these figures up to date would slow down every put. A scan of a million
+// keys takes a few milliseconds, runs in slices, and only when a client asks.
+
+/** How many of the largest and of the most written keys to remember. */
+const TOP_MAX = 20;
+
+export interface SurveyedKey {
+  readonly key: string;
+  readonly bytes: number;
+  readonly version: number;
+  readonly createRevision: number;
+  readonly modRevision: number;
+}
+
+interface Candidate {
+  readonly slot: number;
+  readonly weight: number;
+}
+
+export class KeySurvey {
+  /** For each node of the prefix tree: size of the largest value directly in it, and its slot. */
+  readonly largestBytes: Uint32Array = new Uint32Array(PREFIX_NODES_MAX);
+  readonly #largestSlot = new Uint32Array(PREFIX_NODES_MAX);
+  readonly #mvcc: Mvcc;
+  readonly #largest = new Heap<Candidate>((a, b) => a.weight < b.weight);
+  readonly #mostWritten = new Heap<Candidate>((a, b) => a.weight < b.weight);
+  #next = 0;
+
+  constructor(mvcc: Mvcc) {
+    this.#mvcc = mvcc;
+  }
+
+  /** Scans about `budget` keys. Returns true when all keys are scanned. */
+  step(budget: number): boolean {
+    const { space, index } = this.#mvcc;
+    const end = Math.min(space.slotCount, this.#next + budget);
+    for (let slot = this.#next; slot < end; slot++) {
+      const bytes = space.sizeOf(slot);
+      if (bytes === 0) continue;
+      const node = space.nodeOf(slot);
+      if (bytes > this.largestBytes[node]!) {
+        this.largestBytes[node] = bytes;
+        this.#largestSlot[node] = slot;
+      }
+      offer(this.#largest, slot, bytes);
+      if (index.history.findNewest(slot)) {
+        offer(this.#mostWritten, slot, index.history.foundVersion);
+      }
+    }
+    this.#next = end;
+    return end === space.slotCount;
+  }
+
+  /** Returns the keys with the largest values, largest first. */
+  largest(): SurveyedKey[] {
+    return this.#resolve(this.#largest);
+  }
+
+  mostWritten(): SurveyedKey[] {
+    return this.#resolve(this.#mostWritten);
+  }
+
+  largestKeyOf(node: number): string {
+    const slot = this.#largestSlot[node]!;
+    return this.largestBytes[node] === 0 ? "" : this.#mvcc.index.keyOf(slot);
+  }
+
+  #resolve(heap: Heap<Candidate>): SurveyedKey[] {
+    const { space, index } = this.#mvcc;
+    const result: SurveyedKey[] = [];
+    for (const candidate of drain(heap)) {
+      const { slot } = candidate;
+      // The key may have been deleted after the scan passed it.
+      if (space.sizeOf(slot) === 0 || !index.history.findNewest(slot)) continue;
+      const { foundVersion, foundCreated, foundMain } = index.history;
+      result.push({
+        key: index.keyOf(slot),
+        bytes: space.sizeOf(slot),
+        version: foundVersion,
+        createRevision: foundCreated,
+        modRevision: foundMain,
+      });
+    }
+    return result;
+  }
+}
+
+function offer(heap: Heap<Candidate>, slot: number, weight: number): void {
+  if (heap.size === TOP_MAX) {
+    if (weight <= heap.peek()!.weight) return;
+    heap.pop();
+  }
+  heap.push({ slot, weight });
+}
+
+/** Returns the candidates, heaviest first. The heap still contains them afterwards. */
+function drain(heap: Heap<Candidate>): Candidate[] {
+  const result: Candidate[] = [];
+  for (let one = heap.pop(); one !== undefined; one = heap.pop()) result.push(one);
+  for (const one of result) heap.push(one);
+  return result.reverse();
+}
+
+// Recognises well-known ways of filling a store by their figures:
+//
+//   rewritten-key      one key is written again and again: its history fills the store (Patroni)
+//   polled-lock        keys `prefix/leaseid` are created and deleted at once: TryLock in a loop
+//   empty-leases       many leases that have no key
+//   unexpired-events   keys are only created: no lease, no update, no deletion
+//
+// This module is pure: it takes figures and returns findings.
+
+interface Finding {
+  readonly pattern: "rewritten-key" | "polled-lock" | "empty-leases" | "unexpired-events";
+  readonly subject: string;
+  readonly text: string;
+  readonly advice: string;
+}
+
+/** Minimum number of writes to report a rewritten key. */
+const REWRITES_MIN = 1000;
+/**
+ * Ignore a key that was not written in this share of the latest revisions: the rewriting has ended.
+ */
+const STILL_WRITTEN_SHARE = 0.05;
+const REWRITTEN_KEYS_MAX = 5;
+const LOCK_ROUNDS_MIN = 100;
+/**
+ * Maximum share of the created keys that may still exist for a prefix to count as a polled lock.
+ */
+const LOCK_STAYING_SHARE = 0.1;
+const EMPTY_LEASES_MIN = 100;
+const EVENTS_MIN = 1000;
+/**
+ * Maximum share of the created keys that may be updated, deleted or leased in a stream of events.
+ */
+const EVENTS_OTHER_SHARE = 0.05;
+/**
+ * Minimum number of consecutive intervals with new keys: filling a store once is not a stream of
+ * events.
+ */
+const EVENTS_INTERVALS_MIN = 30;
+
+interface PatternInput {
+  readonly space: SpaceAccount;
+  readonly currentRevision: number;
+  readonly compactRevision: number;
+  readonly mostWritten: readonly SurveyedKey[];
+  readonly leaseCount: number;
+  readonly emptyLeaseCount: number;
+  /** Returns in how many consecutive intervals keys were created below a node. */
+  readonly intervalsOf: (node: number) => number;
+}
+
+export function findPatterns(input: PatternInput): Finding[] {
+  return [
+    ...rewrittenKeys(input),
+    ...prefixPatterns(input),
+    ...emptyLeases(input.leaseCount, input.emptyLeaseCount),
+  ];
+}
+
+function rewrittenKeys(input: PatternInput): Finding[] {
+  const { mostWritten, currentRevision, compactRevision } = input;
+  const still = currentRevision - Math.max(100, currentRevision * STILL_WRITTEN_SHARE);
+  return mostWritten
+    .filter(({ version, modRevision }) => version >= REWRITES_MIN && modRevision >= still)
+    .slice(0, REWRITTEN_KEYS_MAX)
+    .map(({ key, version, createRevision, modRevision }) => {
+      const kept = Math.max(createRevision, compactRevision);
+      const share = Math.min(1, version / Math.max(1, modRevision - createRevision + 1));
+      return {
+        pattern: "rewritten-key" as const,
+        subject: key,
+        text:
+          `written ${count(version)} times since revision ${createRevision}, ` +
+          `${percent(share)} of all revisions since; history is kept from revision ${kept}`,
+        advice: "write it less often, or let history be compacted (--auto-compaction-retention)",
+      };
+    });
+}
+
+function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
+  const { tree } = space;
+  const findings: Finding[] = [];
+  const visit = (node: number): void => {
+    const at = node * COLUMNS;
+    const of = (column: number): number => tree.counters[at + column]!;
+    const prefix = tree.pathOf(node);
+    if (isPolledLock(of)) {
+      findings.push({
+        pattern: "polled-lock",
+        subject: prefix,
+        text:
+          `${count(of(Column.LockCreates))} keys named after leases came and ` +
+          `${count(of(Column.Deletes))} went, ${count(of(Column.Keys))} are there: ` +
+          "a client tries to take a lock again and again",
+        advice: "wait with Lock instead of TryLock in a loop, or poll by reading the key",
+      });
+    } else if (isEvents(of) && intervalsOf(node) >= EVENTS_INTERVALS_MIN) {
+      findings.push({
+        pattern: "unexpired-events",
+        subject: prefix,
+        text:
+          `${count(of(Column.Creates))} keys came, ${count(of(Column.Deletes))} went, ` +
+          `${count(of(Column.Updates))} were updated; ${count(of(Column.Keys))} are there ` +
+          `and hold ${count(of(Column.LiveBytes))} bytes`,
+        advice: "put them with a lease, so that they expire, or delete old ones",
+      });
+    }
+    for (const child of tree.childrenOf(node)) visit(child);
+  };
+  visit(ROOT);
+  return findings;
+}
+
+function isPolledLock(of: (column: number) => number): boolean {
+  const rounds = of(Column.LockCreates);
+  return (
+    rounds >= LOCK_ROUNDS_MIN &&
+    rounds >= 0.5 * of(Column.Creates) &&
+    of(Column.Deletes) >= (1 - LOCK_STAYING_SHARE) * of(Column.Creates) &&
+    of(Column.Keys) <= LOCK_STAYING_SHARE * rounds
+  );
+}
+
+function isEvents(of: (column: number) => number): boolean {
+  const created = of(Column.Creates);
+  const others = of(Column.Updates) + of(Column.Deletes) + of(Column.LeasedCreates);
+  return created >= EVENTS_MIN && others <= EVENTS_OTHER_SHARE * created;
+}
+
+function emptyLeases(leaseCount: number, emptyCount: number): Finding[] {
+  if (emptyCount < EMPTY_LEASES_MIN || emptyCount < leaseCount / 2) return [];
+  return [
+    {
+      pattern: "empty-leases",
+      subject: "",
+      text: `${count(emptyCount)} of ${count(leaseCount)} leases have no key`,
+      advice: "use one lease per session instead of one per request, and revoke what is not used",
+    },
+  ];
+}
+
+function count(value: number): string {
+  return value.toLocaleString("en-US");
+}
+
+/** Returns in how many milliseconds `bytes` reaches `limit`: -1 for never, 0 if it already has. */
+export function reachedInMs(bytes: number, bytesPerMs: number, limit: number): number {
+  if (!Number.isFinite(limit)) return -1;
+  if (bytes >= limit) return 0;
+  return bytesPerMs > 0 ? Math.ceil((limit - bytes) / bytesPerMs) : -1;
+}

@@ -1,0 +1,76 @@
+// Migrates a cluster of Go etcd to ours and back, one member at a time, each on its own data
+// directory, while clients write and read through all members. The history that the clients saw
+// must be linearizable, so no acknowledged write is lost and no read is wrong.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { compareMembers } from "../../integration/cluster/compare-members.ts";
+import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
+import { Workload } from "../../integration/cluster/workload.ts";
+import { describe } from "../../model/linearizability/history.ts";
+import { findViolation } from "../../model/linearizability/linearizable.ts";
+import { findRevisionFault } from "../../model/linearizability/revisions.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { OUR_ETCD } from "../member-process.ts";
+import { Lcg } from "../mixed-load.ts";
+import { stockBinaries } from "../stock-binaries.ts";
+
+const HEALTHY_WITHIN_MS = 60_000;
+const KEYS = 24;
+const CLIENTS_PER_MEMBER = 3;
+const OPERATIONS = 1000;
+/** The pause between replacing two members. */
+const CALM_MS = 800;
+/** Small values, so that members truncate logs and send snapshots during the migration. */
+const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
+
+const root = mkdtempSync(join(tmpdir(), "quorate-migration-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+/** A 3.6 cluster cannot be migrated back: by then the cluster version is newer. */
+for (const [version, goesBack] of [
+  ["3.7", true],
+  ["3.6", false],
+] as const) {
+  test(`from etcd ${version} ${goesBack ? "and back" : ""}`, async (context) => {
+    const stock = stockBinaries(version)["etcd"]!;
+    const directory = mkdtempSync(join(root, version));
+    const cluster = await ProcessCluster.make(directory, [stock, stock, stock]);
+    const workload = new Workload("migrated", KEYS);
+    try {
+      for (const member of cluster.members) member.start(FLAGS);
+      await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+      const random = new Lcg(1);
+      for (const endpoint of cluster.endpoints) {
+        for (let at = 0; at < CLIENTS_PER_MEMBER; at++) {
+          workload.run(endpoint, new Lcg(random.below(2 ** 30)));
+        }
+      }
+      for (const program of goesBack ? [OUR_ETCD, stock] : [OUR_ETCD]) {
+        for (const member of cluster.members) {
+          await sleep(CALM_MS);
+          await member.stop("SIGTERM");
+          member.start(FLAGS, program);
+          await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+        }
+      }
+      const isEnough = (): boolean => workload.answeredCount > OPERATIONS;
+      await until(isEnough, { ...atIntervals, what: `${OPERATIONS} answers` });
+      await workload.stop();
+      await workload.readAll(cluster.endpoints[0]!);
+      await compareMembers(cluster);
+    } finally {
+      await cluster.close();
+    }
+    const { history } = workload;
+    const violation = findViolation(history);
+    assert.equal(violation, undefined, violation?.operations.map(describe).join("\n"));
+    assert.equal(findRevisionFault(history), undefined);
+    const unanswered = history.length - workload.answeredCount;
+    context.diagnostic(`${workload.answeredCount} operations answered, ${unanswered} not`);
+  });
+}

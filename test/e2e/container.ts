@@ -1,0 +1,94 @@
+// Members in containers of 256 MB, one alone and three together. They take an import of large
+// values at full speed, refuse small keys when these fill their memory, and start again after
+// kill -9. The system never ends them.
+//
+//   npm run test:e2e -- container [MEMBERS]      needs root, to make control groups
+
+import assert from "node:assert/strict";
+import { existsSync, mkdirSync, mkdtempSync, rmdirSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { basename, join } from "node:path";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import { memoryShort } from "../../src/server/admission/memory-room.ts";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
+
+const LIMIT_BYTES = 256 << 20;
+const LARGE_VALUES = 50_000;
+const WRITERS = 10;
+const KEYS_PER_TXN = 100;
+const START_MS = 120_000;
+const IS_VERSION_1 = existsSync("/sys/fs/cgroup/memory");
+
+/** Makes a control group, and a program that runs a member in it. */
+function contain(directory: string, at: number): { group: string; program: string } {
+  const group = `/sys/fs/cgroup/${IS_VERSION_1 ? "memory/" : ""}${basename(directory)}-${at}`;
+  mkdirSync(group);
+  const limit = IS_VERSION_1 ? "memory.limit_in_bytes" : "memory.max";
+  writeFileSync(join(group, limit), `${LIMIT_BYTES}`);
+  const program = join(directory, `etcd-${at}`);
+  const script = `#!/bin/sh\necho $$ > ${group}/cgroup.procs && exec "${OUR_ETCD}" "$@"\n`;
+  writeFileSync(program, script, { mode: 0o755 });
+  return { group, program };
+}
+
+/** Writes new keys until there are `countMax` or memory is full. Returns their number. */
+async function write(client: Client, valueBytes: number, countMax: number): Promise<number> {
+  const value = new Uint8Array(valueBytes);
+  let [next, written] = [0, 0];
+  const writer = async (): Promise<void> => {
+    while (next < countMax) {
+      const success = Array.from({ length: KEYS_PER_TXN }, () => {
+        return { requestPut: { key: bytes(`key/${valueBytes}/${next++}`), value } };
+      });
+      try {
+        await client.kv.txn({ success });
+      } catch (error) {
+        if (!(error as Error).message.includes(memoryShort.message)) throw error;
+        next = countMax;
+        return;
+      }
+      written += KEYS_PER_TXN;
+    }
+  };
+  await Promise.all(Array.from({ length: WRITERS }, writer));
+  return written;
+}
+
+async function tell(cluster: ProcessCluster, client: Client): Promise<void> {
+  const start = async (): Promise<void> => {
+    for (const member of cluster.members) member.start();
+    await cluster.untilHealthy(START_MS);
+  };
+  await start();
+  const large = await write(client, 10_000, LARGE_VALUES);
+  assert.equal(large, LARGE_VALUES, "keys that fit were refused");
+  console.log(`  ${large} values of 10 KB were written`);
+  const small = await write(client, 64, Number.POSITIVE_INFINITY);
+  console.log(`  after ${small} small keys, new ones are refused`);
+  await client.kv.put({ key: bytes("key/64/0"), value: bytes("changed") });
+  await cluster.untilHealthy(START_MS);
+  for (const member of cluster.members) await member.stop();
+  await start();
+  const all = { key: bytes("key/"), rangeEnd: bytes("key0"), countOnly: true };
+  assert.equal((await client.kv.range(all)).count, large + small);
+  console.log("  after kill -9 all of them are there");
+}
+
+for (const size of process.argv[3] === undefined ? [1, 3] : [Number(process.argv[3])]) {
+  console.log(size === 1 ? "one member" : `${size} members`);
+  const directory = mkdtempSync(join(tmpdir(), "quorate-container-"));
+  const containers = Array.from({ length: size }, (_, at) => contain(directory, at));
+  const programs = containers.map(({ program }) => program);
+  const cluster = await ProcessCluster.make(directory, programs);
+  const client = new Client({ endpoints: cluster.endpoints });
+  try {
+    await tell(cluster, client);
+  } finally {
+    client.close();
+    await cluster.close();
+    for (const { group } of containers) rmdirSync(group);
+    rmSync(directory, { recursive: true });
+  }
+}

@@ -1,0 +1,163 @@
+// Damages the database of one member of three, again and again, while clients write and read. The
+// cluster must keep accepting writes, the member must detect the damage within one scrub and repair
+// itself, and all members must end with the same HashKV.
+//
+//   npm run test:e2e -- corruption [FAULTS] [SEED]      default: 200 faults, a random seed
+//
+// Half of the faults hit the running member, and half its files while it is down. A fault in a free
+// page or in the unused end of a page changes no data, and is counted as harmless.
+
+import assert from "node:assert/strict";
+import { closeSync, mkdtempSync, openSync, readFileSync, rmSync, writeSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../../src/client/rpc/client.ts";
+import { readMetas } from "../../src/storage/bolt/meta.ts";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { PAGE_BYTES } from "../simulation/corruption.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
+import { atIntervals, until } from "../support/until.ts";
+
+const [faultCount = 200, seed = Math.floor(Math.random() * 1e9)] = process.argv
+  .slice(3)
+  .map(Number);
+const FLAGS = ["--heartbeat-interval=50", "--election-timeout=1000", "--scrub-interval=100ms"];
+const KEYS = 1000;
+const TIMEOUT_MS = 60_000;
+const SCRUBBED = "database scrub found no corruption";
+const DETECTED = "database is corrupted";
+const REPAIRED = "replaced the corrupted database";
+
+console.log(`seed ${seed}`);
+const random = new SimRandom(seed);
+const directory = mkdtempSync(join(tmpdir(), "quorate-corruption-"));
+const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
+const victim = cluster.members[0]!;
+const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
+const [victimClient, writer] = clients as [Client, Client];
+const counts: Record<string, number> = {};
+const count = (what: string): void => void (counts[what] = (counts[what] ?? 0) + 1);
+
+const keyOf = (n: number): Buffer => Buffer.from(`key/${n}`);
+/** From 100 bytes to 6 kB, so that there are leaves with and without overflow pages. */
+const valueFor = (n: number): Buffer => Buffer.alloc(100 + ((n * 997) % 6000) * (n % 2), `${n},`);
+const logOf = ({ place }: ClusterMember): string => readFileSync(`${place.dataDir}.log`, "utf8");
+
+let isOver = false;
+let longestPutMs = 0;
+
+async function write(): Promise<void> {
+  for (let round = 1; !isOver; round++) {
+    const n = random.below(KEYS);
+    const beganMs = performance.now();
+    try {
+      const { header } = await writer.kv.put({ key: keyOf(n), value: valueFor(n) });
+      count("puts acknowledged");
+      if (round % 500 === 0) await writer.kv.compact({ revision: header!.revision - 100 });
+    } catch (error) {
+      count(`writes failed: ${(error as Error).message}`);
+    }
+    longestPutMs = Math.max(longestPutMs, performance.now() - beganMs);
+    await sleep(10);
+  }
+}
+
+async function read(): Promise<void> {
+  while (!isOver) {
+    const n = random.below(KEYS);
+    const request = { key: keyOf(n), serializable: true };
+    const response = await victimClient.kv.range(request, { timeoutMs: 500 }).catch(() => {});
+    if (response !== undefined) {
+      count(valueFor(n).equals(response.kvs[0]!.value) ? "reads correct" : "reads WRONG");
+    }
+    await sleep(10);
+  }
+}
+
+function damage(): string {
+  const path = join(victim.place.dataDir, "member", "snap", "db");
+  const bytes = readFileSync(path);
+  const { pageCount } = readMetas({
+    sizeBytes: () => bytes.length,
+    read: (target, position) => bytes.copy(target, 0, position),
+  });
+  const start = random.below(pageCount) * PAGE_BYTES;
+  const at = start + random.below(PAGE_BYTES);
+  const isFlip = random.oneIn(2);
+  const file = openSync(path, "r+");
+  if (isFlip) writeSync(file, Uint8Array.of(bytes[at]! ^ (1 << random.below(8))), 0, 1, at);
+  else writeSync(file, new Uint8Array(PAGE_BYTES), 0, PAGE_BYTES, start);
+  closeSync(file);
+  return isFlip ? "flipped bit" : "zeroed page";
+}
+
+async function injectFault(): Promise<void> {
+  if (random.oneIn(4)) {
+    await victim.untilHealthy(performance.now() + TIMEOUT_MS);
+    // Only the leader accepts this request.
+    const request = { targetID: victim.place.id };
+    await Promise.allSettled(clients.map(({ maintenance }) => maintenance.moveLeader(request)));
+  }
+  const isLive = random.oneIn(2);
+  if (!isLive) await victim.stop("SIGTERM");
+  const logStart = logOf(victim).length;
+  const kind = damage();
+  if (!isLive) victim.start(FLAGS);
+  const occurrences = (text: string): number =>
+    logOf(victim).slice(logStart).split(text).length - 1;
+  // On a running member, the pass that is under way may already have read the page.
+  const passes = isLive ? 2 : 1;
+  const isDecided = (): boolean => {
+    assert.ok(victim.isRunning, `the member has exited; see ${directory}`);
+    return occurrences(DETECTED) > 0 || occurrences(SCRUBBED) >= passes;
+  };
+  await until(isDecided, atIntervals);
+  const isDetected = occurrences(DETECTED) > 0;
+  if (isDetected) await until(() => occurrences(REPAIRED) > 0, atIntervals);
+  await victim.untilHealthy(performance.now() + TIMEOUT_MS);
+  count(`${kind}, ${isLive ? "running" : "stopped"}: ${isDetected ? "repaired" : "harmless"}`);
+  await assertEqualHashes();
+}
+
+/** Proves that a fault was repaired or harmless, independently of the checksums under test. */
+async function assertEqualHashes(): Promise<void> {
+  for (;;) {
+    const { header } = await writer.kv.put({ key: keyOf(0), value: valueFor(0) });
+    const hashes = await Promise.all(
+      clients.map(async ({ kv, maintenance }) => {
+        await kv.range({ key: keyOf(0) });
+        return maintenance.hashKV({ revision: header!.revision });
+      }),
+    );
+    // Hashes from before and after a compaction are not comparable.
+    if (new Set(hashes.map(({ compactRevision }) => compactRevision)).size > 1) continue;
+    assert.equal(new Set(hashes.map(({ hash }) => hash)).size, 1, `HashKV; see ${directory}`);
+    return;
+  }
+}
+
+try {
+  for (const member of cluster.members) member.start(FLAGS);
+  await cluster.untilHealthy(TIMEOUT_MS);
+  for (let n = 0; n < KEYS; n++) await writer.kv.put({ key: keyOf(n), value: valueFor(n) });
+  await assertEqualHashes();
+  const load = Promise.all([write(), read()]);
+  for (let fault = 1; fault <= faultCount; fault++) {
+    await injectFault();
+    if (process.stderr.isTTY) process.stderr.write(`\r${fault} of ${faultCount} faults`);
+  }
+  isOver = true;
+  await load;
+  for (const what of Object.keys(counts).sort()) console.log(`${counts[what]}\t${what}`);
+  console.log(`longest put: ${Math.round(longestPutMs)} ms`);
+  assert.equal(counts["reads WRONG"], undefined);
+  assert.deepEqual((await writer.maintenance.alarm({})).alarms, []);
+  for (const member of cluster.members.slice(1)) assert.ok(!logOf(member).includes(DETECTED));
+  rmSync(directory, { recursive: true });
+} finally {
+  isOver = true;
+  for (const client of clients) client.close();
+  await cluster.close();
+}

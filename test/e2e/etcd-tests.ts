@@ -1,0 +1,153 @@
+// Runs etcd's own tests of running programs ("common" and "e2e") on ours. Each test has a process
+// and, as root on Linux, a network of its own, so tests run two at a time on the same ports.
+//
+//   npm run test:e2e -- etcd-tests                    all tests, about 25 minutes
+//   npm run test:e2e -- etcd-tests "e2e TestCtlV3"    those whose suite and name contain the text
+//   npm run test:e2e -- etcd-tests TestCtlV3 proxied  the same with a grpc-proxy before each member
+//
+// The environment may replace the programs: ETCD, ETCDCTL and ETCDUTL are paths. With an empty
+// E2E_TEST_MINIMAL the common tests also run with every kind of TLS. Needs Go.
+
+import { spawn, spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join, resolve } from "node:path";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { stockBinaries } from "../compat/stock-binaries.ts";
+import { findRoot } from "../tidy/source-file.ts";
+
+const SUITES = ["common", "e2e"] as const;
+const AT_ONCE = 2;
+const LIMIT_MS = 180_000;
+
+interface Test {
+  readonly suite: (typeof SUITES)[number];
+  readonly name: string;
+}
+
+/** Tests that cannot succeed, and why. */
+const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
+  [/^TestAuthority/, "it reads debugging output of Go's HTTP/2 code"],
+  [/^TestFailoverOnDefrag/, "the server needs gofail, etcd's failpoints"],
+  [/^TestEtcdExampleConfig/, "the module lacks the file that it reads"],
+  [/^TestEtcdPeer(Multi)?CNAuth/, "Node sends no alert for a refused certificate"],
+  [/^TestEtcdPeerLocalAddr/, "OpenSSL takes its certificates for self-signed"],
+  [/^TestNoMetricsMissing/, "it wants the metrics of Go's runtime as well"],
+];
+
+/** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */
+const NEEDS_NOSPACE = /^(TestAlarm|TestHTTPLivezReadyzHandler)$/;
+
+/** A second address beside loopback's, which a few tests want. No packet leaves the namespace. */
+const NETWORK = `ip link set lo up
+ip link add outer type veth peer name inner
+ip addr add 192.0.2.1/24 dev outer
+ip link set outer up
+ip link set inner up
+ip route add default via 192.0.2.2`;
+
+function outputOf(command: string, args: readonly string[], cwd?: string): string {
+  const { status, stdout, stderr } = spawnSync(command, args, { cwd, encoding: "utf8" });
+  if (status !== 0) throw new Error(`${command} ${args.join(" ")}: ${stderr}`);
+  return stdout.trim();
+}
+
+/** Links the programs to test into a folder, under the names that etcd's tests expect. */
+function linkPrograms(folder: string): string {
+  const ours = dirname(OUR_ETCD);
+  const { ETCD, ETCDCTL, ETCDUTL } = process.env;
+  const programs = {
+    etcd: ETCD ?? join(ours, "etcd"),
+    etcdctl: ETCDCTL ?? join(ours, "etcdctl"),
+    etcdutl: ETCDUTL ?? join(ours, "etcdutl"),
+    "etcd-last-release": stockBinaries("3.6")["etcd"]!,
+  };
+  mkdirSync(folder);
+  for (const [name, path] of Object.entries(programs))
+    symlinkSync(resolve(path), join(folder, name));
+  return folder;
+}
+
+class Runner {
+  readonly #programs = stockBinaries(process.argv[4] === "proxied" ? "proxied-tests" : "tests");
+  readonly #sources: string;
+  readonly #binDir: string;
+  readonly #ownNetwork: boolean;
+
+  constructor(directory: string) {
+    const module = join(findRoot(), "test/compat/etcd-tests");
+    const list = ["list", "-m", "-f", "{{.Dir}}", "go.etcd.io/etcd/tests/v3"];
+    this.#sources = outputOf("go", list, module);
+    this.#binDir = linkPrograms(join(directory, "bin"));
+    this.#ownNetwork = spawnSync("unshare", ["-n", "ip", "link", "set", "lo", "up"]).status === 0;
+  }
+
+  get atOnce(): number {
+    return this.#ownNetwork ? AT_ONCE : 1;
+  }
+
+  tests(suite: Test["suite"]): Test[] {
+    const names = outputOf(this.#programs[suite]!, ["-test.list", "."], join(this.#sources, suite));
+    return names.split("\n").map((name) => ({ suite, name }));
+  }
+
+  /** Runs one test. Returns "" if it passed, otherwise what it printed. */
+  async run({ suite, name }: Test): Promise<string> {
+    const args = ["-bin-dir", this.#binDir, "-test.v", "-test.run", `^${name}$`];
+    const command = [this.#programs[suite]!, ...args].join(" ");
+    const shell = this.#ownNetwork ? `${NETWORK}\nexec ${command}` : `exec ${command}`;
+    const [program, ...before] = this.#ownNetwork ? ["unshare", "-n", "sh"] : ["sh"];
+    // The names are short because sockets lie there, whose paths have at most 107 characters.
+    const temporary = mkdtempSync(join(tmpdir(), "qt-"));
+    const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_SELF_CARE: "off" } : {};
+    const child = spawn(program!, [...before, "-c", shell], {
+      cwd: join(this.#sources, suite),
+      env: { E2E_TEST_MINIMAL: "true", ...maintenance, ...process.env, TMPDIR: temporary },
+      stdio: ["ignore", "pipe", "pipe"],
+      detached: true,
+    });
+    let output = "";
+    for (const stream of [child.stdout, child.stderr]) {
+      stream.on("data", (text: Buffer) => {
+        output += text;
+      });
+    }
+    const limit = setTimeout(() => process.kill(-child.pid!, "SIGKILL"), LIMIT_MS);
+    await new Promise((done) => child.on("exit", done));
+    clearTimeout(limit);
+    // A test that was ended leaves its servers behind; their arguments name its folder.
+    spawnSync("pkill", ["-9", "-f", temporary]);
+    rmSync(temporary, { recursive: true, force: true });
+    // Some tests end with goroutines that still read, for which the program then fails.
+    return /^PASS$/m.test(output) ? "" : output;
+  }
+}
+
+async function main(): Promise<void> {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-etcd-tests-"));
+  const runner = new Runner(directory);
+  const text = process.argv[3] ?? "";
+  const tests = SUITES.flatMap((suite) => runner.tests(suite)).filter(({ suite, name }) => {
+    if (!`${suite} ${name}`.includes(text)) return false;
+    const reason = IMPOSSIBLE.find(([pattern]) => pattern.test(name))?.[1];
+    if (reason !== undefined) console.log(`left out  ${name}: ${reason}`);
+    return reason === undefined;
+  });
+  const failed: Test[] = [];
+  const waiting = [...tests];
+  const work = async (): Promise<void> => {
+    for (let test = waiting.shift(); test !== undefined; test = waiting.shift()) {
+      const output = await runner.run(test);
+      if (output === "") continue;
+      failed.push(test);
+      const path = join(directory, `${test.name}.log`);
+      writeFileSync(path, output);
+      console.log(`failed    ${test.suite} ${test.name}: ${path}`);
+    }
+  };
+  await Promise.all(Array.from({ length: runner.atOnce }, work));
+  console.log(`${tests.length - failed.length} passed, ${failed.length} failed`);
+  process.exitCode = failed.length === 0 ? 0 : 1;
+}
+
+await main();

@@ -1,0 +1,222 @@
+// Rewrites a few keys as fast as several clients can, in a quota that their history would fill many
+// times, while all cores are busy. Self-care must make room in time: no put is refused, and
+// afterwards no alarm is active and the file is smaller than the quota.
+//
+//   npm run test:e2e -- flood [NAME …]  one, small, many, tight, three, large, steady; default: all
+//
+// `steady` is five minutes of 20 MB/s on a machine that is not busy: its longest put counts.
+// `hour` is the same for an hour, and runs only when it is named. No put is faster than the disk,
+// so each minute also has the longest write of 4 KB to a file beside the member's.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { constants, mkdtempSync, readFileSync, rmSync, statSync } from "node:fs";
+import { open } from "node:fs/promises";
+import { availableParallelism, tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { type MemberPlace, ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { endWithTest } from "../support/end-with-test.ts";
+import { atIntervals, until } from "../support/until.ts";
+
+const KB = 1000;
+const MIB = 1 << 20;
+const START_MS = 120_000;
+/** How long an alarm may last once nobody writes. */
+const ALARM_MS = 5000;
+/** How long the file may exceed the quota once nobody writes. */
+const SHRINK_MS = 60_000;
+
+interface Flood {
+  readonly members: number;
+  readonly quotaBytes: number;
+  readonly clients: number;
+  readonly keys: number;
+  readonly valueBytes: number;
+  readonly puts: number;
+  /** How often a put begins. By default each client writes as fast as it can, on busy cores. */
+  readonly everyMs?: number;
+}
+
+const hundred = { members: 1, quotaBytes: 100 * MIB, clients: 10, keys: 100 };
+const steady = {
+  members: 1,
+  quotaBytes: 2048 * MIB,
+  clients: 20,
+  keys: 2000,
+  valueBytes: 100 * KB,
+  everyMs: 5,
+};
+const FLOODS: Readonly<Record<string, Flood>> = {
+  one: { ...hundred, quotaBytes: 24 * MIB, clients: 1, keys: 1, valueBytes: 250 * KB, puts: 600 },
+  small: { ...hundred, valueBytes: 10 * KB, puts: 40_000 },
+  many: { ...hundred, valueBytes: 100 * KB, puts: 6000 },
+  tight: { ...hundred, quotaBytes: 24 * MIB, keys: 10, valueBytes: 250 * KB, puts: 6000 },
+  three: { ...hundred, members: 3, valueBytes: 100 * KB, puts: 6000 },
+  large: { ...hundred, members: 3, keys: 10, valueBytes: 1000 * KB, puts: 600 },
+  steady: { ...steady, puts: 60_000 },
+  hour: { ...steady, puts: 720_000 },
+};
+
+/** Keeps two threads per core busy. */
+function makeBusy(): ChildProcess[] {
+  return Array.from({ length: 2 * availableParallelism() }, () => {
+    const loop = spawn(process.execPath, ["-e", "for (;;);"], { stdio: "ignore" });
+    endWithTest(loop);
+    return loop;
+  });
+}
+
+/** Appends the time of each put to `tookMs`. Returns the errors by text. */
+async function write(load: Flood, endpoints: readonly string[], tookMs: number[]) {
+  const { clients, keys, valueBytes, puts, everyMs = 0 } = load;
+  const errors = new Map<string, number>();
+  let next = 0;
+  const connect = async (at: number): Promise<Client> => {
+    const client = new Client({ endpoints: [endpoints[at % endpoints.length]!] });
+    await client.maintenance.status({});
+    return client;
+  };
+  // The first puts would otherwise include the time that all clients need to connect.
+  const connected = await Promise.all(Array.from({ length: clients }, (_, at) => connect(at)));
+  const firstMs = performance.now();
+  const writer = async (client: Client): Promise<void> => {
+    while (next < puts) {
+      const dueMs = firstMs + next * everyMs;
+      const key = bytes(`key${next++ % keys}`);
+      if (dueMs > performance.now()) await sleep(dueMs - performance.now());
+      const beganMs = performance.now();
+      try {
+        await client.kv.put({ key, value: new Uint8Array(valueBytes).fill(next) });
+      } catch (error) {
+        const { message } = error as Error;
+        errors.set(message, (errors.get(message) ?? 0) + 1);
+      }
+      tookMs.push(performance.now() - beganMs);
+    }
+    client.close();
+  };
+  await Promise.all(connected.map(writer));
+  return errors;
+}
+
+/** Appends the times of small durable writes to `tookMs`, until the signal. */
+async function probeDisk(directory: string, tookMs: number[], signal: AbortSignal): Promise<void> {
+  const { O_CREAT, O_DSYNC, O_WRONLY } = constants;
+  const file = await open(join(directory, "probe"), O_CREAT | O_DSYNC | O_WRONLY);
+  const page = new Uint8Array(4096);
+  for (; !signal.aborted; await sleep(20)) {
+    const beganMs = performance.now();
+    await file.write(page, 0, page.length, 0);
+    tookMs.push(performance.now() - beganMs);
+  }
+  await file.close();
+}
+
+const longestText = (tookMs: readonly number[]): string =>
+  `${tookMs.reduce((a, b) => Math.max(a, b), 0).toFixed()} ms`;
+
+/** Prints the largest file, and the longest put and write to the disk of each minute. */
+function reportMinutes(
+  cluster: ProcessCluster,
+  tookMs: readonly number[],
+  diskMs: number[],
+): NodeJS.Timeout {
+  let [seconds, fileBytes, reported] = [0, 0, 0];
+  return setInterval(() => {
+    for (const { place } of cluster.members) {
+      fileBytes = Math.max(fileBytes, statSync(join(place.dataDir, "member/snap/db")).size);
+    }
+    if (++seconds % 60 !== 0) return;
+    const [put, disk] = [tookMs.slice(reported), diskMs.splice(0)].map(longestText);
+    console.log(`  minute ${seconds / 60}: file ${toMib(fileBytes)} MiB, put ${put}, disk ${disk}`);
+    [fileBytes, reported] = [0, tookMs.length];
+  }, 1000);
+}
+
+async function flood(name: string, load: Flood): Promise<boolean> {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-flood-"));
+  const cluster = await ProcessCluster.make(directory, Array(load.members).fill(OUR_ETCD));
+  for (const member of cluster.members) {
+    member.start([`--quota-backend-bytes=${load.quotaBytes}`]);
+  }
+  const client = new Client({ endpoints: cluster.endpoints });
+  try {
+    await cluster.untilHealthy(START_MS);
+    const beganMs = performance.now();
+    const tookMs: number[] = [];
+    const diskMs: number[] = [];
+    const end = new AbortController();
+    const reports = reportMinutes(cluster, tookMs, diskMs);
+    const [errors] = await Promise.all([
+      write(load, cluster.endpoints, tookMs).finally(() => end.abort()),
+      probeDisk(directory, diskMs, end.signal),
+    ]);
+    clearInterval(reports);
+    tookMs.sort((a, b) => a - b);
+    const seconds = (performance.now() - beganMs) / 1000;
+    await sleep(ALARM_MS);
+    const { alarms } = await client.maintenance.alarm({});
+    const isSmall = await until(
+      async () => (await sizesOf(cluster)).every((size) => size < load.quotaBytes),
+      { ...atIntervals, waitMs: SHRINK_MS },
+    ).then(
+      () => true,
+      () => false,
+    );
+    const at = (share: number): string =>
+      tookMs[Math.floor(share * (tookMs.length - 1))]!.toFixed();
+    console.log(
+      `${name}: ${load.puts} puts of ${load.valueBytes / KB} KB in ${seconds.toFixed(1)} s, ` +
+        `p50 ${at(0.5)}, p99 ${at(0.99)}, longest ${at(1)} ms; ` +
+        `files ${(await sizesOf(cluster)).map(toMib)} MiB; ${alarms.length} alarms`,
+    );
+    for (const [message, count] of errors) console.log(`  ${count} × ${message}`);
+    for (const { place } of cluster.members) console.log(`  ${place.name}: ${actionsOf(place)}`);
+    return errors.size === 0 && alarms.length === 0 && isSmall;
+  } finally {
+    client.close();
+    await cluster.close();
+    rmSync(directory, { recursive: true });
+  }
+}
+
+/** Returns the size of each member's database. */
+function sizesOf({ endpoints }: ProcessCluster): Promise<number[]> {
+  const sizes = endpoints.map(async (endpoint) => {
+    const client = new Client({ endpoints: [endpoint] });
+    try {
+      return (await client.maintenance.status({})).dbSize;
+    } finally {
+      client.close();
+    }
+  });
+  return Promise.all(sizes);
+}
+
+/** Returns what self-care has done, as "12 × compact done, 1 × disarm done". */
+function actionsOf({ dataDir }: MemberPlace): string {
+  const log = readFileSync(`${dataDir}.log`, "utf8");
+  const counts = new Map<string, number>();
+  const lines = log.matchAll(/"msg":"self-care","action":"([a-z]+)".*?"result":"([^"]+)"/g);
+  for (const [, action, result] of lines) {
+    const what = `${action} ${result}`;
+    counts.set(what, (counts.get(what) ?? 0) + 1);
+  }
+  return [...counts].map(([what, count]) => `${count} × ${what}`).join(", ");
+}
+
+const toMib = (size: number): string => (size / MIB).toFixed();
+
+const names =
+  process.argv.length > 3
+    ? process.argv.slice(3)
+    : Object.keys(FLOODS).filter((name) => name !== "hour");
+for (const name of names) {
+  const load = FLOODS[name]!;
+  const loops = load.everyMs === undefined ? makeBusy() : [];
+  if (!(await flood(name, load))) process.exitCode = 1;
+  for (const loop of loops) loop.kill();
+}

@@ -1,0 +1,236 @@
+// Installs what `npm run release` has made, as docs/operate/install.md says, on machines that have
+// nothing but Debian: from nothing, over Debian's own etcd with data in it, and over an older
+// version while clients write; then removes it. Each machine runs systemd in a container. The image
+// runs as kubeadm's static pod does, with a read-only root.
+//
+//   apt-get install debootstrap systemd-container skopeo umoci runc
+//   npm run release
+//   npm run test:e2e -- install [bookworm]      (as root; the default is trixie)
+
+import assert from "node:assert/strict";
+import { type ChildProcess, execFileSync, spawn, spawnSync } from "node:child_process";
+import {
+  copyFileSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  renameSync,
+  rmSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { atIntervals, until } from "../support/until.ts";
+import { findRoot } from "../tidy/source-file.ts";
+
+const suite = process.argv[3] ?? "trixie";
+const processor = process.arch === "x64" ? "amd64" : "arm64";
+const release = join(findRoot(), "dist", "release");
+const root = mkdtempSync(join(tmpdir(), "quorate-install-"));
+
+function run(program: string, ...args: readonly string[]): string {
+  return execFileSync(program, args, { encoding: "utf8", stdio: ["ignore", "pipe", 2] });
+}
+
+/** Returns a folder with a clean Debian, which is made once. */
+function cleanSystem(): string {
+  const folder = join(tmpdir(), `quorate-debian-${suite}`);
+  if (existsSync(folder)) return folder;
+  const partial = `${folder}.${process.pid}`;
+  console.log(`installing Debian ${suite} in a folder …`);
+  run("debootstrap", "--variant=minbase", "--include=systemd,dbus", suite, partial);
+  writeFileSync(join(partial, "etc/hosts"), "127.0.0.1 localhost\n");
+  // The machines have no network.
+  const packages = "cd /srv && apt-get update && apt-get download etcd-server etcd-client";
+  run("chroot", partial, "sh", "-c", packages);
+  renameSync(partial, folder);
+  return folder;
+}
+
+/** A machine with a clean Debian, a network of its own and the files of the release in /srv. */
+class Machine {
+  readonly folder: string;
+  readonly #container: ChildProcess;
+
+  private constructor(name: string, system: string) {
+    const base = join(root, name);
+    this.folder = join(base, "root");
+    for (const part of ["root", "upper", "work"]) mkdirSync(join(base, part), { recursive: true });
+    const layers = `lowerdir=${system},upperdir=${base}/upper,workdir=${base}/work`;
+    run("mount", "-t", "overlay", "overlay", "-o", layers, this.folder);
+    const files = readdirSync(release).filter((file) => file.includes(processor));
+    for (const file of files) copyFileSync(join(release, file), join(this.folder, "srv", file));
+    const flags = ["--register=no", "--keep-unit", "--private-network", `--machine=${name}`];
+    this.#container = spawn("systemd-nspawn", [...flags, "-D", this.folder, "--boot"], {
+      stdio: "ignore",
+    });
+  }
+
+  static async start(name: string, system: string): Promise<Machine> {
+    const machine = new Machine(name, system);
+    running.add(machine);
+    const isUp = (): boolean =>
+      /running|degraded/.test(machine.#try("systemctl is-system-running"));
+    await until(isUp, { ...atIntervals, what: `the start of ${name}` });
+    return machine;
+  }
+
+  /** Runs commands as root, in /srv. @throws Error if one fails */
+  run(commands: string): string {
+    console.log(`\n[${this.folder.split("/").at(-2)}]\n${commands.trim()}`);
+    const output = run("nsenter", ...this.#words(`set -e; ${commands}`));
+    const lines = output.trim().split("\n");
+    const last = lines.filter((line) => !line.startsWith("(Reading database")).slice(-8);
+    console.log(last.join("\n"));
+    return output;
+  }
+
+  #try(commands: string): string {
+    return spawnSync("nsenter", this.#words(commands), { encoding: "utf8" }).stdout;
+  }
+
+  #words(commands: string): string[] {
+    const path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+    const shell = ["env", "-i", path, "DEBIAN_FRONTEND=noninteractive", "bash", "-c"];
+    return ["-t", this.#init(), "-a", ...shell, `cd /srv; ${commands}`];
+  }
+
+  /** Returns the id of the machine's first process. */
+  #init(): string {
+    const { pid } = this.#container;
+    return readFileSync(`/proc/${pid}/task/${pid}/children`, "utf8").trim() || "0";
+  }
+
+  /** Ends the machine as a power failure does. */
+  stop(): void {
+    process.kill(Number(this.#init()), "SIGKILL");
+    run("umount", "--lazy", this.folder);
+    running.delete(this);
+  }
+}
+
+const running = new Set<Machine>();
+process.once("exit", () => {
+  for (const machine of running) machine.stop();
+});
+
+/** Returns the commands of a section of the manual. */
+function manual(section: string): string {
+  const page = readFileSync(join(findRoot(), "docs/operate/install.md"), "utf8");
+  const text = page.split("\n## ").find((part) => part.startsWith(section))!;
+  return [...text.matchAll(/```sh\n(.*?)```/gs)].map(([, block]) => block).join("");
+}
+
+/** Makes a package of the next version. */
+function makeNewer(machine: Machine): void {
+  const [name] = readdirSync(release).filter((file) => file.endsWith(`${processor}.deb`));
+  const folder = join(root, "newer");
+  run("dpkg-deb", "-R", join(release, name!), folder);
+  const control = join(folder, "DEBIAN", "control");
+  const text = readFileSync(control, "utf8");
+  writeFileSync(control, text.replace(/^(Version: .*)$/m, "$1.1"));
+  run(
+    "dpkg-deb",
+    "--root-owner-group",
+    "-Znone",
+    "-b",
+    folder,
+    join(machine.folder, "srv/newer.deb"),
+  );
+  rmSync(folder, { recursive: true });
+}
+
+async function fromNothing(system: string): Promise<void> {
+  const machine = await Machine.start("new", system);
+  assert.match(machine.run(manual("Debian")), /greeting\nhello/);
+  machine.run("systemd-analyze verify etcd.service; systemctl is-enabled etcd");
+  makeNewer(machine);
+  const upgraded = machine.run(`echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd
+    (for at in $(seq 100); do etcdctl put /busy/$at 1 --command-timeout=30s; done) >/srv/puts &
+    apt-get install --yes ./newer.deb; wait
+    grep -c OK /srv/puts; tail -n 1 /etc/default/etcd`);
+  assert.match(upgraded, /\n100\nETCD_SNAPSHOT_COUNT=5000\n$/);
+  machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; cat /etc/default/etcd) >/srv/settings
+    cp /srv/settings /etc/default/etcd; systemctl restart etcd
+    until ls /var/backups/etcd/*.db; do sleep 1; done`);
+  const removed = machine.run(`apt-get remove --yes etcd-server; ! systemctl is-active etcd
+    apt-get install --yes ./newer.deb; etcdctl get greeting; tail -n 1 /etc/default/etcd`);
+  assert.match(removed, /greeting\nhello\nETCD_SNAPSHOT_COUNT=5000\n$/);
+  const purged = machine.run(`apt-get purge --yes etcd-server
+    find /etc /usr/bin /var/lib/systemd -name "*etcd*"; ls /var/lib/etcd`);
+  assert.match(purged, /\ndefault\n$/);
+  assert.doesNotMatch(purged, /\n\/(?:etc|usr|var)/);
+  machine.stop();
+}
+
+async function overDebians(system: string): Promise<void> {
+  const machine = await Machine.start("debian", system);
+  machine.run(`apt-get install --yes ./etcd-server_3.[0-6]*.deb ./etcd-client*.deb
+    export ETCDCTL_API=3
+    for at in 1 2 3; do etcdctl put key$at kept; done
+    echo ETCD_SNAPSHOT_COUNT=5000 >>/etc/default/etcd; systemctl restart etcd`);
+  const after = machine.run(`apt-get install --yes ./etcd-server_*quorate*.deb
+    etcd --version; systemctl is-active etcd; etcdctl get key --prefix --print-value-only
+    tail -n 1 /etc/default/etcd; find /etc -name "*etcd*" | grep rc | wc -l`);
+  assert.match(after, /Quorate.*\nactive\nkept\nkept\nkept\nETCD_SNAPSHOT_COUNT=5000\n0\n$/s);
+  machine.stop();
+}
+
+async function fromTheArchive(system: string): Promise<void> {
+  const machine = await Machine.start("archive", system);
+  assert.match(machine.run(manual("Any other Linux")), /greeting\nhello/);
+  // What a member needs later is in its memory: a thread for passwords, a restore of each backup.
+  machine.run(`(echo ETCD_BACKUP_DIR=/var/backups/etcd; echo ETCD_BACKUP_INTERVAL=1s) \
+      >/etc/default/etcd
+    systemctl restart etcd; rm /usr/local/bin/etcd /usr/local/bin/etcdutl
+    etcdctl put changed 1; etcdctl user add ann:secret
+    until journalctl -u etcd | grep "saved a backup and verified it"; do sleep 1; done`);
+  machine.stop();
+}
+
+/** Runs the image as a container runtime does, with a read-only root. */
+async function asContainer(): Promise<void> {
+  const [archive] = readdirSync(release).filter((file) => file.endsWith("-oci.tar"));
+  const [layout, bundle, data] = ["layout", "bundle", "data"].map((name) => join(root, name));
+  run("skopeo", "copy", `oci-archive:${join(release, archive!)}`, `oci:${layout}:etcd`);
+  run("umoci", "unpack", "--image", `${layout}:etcd`, bundle!);
+  mkdirSync(data!, { mode: 0o700 });
+  const file = join(bundle!, "config.json");
+  const config = JSON.parse(readFileSync(file, "utf8"));
+  config.process.terminal = false;
+  config.process.args = ["etcd", "--data-dir=/var/lib/etcd", "--name=node1"];
+  config.root.readonly = true;
+  delete config.linux.resources;
+  const mount = { type: "bind", source: data, options: ["rbind", "rw", "noexec"] };
+  config.mounts = config.mounts.filter(({ type }: { type: string }) => type !== "cgroup");
+  config.mounts.push({ ...mount, destination: "/var/lib/etcd" });
+  writeFileSync(file, JSON.stringify(config));
+  const name = `quorate-${process.pid}`;
+  const container = spawn("runc", ["run", "--bundle", bundle!, name], { stdio: "ignore" });
+  const ended = new Promise((resolve) => container.once("exit", resolve));
+  const inside = (...words: readonly string[]): string =>
+    spawnSync("runc", ["exec", name, ...words], { encoding: "utf8" }).stdout;
+  const isHealthy = (): boolean =>
+    inside("etcdctl", "endpoint", "health", "-w", "json").includes("true");
+  await until(isHealthy, { ...atIntervals, what: "a healthy container" });
+  assert.equal(inside("etcdctl", "put", "a", "1"), "OK\n");
+  // The image has no shell and no program flock, and the tools must lock files all the same.
+  inside("etcdctl", "snapshot", "save", "/var/lib/etcd/a.db");
+  for (const tool of ["etcdctl", "etcdutl"]) {
+    const folder = `--data-dir=/var/lib/etcd/${tool}`;
+    run("runc", "exec", name, tool, "snapshot", "restore", "/var/lib/etcd/a.db", folder);
+    run("runc", "exec", name, tool, "defrag", folder);
+  }
+  run("runc", "kill", name, "TERM");
+  assert.equal(await ended, 0);
+  console.log("\nthe image runs with a read-only root and a noexec volume, and stops on SIGTERM");
+}
+
+const system = cleanSystem();
+await fromNothing(system);
+await overDebians(system);
+await fromTheArchive(system);
+await asContainer();
+rmSync(root, { recursive: true });

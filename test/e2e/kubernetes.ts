@@ -1,0 +1,51 @@
+// Runs the tests of Kubernetes' storage layer, k8s.io/apiserver, on our member: all that an API
+// server does with its etcd. Needs Go. The first build takes some minutes.
+//
+//   npm run test:e2e -- kubernetes [PATTERN]      PATTERN: of test names, as TestList
+//
+// ETCD may name another program to test.
+
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { copyFileSync, cpSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { createInterface } from "node:readline";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { findRoot } from "../tidy/source-file.ts";
+
+const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
+
+/** Copies the module, because the one in Go's cache must not change, and puts our package in. */
+function copyModule(folder: string): void {
+  const own = join(findRoot(), "test/compat/kubernetes");
+  const download = ["mod", "download", "-json", "k8s.io/apiserver"];
+  const { stdout } = spawnSync("go", download, { cwd: own, encoding: "utf8" });
+  cpSync((JSON.parse(stdout) as { Dir: string }).Dir, folder, { recursive: true });
+  // The files in the cache cannot be written.
+  spawnSync("chmod", ["-R", "u+w", folder]);
+  copyFileSync(join(own, "server.go"), join(folder, "pkg/storage/etcd3/testserver/test_server.go"));
+}
+
+async function main(): Promise<void> {
+  const folder = mkdtempSync(join(tmpdir(), "quorate-kubernetes-"));
+  copyModule(folder);
+  const packages = PACKAGES.map((name) => `./pkg/storage/${name}`);
+  const pattern = process.argv[3] ?? ".";
+  const tests = spawn("go", ["test", "-mod=mod", "-v", "-run", pattern, ...packages], {
+    cwd: folder,
+    env: { ...process.env, ETCD_PROGRAM: resolve(process.env["ETCD"] ?? OUR_ETCD) },
+    stdio: ["ignore", "pipe", "inherit"],
+  });
+  let passed = 0;
+  for await (const line of createInterface({ input: tests.stdout })) {
+    if (line.startsWith("--- PASS")) passed++;
+    if (/^(\s*--- FAIL|ok |FAIL|panic)/.test(line)) console.log(line);
+  }
+  const [code] = tests.exitCode === null ? await once(tests, "exit") : [tests.exitCode];
+  console.log(`${passed} tests passed`);
+  rmSync(folder, { recursive: true, force: true });
+  process.exitCode = Number(code);
+}
+
+await main();

@@ -1,0 +1,93 @@
+// Looks for false corruption reports in a cluster that is being migrated: two Quorate members and
+// one of etcd, with default checks, while a queue is filled, drained and compacted and the members
+// restart in turn. No member may raise an alarm, report a divergence or quarantine itself.
+// Needs Go.
+//
+//   npm run test:e2e -- mixed-soak [MINUTES] [SEED]      default: 60 minutes, a random seed
+
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../../src/client/rpc/client.ts";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { stockBinaries } from "../compat/stock-binaries.ts";
+import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { SimRandom } from "../simulation/sim-random.ts";
+
+const [minutes = 60, seed = Math.floor(Math.random() * 1e9)] = process.argv.slice(3).map(Number);
+const TIMEOUT_MS = 120_000;
+/** Longer than the 10 s after which a restarted member first compares itself with the others. */
+const RESTART_EVERY_MS = 45_000;
+const QUEUE = { key: Buffer.from("/queue/"), rangeEnd: Buffer.from("/queue0") };
+const ALERT = /members have diverged|database is corrupted|alarm raised/;
+
+console.log(`seed ${seed}`);
+const random = new SimRandom(seed);
+const directory = mkdtempSync(join(tmpdir(), "quorate-mixed-soak-"));
+const cluster = await ProcessCluster.make(directory, [
+  OUR_ETCD,
+  OUR_ETCD,
+  stockBinaries("3.7")["etcd"]!,
+]);
+const client = new Client({ endpoints: cluster.endpoints });
+
+/** Ends with no live key in half of the rounds, which makes HashKV depend on the compaction. */
+async function fillAndDrain(): Promise<void> {
+  for (let batch = random.below(20); batch >= 0; batch--) {
+    const success = Array.from({ length: 100 }, (_, n) => ({
+      requestPut: { key: Buffer.from(`/queue/${batch % 5}/${n}`), value: Buffer.from("job") },
+    }));
+    await client.kv.txn({ success });
+  }
+  await sleep(random.below(2000));
+  const { header } = await client.kv.deleteRange(QUEUE);
+  await client.kv.put({ key: Buffer.from("/queue/last") });
+  if (random.oneIn(2)) await client.kv.deleteRange(QUEUE);
+  await client.kv.compact({ revision: header!.revision, physical: random.oneIn(2) });
+  await sleep(random.below(1000));
+}
+
+async function restartOne(): Promise<void> {
+  const member = random.pick(cluster.members);
+  await member.stop(random.oneIn(2) ? "SIGTERM" : "SIGKILL");
+  member.start();
+  await cluster.untilHealthy(TIMEOUT_MS);
+}
+
+try {
+  for (const member of cluster.members) member.start();
+  await cluster.untilHealthy(TIMEOUT_MS);
+  // A restarted etcd member forgets a compaction to revision 0.
+  await client.kv.compact({ revision: 0 });
+  await client.kv.put({ key: Buffer.from("/queue/first") });
+  await cluster.members[2]!.stop("SIGTERM");
+  cluster.members[2]!.start();
+  await sleep(RESTART_EVERY_MS);
+  const endMs = performance.now() + minutes * 60_000;
+  const counts = { rounds: 0, failedRounds: 0, restarts: 0 };
+  while (performance.now() < endMs) {
+    const restartMs = performance.now() + RESTART_EVERY_MS;
+    while (performance.now() < restartMs) {
+      counts.rounds++;
+      // A request that was on its way to a member when it was killed has an unknown outcome.
+      await fillAndDrain().catch((error: Error) => {
+        counts.failedRounds++;
+        console.log(`round ${counts.rounds}: ${error.message}`);
+      });
+    }
+    assert.deepEqual((await client.maintenance.alarm({})).alarms, []);
+    await restartOne();
+    counts.restarts++;
+  }
+  for (const { place } of cluster.members) {
+    const [alert] = ALERT.exec(readFileSync(`${place.dataDir}.log`, "utf8")) ?? [];
+    assert.equal(alert, undefined, `see ${place.dataDir}.log`);
+  }
+  console.log(`no alarm in ${minutes} minutes: ${JSON.stringify(counts)}`);
+  rmSync(directory, { recursive: true });
+} finally {
+  client.close();
+  await cluster.close();
+}

@@ -1,0 +1,283 @@
+// Has a real Prometheus scrape three members and evaluate deploy/alerts.yml. A healthy cluster
+// raises no alert, and rules fire for the faults that are injected. Prometheus must understand
+// all queries of deploy/dashboard.json. Takes a quarter of an hour, because a member watches its
+// growth for ten minutes before it names a date. Needs Debian's prometheus, promtool and strace.
+//
+//   npm run test:e2e -- monitoring
+
+import assert from "node:assert/strict";
+import { execFileSync, spawn } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { connect } from "node:tls";
+import { bytes } from "../../src/client/rpc/bytes.ts";
+import { Client } from "../../src/client/rpc/client.ts";
+import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { endWithTest } from "../support/end-with-test.ts";
+import { Authority } from "../support/net/authority.ts";
+import { freePort } from "../support/ports.ts";
+import { atIntervals, until } from "../support/until.ts";
+import { findRoot } from "../tidy/source-file.ts";
+
+const START_MS = 120_000;
+/** So many scrapes of a healthy cluster must raise no alert. */
+const CALM_MS = 5000;
+const ALERT_TIMEOUT_MS = 20 * 60_000;
+/** Only promtool tests these rules, which need a cgroup, a corrupted database or a long wait. */
+const NOT_INJECTED = [
+  "EtcdDataMismatch",
+  "EtcdMemberQuarantined",
+  "EtcdMemoryExhausted",
+  "EtcdMemoryHigh",
+  "EtcdThrottleLongLived",
+];
+const QUOTA = "--quota-backend-bytes=50000000";
+
+const deploy = join(findRoot(), "deploy");
+const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
+const port = await freePort();
+const tlsPort = await freePort();
+const cluster = await ProcessCluster.make(folder, Array(3).fill(OUR_ETCD));
+const client = new Client({ endpoints: cluster.endpoints });
+const authority = new Authority(folder, "authority");
+const seen = new Set<string>();
+
+interface Sample {
+  readonly metric: Readonly<Record<string, string>>;
+  readonly value: readonly [number, string];
+}
+
+async function ask(query: string): Promise<Sample[]> {
+  const url = `http://127.0.0.1:${port}/api/v1/query?query=${encodeURIComponent(query)}`;
+  const answer = (await (await fetch(url)).json()) as {
+    readonly error?: string;
+    readonly data?: { readonly result: Sample[] };
+  };
+  if (answer.data === undefined) throw new Error(`${query}: ${answer.error}`);
+  return answer.data.result;
+}
+
+async function firing(): Promise<string[]> {
+  const alerts = await ask('ALERTS{alertstate="firing"}');
+  return [...new Set(alerts.map(({ metric }) => metric["alertname"]!))].sort();
+}
+
+/** `worsen` is called again and again until the alert fires. */
+async function untilFiring(alert: string, fault: string, worsen = () => sleep(200)): Promise<void> {
+  const isFiring = async (): Promise<boolean> => (await firing()).includes(alert);
+  await until(isFiring, {
+    next: worsen,
+    waitMs: ALERT_TIMEOUT_MS,
+    what: `${alert} after ${fault}`,
+  });
+  seen.add(alert);
+  console.log(`${fault}: ${alert}`);
+}
+
+function startPrometheus(): void {
+  const rules = readFileSync(join(deploy, "alerts.yml"), "utf8");
+  // Nobody wants to wait for minutes here; promtool tests the times.
+  writeFileSync(join(folder, "alerts.yml"), rules.replace(/^ +for: .*\n/gm, ""));
+  const config = {
+    global: { scrape_interval: "2s", evaluation_interval: "1s" },
+    rule_files: ["alerts.yml"],
+    scrape_configs: [{ job_name: "etcd", static_configs: [{ targets: cluster.endpoints }] }],
+  };
+  // JSON is YAML, too.
+  writeFileSync(join(folder, "prometheus.yml"), JSON.stringify(config));
+  const flags = [
+    ...[`--config.file=${folder}/prometheus.yml`, `--storage.tsdb.path=${folder}/data`],
+    ...[`--web.listen-address=127.0.0.1:${port}`, "--log.level=warn"],
+  ];
+  endWithTest(spawn("prometheus", flags, { stdio: ["ignore", "inherit", "inherit"] }));
+}
+
+/** Runs each query of the dashboard. Some have no result while nothing is wrong. */
+async function checkDashboard(): Promise<void> {
+  const text = readFileSync(join(deploy, "dashboard.json"), "utf8");
+  const queries = [...text.matchAll(/"expr": (".*")/g)].map(([, query]) => JSON.parse(query!));
+  const empty: string[] = [];
+  for (const query of queries) {
+    if ((await ask(query.replaceAll("$job", "etcd"))).length === 0) empty.push(query);
+  }
+  console.log(`${queries.length} queries of the dashboard; without a result now:`);
+  for (const query of empty) console.log(`  ${query}`);
+}
+
+/** Writes until a member refuses. */
+async function fillStore(): Promise<void> {
+  const value = new Uint8Array(500_000);
+  for (let n = 0; ; n++) await client.kv.put({ key: bytes(`/logs/${n}`), value });
+}
+
+/** Returns the members with the leader first. */
+async function leaderFirst(): Promise<ClusterMember[]> {
+  const { leader } = await client.maintenance.status({});
+  const rank = ({ place }: ClusterMember): number => Number(place.id !== leader);
+  return [...cluster.members].sort((a, b) => rank(a) - rank(b));
+}
+
+/** Writes new keys at a steady rate, which would fill the quota in some hours, until `stop`. */
+async function grow(stop: AbortSignal): Promise<void> {
+  for (let n = 0; !stop.aborted; n++) {
+    const put = { key: bytes(`/events/${n}`), value: new Uint8Array(500) };
+    // The other faults make some puts fail.
+    await client.kv.put(put, { timeoutMs: 5000 }).catch(() => {});
+    await sleep(200);
+  }
+}
+
+/** The first member's certificate, for a port that Prometheus does not use. */
+function issueCertificate(days: number): string[] {
+  const { certFile, keyFile } = authority.issue("m1", { days });
+  return [
+    `--cert-file=${certFile}`,
+    `--key-file=${keyFile}`,
+    `--trusted-ca-file=${authority.certFile}`,
+  ];
+}
+
+/** Keeps a connection open with a client certificate that expires in two days. */
+async function connectExpiringClient(): Promise<void> {
+  const { cert, key } = authority.issue("app", { days: 2 });
+  const socket = connect({ host: "127.0.0.1", port: tlsPort, ca: authority.cert, cert, key });
+  socket.write("GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n");
+  await untilFiring("EtcdClientCertificateExpiring", "a client's certificate expires in two days");
+  socket.destroy();
+}
+
+async function slowDisk(member: ClusterMember): Promise<void> {
+  const calls = "fsync,fdatasync";
+  const words = ["-f", "-qq", "-o", "/dev/null", "-e", `trace=${calls}`];
+  const delay = ["-e", `inject=${calls}:delay_exit=300ms`, "-p", String(member.pid)];
+  const tracer = spawn("strace", [...words, ...delay], { stdio: "inherit" });
+  await untilFiring("EtcdSlowDisk", "each sync of a member takes 0.3 s").finally(() =>
+    tracer.kill(),
+  );
+}
+
+/** No request is known that takes so long, so the member is halted in the middle of some. */
+async function slowRequests(member: ClusterMember): Promise<void> {
+  const own = new Client({ endpoints: [member.endpoint] });
+  const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
+  await untilFiring("EtcdEventLoopStalls", "a member halts for 0.5 s in a request", async () => {
+    const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
+    await sleep(10 * Math.random());
+    member.signal("SIGSTOP");
+    await sleep(500);
+    member.signal("SIGCONT");
+    await reads;
+  });
+  own.close();
+}
+
+async function changeLeaders(): Promise<void> {
+  await untilFiring("EtcdFrequentLeaderChanges", "the leader changes again and again", async () => {
+    const [leader, next] = await leaderFirst();
+    const own = new Client({ endpoints: [leader!.endpoint] });
+    await own.maintenance.moveLeader({ targetID: next!.place.id }).finally(() => own.close());
+    await sleep(1000);
+  });
+}
+
+async function leaveBehind(): Promise<void> {
+  const [leader, follower] = await leaderFirst();
+  const own = new Client({ endpoints: [leader!.endpoint] });
+  cluster.cut(leader!, follower!);
+  await untilFiring("EtcdMemberLagging", "a member is cut off while clients write", async () => {
+    await Promise.all(Array.from({ length: 500 }, () => own.kv.put({ key: bytes("a") })));
+  });
+  await untilFiring("EtcdMemberWithoutLeader", "a member is cut off from the leader");
+  own.close();
+  cluster.heal();
+  await cluster.untilHealthy(START_MS);
+}
+
+/** These faults leave the cluster working. */
+async function warningFaults(): Promise<void> {
+  const growth = new AbortController();
+  const grown = grow(growth.signal);
+  await slowDisk(cluster.members[2]!);
+  await slowRequests(cluster.members[2]!);
+  await changeLeaders();
+  await leaveBehind();
+  issueCertificate(10);
+  await untilFiring("EtcdCertificateExpiring", "a certificate expires in ten days");
+  issueCertificate(0.25);
+  await untilFiring("EtcdCertificateExpiryImminent", "a certificate expires in six hours");
+  await connectExpiringClient();
+  await client.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":1") });
+  await client.kv.put({ key: bytes("/jobs/1"), value: bytes("") });
+  await untilFiring("EtcdResourceUsageHigh", "the quota of a prefix is full");
+  await cluster.members[1]!.stop("SIGTERM");
+  cluster.members[1]!.start([QUOTA, "--backup-dir=/proc", "--backup-interval=1s"]);
+  await untilFiring("EtcdBackupFailing", "a member cannot write its backups");
+  await untilFiring("EtcdResourceExhaustionProjected", "new keys come for ten minutes");
+  growth.abort();
+  await grown;
+}
+
+async function criticalFaults(): Promise<void> {
+  // The store must really be full: a member that has room disarms the alarm before it is scraped.
+  await assert.rejects(fillStore, { message: /database space exceeded/ });
+  await untilFiring("EtcdNoSpace", "the store is full");
+  await untilFiring("EtcdResourceExhaustionImminent", "the store is full");
+  const rejectedWrites = async (): Promise<void> => {
+    const put = () => client.kv.put({ key: bytes("a"), value: new Uint8Array(1000) });
+    await Promise.allSettled(Array.from({ length: 500 }, put));
+  };
+  await untilFiring("EtcdRequestsFailing", "writes are rejected", rejectedWrites);
+  await untilFiring("EtcdMostRequestsFailing", "most writes are rejected", rejectedWrites);
+  const alarm = { action: AlarmAction.ACTIVATE, memberID: cluster.members[0]!.place.id };
+  await client.maintenance.alarm({ ...alarm, alarm: AlarmType.CORRUPT });
+  await untilFiring("EtcdMemberDiverged", "the alarm CORRUPT");
+  await cluster.members[1]!.stop();
+  await untilFiring("EtcdMembersDown", "a member is killed");
+  await cluster.members[2]!.stop();
+  await untilFiring("EtcdNoQuorum", "another one is killed");
+  await untilFiring("EtcdNoLeader", "the last member steps down");
+  for (const member of cluster.members.slice(1)) {
+    for (const other of cluster.members) if (other !== member) cluster.cut(member, other);
+    member.start([QUOTA, "--force-new-cluster"]);
+  }
+  await untilFiring("EtcdSplitBrain", "two members are forced into new clusters");
+}
+
+try {
+  for (const [command, file] of [["check", "alerts.yml"] as const, ["test", "alerts.test.yml"]]) {
+    execFileSync("promtool", [command, "rules", join(deploy, file)], { stdio: "inherit" });
+  }
+  const secure = `--listen-metrics-urls=https://127.0.0.1:${tlsPort}`;
+  cluster.members[0]!.start([QUOTA, secure, ...issueCertificate(100)]);
+  for (const member of cluster.members.slice(1)) member.start([QUOTA]);
+  await cluster.untilHealthy(START_MS);
+  startPrometheus();
+  const isScraped = async (): Promise<boolean> => {
+    return (await ask("sum(up)").catch(() => []))[0]?.value[1] === "3";
+  };
+  await until(isScraped, { ...atIntervals, what: "Prometheus has scraped three members" });
+  await client.kv.put({ key: bytes("a"), value: bytes("1") });
+  await sleep(CALM_MS);
+  // A busy machine is slow, and may miss a scrape.
+  const isCalm = async (): Promise<boolean> =>
+    (await firing()).every((name) => /Slow|Stalls/.test(name));
+  await until(isCalm, { next: () => sleep(1000), what: "a healthy cluster without alerts" });
+  console.log("a healthy cluster: no alert");
+  await checkDashboard();
+
+  await warningFaults();
+  await criticalFaults();
+  const rules = readFileSync(join(deploy, "alerts.yml"), "utf8").match(/(?<=alert: )\w+/g)!;
+  const unfired = rules.filter((rule) => !seen.has(rule));
+  assert.deepEqual(unfired.sort(), NOT_INJECTED, "each rule needs a fault in this test");
+  console.log(`${seen.size} of ${rules.length} rules have fired`);
+} finally {
+  client.close();
+  await cluster.close();
+  rmSync(folder, { recursive: true, force: true });
+}
+process.exit();

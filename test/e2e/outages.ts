@@ -1,0 +1,92 @@
+// Shows what each part of a program does while the network fails: watches, mirrors, locks, an
+// election, a registration, reads and writes, all at once, on three members. Prints a table with
+// the longest time without a result or an error during the fault, in seconds, and the errors; then
+// when the client reported the first lost connection, and when everything went on after the fault.
+//
+// The story fails if a part has ended or does not go on after the fault, or if a time is above two
+// election timeouts. While no member can be reached, that time is the one until the client reports
+// it. An election may itself take two timeouts, so a part may be silent a little longer than the
+// cluster. "stall" is the longest pause of this process: it is large on a machine that is too busy.
+//
+//   npm run test:e2e -- outages [SECONDS] [NAME] [ETCD]
+//
+// SECONDS is the length of each fault (default: 60). It plays only faults whose names contain NAME.
+// ETCD is the program of the members, such as stock etcd.
+
+import { monitorEventLoopDelay } from "node:perf_hooks";
+import { setTimeout as sleep } from "node:timers/promises";
+import { DIRECT_PUT, OUTAGES, OutageWorld, type Progress } from "../integration/client/outages.ts";
+
+const SECONDS = Number(process.argv[3] ?? 60);
+const WANTED = process.argv[4] ?? "";
+/** Etcd's defaults. */
+const FLAGS = ["--heartbeat-interval=100", "--election-timeout=1000"];
+const RECOVERY_MS = 30_000;
+const SILENCE_MS = 2_000;
+/** A member gives up the writes that were lost with a leader 0.6 s after the election. */
+const AFTER_ELECTION_MS = 750;
+
+let hasFailed = false;
+for (const [at, outage] of OUTAGES.filter((one) => one.name.includes(WANTED)).entries()) {
+  // Watches stay away from a member that has failed, so a second fault there would miss them.
+  const world = await OutageWorld.start(FLAGS, process.argv[5]);
+  const names = [...new Set(world.parts.map((part) => part.name))];
+  const partsOf = (name: string) => world.parts.filter((part) => part.name === name);
+  if (at === 0) {
+    console.log(`| fault | ${names.join(" | ")} | told after | all after | stall | verdict |`);
+    console.log(`|---|${names.map(() => "---:|").join("")}---:|---:|---:|---|`);
+  }
+  for (const part of world.parts) part.forget();
+  const stalls = monitorEventLoopDelay();
+  stalls.enable();
+  let toldMs = Number.POSITIVE_INFINITY;
+  const beganMs = performance.now();
+  const forget = world.program.once("disconnected", () => {
+    toldMs = performance.now() - beganMs;
+  });
+  await outage.strike(world);
+  await sleep(SECONDS * 1000);
+  forget();
+  const cells = names.map((name) => cell(partsOf(name)));
+  const limitMs = Math.max(SILENCE_MS, worstMs(partsOf(DIRECT_PUT)) + AFTER_ELECTION_MS);
+  const misses = outage.leavesNoMember
+    ? ["told"].filter(() => toldMs > SILENCE_MS)
+    : names.filter((name) => worstMs(partsOf(name)) > limitMs);
+  world.heal();
+  const healedMs = performance.now();
+  for (const { name } of await deadParts(world)) misses.push(`${name} (dead)`);
+  stalls.disable();
+  const times = [toldMs, performance.now() - healedMs, stalls.max / 1e6].map(seconds);
+  const verdict = misses.length === 0 ? "ok" : `MISSED: ${misses.join(", ")}`;
+  console.log(`| ${[outage.name, ...cells, ...times, verdict].join(" | ")} |`);
+  hasFailed ||= misses.length > 0;
+  await world.close();
+}
+process.exit(hasFailed ? 1 : 0);
+
+function worstMs(parts: readonly Progress[]): number {
+  return Math.max(...parts.map(({ silentMs }) => silentMs));
+}
+
+/** Describes the worst of several equal parts. */
+function cell(parts: readonly Progress[]): string {
+  const errors = new Map<string, number>();
+  for (const part of parts) {
+    for (const [code, count] of part.errors) errors.set(code, (errors.get(code) ?? 0) + count);
+    if (part.end !== undefined) errors.set(part.end, (errors.get(part.end) ?? 0) + 1);
+  }
+  return [seconds(worstMs(parts)), ...[...errors].map(([code, n]) => `${n} ${code}`)].join(", ");
+}
+
+/** Waits until everything goes on after the network is back; returns the parts that do not. */
+async function deadParts(world: OutageWorld): Promise<Progress[]> {
+  const beganMs = performance.now();
+  const counts = world.parts.map(({ count }) => count);
+  const late = () => world.parts.filter(({ count }, at) => count < counts[at]! + 2);
+  while (late().length > 0 && performance.now() - beganMs < RECOVERY_MS) await sleep(50);
+  return late();
+}
+
+function seconds(ms: number): string {
+  return Number.isFinite(ms) ? (ms / 1000).toFixed(1) : "–";
+}

@@ -1,0 +1,149 @@
+// Installs the packed packages in a project of their own and uses them as others would: in tests of
+// Vitest, Jest and node:test, with the oldest and the newest TypeScript, on the newest Node, on Bun
+// and Deno, and with the checks for publishers (publint, attw). Needs npm and its registry.
+//
+//   npm run test:e2e -- package
+
+import { execFileSync, spawnSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { findRoot } from "../tidy/source-file.ts";
+
+const TOOLS = [
+  ...["vitest@3", "vite@7", "jest@30", "publint@0", "@arethetypeswrong/cli@0"],
+  ...["oldest@npm:typescript@5.2", "before-5.6@npm:typescript@5.5", "newest@npm:typescript"],
+  ...["@types/node@20", "valibot"],
+];
+/** The packages with the programs themselves; `node`, `bun` and `deno` only choose one of them. */
+const RUNTIMES = {
+  node: `node-linux-${process.arch}`,
+  bun: `@oven/bun-linux-${process.arch}`,
+  deno: denoPackage(),
+};
+
+const TESTS = `
+const store = useEtcd();
+test("a value can be read", async () => {
+  await store.put("a", "1");
+  if ((await store.get("a")) !== "1") throw new Error("the value is missing");
+});
+test("each test begins with an empty store", async () => {
+  if ((await store.count()) !== 0) throw new Error("the store is not empty");
+});
+`;
+
+/** For Vitest and Jest, whose `vi` and `jest` have the same methods. */
+const FAKES = `
+timers.useFakeTimers();
+test("a member goes on while the test's time is faked", async () => {
+  await store.put("a", "1");
+  timers.advanceTimersByTime(3_600_000);
+  if ((await store.lock("l", () => store.get("a"))) !== "1") throw new Error("no lock");
+});
+test("a method of the store can be replaced", async () => {
+  const spy = timers.spyOn(store, "get").mockResolvedValue("replaced");
+  if ((await store.get("a")) !== "replaced") throw new Error("it was not replaced");
+  spy.mockRestore();
+  if ((await store.get("a")) !== undefined) throw new Error("it was not restored");
+});
+`;
+
+/** Fails to compile if one of the types is `any`, or if a store cannot be faked. */
+const TYPES = `
+import { connect, json, type Store } from "quorate-client";
+import { connect as connectToo } from "quorate";
+import { startEtcd } from "quorate/embed";
+import { useEtcd } from "quorate/testing";
+import * as v from "valibot";
+type Known<T> = 0 extends 1 & T ? never : unknown;
+const check = <T>(_value: T & Known<T>): void => {};
+export async function all(): Promise<void> {
+  const etcd = await connect("localhost:2379");
+  const same: Store = await connectToo("localhost:2379");
+  for await (const change of etcd.watch("a")) check(change);
+  for await (const entry of etcd.typed("a", json<number>()).list()) check(entry);
+  for await (const leader of etcd.election("a").observe()) check(leader);
+  const users = etcd.typed("users/", json(v.object({ since: v.string() })));
+  check((await users.update("1", ({ since }) => ({ since }))).since.length);
+  const text = v.pipe(v.string(), v.transform((value) => new Date(value)));
+  await etcd.typed("dates/", json(text)).put("a", "2026-01-02");
+  check((await etcd.typed("dates/", json(text)).get("a"))?.getTime());
+  for (const pair of await same.mirror("a")) check(pair);
+  check(await etcd.raw.kv.range({ key: new Uint8Array() }));
+  check(await startEtcd());
+  check(useEtcd());
+}
+export const fake: Pick<Store, "get"> = { get: async () => "1" };
+export const whole = (methods: Pick<Store, keyof Store>): Store => methods;
+`;
+
+const PROGRAM = `
+import { connect, json } from "quorate-client";
+import { startEtcd } from "quorate/embed";
+const cluster = await startEtcd({ memory: true });
+const etcd = await connect(cluster.endpoints);
+const users = etcd.typed("users/", json());
+await users.put("1", { logins: 0 });
+await users.update("1", ({ logins }) => ({ logins: logins + 1 }));
+const value = await etcd.lock("name", () => etcd.get("users/1"));
+etcd.close();
+await cluster.stop();
+if (value !== '{"logins":1}') throw new Error(value);
+`;
+
+function denoPackage(): string {
+  return process.arch === "arm64" ? "@deno/linux-arm64-glibc" : "@deno/linux-x64-glibc";
+}
+
+const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
+let faults = 0;
+
+function run(what: string, program: string, ...args: readonly string[]): void {
+  const result = spawnSync(program, args, { cwd: project, encoding: "utf8", timeout: 300_000 });
+  const isRight = result.status === 0;
+  if (!isRight) faults++;
+  console.log(`${isRight ? "✔" : "✖"} ${what}`);
+  if (!isRight) console.log(result.error ?? result.stdout + result.stderr);
+}
+
+try {
+  const both = ["--workspaces", "--include-workspace-root"];
+  const pack = ["pack", "--silent", "--pack-destination", project, ...both];
+  execFileSync("npm", pack, { cwd: findRoot(), stdio: ["ignore", "ignore", "inherit"] });
+  const archives = readdirSync(project).map((name) => `./${name}`);
+  writeFileSync(join(project, "package.json"), '{ "type": "module" }');
+  for (const name of ["vitest", "jest", "node"]) mkdirSync(join(project, name));
+  const imports = 'import { useEtcd } from "quorate/testing";\nimport { test } from';
+  const vitest = `${imports} "vitest";\nimport { vi as timers } from "vitest";${TESTS}${FAKES}`;
+  writeFileSync(join(project, "vitest", "a.test.ts"), vitest);
+  writeFileSync(join(project, "node", "a.test.js"), `${imports} "node:test";${TESTS}`);
+  const required = 'const { useEtcd } = require("quorate/testing");';
+  const jest = `${required}\nconst timers = jest;${TESTS}${FAKES}`;
+  writeFileSync(join(project, "jest", "a.test.cjs"), jest);
+  writeFileSync(join(project, "types.ts"), TYPES);
+  writeFileSync(join(project, "program.js"), PROGRAM);
+  const packages = [...archives, ...TOOLS, ...Object.values(RUNTIMES)];
+  run("npm install", "npm", "install", "--no-audit", "--no-fund", ...packages);
+  const tool = (name: string): string => join(project, "node_modules", ".bin", name);
+  run("node:test", process.execPath, "--test", "node/a.test.js");
+  run("Vitest", tool("vitest"), "run", "vitest");
+  run("Jest", tool("jest"), "--rootDir", "jest", "--testMatch", "**/*.test.cjs");
+  for (const version of ["oldest", "before-5.6", "newest"]) {
+    const compiler = join(project, "node_modules", version, "bin", "tsc");
+    const options = ["--strict", "--noEmit", "--target", "es2022", "--module", "nodenext"];
+    const library = ["--lib", "es2023,esnext.disposable", "--types", "node"];
+    run(`TypeScript, ${version}`, process.execPath, compiler, ...options, ...library, "types.ts");
+  }
+  run("Node", process.execPath, "program.js");
+  run("the newest Node", join(project, "node_modules", RUNTIMES.node, "bin", "node"), "program.js");
+  run("Bun", join(project, "node_modules", RUNTIMES.bun, "bin", "bun"), "program.js");
+  run("Deno", join(project, "node_modules", RUNTIMES.deno, "deno"), "run", "-A", "program.js");
+  for (const name of ["quorate", "quorate-client"]) {
+    run(`publint ${name}`, tool("publint"), `node_modules/${name}`, "--strict");
+  }
+  for (const archive of archives) run(`are the types of ${archive} wrong?`, tool("attw"), archive);
+} finally {
+  rmSync(project, { recursive: true, force: true });
+}
+process.exit(faults === 0 ? 0 : 1);

@@ -1,0 +1,77 @@
+// Runs etcd's own robustness tests on Quorate. They inject faults into one member and into three,
+// some of which may be members of etcd 3.6, while clients behave like Kubernetes and others. Then
+// they check that all responses and watches follow from the members' logs. Needs Go; as root it
+// needs `unshare` and `ip` as well, and uses a network of its own, so that no port is taken.
+//
+//   npm run test:e2e -- robustness [PATTERN]      PATTERN: of test names, as Regression/Issue15271
+
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import {
+  copyFileSync,
+  createWriteStream,
+  mkdirSync,
+  mkdtempSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { createInterface } from "node:readline";
+import { OUR_ETCD } from "../compat/member-process.ts";
+import { stockBinaries } from "../compat/stock-binaries.ts";
+import { Authority } from "../support/net/authority.ts";
+import { failpointScript, serveFailpoints } from "./failpoints.ts";
+
+/** Lines of the log that say how a test ended, and why it failed. */
+const SHOWN = /^\s*--- |^\s+(main_test|traffic)\.go:|^panic: /;
+
+const isAlone = process.env["ROBUSTNESS_NETWORK"] === "own" || process.getuid?.() !== 0;
+process.exit(isAlone ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
+
+/** Runs this story again where only its own processes have ports. */
+function runInOwnNetwork(): number {
+  const start = 'ip link set lo up && exec "$@"';
+  const args = ["--net", "sh", "-c", start, "sh", process.execPath, ...process.argv.slice(1)];
+  const env = { ...process.env, ROBUSTNESS_NETWORK: "own" };
+  return spawnSync("unshare", args, { env, stdio: "inherit" }).status ?? 1;
+}
+
+async function run(pattern: string): Promise<number> {
+  const tests = stockBinaries("tests")["robustness"]!;
+  const folder = mkdtempSync(join(tmpdir(), "quorate-robustness-"));
+  for (const name of ["programs", "failpoints", "reports", "tmp"]) mkdirSync(join(folder, name));
+  const programs = { etcd: OUR_ETCD, "etcd-last-release": stockBinaries("3.6")["etcd"]! };
+  for (const [name, program] of Object.entries(programs)) {
+    const script = failpointScript(program, join(folder, "failpoints"));
+    writeFileSync(join(folder, "programs", name), script, { mode: 0o755 });
+  }
+  symlinkSync(join(dirname(OUR_ETCD), "etcdctl"), join(folder, "programs", "etcdctl"));
+  writeCertificates(folder);
+  serveFailpoints(join(folder, "failpoints"));
+
+  const args = [
+    ...["-bin-dir", join(folder, "programs"), "-cert-dir", folder],
+    ...["-test.v", "-test.timeout", "0", "-test.run", pattern],
+  ];
+  const env = { ...process.env, TMPDIR: join(folder, "tmp"), RESULTS_DIR: join(folder, "reports") };
+  const child = spawn(tests, args, { cwd: folder, env, stdio: ["ignore", "pipe", "inherit"] });
+  const ended = once(child, "exit");
+  child.stdout.pipe(createWriteStream(join(folder, "log")));
+  for await (const line of createInterface({ input: child.stdout })) {
+    if (SHOWN.test(line)) console.log(line);
+  }
+  const [exitCode] = await ended;
+  const hasPassed = exitCode === 0;
+  if (hasPassed) rmSync(folder, { recursive: true });
+  else console.log(`log and reports: ${folder}`);
+  return hasPassed ? 0 : 1;
+}
+
+/** Writes the certificate of the members' ports for each other, with the names the tests expect. */
+function writeCertificates(folder: string): void {
+  const { certFile, keyFile } = new Authority(folder).issue("server", { hosts: ["localhost"] });
+  copyFileSync(certFile, join(folder, "server.crt"));
+  copyFileSync(keyFile, join(folder, "server.key.insecure"));
+}

@@ -1,0 +1,214 @@
+// Vulnerabilities from etcd's security advisories. Each has an attack that must fail, and bugs
+// planted into our members with which the attack succeeds. Without such a bug, a failed attack
+// would prove nothing.
+
+import assert from "node:assert/strict";
+import { METHOD_RIGHTS, type Right } from "../../../src/api/auth/method-rights.ts";
+import type { Logger } from "../../../src/base/log.ts";
+import { Authentication } from "../../../src/server/auth/authentication.ts";
+import { Passwords } from "../../../src/server/auth/passwords.ts";
+import { Authoriser } from "../../../src/state/auth/authoriser.ts";
+import { Rights } from "../../../src/state/auth/rights.ts";
+import { TxnParts } from "../../../src/state/mvcc/txn-plan.ts";
+import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
+import {
+  encodeAuthUserAddRequest,
+  encodeAuthUserChangePasswordRequest,
+} from "../../../src/wire/generated/messages/rpc-auth.ts";
+import { encodeMemberPromoteRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
+import type { PutRequestInit } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  encodeTxnRequest,
+  type RequestOpInit,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { RpcError } from "../../../src/wire/status.ts";
+import { replace } from "../../simulation/mutants/replace.ts";
+import { bytes, GuardedMember } from "./guarded-member.ts";
+
+interface Advisory {
+  readonly name: string;
+  /** Runs the attack. Throws when it succeeds. */
+  readonly attempt: () => void;
+  /** Each function plants a bug and returns a function that removes it. */
+  readonly mistakes: Readonly<Record<string, () => () => void>>;
+}
+
+const DENIED = "etcdserver: permission denied";
+
+function txn(guarded: GuardedMember, user: string, op: RequestOpInit): string {
+  return guarded.refusal(user, Paths.KV.Txn, encodeTxnRequest({ success: [op] }));
+}
+
+const put = (key: string, rest: PutRequestInit = {}): RequestOpInit => ({
+  requestPut: { key: bytes(key), ...rest },
+});
+const nested = (op: RequestOpInit): RequestOpInit => ({ requestTxn: { failure: [op] } });
+
+/** Plants a bug: removes one method from the permission table. */
+function open(path: string): () => () => void {
+  return () => {
+    const table = METHOD_RIGHTS as Map<string, Right>;
+    const right = table.get(path)!;
+    table.set(path, "anyone");
+    return () => void table.set(path, right);
+  };
+}
+
+export const advisories: readonly Advisory[] = [
+  {
+    name: "CVE-2026-33413: methods that skip authorisation",
+    attempt() {
+      const guarded = new GuardedMember();
+      const promote = encodeMemberPromoteRequest({ id: 1n });
+      assert.equal(guarded.refusal("ann", Paths.Cluster.MemberPromote, promote), DENIED);
+      assert.equal(guarded.refusal("ann", Paths.Cluster.MemberList), "");
+      assert.equal(guarded.refusal("", Paths.Cluster.MemberList), "etcdserver: user name is empty");
+      // The same request over the peer port.
+      let status = 0;
+      guarded.served.member.duties.answer(
+        { method: "POST", path: "/members/promote/1" },
+        (response) => {
+          status = response.status;
+        },
+      );
+      guarded.run(2000);
+      assert.equal(status, 500);
+    },
+    mistakes: {
+      "a method of the cluster is open": open(Paths.Cluster.MemberPromote),
+      "the list of members is open": open(Paths.Cluster.MemberList),
+      "peers are not asked for a token": () =>
+        replace(Authentication.prototype, "refuseNonAdminCall", () => () => null),
+    },
+  },
+  {
+    name: "CVE-2026-33343: a nested transaction goes around the roles",
+    attempt() {
+      const guarded = new GuardedMember();
+      assert.equal(txn(guarded, "ann", nested(put("secret"))), DENIED);
+      assert.equal(txn(guarded, "ann", nested(nested(put("secret")))), DENIED);
+      assert.equal(txn(guarded, "ann", nested({ requestRange: { key: bytes("secret") } })), DENIED);
+    },
+    mistakes: {
+      "nested transactions are not looked into": () =>
+        replace(TxnParts.prototype, "visitNested", (visitNested) => {
+          return function (this: TxnParts): boolean {
+            return visitNested.call(this, { compare: () => true, op: () => true });
+          };
+        }),
+    },
+  },
+  {
+    name: "CVE-2026-44283: a put in a transaction reads the old value and takes over a lease",
+    attempt() {
+      const guarded = new GuardedMember();
+      const { state } = guarded.served.member;
+      guarded.done("root", Paths.Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 600 }));
+      assert.equal(guarded.put("root", "secret", { lease: 7n }), "");
+      for (const op of [put("a", { lease: 7n }), nested(put("a", { lease: 7n }))]) {
+        assert.equal(txn(guarded, "ann", op), DENIED);
+      }
+      assert.equal(state.leases.find(7n)!.slots.size, 1);
+      // A user with only write permission must not see the old value.
+      guarded.permit("ann", PermissionType.WRITE, ["a", "b"]);
+      guarded.logIn("ann", "ann-password");
+      assert.equal(txn(guarded, "ann", put("a")), "");
+      assert.equal(txn(guarded, "ann", put("a", { prevKv: true })), DENIED);
+      assert.equal(txn(guarded, "ann", nested(put("a", { prevKv: true }))), DENIED);
+    },
+    mistakes: {
+      "the keys of the lease are not looked at": () =>
+        replace(Authoriser.prototype, "refuseAttaching", () => () => null),
+      "a put is taken for a write only": () =>
+        replace(Rights.prototype, "refuseBytes", (refuseBytes) => {
+          return function (this: Rights, who, access, ...rest) {
+            return access === "read" ? null : refuseBytes.call(this, who, access, ...rest);
+          };
+        }),
+    },
+  },
+  {
+    name: "GHSA-xg4h-6gfc-h4m8: a right to one key watches all keys after it",
+    attempt() {
+      const guarded = new GuardedMember();
+      for (const rangeEnd of ["\0", "z"]) {
+        const create = { key: bytes("a"), rangeEnd: bytes(rangeEnd) };
+        const [response] = guarded.watch("ann", create).responses;
+        assert.equal(response!.canceled, true);
+        assert.ok(response!.cancelReason.endsWith(DENIED));
+      }
+      const [allowed] = guarded.watch("ann", { key: bytes("a") }).responses;
+      assert.equal(allowed!.canceled, false);
+    },
+    mistakes: {
+      "an open end is taken for none": () =>
+        replace(Rights.prototype, "refuseKeys", (refuseKeys) => {
+          return function (this: Rights, who, access, key, rangeEnd) {
+            return refuseKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);
+          };
+        }),
+    },
+  },
+  {
+    name: "nested transactions are not counted in the quota",
+    attempt() {
+      const quotaBackendBytes = 1 << 20;
+      const guarded = new GuardedMember({ quotaBackendBytes });
+      const large = put("a", { value: new Uint8Array(quotaBackendBytes) });
+      assert.match(txn(guarded, "ann", large), /database space exceeded$/);
+      assert.match(txn(guarded, "ann", { requestTxn: { failure: [large] } }), /space exceeded$/);
+      assert.equal(guarded.served.member.revision, 1);
+    },
+    mistakes: {
+      "what is nested costs nothing": () =>
+        replace(TxnParts.prototype, "nestedCostBytes", (costBytes) => {
+          return function (this: TxnParts): number {
+            return 0 * costBytes.call(this);
+          };
+        }),
+    },
+  },
+  {
+    name: "CVE-2021-28235: passwords and tokens in logs",
+    attempt() {
+      const lines: string[] = [];
+      const note = (...parts: unknown[]): void => void lines.push(JSON.stringify(parts));
+      const log: Logger = { debug: note, info: note, warn: note, error: note, named: () => log };
+      const guarded = new GuardedMember({}, log);
+      const token = guarded.logIn("ann", "ann-password");
+      guarded.logIn("ann", "wrong-password");
+      const change = { name: "ann", password: "new-password" };
+      guarded.done(
+        "root",
+        Paths.Auth.UserChangePassword,
+        encodeAuthUserChangePasswordRequest(change),
+      );
+      // The server must not keep a password for a user created with `noPassword`, either.
+      const add = { name: "bo", password: "no-password", options: { noPassword: true } };
+      guarded.done("root", Paths.Auth.UserAdd, encodeAuthUserAddRequest(add));
+      const entries = guarded.entries.map((entry) => Buffer.from(entry).toString("latin1"));
+      assert.ok(entries.some((entry) => entry.includes("bo")));
+      for (const text of [...entries, ...lines]) {
+        assert.doesNotMatch(text, /-password/);
+        assert.ok(!text.includes(Buffer.from("new-password").toString("base64")));
+        assert.ok(!text.includes(token));
+      }
+    },
+    mistakes: {
+      "the log has passwords instead of hashes": () =>
+        replace(Authentication.prototype, "hashPassword", () => (_call, password, done) => {
+          done(Buffer.from(password).toString("base64"));
+        }),
+      "a failed login tells the password": () =>
+        replace(Passwords.prototype, "check", (check) => {
+          return function (this: Passwords, username, password, host, done) {
+            check.call(this, username, password, host, (error) => {
+              done(error && new RpcError(error.code, `${password} is wrong`));
+            });
+          };
+        }),
+    },
+  },
+];

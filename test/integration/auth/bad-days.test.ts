@@ -1,0 +1,321 @@
+// What happens when users, tokens and permissions change while requests are in progress.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { HELD_OVERHEAD_BYTES } from "../../../src/api/watches/watch.ts";
+import { DEFAULT_AUTH } from "../../../src/server/options.ts";
+import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
+import {
+  encodeAuthUserChangePasswordRequest,
+  encodeAuthUserDeleteRequest,
+  encodeAuthUserGetRequest,
+} from "../../../src/wire/generated/messages/rpc-auth.ts";
+import { encodeMemberPromoteRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
+import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseTimeToLiveRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { encodeWatchRequest } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import {
+  decodeCampaignResponse,
+  encodeCampaignRequest,
+  encodeLeaderRequest,
+  encodeProclaimRequest,
+} from "../../../src/wire/generated/messages/v3election.ts";
+import {
+  encodeLockRequest,
+  encodeUnlockRequest,
+} from "../../../src/wire/generated/messages/v3lock.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { Code } from "../../../src/wire/status.ts";
+import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { served } from "../../simulation/watch/served-member.ts";
+import { bytes, GuardedMember } from "./guarded-member.ts";
+
+const { Auth, KV, Lease, Lock, Election, Watch } = Paths;
+const INVALID = "etcdserver: invalid auth token";
+const DENIED = "etcdserver: permission denied";
+const NO_NAME = "etcdserver: user name is empty";
+const MINUTE_MS = 60_000;
+
+const changePassword = (name: string, password: string): Uint8Array =>
+  encodeAuthUserChangePasswordRequest({ name, password });
+
+test("a token expires five minutes after its last use", () => {
+  const guarded = new GuardedMember();
+  guarded.run(4 * MINUTE_MS);
+  assert.equal(guarded.put("ann", "a"), "");
+  guarded.run(4 * MINUTE_MS);
+  assert.equal(guarded.put("ann", "a"), "");
+  guarded.run(6 * MINUTE_MS);
+  assert.equal(guarded.put("ann", "a"), INVALID);
+  guarded.logIn("ann", "ann-password");
+  assert.equal(guarded.put("ann", "a"), "");
+});
+
+test("a token from before a password change is no longer valid", () => {
+  const guarded = new GuardedMember();
+  guarded.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  assert.equal(guarded.put("ann", "a"), INVALID);
+  assert.match(guarded.logIn("ann", "ann-password"), /invalid user ID or password$/);
+  assert.match(guarded.logIn("ann", "other"), /^[a-zA-Z]{16}\.\d+$/);
+  assert.equal(guarded.put("ann", "a"), "");
+});
+
+test("a JWT from before any change of users must be renewed", () => {
+  const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
+  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, tokens } });
+  assert.equal(guarded.put("ann", "a"), "");
+  guarded.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  const old = "etcdserver: revision of auth store is old";
+  assert.equal(guarded.put("ann", "a"), old);
+  assert.equal(guarded.refusal("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ ttl: 9 })), old);
+  assert.equal(guarded.refusal("ann", KV.Range, encodeRangeRequest({ key: bytes("a") })), old);
+  guarded.logIn("ann", "other");
+  assert.equal(guarded.put("ann", "a"), "");
+  guarded.run(MINUTE_MS);
+  assert.equal(guarded.put("ann", "a"), INVALID);
+});
+
+test("a JWT of a later revision than the cluster's, from before a restore, must be renewed", () => {
+  const tokens = { method: "HS256", privateKey: bytes("secret"), ttlMs: MINUTE_MS };
+  const options = { auth: { ...DEFAULT_AUTH, tokens } };
+  const [later, restored] = [new GuardedMember(options), new GuardedMember(options)];
+  later.done("root", Auth.UserChangePassword, changePassword("ann", "other"));
+  const token = later.logIn("ann", "other");
+  const call = restored.served.call(
+    KV.Range,
+    encodeRangeRequest({ key: bytes("a") }),
+    new FakeUnary({ token }),
+  );
+  restored.run(100);
+  const old = "etcdserver: revision of auth store is old";
+  assert.equal(call.error?.message, old);
+  const { responses } = restored.watch("ann", { key: bytes("a") }, { token });
+  assert.ok(responses[0]!.cancelReason.endsWith(old), responses[0]!.cancelReason);
+});
+
+test("a watcher whose user loses the permission gets no later events", () => {
+  const range = { key: bytes("a"), rangeEnd: bytes("b") };
+  const losses: readonly ((guarded: GuardedMember) => void)[] = [
+    (guarded) =>
+      guarded.done("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" })),
+    (guarded) => guarded.permit("ann", PermissionType.WRITE, ["a", "b"]),
+  ];
+  for (const lose of losses) {
+    const guarded = new GuardedMember();
+    const anns = guarded.watch("ann", range);
+    const roots = guarded.watch("root", range);
+    guarded.put("root", "a1");
+    guarded.run(100);
+    lose(guarded);
+    guarded.put("root", "a2");
+    guarded.run(100);
+    assert.match(anns.call.error!.message, /rights of the user have changed$/);
+    const eventsOf = ({ responses }: typeof anns): number =>
+      responses.reduce((count, { events }) => count + events.length, 0);
+    assert.deepEqual([eventsOf(anns), eventsOf(roots)], [1, 2]);
+    assert.equal(roots.call.error, undefined);
+  }
+});
+
+test("an observer and a client in a lock's queue end when their user is deleted", () => {
+  const guarded = new GuardedMember();
+  const grant = encodeLeaseGrantRequest({ id: 7n, ttl: 600 });
+  guarded.done("root", Lease.LeaseGrant, grant);
+  const campaign = encodeCampaignRequest({ name: bytes("a"), lease: 7n, value: bytes("one") });
+  const won = guarded.call("root", Election.Campaign, campaign);
+  const { leader } = decodeCampaignResponse(won.response!);
+  const seen: Uint8Array[] = [];
+  const observer = new FakeStream((message) => seen.push(message), guarded.metadata("ann"));
+  guarded.served.listen(Election.Observe, encodeLeaderRequest({ name: bytes("a") }), observer);
+  const contender = new FakeUnary(guarded.metadata("ann"));
+  guarded.served.call(Lock.Lock, encodeLockRequest({ name: bytes("a") }), contender);
+  guarded.run(100);
+  assert.equal(guarded.served.member.mvcc.index.liveCount, 2);
+
+  guarded.done("root", Auth.UserDelete, encodeAuthUserDeleteRequest({ name: "ann" }));
+  guarded.done("root", Election.Proclaim, encodeProclaimRequest({ leader, value: bytes("two") }));
+  guarded.run(100);
+  assert.equal(seen.length, 1);
+  for (const { error } of [observer, contender]) {
+    assert.match(error!.message, /rights of the user have changed$/);
+  }
+  assert.equal(guarded.served.member.mvcc.index.liveCount, 1);
+});
+
+test("a watcher without a user must log in once authentication is enabled", () => {
+  const guarded = new GuardedMember();
+  guarded.done("root", Auth.AuthDisable);
+  const { call } = guarded.watch("", { key: bytes("a") });
+  assert.equal(call.error, undefined);
+  guarded.done("", Auth.AuthEnable);
+  assert.match(call.error!.message, /rights of the user have changed$/);
+});
+
+test("the common name of a certificate is a user for gRPC, but not for the JSON gateway", () => {
+  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const range = encodeRangeRequest({ key: bytes("a") });
+  const ask = (call: FakeUnary): string => {
+    guarded.served.call(KV.Range, range, call);
+    guarded.run(100);
+    return call.error?.message ?? "";
+  };
+  assert.equal(ask(new FakeUnary({}, "ann")), "");
+  assert.equal(ask(new FakeUnary({}, "bo")), DENIED);
+  assert.equal(ask(new FakeUnary(guarded.metadata("ann"), "bo")), "");
+  assert.equal(ask(new FakeUnary({ token: "x" }, "ann")), INVALID);
+  const gateway = Object.defineProperty(new FakeUnary({}, "ann"), "transport", {
+    value: "gateway",
+  });
+  assert.equal(ask(gateway), NO_NAME);
+  // Another gateway, which forwards requests of others with its own certificate.
+  const forwarded = new FakeUnary({ "grpcgateway-accept": "*/*" }, "ann");
+  assert.equal(ask(forwarded), NO_NAME);
+  const withoutFlag = new GuardedMember();
+  const call = withoutFlag.served.call(KV.Range, range, new FakeUnary({}, "ann"));
+  withoutFlag.run(100);
+  assert.equal(call.error?.message, NO_NAME);
+});
+
+test("an administrator with a certificate learns that only the leader can promote a member", (t) => {
+  const guarded = new GuardedMember({ auth: { ...DEFAULT_AUTH, clientCertAuth: true } });
+  const { member } = guarded.served;
+  const promote = (): string => {
+    const request = encodeMemberPromoteRequest({ id: 1n });
+    const call = guarded.served.call(
+      Paths.Cluster.MemberPromote,
+      request,
+      new FakeUnary({}, "root"),
+    );
+    guarded.run(100);
+    return call.error!.message;
+  };
+  assert.equal(promote(), "etcdserver: member not found");
+  const status = member.raftStatus();
+  t.mock.method(member, "raftStatus", () => ({ ...status, lead: 1n }));
+  assert.equal(promote(), "etcdserver: not leader");
+});
+
+test("expired leases are revoked, no matter which user owns their keys", () => {
+  const guarded = new GuardedMember();
+  guarded.done("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: 7n, ttl: 5 }));
+  assert.equal(guarded.put("ann", "a", { lease: 7n }), "");
+  guarded.run(10_000);
+  assert.equal(guarded.served.member.state.leases.find(7n), undefined);
+});
+
+test("a lease is visible to users who may read all its keys", () => {
+  const guarded = new GuardedMember();
+  const keys = (id: bigint): Uint8Array => encodeLeaseTimeToLiveRequest({ id, keys: true });
+  for (const id of [7n, 8n]) {
+    guarded.done("root", Lease.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 500 }));
+  }
+  guarded.put("root", "a", { lease: 7n });
+  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(7n)), "");
+  assert.equal(guarded.refusal("ann", Lease.LeaseLeases), "");
+  guarded.put("root", "secret", { lease: 8n });
+  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(7n)), "");
+  assert.equal(guarded.refusal("ann", Lease.LeaseTimeToLive, keys(8n)), DENIED);
+  assert.equal(guarded.refusal("ann", Lease.LeaseLeases), DENIED);
+  assert.equal(guarded.refusal("root", Lease.LeaseLeases), "");
+  const renewals = [7, 8].map((id) => {
+    const call = new FakeStream(() => {}, guarded.metadata("ann"));
+    guarded.served.open(Lease.LeaseKeepAlive, call).onMessage(Uint8Array.of(8, id), 0, 2);
+    guarded.run(100);
+    return call.error?.message;
+  });
+  assert.deepEqual(renewals, [undefined, DENIED]);
+});
+
+test("locks and elections need permission for their keys", () => {
+  const guarded = new GuardedMember();
+  const lock = (name: string): string =>
+    guarded.refusal("ann", Lock.Lock, encodeLockRequest({ name: bytes(name) }));
+  assert.equal(lock("a"), "");
+  assert.equal(lock("b"), DENIED);
+  assert.equal(
+    guarded.refusal("ann", Lock.Unlock, encodeUnlockRequest({ key: bytes("b/1") })),
+    DENIED,
+  );
+  const leader = (name: string): string =>
+    guarded.refusal("ann", Election.Leader, encodeLeaderRequest({ name: bytes(name) }));
+  assert.equal(leader("b"), DENIED);
+  assert.equal(leader("a"), "");
+  const call = new FakeStream(() => {}, guarded.metadata("ann"));
+  const request = encodeLeaderRequest({ name: bytes("b") });
+  guarded.served.listen(Election.Observe, request, call);
+  guarded.run(100);
+  assert.equal(call.error?.message, DENIED);
+});
+
+test("locks and elections fail with the code Unknown, whatever the reason", () => {
+  const guarded = new GuardedMember();
+  const name = bytes("a");
+  for (const [token, message] of Object.entries({ x: INVALID, "": NO_NAME })) {
+    const metadata = token === "" ? {} : { token };
+    for (const [path, request] of [
+      [Lock.Lock, encodeLockRequest({ name })],
+      [Election.Leader, encodeLeaderRequest({ name })],
+    ] as const) {
+      const call = guarded.served.call(path, request, new FakeUnary(metadata));
+      guarded.run(100);
+      assert.deepEqual([call.error?.code, call.error?.message], [Code.Unknown, message], path);
+    }
+  }
+});
+
+test("users can see themselves and their roles", () => {
+  const guarded = new GuardedMember();
+  const get = (name: string): string =>
+    guarded.refusal("ann", Auth.UserGet, encodeAuthUserGetRequest({ name }));
+  assert.deepEqual([get("ann"), get("root"), get("bo")], ["", DENIED, DENIED]);
+});
+
+test("while authentication is disabled, tokens are ignored", () => {
+  const bench = served();
+  const call = new FakeStream(() => {}, { token: "x" });
+  bench.open(Watch.Watch, call);
+  const read = new FakeUnary({ token: "x" });
+  const range = encodeRangeRequest({ key: bytes("a") });
+  assert.equal(bench.call(KV.Range, range, read).error, undefined);
+});
+
+test("what a stream sends while its user is checked is charged to it", () => {
+  const guarded = new GuardedMember();
+  const { served } = guarded;
+  const waiters: { ready(): void }[] = [];
+  Object.defineProperty(served.member, "isReadReady", { get: () => false });
+  served.member.awaitRead = (waiter) => void waiters.push(waiter);
+  const call = new FakeStream(() => {}, guarded.metadata("ann"));
+  const stream = served.open(Watch.Watch, call);
+  const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
+  for (let count = 0; count < 10; count++) stream.onMessage(request, 0, request.length);
+  const sizeBytes = request.length + HELD_OVERHEAD_BYTES;
+  assert.equal(call.heldBytes, 9 * sizeBytes);
+  waiters[0]!.ready();
+  assert.equal(call.heldBytes, 8 * sizeBytes, "the second one waits now");
+  stream.onCancel();
+  assert.equal(call.heldBytes, 0);
+});
+
+test("a burst of watch requests waits while the user of the stream is checked", () => {
+  const guarded = new GuardedMember();
+  const { served } = guarded;
+  const waiters: { ready(): void }[] = [];
+  Object.defineProperty(served.member, "isReadReady", { get: () => false });
+  served.member.awaitRead = (waiter) => void waiters.push(waiter);
+  let responses = 0;
+  const call = new FakeStream(() => void responses++, guarded.metadata("ann"));
+  const stream = served.open(Watch.Watch, call);
+  const create = encodeWatchRequest({ createRequest: { key: bytes("s") } });
+  const cancel = encodeWatchRequest({ cancelRequest: { watchId: 1 } });
+  for (const request of [create, ...Array(3000).fill(cancel), create]) {
+    stream.onMessage(request, 0, request.length);
+  }
+  waiters[0]!.ready();
+  assert.ok(served.world.runUntil(() => waiters.length === 2, 10_000));
+  waiters[1]!.ready();
+  assert.deepEqual([call.error, responses, call.heldBytes], [undefined, 2, 0]);
+});

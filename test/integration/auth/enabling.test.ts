@@ -1,0 +1,95 @@
+// Authentication is enabled on three members while clients write. One half of them shows a
+// certificate with the name root, the other half none.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Errors } from "../../../src/wire/errors.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { ENABLING } from "../../simulation/cluster/account-changes.ts";
+import { SimCluster } from "../../simulation/cluster/cluster.ts";
+import { checkEnd, recover } from "../../simulation/cluster/final-checks.ts";
+import { SimClient } from "../../simulation/cluster/sim-client.ts";
+import { drawPlan } from "../../simulation/cluster/swarm.ts";
+import { Workload } from "../../simulation/cluster/workload.ts";
+
+const LIMIT_MS = 10_000;
+const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
+
+/** Writes a new key after each response. */
+class Writer {
+  readonly accepted: string[] = [];
+  readonly refusals: string[] = [];
+  isOver = false;
+  readonly #client: SimClient;
+  #count = 0;
+
+  constructor(cluster: SimCluster, number: number, username: string) {
+    this.#client = new SimClient(number, cluster, cluster.world.random.fork(`writer ${number}`));
+    this.#client.node = cluster.nodes[number % 3]!;
+    this.#client.username = username;
+    this.#next();
+  }
+
+  #next(): void {
+    const key = `${this.#client.number}/${this.#count++}`;
+    const request = encodePutRequest({ key: bytes(key) });
+    this.#client.ask(`put ${key}`, "/etcdserverpb.KV/Put", request, (result) => {
+      if (result instanceof Uint8Array) this.accepted.push(key);
+      else this.refusals.push(result?.message ?? "no response");
+      if (!this.isOver) this.#next();
+    });
+  }
+}
+
+test("no acknowledged write is lost while authentication is enabled", () => {
+  const plan = drawPlan(1, { members: 3, faults: [] });
+  const cluster = new SimCluster({ ...plan, clientCount: 0 });
+  const workload = new Workload(cluster);
+  for (const node of cluster.nodes) cluster.start(node);
+  assert.ok(cluster.runUntil(() => cluster.nodes.every(({ isReady }) => isReady), LIMIT_MS));
+  const users = [1, 2, 3].map((number) => new Writer(cluster, number, "root"));
+  const anonymous = [4, 5, 6].map((number) => new Writer(cluster, number, ""));
+  cluster.runFor(80);
+
+  const admin = new SimClient(0, cluster, cluster.world.random.fork("admin"));
+  for (const [name, request] of ENABLING) {
+    let isDone = false;
+    admin.ask(name, `/etcdserverpb.Auth/${name}`, request, (result) => {
+      isDone = result instanceof Uint8Array;
+    });
+    assert.ok(
+      cluster.runUntil(() => isDone, LIMIT_MS),
+      name,
+    );
+  }
+  // Let the requests in progress finish.
+  cluster.runFor(60);
+  const before = anonymous.map(({ accepted }) => accepted.length);
+  const usersBefore = users.map(({ accepted }) => accepted.length);
+  cluster.runFor(80);
+
+  assert.deepEqual(
+    anonymous.map(({ accepted }) => accepted.length),
+    before,
+  );
+  for (const { refusals } of anonymous) {
+    assert.deepEqual([...new Set(refusals)], [Errors.UserEmpty.message]);
+  }
+  for (const [at, { accepted, refusals }] of users.entries()) {
+    assert.ok(accepted.length > usersBefore[at]!);
+    // These requests were sent without a user before authentication was enabled.
+    assert.ok(refusals.every((text) => text === Errors.UserEmpty.message));
+    assert.ok(refusals.length <= 1);
+  }
+  for (const writer of [...users, ...anonymous]) writer.isOver = true;
+  // A follower may not have applied yet what another member has acknowledged.
+  const { member } = cluster.nodes[0]!;
+  const acknowledgedIndex = cluster.oracle.index;
+  assert.ok(cluster.runUntil(() => member!.appliedIndex >= acknowledgedIndex, LIMIT_MS));
+  for (const { accepted } of [...users, ...anonymous]) {
+    assert.ok(accepted.length > 0);
+    for (const key of accepted) assert.notEqual(member!.mvcc.index.findText(key), -1, key);
+  }
+  recover(cluster, false);
+  checkEnd(cluster, workload);
+});

@@ -1,0 +1,146 @@
+// A member in the simulated world with authentication enabled, and calls made by its users.
+
+import assert from "node:assert/strict";
+import { type Logger, silentLogger } from "../../../src/base/log.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
+import {
+  decodeAuthenticateResponse,
+  encodeAuthEnableRequest,
+  encodeAuthenticateRequest,
+  encodeAuthRoleAddRequest,
+  encodeAuthRoleGrantPermissionRequest,
+  encodeAuthUserAddRequest,
+  encodeAuthUserGrantRoleRequest,
+} from "../../../src/wire/generated/messages/rpc-auth.ts";
+import {
+  encodePutRequest,
+  type PutRequestInit,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  decodeWatchResponse,
+  encodeWatchRequest,
+  type WatchCreateRequestInit,
+  type WatchResponse,
+} from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { type ServedMember, served } from "../../simulation/watch/served-member.ts";
+import type { SimWorld } from "../../simulation/world.ts";
+
+const LIMIT_MS = 60_000;
+const { Auth, KV, Watch } = Paths;
+
+export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, "latin1"));
+
+/** "" is a client that is not logged in. */
+type UserName = string;
+
+export class GuardedMember {
+  readonly served: ServedMember & { world: SimWorld };
+  /** The contents of all log entries. */
+  readonly entries: Uint8Array[] = [];
+  readonly #tokens = new Map<UserName, string>();
+
+  /** Creates two users: root, and ann, who may read and write all keys that begin with "a". */
+  constructor(options: Partial<MemberOptions> = {}, log: Logger = silentLogger) {
+    this.served = served(options, 1, log);
+    const { callbacks } = this.served.member;
+    const { apply } = callbacks;
+    callbacks.apply = (entry) => {
+      this.entries.push(entry.data.slice());
+      return apply.call(callbacks, entry);
+    };
+    this.addUser("root", "root-password");
+    this.done(
+      "",
+      Auth.UserGrantRole,
+      encodeAuthUserGrantRoleRequest({ user: "root", role: "root" }),
+    );
+    this.addUser("ann", "ann-password", ["a", "b"]);
+    this.done("", Auth.AuthEnable, encodeAuthEnableRequest({}));
+    this.logIn("root", "root-password");
+    this.logIn("ann", "ann-password");
+  }
+
+  /** Adds a user with a role of the same name that may read and write [from, to). */
+  addUser(name: UserName, password: string, range?: readonly [string, string], by = ""): void {
+    this.done(by, Auth.UserAdd, encodeAuthUserAddRequest({ name, password }));
+    if (range === undefined) return;
+    this.done(by, Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
+    this.permit(name, PermissionType.READWRITE, range, by);
+    this.done(by, Auth.UserGrantRole, encodeAuthUserGrantRoleRequest({ user: name, role: name }));
+  }
+
+  /** Gives the role a permission for [from, to). */
+  permit(
+    name: string,
+    permType: PermissionType,
+    [from, to]: readonly [string, string],
+    by = "root",
+  ): void {
+    const perm = { permType, key: bytes(from), rangeEnd: bytes(to) };
+    this.done(by, Auth.RoleGrantPermission, encodeAuthRoleGrantPermissionRequest({ name, perm }));
+  }
+
+  /** Logs the user in; their later calls carry the token. Returns the token, or the error. */
+  logIn(name: UserName, password: string): string {
+    const call = this.call("", Auth.Authenticate, encodeAuthenticateRequest({ name, password }));
+    if (call.response === undefined) return call.error!.message;
+    const { token } = decodeAuthenticateResponse(call.response);
+    this.#tokens.set(name, token);
+    return token;
+  }
+
+  /** Makes a call as the user and waits until it ends. */
+  call(user: UserName, path: string, request: Uint8Array = new Uint8Array(0)): FakeUnary {
+    const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
+    this.served.world.runUntil(() => call.isDone, LIMIT_MS);
+    assert.ok(call.isDone, `${path} is not answered`);
+    return call;
+  }
+
+  metadata(user: UserName): Readonly<Record<string, string>> {
+    const token = this.#tokens.get(user);
+    return token === undefined ? {} : { token };
+  }
+
+  /** Returns the text of the error, or "" if the call succeeds. */
+  refusal(user: UserName, path: string, request?: Uint8Array): string {
+    return this.call(user, path, request).error?.message ?? "";
+  }
+
+  done(user: UserName, path: string, request?: Uint8Array): void {
+    assert.equal(this.refusal(user, path, request), "", path);
+  }
+
+  put(user: UserName, key: string, options: PutRequestInit = {}): string {
+    return this.refusal(user, KV.Put, encodePutRequest({ key: bytes(key), ...options }));
+  }
+
+  /** Creates a watcher on a stream of its own. */
+  watch(
+    user: UserName,
+    create: WatchCreateRequestInit,
+    metadata: Readonly<Record<string, string>> = this.metadata(user),
+  ): Watching {
+    const responses: WatchResponse[] = [];
+    const call = new FakeStream(
+      (message) => responses.push(decodeWatchResponse(message.slice())),
+      metadata,
+    );
+    const request = encodeWatchRequest({ createRequest: create });
+    this.served.open(Watch.Watch, call).onMessage(request, 0, request.length);
+    this.run(100);
+    return { call, responses };
+  }
+
+  run(ms: number): void {
+    this.served.world.runFor(ms);
+  }
+}
+
+interface Watching {
+  readonly call: FakeStream;
+  readonly responses: WatchResponse[];
+}

@@ -1,0 +1,70 @@
+// Quotas of prefixes count only what was really written, and tell nothing to users without rights.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import {
+  CompareResult,
+  CompareTarget,
+  encodeTxnRequest,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { encodeLockRequest } from "../../../src/wire/generated/messages/v3lock.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { bytes, GuardedMember } from "./guarded-member.ts";
+
+const { KV, Lock } = Paths;
+const DENIED = "etcdserver: permission denied";
+const KEYS = 100;
+
+/** Puts the key if another key exists, which it does not. */
+const ifLeader = (key: string, value = ""): Uint8Array =>
+  encodeTxnRequest({
+    compare: [
+      { key: bytes("a/leader"), target: CompareTarget.VERSION, result: CompareResult.GREATER },
+    ],
+    success: [{ requestPut: { key: bytes(key), value: bytes(value) } }],
+  });
+
+function guardedBy(limits: string): GuardedMember {
+  const guarded = new GuardedMember();
+  guarded.addUser("mallory", "mallory-password", undefined, "root");
+  guarded.logIn("mallory", "mallory-password");
+  assert.equal(guarded.put("root", "quorate.io/quotas/a/q/", { value: bytes(limits) }), "");
+  return guarded;
+}
+
+test("transactions whose condition is false take nothing of a quota", () => {
+  for (const limits of [`:${KEYS}`, "10K"]) {
+    const guarded = guardedBy(limits);
+    for (let i = 0; i < KEYS + 1; i++) {
+      guarded.done("ann", KV.Txn, ifLeader(`a/q/${i}`, "v".repeat(200)));
+    }
+    assert.equal(guarded.put("ann", "a/q/real"), "");
+  }
+});
+
+test("the refused puts of a user without rights take nothing of a quota", () => {
+  const guarded = guardedBy(`:${KEYS}`);
+  for (let i = 0; i < KEYS + 1; i++) assert.equal(guarded.put("mallory", `a/q/${i}`), DENIED);
+  assert.equal(guarded.put("ann", "a/q/real"), "");
+});
+
+test("a full quota tells a user without rights neither keys nor sizes", () => {
+  const guarded = guardedBy("1K:1");
+  assert.equal(guarded.put("ann", "a/q/secret", { value: new Uint8Array(500) }), "");
+  assert.match(guarded.put("ann", "a/q/other"), /exceeded: 1 of 1 keys/);
+  for (const key of ["a/q/secret", "a/q/other"]) {
+    for (const size of [1, 500, 5000]) {
+      assert.equal(guarded.put("mallory", key, { value: new Uint8Array(size) }), DENIED);
+      const txn = ifLeader(key, "v".repeat(size));
+      assert.equal(guarded.refusal("mallory", KV.Txn, txn), DENIED);
+      // The keys of a large transaction are checked in steps.
+      const large = ifLeader(key, "v".repeat(20_000 + size));
+      assert.equal(guarded.refusal("mallory", KV.Txn, large), DENIED);
+    }
+  }
+  const lock = encodeLockRequest({ name: bytes("a/q") });
+  assert.equal(guarded.refusal("mallory", Lock.Lock, lock), DENIED);
+  assert.match(guarded.refusal("ann", KV.Txn, ifLeader("a/q/more")), /exceeded: 1 of 1 keys/);
+  const large = ifLeader("a/q/secret", "v".repeat(20_000));
+  assert.match(guarded.refusal("ann", KV.Txn, large), /exceeded: \d+ of 1024 bytes/);
+});

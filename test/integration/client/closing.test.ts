@@ -1,0 +1,180 @@
+// What becomes of watches, locks and registrations when the program closes their client, or aborts
+// the signal of all its calls.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { connect, type Etcd, EtcdError } from "../../../src/client/index.ts";
+import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
+import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { until } from "../../support/until.ts";
+
+let cluster: EmbeddedCluster;
+let observer: Etcd;
+before(async () => {
+  cluster = await startEtcd({ memory: true });
+  observer = await connect(cluster.endpoints);
+});
+after(async () => {
+  observer.close();
+  await cluster.stop();
+});
+
+/** Revokes the lease of a key, as if its owner had not renewed it. */
+async function revokeLeaseOf(key: string): Promise<void> {
+  const { lease } = (await observer.entry(key))!;
+  await observer.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
+}
+
+test("calls of a closed client certainly did not happen", async () => {
+  const etcd = await connect(cluster.endpoints);
+  etcd.close();
+  for (const call of [() => etcd.put("a", "1"), () => etcd.get("a"), () => etcd.lock("a")]) {
+    await assert.rejects(call, (error: EtcdError) => {
+      assert.ok(error instanceof EtcdError);
+      assert.equal(error.code, "Closed");
+      assert.match(error.message, /: the client is closed$/);
+      assert.equal(error.mayHaveHappened, false);
+      return true;
+    });
+  }
+  assert.throws(() => etcd.watch("a"), { code: "Closed" });
+});
+
+test("loops over changes and leaders end without an error when the client is closed", async () => {
+  const etcd = await connect(cluster.endpoints);
+  const seen: string[] = [];
+  const watching = etcd.watch("loops/");
+  const loops = [
+    (async () => {
+      for await (const { key } of watching) seen.push(key);
+    })(),
+    (async () => {
+      for await (const leader of etcd.election("leader").observe()) seen.push(leader);
+    })(),
+  ];
+  await watching.started;
+  await etcd.put("loops/a", "1");
+  await until(() => seen.length === 1);
+  etcd.close();
+  await Promise.all(loops);
+  assert.deepEqual(seen, ["loops/a"]);
+});
+
+test("a mirror keeps its content and reports no error when the client is closed", async () => {
+  const etcd = await connect(cluster.endpoints);
+  await etcd.put("mirrored", "1");
+  const mirror = await etcd.mirror("mirrored");
+  const errors: unknown[] = [];
+  mirror.on("error", (error) => errors.push(error));
+  etcd.close();
+  await sleep(200);
+  assert.deepEqual([...mirror], [["mirrored", "1"]]);
+  assert.deepEqual(errors, []);
+});
+
+test("closing finishes the writes that were sent, and gives locks and registrations back", async () => {
+  const etcd = await connect(cluster.endpoints);
+  await etcd.register("given/back", "1", { ttlSeconds: 3600 });
+  await etcd.lock("given/lock", { ttlSeconds: 3600 });
+  const writes = Array.from({ length: 100 }, (_, n) => etcd.put(`sent/${n}`, "1"));
+  void etcd.close();
+  await etcd.close();
+  assert.equal(await observer.count("sent/"), 100);
+  await Promise.all(writes);
+  assert.equal(await observer.count("given/"), 0);
+});
+
+test("a lock does not go to another client while work under it goes on after closing", async () => {
+  const etcd = await connect(cluster.endpoints);
+  let end = (): void => {};
+  const work = etcd.lock("going/on", () => new Promise<void>((resolve) => (end = resolve)));
+  await until(async () => (await observer.count("going/")) === 1);
+  await etcd.close();
+  assert.equal(await observer.tryLock("going/on"), undefined);
+  end();
+  await assert.rejects(work, { code: "LockLost" });
+  assert.equal(await observer.count("going/"), 0, "the lock is released when the work has ended");
+});
+
+test("closing waits for a leader's cleanup, and then resigns", async () => {
+  const etcd = await connect(cluster.endpoints);
+  let isLeading = false;
+  const work = etcd.election("cleanup").lead("old", async ({ signal }) => {
+    isLeading = true;
+    await once(signal, "abort");
+    await sleep(50);
+  });
+  const rejected = assert.rejects(work, { code: "LockLost" });
+  await until(() => isLeading);
+  await etcd.close();
+  assert.equal(await observer.election("cleanup").leader(), undefined);
+  await rejected;
+});
+
+test("work that ends with its lock when the client closes gives the lock back", async () => {
+  const etcd = await connect(cluster.endpoints);
+  const work = etcd.lock("ending", ({ signal }) => sleep(3_600_000, "", { signal }));
+  const rejected = assert.rejects(work, { code: "LockLost" });
+  await until(async () => (await observer.count("ending/")) === 1);
+  await Promise.all([etcd.close(), rejected]);
+  assert.equal(await observer.count("ending/"), 0);
+});
+
+test("a lock is lost at once when the client is closed", async () => {
+  const etcd = await connect(cluster.endpoints);
+  const { signal } = await etcd.lock("closed", { ttlSeconds: 3600 });
+  etcd.close();
+  await until(() => signal.aborted);
+  assert.equal(signal.reason.code, "LockLost");
+});
+
+test("a registration that loses its lease ends when all calls of the client are aborted", async () => {
+  const controller = new AbortController();
+  const etcd = await connect(cluster.endpoints, { signal: controller.signal });
+  let lost = 0;
+  // A loop without pauses would never let the test continue.
+  etcd.on("leaseLost", () => assert.ok(++lost < 100));
+  await etcd.register("aborted", "1", { ttlSeconds: 2 });
+  controller.abort();
+  await revokeLeaseOf("aborted");
+  await until(() => lost > 0);
+  await sleep(50);
+  assert.equal(lost, 1);
+  etcd.close();
+});
+
+test("loops over changes and leaders throw the reason of their signal", async () => {
+  const reason = new Error("enough");
+  for (const begin of [
+    (signal: AbortSignal) => observer.watch("x", { signal }),
+    (signal: AbortSignal) => observer.election("x").observe({ signal }),
+  ]) {
+    const controller = new AbortController();
+    setTimeout(() => controller.abort(reason), 50);
+    await assert.rejects(async () => {
+      for await (const _ of begin(controller.signal));
+    }, reason);
+  }
+});
+
+test("locks, registrations and leases are given back after the client's signal has aborted", async () => {
+  const stop = new AbortController();
+  await using etcd = await connect(cluster.endpoints, { signal: stop.signal });
+  const lock = await etcd.lock("stopped/lock");
+  const registration = await etcd.register("stopped/registered", "1");
+  const lease = await etcd.lease();
+  await etcd.put("stopped/leased", "1", { lease });
+  stop.abort();
+  await Promise.all([lock.release(), registration.close(), lease.close()]);
+  assert.equal(await observer.count("stopped/"), 0);
+});
+
+test("what the client has given back when it closed can still be disposed of", async () => {
+  const etcd = await connect(cluster.endpoints);
+  await using _lock = await etcd.lock("disposed/lock");
+  await using _registration = await etcd.register("disposed/registered", "1");
+  await using _lease = await etcd.lease();
+  await etcd.close();
+});

@@ -1,0 +1,529 @@
+// A fake cluster for tests: keys with revisions, transactions, watches and leases, as far as locks,
+// elections and transactions need them. Leases never expire; `revoke` ends them.
+
+import { bytes, text } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import type { ClientOptions } from "../../../src/client/rpc/dial.ts";
+import { utf8 } from "../../../src/client/store/codec.ts";
+import { Scope } from "../../../src/client/store/scope.ts";
+import { Store } from "../../../src/client/store/store.ts";
+import type { Clock, Timer } from "../../../src/io/io.ts";
+import { NodeRandom } from "../../../src/io/node-random.ts";
+import type { ChannelState, Connection, Peer } from "../../../src/net/grpc/client.ts";
+import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
+import {
+  CONTEXT_CANCELED,
+  CONTEXT_DEADLINE_EXCEEDED,
+} from "../../../src/net/grpc/client-errors.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { EventType, type KeyValue, newKeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import {
+  decodePutRequest,
+  decodeRangeRequest,
+  encodePutResponse,
+  encodeRangeResponse,
+  type RangeRequest,
+  type RangeResponseInit,
+  SortOrder,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  decodeLeaseGrantRequest,
+  decodeLeaseKeepAliveRequest,
+  decodeLeaseRevokeRequest,
+  encodeLeaseGrantResponse,
+  encodeLeaseKeepAliveResponse,
+  encodeLeaseRevokeResponse,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  type Compare,
+  CompareResult,
+  CompareTarget,
+  decodeTxnRequest,
+  encodeTxnResponse,
+  type RequestOp,
+  type ResponseOpInit,
+  type TxnRequest,
+  type TxnResponseInit,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import {
+  decodeWatchRequest,
+  encodeWatchResponse,
+} from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { WatchPaths } from "../../../src/wire/generated/paths/watch.ts";
+import { until } from "../../support/until.ts";
+
+interface Change {
+  readonly revision: number;
+  readonly key: string;
+  readonly kv: KeyValue;
+  readonly type: EventType;
+}
+
+/** A failure for one call, either before it is processed or in place of its response. */
+interface Trouble {
+  readonly path: string;
+  readonly error: unknown;
+  readonly isDone: boolean;
+}
+
+export class FakeCluster {
+  readonly clock: SkippingClock = new SkippingClock();
+  readonly keys: Map<string, KeyValue> = new Map();
+  readonly leases: Map<bigint, number> = new Map();
+  /** The watched keys, in the order in which the watchers were created. */
+  readonly watched: string[] = [];
+  readonly connection: FakeConnection;
+  revision = 1;
+  /** Called before each call, so that a test can interfere. */
+  onCall: (name: string) => void = () => {};
+  /** If it returns a promise, the stream's responses wait for it. */
+  onStream: () => Promise<void> | undefined = () => undefined;
+  readonly #history: Change[] = [];
+  #troubles: Trouble[] = [];
+  #listeners: (() => void)[] = [];
+  #nextLease = 0x10n;
+
+  constructor() {
+    this.connection = new FakeConnection((call) => this.#answer(call), {
+      stream: (call) => this.#stream(call),
+      clock: this.clock,
+    });
+  }
+
+  client(options: Partial<ClientOptions> = {}): Client {
+    return new Client({
+      ...options,
+      endpoints: ["a:1"],
+      clock: this.clock,
+      random: new NodeRandom(),
+      connect: () => this.connection,
+    });
+  }
+
+  /** Returns the store of a new client. */
+  store(options: Partial<ClientOptions> = {}): Store {
+    const { caller } = this.client(options);
+    return new Store(
+      new Scope({ caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }),
+    );
+  }
+
+  /** Makes the next call of that name fail, after processing it (`isDone`) or without. */
+  fail(path: string, error: unknown, options: { isDone: boolean }): void {
+    this.#troubles.push({ path, error, ...options });
+  }
+
+  /** Returns the calls so far, by the last part of their path. */
+  get calls(): string[] {
+    return this.connection.calls.map(({ path }) => path.slice(path.lastIndexOf("/") + 1));
+  }
+
+  value(key: string): string | undefined {
+    const kv = this.keys.get(key);
+    return kv === undefined ? undefined : text(kv.value);
+  }
+
+  put(key: string, value: string, lease = 0n): void {
+    this.#change(() => this.#put(key, bytes(value), lease));
+  }
+
+  delete(key: string): void {
+    this.#change(() => this.#delete(key));
+  }
+
+  revoke(lease: bigint): void {
+    this.leases.delete(lease);
+    const attached = [...this.keys].filter(([, kv]) => kv.lease === lease);
+    this.#change(() => {
+      for (const [key] of attached) this.#delete(key);
+    });
+  }
+
+  /** Resolves when `isTrue` returns true; checked after each turn of the event loop. */
+  until(isTrue: () => boolean): Promise<void> {
+    return until(isTrue);
+  }
+
+  #change(make: () => void): void {
+    const before = this.#history.length;
+    this.revision++;
+    make();
+    if (this.#history.length === before) this.revision--;
+    for (const listener of this.#listeners.splice(0)) listener();
+  }
+
+  #put(key: string, value: Uint8Array, lease: bigint): void {
+    const old = this.keys.get(key);
+    const kv: KeyValue = {
+      ...newKeyValue(),
+      key: bytes(key),
+      value,
+      lease,
+      createRevision: old?.createRevision ?? this.revision,
+      modRevision: this.revision,
+      version: (old?.version ?? 0) + 1,
+    };
+    this.keys.set(key, kv);
+    this.#history.push({ revision: this.revision, key, kv, type: EventType.PUT });
+  }
+
+  #delete(key: string): void {
+    if (!this.keys.delete(key)) return;
+    const kv = { ...newKeyValue(), key: bytes(key), modRevision: this.revision };
+    this.#history.push({ revision: this.revision, key, kv, type: EventType.DELETE });
+  }
+
+  #answer(call: FakeCall): Uint8Array {
+    const name = call.path.slice(call.path.lastIndexOf("/") + 1);
+    this.onCall(name);
+    const trouble = this.#troubles.find(({ path }) => path === name);
+    this.#troubles = this.#troubles.filter((one) => one !== trouble);
+    if (trouble?.isDone === false) throw trouble.error;
+    const response = this.#act(name, call.message);
+    if (trouble !== undefined) throw trouble.error;
+    return response;
+  }
+
+  #act(name: string, message: Uint8Array): Uint8Array {
+    if (name === "Range") return encodeRangeResponse(this.#range(decodeRangeRequest(message)));
+    if (name === "Txn") return this.#txn(message);
+    if (name === "Put") {
+      const { key, value, lease } = decodePutRequest(message);
+      this.put(text(key), text(value), lease);
+      return encodePutResponse({ header: { revision: this.revision } });
+    }
+    if (name === "LeaseGrant") {
+      const request = decodeLeaseGrantRequest(message);
+      const id = request.id || this.#nextLease++;
+      if (this.leases.has(id)) throw Errors.LeaseExist;
+      this.leases.set(id, request.ttl);
+      return encodeLeaseGrantResponse({ id, ttl: request.ttl });
+    }
+    const { id } = decodeLeaseRevokeRequest(message);
+    if (!this.leases.has(id)) throw Errors.LeaseNotFound;
+    this.revoke(id);
+    return encodeLeaseRevokeResponse({});
+  }
+
+  #txn(message: Uint8Array): Uint8Array {
+    const request = decodeTxnRequest(message);
+    let response: TxnResponseInit = {};
+    this.#change(() => {
+      response = this.#decide(request);
+    });
+    return encodeTxnResponse({ ...response, header: { revision: this.revision } });
+  }
+
+  #decide({ compare, success, failure }: TxnRequest): TxnResponseInit {
+    const succeeded = compare.every((one) => this.#holds(one));
+    const responses = (succeeded ? success : failure).map((op) => this.#perform(op));
+    return { succeeded, responses };
+  }
+
+  #holds(compare: Compare): boolean {
+    const { key, rangeEnd, target, result, createRevision, modRevision, value } = compare;
+    const found = this.#found(key, rangeEnd);
+    if (target === CompareTarget.VALUE) {
+      return found.every((kv) => Buffer.compare(kv.value, value ?? new Uint8Array(0)) === 0);
+    }
+    return (found.length === 0 ? [newKeyValue()] : found).every((kv) => {
+      const isCreate = target === CompareTarget.CREATE;
+      const actual = isCreate ? kv.createRevision : kv.modRevision;
+      const expected = (isCreate ? createRevision : modRevision) ?? 0;
+      return result === CompareResult.LESS ? actual < expected : actual === expected;
+    });
+  }
+
+  #perform(op: RequestOp): ResponseOpInit {
+    const { requestPut, requestRange, requestDeleteRange, requestTxn } = op;
+    if (requestTxn !== undefined) return { responseTxn: this.#decide(requestTxn) };
+    if (requestRange !== undefined) return { responseRange: this.#range(requestRange) };
+    if (requestPut !== undefined) {
+      const { key, value, lease } = requestPut;
+      if (lease !== 0n && !this.leases.has(lease)) throw Errors.LeaseNotFound;
+      this.#put(text(key), value, lease);
+      return { responsePut: {} };
+    }
+    this.#delete(text(requestDeleteRange!.key));
+    return { responseDeleteRange: {} };
+  }
+
+  /** Also reads at old revisions: the last change of each key up to the revision. */
+  #range(request: RangeRequest): RangeResponseInit {
+    const { key, rangeEnd, sortOrder, maxCreateRevision, limit, revision } = request;
+    const found = this.#found(key, rangeEnd, revision === 0 ? this.revision : revision)
+      .filter((kv) => maxCreateRevision === 0 || kv.createRevision <= maxCreateRevision)
+      .sort((a, b) => a.createRevision - b.createRevision);
+    if (sortOrder === SortOrder.DESCEND) found.reverse();
+    const kvs = limit === 0 ? found : found.slice(0, limit);
+    return { header: { revision: this.revision }, kvs, count: found.length };
+  }
+
+  #found(key: Uint8Array, rangeEnd: Uint8Array, revision: number = this.revision): KeyValue[] {
+    const last = new Map<string, Change>();
+    for (const change of this.#history) {
+      if (change.revision <= revision && isIn(change.key, key, rangeEnd)) {
+        last.set(change.key, change);
+      }
+    }
+    return [...last.values()].filter((one) => one.type === EventType.PUT).map(({ kv }) => kv);
+  }
+
+  async *#stream({ path, message }: FakeCall): AsyncGenerator<Uint8Array> {
+    const name = path.slice(path.lastIndexOf("/") + 1);
+    this.onCall(name);
+    const trouble = this.#troubles.find((one) => one.path === name);
+    this.#troubles = this.#troubles.filter((one) => one !== trouble);
+    if (trouble !== undefined) throw trouble.error;
+    await this.onStream();
+    if (name === "LeaseKeepAlive") {
+      const { id } = decodeLeaseKeepAliveRequest(message);
+      yield encodeLeaseKeepAliveResponse({ id, ttl: this.leases.get(id) ?? 0 });
+      return;
+    }
+    const create = decodeWatchRequest(message).createRequest;
+    if (create === undefined) return;
+    this.watched.push(text(create.key));
+    const { key, rangeEnd, watchId } = create;
+    let next = create.startRevision === 0 ? this.revision + 1 : create.startRevision;
+    yield encodeWatchResponse({ created: true, watchId, header: { revision: this.revision } });
+    for (;;) {
+      const events = this.#history.filter(
+        (one) => one.revision >= next && isIn(one.key, key, rangeEnd),
+      );
+      next = this.revision + 1;
+      if (events.length > 0) {
+        yield encodeWatchResponse({ header: { revision: this.revision }, watchId, events });
+      } else await new Promise<void>((resolve) => this.#listeners.push(resolve));
+    }
+  }
+}
+
+function isIn(key: string, from: Uint8Array, to: Uint8Array): boolean {
+  return to.length === 0 ? key === text(from) : key >= text(from) && key < text(to);
+}
+
+// Test doubles for clients: connections without sockets, and a clock that skips idle time.
+
+/** Jumps to the next timer whenever the event loop is idle. */
+export class SkippingClock implements Clock {
+  #nowMs = 1000;
+  #timers: { atMs: number; task: () => void }[] = [];
+  #isScheduled = false;
+
+  monotonicMs(): number {
+    return this.#nowMs;
+  }
+
+  wallMs(): number {
+    return this.#nowMs;
+  }
+
+  after(delayMs: number, task: () => void): Timer {
+    const timer = { atMs: this.#nowMs + delayMs, task };
+    this.#timers.push(timer);
+    this.#schedule();
+    return {
+      cancel: () => {
+        this.#timers = this.#timers.filter((other) => other !== timer);
+      },
+    };
+  }
+
+  endOfTurn(task: () => void): void {
+    setImmediate(task);
+  }
+
+  #next(): void {
+    const [next] = this.#timers.sort((a, b) => a.atMs - b.atMs);
+    if (next === undefined) return;
+    this.#timers = this.#timers.filter((other) => other !== next);
+    this.#nowMs = Math.max(this.#nowMs, next.atMs);
+    next.task();
+    if (this.#timers.length > 0) this.#schedule();
+  }
+
+  /** Fires one timer per turn of the event loop, so that other tasks run in between. */
+  #schedule(): void {
+    if (this.#isScheduled) return;
+    this.#isScheduled = true;
+    setImmediate(() => {
+      this.#isScheduled = false;
+      this.#next();
+    });
+  }
+}
+
+export interface FakeCall {
+  readonly path: string;
+  readonly message: Uint8Array;
+  readonly options: CallOptions;
+}
+
+/**
+ * Answers a call with a message or by throwing. A promise that never settles simulates a hanging
+ * server.
+ */
+export type Responder = (call: FakeCall) => Uint8Array | Promise<Uint8Array>;
+
+/** Returns the messages of a server stream for one message of the client. */
+export type StreamResponse = (call: FakeCall) => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
+
+interface FakeOptions {
+  readonly isUp?: boolean;
+  readonly stream?: StreamResponse;
+  /** Enforces the deadlines of streams. */
+  readonly clock?: Clock;
+}
+
+export class FakeConnection implements Connection {
+  readonly calls: FakeCall[] = [];
+  /** Why the client has connected again. */
+  readonly renewals: string[] = [];
+  readonly #answer: Responder;
+  readonly #streamResponse: StreamResponse;
+  readonly #clock: Clock | undefined;
+  readonly #listeners: (() => void)[] = [];
+  #state: ChannelState = "idle";
+  lastError = "";
+  peer: Peer | undefined;
+  progress = 0;
+  /** False: the connection stays down until `become("ready")`. */
+  readonly isUp: boolean;
+
+  constructor(answer: Responder, options: FakeOptions = {}) {
+    this.#answer = answer;
+    this.isUp = options.isUp ?? true;
+    this.#streamResponse = options.stream ?? (() => []);
+    this.#clock = options.clock;
+  }
+
+  get state(): ChannelState {
+    return this.#state;
+  }
+
+  become(state: ChannelState): void {
+    this.#state = state;
+    for (const listener of this.#listeners) listener();
+  }
+
+  connect(): void {
+    if (!this.isUp) this.lastError = "connection refused";
+    this.become(this.isUp ? "ready" : "failed");
+  }
+
+  onChange(listener: () => void): void {
+    this.#listeners.push(listener);
+  }
+
+  unary(path: string, message: Uint8Array, options: CallOptions): Promise<Uint8Array> {
+    const call = { path, message, options };
+    this.calls.push(call);
+    const { openCalls, isMovable = false } = options;
+    let open: OpenCall;
+    const abandoned = new Promise<never>((_, abandon) => {
+      open = {
+        isMovable,
+        abandon(error) {
+          openCalls?.delete(open);
+          abandon(error);
+        },
+      };
+      openCalls?.add(open);
+    });
+    const response = Promise.race([this.#unary(call), abandoned]);
+    return response.finally(() => openCalls?.delete(open));
+  }
+
+  #unary(call: FakeCall): Promise<Uint8Array> {
+    const { options } = call;
+    if (options.timeoutMs !== undefined && options.timeoutMs <= 0) {
+      return Promise.reject(CONTEXT_DEADLINE_EXCEEDED);
+    }
+    if (options.signal?.aborted === true) return Promise.reject(CONTEXT_CANCELED);
+    return new Promise((resolve, reject) => {
+      options.signal?.addEventListener("abort", () => reject(CONTEXT_CANCELED), { once: true });
+      Promise.resolve()
+        .then(() => this.#answer(call))
+        .then(resolve, reject);
+    });
+  }
+
+  stream(path: string, options: CallOptions): ClientStream {
+    // The stream ends with the responses to its first message. Only a watch stream, which carries
+    // several watchers, also delivers the responses to later ones.
+    const steps = new Map<
+      Responses,
+      Promise<[Responses, IteratorResult<Uint8Array>]> | undefined
+    >();
+    let onSend = (): void => {};
+    const ended = new AbortController();
+    const signals = [ended.signal, ...(options.signal === undefined ? [] : [options.signal])];
+    const signal = AbortSignal.any(signals);
+    let timer: Timer | undefined;
+    const late = new Promise<never>((_, reject) => {
+      const { timeoutMs = Number.POSITIVE_INFINITY } = options;
+      if (timeoutMs === Number.POSITIVE_INFINITY) return;
+      timer = this.#clock?.after(timeoutMs, () => reject(CONTEXT_DEADLINE_EXCEEDED));
+    });
+    late.catch(() => {});
+    return {
+      send: (message) => {
+        const call = { path, message, options };
+        this.calls.push(call);
+        const responses = this.#streamResponse(call);
+        if (steps.size > 0 && path !== WatchPaths.Watch) return;
+        const isAsync = Symbol.asyncIterator in responses;
+        steps.set(
+          isAsync ? responses[Symbol.asyncIterator]() : responses[Symbol.iterator](),
+          undefined,
+        );
+        onSend();
+      },
+      end: () => {},
+      cancel: () => {
+        timer?.cancel();
+        ended.abort();
+      },
+      next: async () => {
+        while (steps.size > 0) {
+          for (const [one, step] of steps) steps.set(one, step ?? stepOf(one));
+          const sent = new Promise<undefined>((resolve) => {
+            onSend = () => resolve(undefined);
+          });
+          const step = await Promise.race([...steps.values(), sent, aborted(signal), late]);
+          if (step === undefined) continue;
+          const [one, { value, done }] = step;
+          steps.set(one, undefined);
+          if (done !== true) return value;
+          if (one === [...steps.keys()][0]) break;
+          steps.delete(one);
+        }
+        return undefined;
+      },
+    };
+  }
+
+  renew(reason: string): void {
+    this.renewals.push(reason);
+  }
+
+  close(): void {
+    this.become("closed");
+  }
+}
+
+type Responses = AsyncIterator<Uint8Array> | Iterator<Uint8Array>;
+
+async function stepOf(responses: Responses): Promise<[Responses, IteratorResult<Uint8Array>]> {
+  return [responses, await responses.next()];
+}
+
+/** Rejects once the call is cancelled. */
+function aborted(signal: AbortSignal): Promise<never> {
+  return new Promise((_, reject) => {
+    const cancel = (): void => reject(CONTEXT_CANCELED);
+    if (signal.aborted) cancel();
+    else signal.addEventListener("abort", cancel, { once: true });
+  });
+}

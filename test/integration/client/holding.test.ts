@@ -1,0 +1,407 @@
+// Locks, elections, registrations, transactions and mirrors against a real member.
+
+import assert from "node:assert/strict";
+import { mock, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import {
+  type InvalidEntry,
+  isEtcdError,
+  json,
+  type Lock,
+  type Store,
+  type WatchOptions,
+} from "../../../src/client/index.ts";
+import { Kv } from "../../../src/client/rpc/kv.ts";
+import { until } from "../../support/until.ts";
+import { useMember } from "./one-member.ts";
+
+/**
+ * Short, because a client notices the loss of a lease at its next renewal, but long enough that a
+ * busy machine renews in time.
+ */
+const TTL_SECONDS = 6;
+const member = useMember();
+const space = (): Store<string, string | Uint8Array> => member.space();
+
+test("one session at a time holds a lock, and tokens grow", async () => {
+  const app = space();
+  const tokens: number[] = [];
+  let inside = 0;
+  const work = ({ token }: Lock<string, string | Uint8Array>) => {
+    assert.equal(++inside, 1);
+    tokens.push(token);
+    return new Promise<void>((resolve) =>
+      setTimeout(() => {
+        inside--;
+        resolve();
+      }, 5),
+    );
+  };
+  await Promise.all(Array.from({ length: 5 }, () => app.lock("nightly", work)));
+  assert.equal(tokens.length, 5);
+  assert.deepEqual(
+    tokens,
+    [...tokens].sort((a, b) => a - b),
+  );
+  assert.equal(await app.count(), 0);
+});
+
+test("the holder of a lost lock is notified, and its writes are refused", async () => {
+  const app = space();
+  const lock = await app.lock("nightly", { ttlSeconds: TTL_SECONDS });
+  await lock.store.put("report", "1");
+  const { lease } = (await app.list("nightly/").toArray())[0]!;
+  await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
+  await assert.rejects(lock.store.put("report", "2"), { code: "LockLost" });
+  await assert.rejects(lock.store.delete("report"), { code: "LockLost" });
+  await until(() => lock.signal.aborted);
+  assert.ok(isEtcdError(lock.signal.reason, "LockLost"));
+  assert.throws(() => lock.throwIfLost(), { code: "LockLost" });
+  assert.equal(await app.get("report"), "1");
+  await lock.release();
+});
+
+test("work that its lock's signal ends fails with the loss of the lock", async () => {
+  const app = space();
+  const waits = ({ signal }: { readonly signal: AbortSignal }) => sleep(60_000, "", { signal });
+  const works = [
+    app.lock("work", waits, { ttlSeconds: 2 }),
+    app.election("work/leader").lead("a", waits, { ttlSeconds: 2 }),
+  ];
+  const rejected = works.map((work) => assert.rejects(work, { code: "LockLost" }));
+  await until(async () => (await app.count("work/")) === 2);
+  for await (const { lease } of app.list("work/")) {
+    await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
+  }
+  await Promise.all(rejected);
+  const own = new Error("its own reason");
+  await assert.rejects(
+    app.lock("work", () => {
+      throw own;
+    }),
+    own,
+  );
+});
+
+test("a lock can be taken only if it is free", async () => {
+  const app = space();
+  const first = await app.tryLock("free");
+  assert.ok(first !== undefined);
+  assert.equal(await app.tryLock("free"), undefined);
+  assert.equal(await app.count(), 1);
+  await first.release();
+  await using second = await app.tryLock("free");
+  assert.ok(second!.token > first.token);
+});
+
+test("a lock and an election refuse a name that other keys use, instead of waiting for ever", async () => {
+  const app = space();
+  await app.put("jobs/1", "not a lock");
+  const failure = { code: "FailedPrecondition", message: /"test-\d+\/jobs\/1" has no lease/ };
+  await assert.rejects(app.lock("jobs"), failure);
+  await assert.rejects(app.tryLock("jobs"), failure);
+  await assert.rejects(
+    app.election("jobs").lead("a", () => {}),
+    failure,
+  );
+  assert.equal(await app.count(), 1);
+});
+
+test("a holder whose thread was blocked for too long notices it by the clock", async () => {
+  const app = space();
+  const blocked = app.lock(
+    "nightly",
+    async (lock) => {
+      const untilMs = performance.now() + 2200;
+      while (performance.now() < untilMs);
+      assert.throws(() => lock.throwIfLost(), { code: "LockLost" });
+    },
+    { ttlSeconds: 2 },
+  );
+  await assert.rejects(blocked, { code: "LockLost" });
+});
+
+test("a session can stop waiting for a lock", async () => {
+  const app = space();
+  await using held = await app.lock("nightly");
+  assert.ok(held.token > 0);
+  const reason = new Error("the caller gave up");
+  const controller = new AbortController();
+  setTimeout(() => controller.abort(reason), 50);
+  const waiting = app.lock("nightly", () => "never", { signal: controller.signal });
+  await assert.rejects(waiting, reason);
+});
+
+test("one candidate leads, and all others see its value", async () => {
+  const election = space().election("scheduler");
+  assert.equal(await election.leader(), undefined);
+  const seen: string[] = [];
+  const observer = (async () => {
+    for await (const value of election.observe()) {
+      seen.push(value);
+      if (value === "host-2") return;
+    }
+  })();
+  const result = await election.lead("host-1", async (lead) => {
+    assert.equal(await election.leader(), "host-1");
+    await until(() => seen.includes("host-1"));
+    await lead.proclaim("host-1b");
+    await until(() => seen.includes("host-1b"));
+    return "done";
+  });
+  assert.equal(result, "done");
+  await election.lead("host-2", () => observer);
+  assert.deepEqual(seen, ["host-1", "host-1b", "host-2"]);
+});
+
+test("a registration is renewed after its lease was lost", async () => {
+  const app = space();
+  const lost: string[] = [];
+  const end = member.etcd.on("leaseLost", ({ lease }) => lost.push(lease));
+  const registration = await app.register("web/a", "10.0.0.1", { ttlSeconds: TTL_SECONDS });
+  const first = registration.lease!;
+  assert.equal((await app.entry("web/a"))!.lease, first);
+  await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${first}`) });
+  assert.equal(await app.get("web/a"), undefined);
+  await until(() => registration.lease !== first);
+  assert.equal(await app.get("web/a"), "10.0.0.1");
+  assert.deepEqual(lost, [first]);
+  await registration.update("10.0.0.2");
+  assert.equal(await app.get("web/a"), "10.0.0.2");
+  await registration.close();
+  assert.equal(await app.get("web/a"), undefined);
+  end();
+});
+
+test("conflicting transactions run again, and no update is lost", async () => {
+  const app = space();
+  await app.putAll({ a: "100", b: "0" });
+  const move = () =>
+    app.transaction(async (tx) => {
+      const [a, b] = await tx.getMany(["a", "b"]);
+      tx.put("a", String(Number(a) - 1));
+      tx.put("b", String(Number(b) + 1));
+    });
+  await Promise.all(Array.from({ length: 10 }, move));
+  assert.deepEqual(await app.getMany(["a", "b"]), ["90", "10"]);
+  await assert.rejects(
+    app.transaction(
+      async (tx) => {
+        await app.put("a", String(await tx.get("a")));
+        tx.put("a", "x");
+      },
+      { attempts: 3 },
+    ),
+    { code: "Conflict" },
+  );
+});
+
+test("a mirror follows the changes of its keys", async () => {
+  const app = space();
+  await app.putAll({ "config/a": "1", "config/b": "1", other: "x" });
+  using mirror = await app.mirror("config/");
+  const changes: string[] = [];
+  mirror.on("change", ({ type, key, value, previous }) => {
+    changes.push(`${type} ${key} ${previous} ${value}`);
+  });
+  assert.deepEqual(
+    [...mirror],
+    [
+      ["config/a", "1"],
+      ["config/b", "1"],
+    ],
+  );
+  await app.put("config/a", "2");
+  await until(() => mirror.get("config/a") === "2");
+  await app.delete("config/b");
+  await until(() => !mirror.has("config/b"));
+  assert.deepEqual(changes, ["put config/a 1 2", "delete config/b 1 undefined"]);
+  assert.equal(JSON.stringify(mirror), '{"config/a":"2"}');
+});
+
+test("a mirror keeps the last valid value of a key when another program writes nonsense", async () => {
+  const app = space();
+  const numbers = app.typed("", json<number>());
+  await app.put("rate", "1");
+  using mirror = await numbers.mirror();
+  const faults: string[] = [];
+  mirror.on("invalid", ({ message }) => faults.push(message));
+  await app.put("rate", "{oops");
+  await until(() => faults.length === 1);
+  assert.match(faults[0]!, /^the value of "rate" cannot be read: /);
+  assert.equal(mirror.get("rate"), 1);
+  await app.put("rate", "2");
+  await until(() => mirror.get("rate") === 2);
+  await app.put("other", "{oops");
+  const failure = { code: "InvalidValue", message: /"other"/, key: "other" };
+  await assert.rejects(numbers.mirror("", { onInvalid: "throw" }), failure);
+});
+
+test("a mirror opens, and goes on, although there are entries that it cannot read", async () => {
+  const app = space();
+  await app.put("bad", "{oops");
+  await app.put(Uint8Array.of(0xff), "1");
+  using mirror = await app.typed("", json<number>()).mirror();
+  const faults: unknown[] = [];
+  mirror.on("invalid", ({ key }) => faults.push(key));
+  await until(() => faults.length === 2);
+  faults.sort();
+  await app.put(Uint8Array.of(0xfe), "1");
+  await app.put("good", "2");
+  await until(() => mirror.get("good") === 2);
+  assert.deepEqual(faults, [Uint8Array.of(0xff), "bad", Uint8Array.of(0xfe)]);
+  assert.deepEqual([...mirror], [["good", 2]]);
+});
+
+test("a watch can skip invalid values, or continue after one", async () => {
+  const app = space();
+  const numbers = app.typed("", json<number>());
+  const from = await app.put("a", "1");
+  const bad = await app.put("a", "{oops");
+  await app.put("a", "3");
+  const seen: unknown[] = [];
+  const read = async (options: WatchOptions): Promise<void> => {
+    for await (const { value } of numbers.watch("", options)) {
+      seen.push(value);
+      if (value === 3) return;
+    }
+  };
+  await assert.rejects(read({ from }), { code: "InvalidValue", key: "a", revision: bad });
+  await read({ from: bad + 1 });
+  await read({ from, onInvalid: ({ key, revision }) => seen.push(key, revision) });
+  assert.deepEqual(seen, [1, 3, 1, "a", bad, 3]);
+});
+
+test("an observer of an election can skip invalid values", async () => {
+  const app = space();
+  const seen: unknown[] = [];
+  const observer = (async () => {
+    const options = { onInvalid: ({ value }: InvalidEntry) => void seen.push(value.length) };
+    for await (const value of app.typed("", json<number>()).election("e").observe(options)) {
+      seen.push(value);
+      if (value === 2) return;
+    }
+  })();
+  await app.election("e").lead("1", async ({ proclaim }) => {
+    for (const [at, value] of ["{oops", "2"].entries()) {
+      await until(() => seen.length > at);
+      await proclaim(value);
+    }
+    await observer;
+  });
+  assert.deepEqual(seen, [1, 5, 2]);
+});
+
+test("a registered key comes back when somebody deletes it", async () => {
+  const app = space();
+  await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
+  for (const value of ["1", "2"]) {
+    await registration.update(value);
+    await app.delete("web/a");
+    await until(async () => (await app.get("web/a")) === value);
+  }
+  assert.equal((await app.entry("web/a"))!.lease, registration.lease);
+});
+
+test("a registered key that is not UTF-8 comes back after a delete", async () => {
+  const [app, key] = [space(), Uint8Array.of(0xff, 0xfe)];
+  await using registration = await app.register(key, "1", { ttlSeconds: 60 });
+  for (const value of ["1", "2"]) {
+    await registration.update(value);
+    await app.delete(key);
+    await until(async () => (await app.get(key)) === value);
+  }
+});
+
+test("an update waits until a registration that has lost its lease is made again", async () => {
+  const app = space();
+  const lost: string[] = [];
+  const end = member.etcd.on("leaseLost", ({ key }) => lost.push(key));
+  await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
+  await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${registration.lease}`) });
+  await registration.update("2");
+  assert.equal(await app.get("web/a"), "2");
+  assert.deepEqual(lost, ["web/a"]);
+  end();
+});
+
+test("the signal of a registration's first call does not end its updates", async () => {
+  const app = space();
+  const controller = new AbortController();
+  const { signal } = controller;
+  await using registration = await app.register("web/a", "1", { signal });
+  controller.abort();
+  await registration.update("2");
+  assert.equal(await app.get("web/a"), "2");
+});
+
+test("a wait for a lock or a leadership can have a time limit", async () => {
+  const app = space();
+  const late = { code: "DeadlineExceeded", message: /"busy": it was not this client's turn/ };
+  await app.lock("busy", () => assert.rejects(app.lock("busy", { timeoutMs: 50 }), late));
+  const election = app.election("busy");
+  await election.lead("a", () =>
+    assert.rejects(
+      election.lead("b", () => {}, { timeoutMs: 50 }),
+      late,
+    ),
+  );
+  await until(async () => (await app.count()) === 0);
+});
+
+test("the functions of a lock can be taken out of it", async () => {
+  const { throwIfLost, release } = await space().lock("parts");
+  throwIfLost();
+  await release();
+  assert.throws(throwIfLost, { code: "LockLost" });
+});
+
+test("a mirror of 100,000 keys is complete and follows their changes", async () => {
+  const app = space();
+  const count = 100_000;
+  const pairs = function* (): Generator<readonly [string, string]> {
+    for (let n = 0; n < count; n++) yield [`key-${n}`, `value-${n}`];
+  };
+  assert.equal(await app.putAll(pairs()), count);
+  using mirror = await app.mirror();
+  assert.equal(mirror.size, count);
+  for (const [key, value] of pairs()) if (mirror.get(key) !== value) assert.fail(key);
+  assert.equal(await app.deleteAll("key-9"), 11_111);
+  await until(() => mirror.size === count - 11_111);
+});
+
+test("transactions and registrations through the store of a lost lock are refused", async () => {
+  const app = space();
+  const { store, release } = await app.lock("l");
+  await app.transaction((tx) => tx.in(store).put("a", "held"));
+  await release();
+  const writes = [
+    () => app.transaction((tx) => tx.in(store).put("a", "lost")),
+    () => store.transaction((tx) => tx.put("a", "lost")),
+    () => store.register("a", "lost"),
+  ];
+  for (const write of writes) await assert.rejects(write, { code: "LockLost" });
+  assert.equal(await app.get("a"), "held");
+});
+
+test("an update is not lost while its key is being registered again", async () => {
+  const app = space();
+  await using registration = await app.register("a", "old");
+  const id = BigInt(`0x${registration.lease}`);
+  // The client has a new lease, and sends the old value with it.
+  const { put } = Kv.prototype;
+  let updated: Promise<void> | undefined;
+  const spy = mock.method(
+    Kv.prototype,
+    "put",
+    function (this: Kv, ...args: Parameters<typeof put>) {
+      if (args[0].lease !== id) updated ??= registration.update("new");
+      return put.apply(this, args);
+    },
+  );
+  await member.etcd.raw.lease.leaseRevoke({ id });
+  await until(() => updated !== undefined);
+  spy.mock.restore();
+  await updated;
+  assert.equal(await app.get("a"), "new");
+});

@@ -1,0 +1,46 @@
+// A member for all tests of a file, and a namespace of its own for each test.
+
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before } from "node:test";
+import { connect, type Etcd, type Store } from "../../../src/client/index.ts";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+
+/** Must be called outside of tests. The fields are set when the first test begins. */
+export function useMember(): OneMember {
+  const member = new OneMember();
+  before(() => member.start());
+  after(() => member.stop());
+  return member;
+}
+
+class OneMember {
+  endpoint = "";
+  etcd!: Etcd;
+  #process!: MemberProcess;
+  readonly #root = mkdtempSync(join(tmpdir(), "quorate-client-"));
+  #spaces = 0;
+
+  async start(): Promise<void> {
+    this.#process = await MemberProcess.start(
+      OUR_ETCD,
+      join(this.#root, "data"),
+      await freePorts(),
+    );
+    this.endpoint = this.#process.endpoint;
+    this.etcd = await connect(this.endpoint);
+  }
+
+  async stop(): Promise<void> {
+    this.etcd.close();
+    await this.#process.stop();
+    rmSync(this.#root, { recursive: true, force: true });
+  }
+
+  /** Returns an empty store. */
+  space(): Store<string, string | Uint8Array> {
+    return this.etcd.namespace(`test-${++this.#spaces}/`);
+  }
+}

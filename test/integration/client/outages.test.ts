@@ -1,0 +1,34 @@
+// A program goes on while one member is of no use, and everything is alive again after an outage of
+// the whole network. `npm run test:e2e -- outages` plays all faults for a minute each.
+
+import assert from "node:assert/strict";
+import { after, before, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { OUTAGES, OutageWorld } from "./outages.ts";
+
+let world: OutageWorld;
+before(async () => {
+  world = await OutageWorld.start();
+});
+after(() => world.close());
+
+for (const [name, isPartial] of [
+  ["a follower is cut off from its peers", true],
+  ["half-open: to one member", true],
+  ["requests vanish: to one member", true],
+  ["black hole: to all members", false],
+  ["cut: to all members", false],
+] as const) {
+  test(`watches, mirrors, locks, elections, reads and writes go on: ${name}`, async () => {
+    await OUTAGES.find((outage) => outage.name === name)!.strike(world);
+    // While the fault lasts, if another member can help.
+    if (isPartial) await world.untilAllGoOn();
+    else await sleep(3_000);
+    world.heal();
+    await world.untilAllGoOn();
+    assert.deepEqual(
+      world.parts.filter(({ end }) => end !== undefined),
+      [],
+    );
+  });
+}

@@ -1,0 +1,276 @@
+// A program that does everything at once with a cluster of three members while the network fails,
+// and a record of what each part of it saw: the longest time without a result, and the errors.
+//
+//   program ── link proxies ──► members ◄── peer proxies ──► members
+//   writers ────── directly ──► members          write a key several times a second
+
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { connect, type Etcd, isEtcdError, type Mirror } from "../../../src/client/index.ts";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { freePort } from "../../support/ports.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { type LinkFault, LinkProxy } from "../cluster/link-proxy.ts";
+import { ProcessCluster } from "../cluster/process-cluster.ts";
+
+const MEMBERS = 3;
+/**
+ * How long a lock or a leadership is held, and the pause between the calls of a loop. It is part of
+ * each silence that is measured.
+ */
+const WORK_MS = 50;
+const START_MS = 60_000;
+/** The part that shows what the cluster can do, whatever the program's network does. */
+export const DIRECT_PUT = "direct put";
+
+interface Outage {
+  readonly name: string;
+  /** True if not even a new connection reaches a member. */
+  readonly leavesNoMember?: boolean;
+  readonly strike: (world: OutageWorld) => Promise<void> | void;
+}
+
+const linkTo = (name: string, fault: LinkFault, count: number): Outage => ({
+  name: `${fault}: ${name}`,
+  leavesNoMember: count === MEMBERS && fault !== "half-open",
+  strike: ({ links }) => {
+    for (const link of links.slice(0, count)) link.fail(fault);
+  },
+});
+
+const isolate = async ({ cluster }: OutageWorld, isLeader: boolean): Promise<void> => {
+  const leader = await leaderOf(cluster);
+  const lonely = cluster.members.find((_, at) => (at === leader) === isLeader)!;
+  for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+};
+
+export const OUTAGES: readonly Outage[] = [
+  { name: "a follower is cut off from its peers", strike: (world) => isolate(world, false) },
+  { name: "the leader is cut off from its peers", strike: (world) => isolate(world, true) },
+  {
+    name: "a follower hears the leader, which does not hear it",
+    strike: async ({ cluster }) => {
+      const leader = await leaderOf(cluster);
+      const deaf = cluster.members[leader]!;
+      // The receiver of a stream dials it.
+      const mute = cluster.members[(leader + 1) % MEMBERS]!;
+      mute.cutDialsOf(deaf);
+    },
+  },
+  linkTo("to one member", "cut", 1),
+  linkTo("to one member", "black hole", 1),
+  linkTo("to one member", "half-open", 1),
+  linkTo("to one member", "requests vanish", 1),
+  linkTo("to one member", "responses vanish", 1),
+  linkTo("to all members", "cut", MEMBERS),
+  linkTo("to all members", "black hole", MEMBERS),
+  linkTo("to all members", "half-open", MEMBERS),
+];
+
+async function leaderOf({ members }: ProcessCluster): Promise<number> {
+  let found = -1;
+  await until(async () => {
+    const responses = await Promise.all(
+      members.map(async ({ endpoint }) => {
+        await using one = await connect(endpoint);
+        const { leader, header } = await one.raw.maintenance.status();
+        return leader === header?.memberId;
+      }),
+    );
+    found = responses.indexOf(true);
+    return found >= 0;
+  }, atIntervals);
+  return found;
+}
+
+/** How a part of the program fares. */
+export class Progress {
+  readonly name: string;
+  readonly errors: Map<string, number> = new Map();
+  /** Set when the part has ended although nobody closed it. */
+  end: string | undefined;
+  count = 0;
+  #lastMs = performance.now();
+  #longestMs = 0;
+
+  constructor(name: string) {
+    this.name = name;
+  }
+
+  mark(): void {
+    this.#hear();
+    this.count++;
+  }
+
+  fail(error: unknown): void {
+    this.#hear();
+    const code = isEtcdError(error) ? error.code : String(error);
+    this.errors.set(code, (this.errors.get(code) ?? 0) + 1);
+  }
+
+  #hear(): void {
+    this.#longestMs = this.silentMs;
+    this.#lastMs = performance.now();
+  }
+
+  /** The longest time without a result or an error since `forget`. */
+  get silentMs(): number {
+    return Math.max(this.#longestMs, performance.now() - this.#lastMs);
+  }
+
+  forget(): void {
+    this.#longestMs = 0;
+    this.#lastMs = performance.now();
+    this.errors.clear();
+  }
+}
+
+export class OutageWorld {
+  readonly cluster: ProcessCluster;
+  readonly links: readonly LinkProxy[];
+  readonly parts: Progress[] = [];
+  readonly #directory: string;
+  /** The client of all parts. */
+  readonly program: Etcd;
+  /** One for each member, so that one of them always succeeds. */
+  readonly #writers: readonly Etcd[];
+  #isOver = false;
+
+  static async start(flags: readonly string[] = [], etcd: string = OUR_ETCD): Promise<OutageWorld> {
+    const directory = mkdtempSync(join(tmpdir(), "quorate-outages-"));
+    const cluster = await ProcessCluster.make(directory, Array(MEMBERS).fill(etcd));
+    for (const member of cluster.members) member.start(flags);
+    await cluster.untilHealthy(performance.now() + START_MS);
+    const ports = await Promise.all(cluster.members.map(freePort));
+    const links = await Promise.all(
+      cluster.members.map(({ place }, at) => LinkProxy.listen(ports[at]!, place.clientPort)),
+    );
+    const program = await connect(ports.map((port) => `127.0.0.1:${port}`));
+    const writers = await Promise.all(cluster.endpoints.map((one) => connect(one)));
+    const world = new OutageWorld(directory, cluster, links, program, writers);
+    await world.#begin();
+    return world;
+  }
+
+  private constructor(
+    directory: string,
+    cluster: ProcessCluster,
+    links: readonly LinkProxy[],
+    program: Etcd,
+    writers: readonly Etcd[],
+  ) {
+    this.#directory = directory;
+    this.cluster = cluster;
+    this.links = links;
+    this.program = program;
+    this.#writers = writers;
+  }
+
+  heal(): void {
+    this.cluster.heal();
+    for (const link of this.links) link.heal();
+  }
+
+  /** Resolves when each part has made progress twice; the first may have begun before. */
+  async untilAllGoOn(): Promise<void> {
+    const counts = this.parts.map(({ count }) => count);
+    for (const [at, part] of this.parts.entries()) {
+      const what = `${part.name} to go on`;
+      await until(() => part.count >= counts[at]! + 2, { ...atIntervals, what });
+    }
+  }
+
+  async close(): Promise<void> {
+    this.#isOver = true;
+    this.heal();
+    await Promise.all([this.program, ...this.#writers].map((etcd) => etcd.close()));
+    for (const link of this.links) link.close();
+    await this.cluster.close();
+    rmSync(this.#directory, { recursive: true, force: true });
+  }
+
+  async #begin(): Promise<void> {
+    const etcd = this.program;
+    await etcd.put("count", "0");
+    void this.#tick();
+    for (let n = 0; n < 6; n++) {
+      this.#follow("watch", etcd.watch("ticks/"));
+      this.#repeat("lock", WORK_MS, () => etcd.lock("lock", () => sleep(WORK_MS)));
+    }
+    // Other calls take turns with theirs, so it takes many to have one at each member.
+    for (let n = 0; n < 12; n++) this.#mirror(await etcd.mirror("ticks/"));
+    let reigns = 0;
+    const election = etcd.election("election");
+    for (let n = 0; n < 2; n++) {
+      this.#repeat("lead", WORK_MS, () => election.lead(`${reigns++}`, () => sleep(WORK_MS)));
+    }
+    this.#follow("observe", election.observe());
+    await etcd.register("registered", "here", { ttlSeconds: 6 });
+    this.#repeat("registration", WORK_MS, async () => {
+      const found = await this.#directly((one) => one.get("registered"));
+      if (found !== "here") throw new Error("absent");
+    });
+    this.#repeat("get", WORK_MS, () => etcd.get("ticks/t"));
+    this.#repeat("list", WORK_MS, () => etcd.list("ticks/").toArray());
+    this.#repeat("put", WORK_MS, () => etcd.put("mine", "x"));
+    this.#repeat("transaction", WORK_MS, () =>
+      etcd.transaction(async (tx) => tx.put("count", `${Number(await tx.get("count")) + 1}`)),
+    );
+    await this.untilAllGoOn();
+  }
+
+  /** Writes something for the others to see, without waiting for writes that may be lost. */
+  async #tick(): Promise<void> {
+    const part = this.#part(DIRECT_PUT);
+    for (let n = 0; !this.#isOver; n++) {
+      void this.#directly((one) => one.put("ticks/t", `${n}`)).then(
+        () => part.mark(),
+        (error: AggregateError) => part.fail(error.errors[0]),
+      );
+      await sleep(WORK_MS);
+    }
+  }
+
+  #directly<Result>(call: (etcd: Etcd) => Promise<Result>): Promise<Result> {
+    return Promise.any(this.#writers.map(call));
+  }
+
+  #part(name: string): Progress {
+    const part = new Progress(name);
+    this.parts.push(part);
+    return part;
+  }
+
+  async #repeat(name: string, pauseMs: number, run: () => Promise<unknown>): Promise<void> {
+    const part = this.parts.find((one) => one.name === name) ?? this.#part(name);
+    while (!this.#isOver) {
+      try {
+        await run();
+        part.mark();
+      } catch (error) {
+        part.fail(error);
+      }
+      await sleep(pauseMs);
+    }
+  }
+
+  async #follow(name: string, changes: AsyncIterable<unknown>): Promise<void> {
+    const part = this.#part(name);
+    try {
+      for await (const _ of changes) part.mark();
+      if (!this.#isOver) part.end = "ended";
+    } catch (error) {
+      part.end = String(error);
+    }
+  }
+
+  #mirror(mirror: Mirror): void {
+    const part = this.#part("mirror");
+    mirror.on("change", () => part.mark());
+    mirror.on("error", (error) => {
+      part.end = String(error);
+    });
+  }
+}

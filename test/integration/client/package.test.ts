@@ -1,0 +1,185 @@
+// The packages as npm delivers them, in a project of its own.
+
+import assert from "node:assert/strict";
+import { execFileSync, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import {
+  cpSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import WebSocket from "ws";
+import { MemberProcess } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+
+interface Packed {
+  readonly filename: string;
+  readonly size: number;
+  readonly files: readonly { readonly path: string }[];
+}
+
+/** Nine tenths are the programs, which contain their dependencies and the runbooks. */
+const SIZE_MAX_BYTES = 1_600_000;
+/** The package has two entries, each as a module and as CommonJS. */
+const CLIENT_SIZE_MAX_BYTES = 270_000;
+const repository = findRoot();
+const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
+const modules = join(project, "node_modules");
+let packed: Packed;
+
+before(() => {
+  const args = ["pack", "--ignore-scripts", "--json", "--pack-destination", project];
+  const output = execFileSync("npm", args, { cwd: repository, encoding: "utf8" });
+  [packed] = JSON.parse(output) as [Packed];
+  execFileSync("tar", ["-xzf", packed.filename], { cwd: project });
+  mkdirSync(modules);
+  cpSync(join(project, "package"), join(modules, "quorate"), { recursive: true });
+});
+after(() => rmSync(project, { recursive: true, force: true }));
+
+/** Runs a program of the project like a shell does, not like a part of this test. */
+function run(file: string, text: string, ...flags: readonly string[]) {
+  writeFileSync(join(project, file), text);
+  const { NODE_TEST_CONTEXT: _, ...env } = process.env;
+  const options = { cwd: project, env, encoding: "utf8", timeout: 120_000 } as const;
+  return spawnSync(process.execPath, [...flags, file], options);
+}
+
+test("the package is small and contains no tests", () => {
+  assert.ok(packed.size < SIZE_MAX_BYTES, `${packed.size} bytes`);
+  assert.deepEqual(
+    packed.files.filter(({ path }) => /\.test\.|^(test|src|bench|scripts)\//.test(path)),
+    [],
+  );
+});
+
+test("the client's package is small, complete and has no dependencies", () => {
+  const folder = join(repository, "packages", "client");
+  const alone = join(project, "alone");
+  const installed = join(alone, "node_modules", "quorate-client");
+  mkdirSync(installed, { recursive: true });
+  const args = ["pack", "--ignore-scripts", "--json", "--pack-destination", alone];
+  const output = execFileSync("npm", args, { cwd: folder, encoding: "utf8" });
+  const [{ filename, size }] = JSON.parse(output) as [Packed];
+  assert.ok(size < CLIENT_SIZE_MAX_BYTES, `${size} bytes`);
+  execFileSync("tar", ["-xzf", join(alone, filename), "-C", installed, "--strip-components=1"]);
+  const own = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
+  assert.equal(own.dependencies ?? own.optionalDependencies ?? own.peerDependencies, undefined);
+  const text = `import { createRequire } from "node:module";
+    const calls = [await import("quorate-client"), createRequire(import.meta.url)("quorate-client")];
+    for (const { connect } of calls) {
+      const options = { connectTimeoutMs: 100, ca: "none" };
+      console.log(await connect("https://127.0.0.1:1", options).catch(({ name }) => name));
+    }`;
+  const { stdout, stderr } = run(join("alone", "program.mjs"), text);
+  assert.equal(stdout, "EtcdError\nEtcdError\n", stderr);
+});
+
+test("the manual's test file passes, as a module and as CommonJS", () => {
+  const manual = readFileSync(join(repository, "docs", "client.md"), "utf8");
+  const [, text = ""] = /\n## In tests\n.*?```js\n(.*?)```/s.exec(manual) ?? [];
+  assert.match(text, /useEtcd\(\)/);
+  const older = text.replace(/^import (.*) from (.*);$/gm, "const $1 = require($2);");
+  for (const [file, content] of Object.entries({ "a.test.mjs": text, "b.test.cjs": older })) {
+    const { status, stdout } = run(file, content, "--test", "--test-reporter=tap");
+    assert.equal(status, 0, stdout);
+    assert.match(stdout, /^# pass 2$/m);
+  }
+});
+
+test("tests may use fake timers, and replace methods of their store", () => {
+  const text = `import assert from "node:assert/strict";
+    import { mock, test } from "node:test";
+    import { useEtcd } from "quorate/testing";
+    mock.timers.enable();
+    const store = useEtcd();
+    test("fakes", async () => {
+      await store.put("a", "1");
+      mock.timers.tick(3_600_000);
+      assert.equal(await store.lock("l", () => store.get("a")), "1");
+      const { mock: get } = mock.method(store, "get", async () => "replaced");
+      assert.equal(await store.get("a"), "replaced");
+      get.restore();
+      assert.equal(await store.get("a"), "1");
+    });`;
+  const { status, stdout } = run("fakes.test.mjs", text, "--test", "--test-reporter=tap");
+  assert.equal(status, 0, stdout);
+});
+
+test("an uncaught error is printed with its name, and without the package's code", () => {
+  const text = `import { connect } from "quorate";
+    await connect("127.0.0.1:1", { connectTimeoutMs: 100 });`;
+  const { stderr } = run("fails.mjs", text);
+  assert.match(stderr, /^EtcdError: cannot connect to 127\.0\.0\.1:1: /m);
+  const longest = Math.max(...stderr.split("\n").map((line) => line.length));
+  assert.ok(longest < 500, `a line has ${longest} characters`);
+});
+
+test("two copies of the client in one process recognise each other's errors", () => {
+  const text = `import { createRequire } from "node:module";
+    import { connect, EtcdError } from "quorate";
+    const other = createRequire(import.meta.url)("quorate");
+    const error = await connect("127.0.0.1:1", { connectTimeoutMs: 100 }).catch((e) => e);
+    console.log(EtcdError !== other.EtcdError);
+    console.log(error instanceof EtcdError, error instanceof other.EtcdError);
+    console.log(other.isEtcdError(error), other.isEtcdError(error, error.code));`;
+  const { stdout, stderr } = run("copies.mjs", text);
+  assert.equal(stdout, "true\ntrue true\ntrue true\n", stderr);
+});
+
+test("the package's one command runs the three programs, and links their names", () => {
+  const quorate = join(modules, "quorate", "bin", "quorate");
+  const names = join(project, "names");
+  mkdirSync(names);
+  execFileSync(quorate, ["link", names]);
+  const commands = {
+    etcd: ["--version"],
+    etcdctl: ["ctl", "version"],
+    etcdutl: ["utl", "version"],
+  };
+  for (const [name, args] of Object.entries(commands)) {
+    const output = execFileSync(quorate, args, { encoding: "utf8" });
+    assert.match(output, new RegExp(`^${name} version: `, "i"));
+    assert.equal(execFileSync(join(names, name), args.slice(-1), { encoding: "utf8" }), output);
+  }
+});
+
+test("the programs need no other package, and a member needs none of its files later", async () => {
+  // The project has packages, and Node looks for them in all folders above a file.
+  const quorate = mkdtempSync(join(tmpdir(), "quorate-alone-"));
+  cpSync(join(project, "package"), quorate, { recursive: true });
+  // It is optional; without it the member needs the program flock.
+  mkdirSync(join(quorate, "node_modules"), { recursive: true });
+  symlinkSync(join(repository, "node_modules", "koffi"), join(quorate, "node_modules", "koffi"));
+  const [ports, data] = [await freePorts(), join(project, "member")];
+  const settings = { name: "m1", "data-dir": data, "log-level": "warn" };
+  const urls = {
+    client: `http://127.0.0.1:${ports.client}`,
+    peer: `http://127.0.0.1:${ports.peer}`,
+  };
+  const lines = [
+    ...Object.entries(settings).map(([name, value]) => `${name}: ${value}`),
+    ...Object.entries(urls).map(([kind, url]) => `listen-${kind}-urls: ${url}`),
+    `advertise-client-urls: ${urls.client}`,
+    `initial-advertise-peer-urls: ${urls.peer}`,
+    `initial-cluster: m1=${urls.peer}`,
+  ];
+  const file = join(project, "member.yaml");
+  writeFileSync(file, lines.join("\n"));
+  const flags = ["--config-file", file];
+  const member = await MemberProcess.start(join(quorate, "bin", "etcd"), data, ports, flags);
+  rmSync(quorate, { recursive: true });
+  await member.client.auth.userAdd({ name: "ann", password: "secret" });
+  const gateway = new WebSocket(`ws://${member.endpoint}/v3/watch`);
+  await once(gateway, "open");
+  gateway.close();
+  await member.stop();
+});

@@ -1,0 +1,114 @@
+// Replaces the certificates and their authority on all members of a cluster and on its clients
+// while the clients write. The steps are the ones an operator takes, and no request may fail.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { isAdmitted } from "../../support/net/admission.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { SecureCluster, type SecureMember } from "./secure-cluster.ts";
+
+/** How many new connections to make to each member between two steps. */
+const NEWCOMERS = 5;
+const POLL_MS = 20;
+
+const root = mkdtempSync(join(tmpdir(), "quorate-certificates-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+/** Writes through one member, over one long-lived connection and over new ones. */
+class Writers {
+  readonly failures: string[] = [];
+  readonly #cluster: SecureCluster;
+  readonly #running: Promise<void>[];
+  /** How many new connections have completed a put, by member. */
+  readonly #newcomers = new Map<string, number>();
+  #isStopped = false;
+
+  constructor(cluster: SecureCluster) {
+    this.#cluster = cluster;
+    this.#running = cluster.members.flatMap((member) => [this.#stay(member), this.#come(member)]);
+  }
+
+  /** Resolves when each member has served some connections opened after this call. */
+  async settled(): Promise<void> {
+    const wanted = this.#cluster.members.map(({ name }) => [name, this.#countOf(name) + NEWCOMERS]);
+    const isSettled = (): boolean => {
+      assert.deepEqual(this.failures, []);
+      return wanted.every(([name, count]) => this.#countOf(String(name)) >= Number(count));
+    };
+    await until(isSettled, { ...atIntervals, what: "new connections to each member" });
+  }
+
+  async stop(): Promise<void> {
+    this.#isStopped = true;
+    await Promise.all(this.#running);
+  }
+
+  #countOf(name: string): number {
+    return this.#newcomers.get(name) ?? 0;
+  }
+
+  async #stay(member: SecureMember): Promise<void> {
+    const client = this.#cluster.connect(member);
+    while (!this.#isStopped) await this.#put(client, member);
+    client.close();
+  }
+
+  async #come(member: SecureMember): Promise<void> {
+    while (!this.#isStopped) {
+      const client = this.#cluster.connect(member);
+      await this.#put(client, member);
+      client.close();
+      this.#newcomers.set(member.name, this.#countOf(member.name) + 1);
+    }
+  }
+
+  async #put(client: ReturnType<SecureCluster["connect"]>, { name }: SecureMember): Promise<void> {
+    try {
+      await client.kv.put({ key: Buffer.from(name), value: Buffer.from("v") });
+    } catch (error) {
+      this.failures.push(`${name}: ${error}`);
+    }
+    await sleep(POLL_MS);
+  }
+}
+
+test("during a change of the authority no request fails, and afterwards the old one is refused", async () => {
+  const [old, next] = [new Authority(root, "old"), new Authority(root, "next")];
+  const cluster = await SecureCluster.start(root, [OUR_ETCD, OUR_ETCD, OUR_ETCD], old);
+  const writers = new Writers(cluster);
+  try {
+    await writers.settled();
+    writeFileSync(cluster.trustedFile, old.cert + next.cert);
+    await writers.settled();
+    cluster.show(next);
+    await writers.settled();
+    writeFileSync(cluster.trustedFile, next.cert);
+    await writers.settled();
+    await writers.stop();
+    assert.deepEqual(writers.failures, []);
+
+    const late = old.issue("late", { hosts: [] });
+    for (const { ports } of cluster.members) {
+      const port = { kind: "grpc", number: ports.client } as const;
+      assert.equal(await isAdmitted(port, next.cert, late), false);
+    }
+
+    // The members must also accept each other's certificates when they reconnect.
+    const [, , last] = cluster.members as [SecureMember, SecureMember, SecureMember];
+    await last.stop();
+    cluster.restart(last);
+    await cluster.untilHealthy(last);
+    for (const { log } of cluster.members) {
+      assert.equal(/rejected connection on peer.*/.exec(log)?.[0], undefined);
+    }
+  } finally {
+    await writers.stop();
+    await cluster.close();
+  }
+});

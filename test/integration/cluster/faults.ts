@@ -1,0 +1,110 @@
+// The faults of a test round, and how each ends. Faults are chosen at random; the test prints the
+// seed.
+
+import { setTimeout as sleep } from "node:timers/promises";
+import type { Lcg } from "../../compat/mixed-load.ts";
+import type { ProcessCluster } from "./process-cluster.ts";
+
+/** From a pause between two heartbeats to one that outlasts several elections. */
+const PAUSE_MS = [50, 2500] as const;
+
+interface Fault {
+  readonly name: string;
+  /** Causes the fault and resolves when it is over; `restore` repairs what is still broken then. */
+  readonly strike: (cluster: ProcessCluster, random: Lcg) => Promise<void>;
+}
+
+export const FAULTS: readonly Fault[] = [
+  {
+    name: "one is killed",
+    strike: async ({ members }, random) => {
+      await pick(members, random).stop();
+      await pause(random);
+    },
+  },
+  {
+    name: "two are killed",
+    strike: async ({ members }, random) => {
+      const spared = pick(members, random);
+      await Promise.all(members.filter((m) => m !== spared).map((member) => member.stop()));
+      await pause(random);
+    },
+  },
+  {
+    name: "all are killed",
+    strike: async ({ members }, random) => {
+      await Promise.all(members.map((member) => member.stop()));
+      await pause(random);
+    },
+  },
+  {
+    name: "one is stopped in good order",
+    strike: async ({ members }, random) => {
+      await pick(members, random).stop("SIGTERM");
+      await pause(random);
+    },
+  },
+  {
+    name: "one sleeps",
+    strike: async ({ members }, random) => {
+      const member = pick(members, random);
+      member.signal("SIGSTOP");
+      await pause(random);
+      member.signal("SIGCONT");
+      await pause(random);
+    },
+  },
+  {
+    name: "one is cut off",
+    strike: async (cluster, random) => {
+      const lonely = pick(cluster.members, random);
+      for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+      await pause(random);
+    },
+  },
+  {
+    name: "two do not hear each other",
+    strike: async (cluster, random) => {
+      const middle = pick(cluster.members, random);
+      const [a, b] = cluster.members.filter((member) => member !== middle);
+      cluster.cut(a!, b!);
+      await pause(random);
+    },
+  },
+  {
+    name: "one cannot dial another",
+    strike: async ({ members }, random) => {
+      const from = pick(members, random);
+      const to = pick(
+        members.filter((member) => member !== from),
+        random,
+      );
+      to.cutDialsOf(from);
+      await pause(random);
+    },
+  },
+  {
+    name: "one is cut off and killed",
+    strike: async (cluster, random) => {
+      const lonely = pick(cluster.members, random);
+      for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+      await pause(random);
+      await lonely.stop();
+    },
+  },
+];
+
+/** Heals all connections and starts the members that are down. */
+export function restore(cluster: ProcessCluster, flags: readonly string[]): void {
+  cluster.heal();
+  for (const member of cluster.members) if (!member.isRunning) member.start(flags);
+}
+
+function pick<T>(all: readonly T[], random: Lcg): T {
+  return all[random.below(all.length)]!;
+}
+
+function pause(random: Lcg): Promise<void> {
+  const [low, high] = PAUSE_MS;
+  return sleep(low + random.below(high - low));
+}

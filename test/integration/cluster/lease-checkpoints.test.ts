@@ -1,0 +1,51 @@
+// Our lease checkpoints travel in an entry that etcd applies as a no-op (server/leases/clock.ts).
+// If a Go member rejected that entry, it would panic in the middle of a migration.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { ProcessCluster } from "./process-cluster.ts";
+
+const HEALTHY_WITHIN_MS = 60_000;
+
+test("etcd 3.7 and 3.6 apply the lease checkpoints of our leader without effect", async () => {
+  const root = mkdtempSync(join(tmpdir(), "quorate-checkpoints-"));
+  const programs = [OUR_ETCD, stockBinaries("3.7")["etcd"]!, stockBinaries("3.6")["etcd"]!];
+  const cluster = await ProcessCluster.make(root, programs);
+  const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
+  try {
+    for (const member of cluster.members) member.start(["--election-timeout=3000"]);
+    await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+    const [ours, ...others] = clients as [Client, Client, Client];
+    const ourId = (await ours.maintenance.status({})).header!.memberId;
+    for (const { maintenance } of others) {
+      const { header, leader } = await maintenance.status({});
+      if (leader === header!.memberId) await maintenance.moveLeader({ targetID: ourId });
+    }
+    const { members } = await ours.cluster.memberList({ linearizable: true });
+
+    // Half of the TTL without a renewal triggers a checkpoint, and the renewal then resets it.
+    const { id } = await ours.lease.leaseGrant({ ttl: 16 });
+    const isPastHalf = async (): Promise<boolean> =>
+      (await ours.lease.leaseTimeToLive({ id })).ttl < 7;
+    await until(isPastHalf, { ...atIntervals, what: "half of the TTL to pass" });
+    const { raftIndex } = await ours.maintenance.status({});
+    assert.equal((await ours.lease.leaseKeepAliveOnce(id)).ttl, 16);
+    assert.ok((await ours.maintenance.status({})).raftIndex > raftIndex, "the reset was logged");
+
+    for (const other of others) {
+      assert.deepEqual((await other.cluster.memberList({ linearizable: true })).members, members);
+      assert.equal((await other.lease.leaseTimeToLive({ id })).grantedTTL, 16);
+    }
+  } finally {
+    for (const client of clients) client.close();
+    await cluster.close();
+    rmSync(root, { recursive: true, force: true });
+  }
+});

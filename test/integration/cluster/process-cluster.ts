@@ -1,0 +1,192 @@
+// A cluster of processes on this machine, ours or stock etcd, whose connections can be cut.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { closeSync, openSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { setTimeout as sleep } from "node:timers/promises";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { memberIdOf } from "../../../src/server/bootstrap/identity.ts";
+import { BARE_ENVIRONMENT } from "../../compat/member-process.ts";
+import { freePort } from "../../support/ports.ts";
+import { within } from "../../support/until.ts";
+import { PeerProxy } from "./peer-proxy.ts";
+
+const TOKEN = "cables";
+const LOG_TAIL_CHARACTERS = 3000;
+/**
+ * With etcd's default of one second, a busy machine can cause an election, during which requests
+ * fail.
+ */
+export const CALM_FLAGS: readonly string[] = [
+  "--heartbeat-interval=300",
+  "--election-timeout=3000",
+];
+const POLL_MS = 20;
+
+export interface MemberPlace {
+  readonly name: string;
+  readonly id: bigint;
+  readonly dataDir: string;
+  readonly clientPort: number;
+  /** The port it listens on, and the proxy's port that the other members dial. */
+  readonly peerPort: number;
+  readonly proxyPort: number;
+  readonly program: string;
+}
+
+export class ProcessCluster {
+  readonly members: readonly ClusterMember[];
+
+  /** Prepares a cluster without starting it. `programs` names the etcd program of each member. */
+  static async make(directory: string, programs: readonly string[]): Promise<ProcessCluster> {
+    const ports = await Promise.all(programs.flatMap(() => [0, 0, 0]).map(freePort));
+    const places = programs.map((program, at): MemberPlace => {
+      const [clientPort, peerPort, proxyPort] = ports.slice(3 * at);
+      const name = `m${at + 1}`;
+      const id = memberIdOf([urlOf(proxyPort!)], TOKEN);
+      const dataDir = join(directory, name);
+      return {
+        ...{ name, id, dataDir, program },
+        ...{ clientPort: clientPort!, peerPort: peerPort!, proxyPort: proxyPort! },
+      };
+    });
+    const initial = places.map(({ name, proxyPort }) => `${name}=${urlOf(proxyPort)}`).join(",");
+    const members = places.map((place) => new ClusterMember(place, initial));
+    for (const member of members) await member.openProxy();
+    return new ProcessCluster(members);
+  }
+
+  private constructor(members: readonly ClusterMember[]) {
+    this.members = members;
+  }
+
+  get endpoints(): string[] {
+    return this.members.map(({ endpoint }) => endpoint);
+  }
+
+  /** Cuts the connections between two members in both directions. */
+  cut(a: ClusterMember, b: ClusterMember): void {
+    a.cutDialsOf(b);
+    b.cutDialsOf(a);
+  }
+
+  heal(): void {
+    for (const member of this.members) member.healCables();
+  }
+
+  /** Resolves when each member answers a linearizable read. */
+  async untilHealthy(timeoutMs: number): Promise<void> {
+    const deadline = performance.now() + timeoutMs;
+    for (const member of this.members) await member.untilHealthy(deadline);
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.members.map((member) => member.close()));
+  }
+}
+
+export class ClusterMember {
+  readonly place: MemberPlace;
+  readonly #initialCluster: string;
+  #proxy: PeerProxy | undefined;
+  #child: ChildProcess | undefined;
+  #ended: Promise<void> = Promise.resolve();
+
+  constructor(place: MemberPlace, initialCluster: string) {
+    this.place = place;
+    this.#initialCluster = initialCluster;
+  }
+
+  get endpoint(): string {
+    return `127.0.0.1:${this.place.clientPort}`;
+  }
+
+  get isRunning(): boolean {
+    const child = this.#child;
+    return child !== undefined && child.exitCode === null && child.signalCode === null;
+  }
+
+  get pid(): number {
+    return this.#child!.pid!;
+  }
+
+  async openProxy(): Promise<void> {
+    this.#proxy = await PeerProxy.listen(this.place.proxyPort, this.place.peerPort);
+  }
+
+  cutDialsOf(other: ClusterMember): void {
+    this.#proxy!.cut(other.place.id);
+  }
+
+  healCables(): void {
+    this.#proxy!.heal();
+  }
+
+  /** Starts the member on its data directory, optionally with a different program than before. */
+  start(flags: readonly string[] = [], program: string = this.place.program): void {
+    const { name, dataDir, clientPort, peerPort, proxyPort } = this.place;
+    const log = openSync(`${dataDir}.log`, "a");
+    const client = urlOf(clientPort);
+    const args = [
+      ...["--name", name, "--data-dir", dataDir],
+      ...["--listen-client-urls", client, "--advertise-client-urls", client],
+      ...["--listen-peer-urls", urlOf(peerPort), "--initial-advertise-peer-urls", urlOf(proxyPort)],
+      ...["--initial-cluster", this.#initialCluster, "--initial-cluster-token", TOKEN],
+      ...[...CALM_FLAGS, ...flags],
+    ];
+    const child = spawn(program, args, { stdio: ["ignore", log, log], env: BARE_ENVIRONMENT });
+    closeSync(log);
+    this.#child = child;
+    this.#ended = new Promise((resolve) => child.once("exit", () => resolve()));
+  }
+
+  signal(signal: NodeJS.Signals): void {
+    this.#child?.kill(signal);
+  }
+
+  /** Sends `signal` (default: `kill -9`) and resolves when the process has exited. */
+  async stop(signal: NodeJS.Signals = "SIGKILL"): Promise<void> {
+    if (!this.isRunning) return;
+    this.#child!.kill("SIGCONT");
+    this.#child!.kill(signal);
+    await within(this.#ended, `the exit of ${this.place.name} after ${signal}`);
+  }
+
+  /** Resolves when the process has exited by itself. */
+  async untilEnded(): Promise<void> {
+    await within(this.#ended, `${this.place.name}'s own exit`);
+  }
+
+  async untilHealthy(deadline: number): Promise<void> {
+    const client = new Client({ endpoints: [this.endpoint] });
+    try {
+      for (;;) {
+        if (!this.isRunning) throw new Error(`${this.place.name} has ended: ${this.#lastWords()}`);
+        try {
+          await client.kv.range({ key: Buffer.from("health") }, { timeoutMs: 1000 });
+          return;
+        } catch (error) {
+          if (performance.now() > deadline) {
+            throw new Error(`${this.place.name} is not healthy (${error}): ${this.#lastWords()}`);
+          }
+          await sleep(POLL_MS);
+        }
+      }
+    } finally {
+      client.close();
+    }
+  }
+
+  async close(): Promise<void> {
+    await this.stop("SIGKILL");
+    this.#proxy?.close();
+  }
+
+  #lastWords(): string {
+    return readFileSync(`${this.place.dataDir}.log`, "utf8").slice(-LOG_TAIL_CHARACTERS);
+  }
+}
+
+function urlOf(port: number): string {
+  return `http://127.0.0.1:${port}`;
+}

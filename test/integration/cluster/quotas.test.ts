@@ -1,0 +1,80 @@
+// Prefix quotas in a cluster with a Go member. Quotas are stored as ordinary keys, so the Go member
+// replicates them; our members enforce them. Writes that the Go member accepts over the quota must
+// not make the members' data diverge.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { compareMembers } from "./compare-members.ts";
+import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
+
+const HEALTHY_WITHIN_MS = 60_000;
+const FULL = /^etcdserver: quota of prefix "\/jobs\/" exceeded: /;
+
+const root = mkdtempSync(join(tmpdir(), "quorate-quotas-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const put = ({ kv }: Client, key: string): Promise<unknown> =>
+  kv.put({ key: bytes(key), value: bytes("v") });
+
+/** Waits until all members have applied the change. */
+async function settled(clients: readonly Client[]): Promise<void> {
+  for (const { kv } of clients) await kv.range({ key: bytes("any") });
+}
+
+test("our members enforce prefix quotas in a cluster with a Go member, and all data stay equal", async () => {
+  const go = stockBinaries("3.7")["etcd"]!;
+  const cluster = await ProcessCluster.make(root, [OUR_ETCD, OUR_ETCD, go]);
+  const clients = cluster.endpoints.map((endpoint) => new Client({ endpoints: [endpoint] }));
+  try {
+    for (const member of cluster.members) member.start();
+    await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+    const [one, two, ofGo] = clients as [Client, Client, Client];
+    await ofGo.kv.put({ key: bytes("quorate.io/quotas//jobs/"), value: bytes(":2") });
+    await settled(clients);
+    await put(one, "/jobs/1");
+    await put(two, "/jobs/2");
+    await settled(clients);
+    for (const ours of [one, two]) {
+      await assert.rejects(put(ours, "/jobs/3"), ({ message }: Error) => FULL.test(message));
+      const requestPut = encodePutRequest({ key: bytes("/jobs/3"), value: bytes("v") });
+      const txn = ours.kv.txn({ success: [{ requestPut }] });
+      await assert.rejects(txn, ({ message }: Error) => FULL.test(message));
+      await put(ours, "/jobs/2");
+      await put(ours, "/other/1");
+    }
+    // The Go member does not check quotas, so it accepts this put, and our members apply it.
+    await put(ofGo, "/jobs/3");
+    await settled(clients);
+    await compareMembers(cluster);
+
+    // The quotas still apply after a restart, whichever member leads.
+    for (const at of [0, 1]) {
+      const member: ClusterMember = cluster.members[at]!;
+      await member.stop();
+      member.start();
+      await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+      await assert.rejects(put(clients[at]!, "/jobs/4"), ({ message }: Error) =>
+        FULL.test(message),
+      );
+    }
+    await ofGo.kv.deleteRange({ key: bytes("/jobs/"), rangeEnd: bytes("/jobs0") });
+    await settled(clients);
+    await put(one, "/jobs/4");
+    await ofGo.kv.deleteRange({ key: bytes("quorate.io/quotas//jobs/") });
+    await settled(clients);
+    for (const key of ["/jobs/5", "/jobs/6", "/jobs/7"]) await put(two, key);
+    await settled(clients);
+    await compareMembers(cluster);
+  } finally {
+    for (const client of clients) client.close();
+    await cluster.close();
+  }
+});

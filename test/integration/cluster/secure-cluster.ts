@@ -1,0 +1,175 @@
+// Three members, ours or stock, with TLS on the client, peer and metrics ports.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { closeSync, copyFileSync, openSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import { Client } from "../../../src/client/rpc/client.ts";
+import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
+import { BARE_ENVIRONMENT } from "../../compat/member-process.ts";
+import type { Authority, Identity } from "../../support/net/authority.ts";
+import { freePort } from "../../support/ports.ts";
+import { within } from "../../support/until.ts";
+import { CALM_FLAGS } from "./process-cluster.ts";
+
+const LOG_TAIL_CHARACTERS = 3000;
+
+/** The certificate files that a process presents. Tests replace their contents. */
+interface Shown {
+  readonly certFile: string;
+  readonly keyFile: string;
+}
+
+interface SecurePorts {
+  readonly client: number;
+  readonly peer: number;
+  readonly metrics: number;
+}
+
+export class SecureMember {
+  readonly name: string;
+  readonly program: string;
+  readonly ports: SecurePorts;
+  readonly shown: Shown;
+  readonly #directory: string;
+  #child: ChildProcess | undefined;
+
+  constructor(directory: string, name: string, program: string, ports: SecurePorts) {
+    this.#directory = directory;
+    this.name = name;
+    this.program = program;
+    this.ports = ports;
+    this.shown = shownIn(directory, name);
+  }
+
+  get endpoint(): string {
+    return `https://127.0.0.1:${this.ports.client}`;
+  }
+
+  get peerUrl(): string {
+    return `https://127.0.0.1:${this.ports.peer}`;
+  }
+
+  get log(): string {
+    return readFileSync(join(this.#directory, `${this.name}.log`), "utf8");
+  }
+
+  start(initialCluster: string, flags: readonly string[]): void {
+    const { certFile, keyFile } = this.shown;
+    const log = openSync(join(this.#directory, `${this.name}.log`), "a");
+    const args = [
+      ...["--name", this.name, "--data-dir", join(this.#directory, this.name)],
+      ...["--listen-client-urls", this.endpoint, "--advertise-client-urls", this.endpoint],
+      ...["--listen-peer-urls", this.peerUrl, "--initial-advertise-peer-urls", this.peerUrl],
+      ...["--listen-metrics-urls", `https://127.0.0.1:${this.ports.metrics}`],
+      ...["--initial-cluster", initialCluster, "--cert-file", certFile, "--key-file", keyFile],
+      ...["--peer-cert-file", certFile, "--peer-key-file", keyFile, ...flags],
+    ];
+    const options = { stdio: ["ignore", log, log] as const, env: BARE_ENVIRONMENT };
+    this.#child = spawn(this.program, args, { ...options, stdio: ["ignore", log, log] });
+    closeSync(log);
+  }
+
+  async stop(signal: NodeJS.Signals = "SIGTERM"): Promise<void> {
+    const child = this.#child;
+    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
+    const ended = new Promise((resolve) => child.once("exit", resolve));
+    child.kill(signal);
+    await within(ended, `the exit of ${this.name} after ${signal}`);
+  }
+}
+
+export class SecureCluster {
+  readonly members: readonly SecureMember[];
+  readonly trustedFile: string;
+  /** The certificate files of the clients. */
+  readonly shown: Shown;
+  readonly #flags: readonly string[];
+
+  /**
+   * Starts one member for each of `programs`, with certificates of `authority`. Resolves when they
+   * answer.
+   */
+  static async start(
+    directory: string,
+    programs: readonly string[],
+    authority: Authority,
+    flags: readonly string[] = [],
+  ): Promise<SecureCluster> {
+    const members: SecureMember[] = [];
+    for (const program of programs) {
+      const ports = { client: await freePort(), peer: await freePort(), metrics: await freePort() };
+      members.push(new SecureMember(directory, `m${members.length + 1}`, program, ports));
+    }
+    const cluster = new SecureCluster(directory, members, flags);
+    copyFileSync(authority.certFile, cluster.trustedFile);
+    cluster.show(authority);
+    for (const member of members) cluster.restart(member);
+    try {
+      for (const member of members) await cluster.untilHealthy(member);
+    } catch (error) {
+      await cluster.close();
+      throw error;
+    }
+    return cluster;
+  }
+
+  private constructor(
+    directory: string,
+    members: readonly SecureMember[],
+    flags: readonly string[],
+  ) {
+    this.members = members;
+    this.trustedFile = join(directory, "trusted.crt");
+    this.shown = shownIn(directory, "client");
+    this.#flags = [
+      ...["--client-cert-auth", "--trusted-ca-file", this.trustedFile],
+      ...["--peer-client-cert-auth", "--peer-trusted-ca-file", this.trustedFile],
+      ...[...CALM_FLAGS, ...flags],
+    ];
+  }
+
+  /** Replaces the certificates of all processes with new ones from this authority. */
+  show(authority: Authority): void {
+    const place = (identity: Identity, shown: Shown): void => {
+      copyFileSync(identity.certFile, shown.certFile);
+      copyFileSync(identity.keyFile, shown.keyFile);
+    };
+    for (const { name, shown } of this.members) place(authority.issue(name), shown);
+    place(authority.issue("client", { hosts: [], usages: ["clientAuth"] }), this.shown);
+  }
+
+  restart(member: SecureMember): void {
+    const initial = this.members.map(({ name, peerUrl }) => `${name}=${peerUrl}`).join(",");
+    member.start(initial, this.#flags);
+  }
+
+  /** Returns a client that uses the current certificate files. */
+  connect(member: SecureMember): Client {
+    const tls: ClientTls = {
+      ca: () => readFileSync(this.trustedFile),
+      cert: () => readFileSync(this.shown.certFile),
+      key: () => readFileSync(this.shown.keyFile),
+    };
+    return new Client({ endpoints: [member.endpoint], tls });
+  }
+
+  /** Resolves when the member answers a linearizable read. */
+  async untilHealthy(member: SecureMember, timeoutMs = 60_000): Promise<void> {
+    const client = this.connect(member);
+    try {
+      await client.kv.range({ key: Buffer.from("health") }, { timeoutMs });
+    } catch (error) {
+      throw new Error(`${member.name}: ${error}\n${member.log.slice(-LOG_TAIL_CHARACTERS)}`);
+    } finally {
+      client.close();
+    }
+  }
+
+  async close(): Promise<void> {
+    await Promise.all(this.members.map((member) => member.stop("SIGKILL")));
+  }
+}
+
+function shownIn(directory: string, name: string): Shown {
+  return { certFile: join(directory, `${name}.crt`), keyFile: join(directory, `${name}.key`) };
+}

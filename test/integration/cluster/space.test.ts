@@ -1,0 +1,109 @@
+// A member is down while the others run out of space and recover. It then finds the alarm and its
+// deactivation in the log, and accepts writes like the others.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
+
+const HEALTHY_WITHIN_MS = 60_000;
+const QUOTA_FLAG = `--quota-backend-bytes=${8 * 1024 * 1024}`;
+const VALUE = new Uint8Array(512 * 1024);
+const PUTS_MAX = 100;
+const NO_SPACE = "etcdserver: mvcc: database space exceeded";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const flagsOf = ({ place }: ClusterMember): string[] =>
+  place.program === OUR_ETCD ? [QUOTA_FLAG, "--self-care=off"] : [QUOTA_FLAG];
+
+async function fill({ kv }: Client): Promise<void> {
+  for (let put = 0; put < PUTS_MAX; put++) {
+    try {
+      await kv.put({ key: bytes("filled"), value: VALUE });
+    } catch (error) {
+      assert.equal((error as Error).message, NO_SPACE);
+      return;
+    }
+  }
+  assert.fail("the quota is never reached");
+}
+
+async function disarm({ maintenance }: Client): Promise<void> {
+  const { alarms } = await maintenance.alarm({ action: AlarmAction.GET });
+  for (const { memberID, alarm } of alarms) {
+    await maintenance.alarm({ action: AlarmAction.DEACTIVATE, memberID, alarm });
+  }
+}
+
+/** Disarms the alarms and reports whether the member then accepts a put. */
+async function isWritable(client: Client): Promise<boolean> {
+  await disarm(client);
+  try {
+    await client.kv.put({ key: bytes("after"), value: bytes("1") });
+    return true;
+  } catch (error) {
+    assert.equal((error as Error).message, NO_SPACE);
+    return false;
+  }
+}
+
+async function isHealthy({ endpoint }: ClusterMember): Promise<boolean> {
+  return (await fetch(`http://${endpoint}/health`)).ok;
+}
+
+for (const [name, third] of [
+  ["ours", OUR_ETCD],
+  ["a Go member", stockBinaries("3.7")["etcd"]!],
+] as const) {
+  test(`an alarm that was raised and disarmed while a member was down (${name})`, async () => {
+    const directory = mkdtempSync(join(root, "cluster-"));
+    const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, third]);
+    const clients = cluster.members.map(({ endpoint }) => new Client({ endpoints: [endpoint] }));
+    try {
+      for (const member of cluster.members) member.start(flagsOf(member));
+      await cluster.untilHealthy(HEALTHY_WITHIN_MS);
+      const [one, two, away] = cluster.members as [ClusterMember, ClusterMember, ClusterMember];
+      await away.stop();
+      // The stopped member may have been the leader, so allow time for an election.
+      const deadline = performance.now() + HEALTHY_WITHIN_MS;
+      for (const member of [one, two]) await member.untilHealthy(deadline);
+      await fill(clients[0]!);
+      const listed = await clients[1]!.maintenance.alarm({ action: AlarmAction.GET });
+      assert.equal(listed.alarms[0]!.alarm, AlarmType.NOSPACE);
+      assert.equal(await isHealthy(two), false);
+
+      const { header } = await clients[0]!.kv.range({ key: bytes("filled"), countOnly: true });
+      await clients[0]!.kv.compact({ revision: header!.revision, physical: true });
+      for (const client of clients.slice(0, 2)) await client.maintenance.defragment();
+      await disarm(clients[0]!);
+      assert.equal(await isHealthy(one), true);
+
+      away.start(flagsOf(away));
+      await away.untilHealthy(performance.now() + HEALTHY_WITHIN_MS);
+      const { kvs } = await clients[2]!.kv.range({ key: bytes("filled") });
+      assert.equal(kvs[0]!.value.length, VALUE.length);
+      // Its file is as large as those of the others were. So it may have raised its own alarm
+      // while it caught up, and the next put could raise one.
+      const { alarms } = await clients[2]!.maintenance.alarm({ action: AlarmAction.GET });
+      assert.ok(alarms.every(({ memberID }) => memberID === away.place.id));
+      await clients[2]!.maintenance.defragment();
+      const isOver = async (): Promise<boolean> =>
+        (await isWritable(clients[2]!)) &&
+        (await Promise.all(cluster.members.map(isHealthy))).every((one) => one);
+      await until(isOver, { ...atIntervals, what: "a put, and the health of all members" });
+    } finally {
+      for (const client of clients) client.close();
+      await cluster.close();
+    }
+  });
+}

@@ -1,0 +1,101 @@
+// The programs save the code that V8 has compiled (bin/load.cjs). Without that every command would
+// compile anew, which takes longer than all else that it does.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import {
+  cpSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statSync,
+  symlinkSync,
+  writeFileSync,
+} from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { ETCD_VERSION } from "../../../src/base/etcd-version.ts";
+import { MemberProcess } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+
+interface Copy {
+  readonly folder: string;
+  readonly programs: string;
+  /** Runs etcdctl. */
+  run(...args: string[]): { status: number | null; stdout: string; stderr: string };
+  /** Returns the path of the only file beside the programs. */
+  cache(): string;
+}
+
+/** Copies the programs with these bundles to an empty folder. */
+function copyWith(t: TestContext, ...bundles: string[]): Copy {
+  const folder = mkdtempSync(join(tmpdir(), "quorate-code-"));
+  t.after(() => rmSync(folder, { recursive: true }));
+  cpSync(join(findRoot(), "bin"), join(folder, "bin"), { recursive: true });
+  const programs = join(folder, "dist", "programs");
+  for (const name of bundles) {
+    cpSync(join(findRoot(), "dist/programs", name), join(programs, name));
+  }
+  return {
+    folder,
+    programs,
+    run: (...args) => {
+      const { status, stdout, stderr } = spawnSync(join(folder, "bin/etcdctl"), args, {
+        encoding: "utf8",
+      });
+      return { status, stdout, stderr };
+    },
+    cache: () => {
+      const [cache, ...more] = readdirSync(programs).filter((name) => !bundles.includes(name));
+      assert.ok(cache !== undefined && more.length === 0, "there is one file beside the programs");
+      return join(programs, cache);
+    },
+  };
+}
+
+test("the second run of a command uses the code compiled by the first", (t) => {
+  const copy = copyWith(t, "etcdctl.cjs");
+  const run = (...args: string[]): number => {
+    const { status, stderr } = copy.run(...args);
+    assert.equal(status, 0, stderr);
+    return statSync(copy.cache()).ino;
+  };
+  const first = run("version");
+  assert.equal(run("version"), first, "the compiled code was refused and written again");
+  const second = run("completion", "bash");
+  assert.notEqual(second, first, "the code of another command was not added");
+  assert.equal(run("version"), second, "the compiled code of the first command is lost");
+  const third = run("--help");
+  assert.equal(run(), third, "the help of the program is not known as a command");
+
+  // The next release may be as long as this one.
+  const program = join(copy.programs, "etcdctl.cjs");
+  const next = readFileSync(program, "latin1").replaceAll(ETCD_VERSION, "9.9.9");
+  writeFileSync(program, next.replace(/[0-9a-f]{16}$/, "0".repeat(16)), "latin1");
+  assert.match(copy.run("version").stdout, /etcdctl version: 9\.9\.9/);
+});
+
+test("the file of compiled code names commands, not what else the user typed", (t) => {
+  const copy = copyWith(t, "etcdctl.cjs");
+  assert.equal(copy.run("--password", "hunter", "--user", "root:hunter", "version").status, 0);
+  const [names] = readFileSync(copy.cache(), "latin1").split(" ", 1);
+  assert.match(names!, /^[0-9a-f]{16},version$/);
+});
+
+test("the server uses its compiled code from the second start on", async (t) => {
+  const copy = copyWith(t, "etcd.cjs", "passwords.cjs");
+  symlinkSync(join(findRoot(), "node_modules"), join(copy.folder, "node_modules"));
+  const ports = await freePorts();
+  const startAndStop = async (): Promise<number> => {
+    const data = join(copy.folder, "data");
+    const member = await MemberProcess.start(join(copy.folder, "bin/etcd"), data, ports);
+    await member.stop();
+    return statSync(copy.cache()).ino;
+  };
+  const first = await startAndStop();
+  // The server removes code that V8 refuses.
+  assert.equal(await startAndStop(), first);
+});

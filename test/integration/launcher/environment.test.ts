@@ -1,0 +1,74 @@
+// Environment variables meant for other Node programs must not change how a member behaves.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { programPath } from "../../support/programs.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { scripted } from "../process/scripted.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-environment-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+test("NODE_OPTIONS and similar variables neither open a debugger nor disable checks", async () => {
+  const seen = join(root, "seen.json");
+  const hook = join(root, "hook.cjs");
+  // Prints what the program itself sees when it runs.
+  writeFileSync(
+    hook,
+    `setTimeout(() => {
+      const { NODE_TLS_REJECT_UNAUTHORIZED: unchecked = "unset" } = process.env;
+      const inspector = require("node:inspector").url() ?? "closed";
+      require("node:fs").writeFileSync("${seen}", JSON.stringify({ unchecked, inspector }));
+    }, 100).unref();
+    setInterval(() => process.emitWarning("a test"), 100).unref();`,
+  );
+  const program = scripted(
+    join(root, "etcd"),
+    `export NODE_TLS_REJECT_UNAUTHORIZED=0 NODE_OPTIONS="--inspect=127.0.0.1:0 --require ${hook}"`,
+  );
+  const dataDir = join(root, "m");
+  const member = await MemberProcess.start(program, dataDir, await freePorts());
+  const log = (): string[] => readFileSync(`${dataDir}.log`, "utf8").trim().split("\n");
+  const isLogged = (): boolean => log().some((line) => line.includes('"message":"a test"'));
+  await until(isLogged, { ...atIntervals, what: "Node's warning in the log" });
+  await member.stop();
+  const strange = log().filter((line) => !/^\{.*\}$|^Starting inspector on .* failed/.test(line));
+  assert.deepEqual(strange, []);
+  assert.deepEqual(JSON.parse(readFileSync(seen, "utf8")), {
+    unchecked: "unset",
+    inspector: "closed",
+  });
+});
+
+test("where V8 may not compile, the member says what to do", async () => {
+  // Stands for perl in a unit with MemoryDenyWriteExecute=yes.
+  scripted(join(root, "perl"), "exit 77");
+  const run = (options: string): ReturnType<typeof spawnSync> => {
+    const PATH = `${root}:${process.env["PATH"]}`;
+    const env = { ...process.env, PATH, NODE_OPTIONS: options };
+    return spawnSync(OUR_ETCD, ["--version"], { env, encoding: "utf8" });
+  };
+  const refused = run("");
+  assert.deepEqual([refused.status, refused.stdout], [1, ""]);
+  assert.match(String(refused.stderr), /^etcd: .*MemoryDenyWriteExecute=yes.*--jitless.*\n$/);
+  const slow = run("--jitless");
+  assert.equal(slow.status, 0);
+  assert.match(String(slow.stdout), /^etcd Version: /);
+});
+
+test("on a Node.js that is too old, a sentence says so", () => {
+  const hook = join(root, "older.cjs");
+  writeFileSync(hook, "process.getBuiltinModule = undefined;");
+  const env = { ...process.env, NODE_OPTIONS: `--require ${hook}` };
+  for (const name of ["etcd", "etcdctl", "etcdutl"] as const) {
+    const { status, stderr } = spawnSync(programPath(name), ["version"], { env, encoding: "utf8" });
+    assert.equal(status, 1);
+    assert.match(stderr, new RegExp(`^${name}: this needs Node\\.js 20\\.19 or newer.*\\n$`));
+  }
+});

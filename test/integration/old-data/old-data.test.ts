@@ -1,0 +1,72 @@
+// A data directory of etcd 3.5, whose process was killed: see record.ts.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { startEtcd } from "../../../src/embed/start-etcd.ts";
+import { programPath } from "../../support/programs.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+import { unpackFolder } from "./packed-folder.ts";
+
+const LAST_REVISION = 17;
+
+test("a member continues with the data directory of etcd 3.5", async (t) => {
+  const dataDir = mkdtempSync(join(tmpdir(), "quorate-old-"));
+  t.after(() => rmSync(dataDir, { recursive: true }));
+  unpackFolder(join(findRoot(), "test/integration/old-data/etcd-3.5.json.gz"), join(dataDir, "m1"));
+  const read = async (client: Client, key: string, revision = 0): Promise<string[]> => {
+    const { kvs } = await client.kv.range({ key: bytes(key), revision });
+    return kvs.map(({ value, version }) => `${Buffer.from(value)}, version ${version}`);
+  };
+
+  for (const start of [1, 2]) {
+    await using etcd = await startEtcd({ dataDir });
+    const client = new Client({ endpoints: [...etcd.endpoints] });
+    t.after(() => client.close());
+    assert.deepEqual(await read(client, "often"), ["last, version 13"]);
+    assert.deepEqual(await read(client, "often", 9), ["8, version 8"]);
+    assert.deepEqual(await read(client, "gone"), []);
+    assert.deepEqual(await read(client, "gone", 15), ["soon, version 1"]);
+    await assert.rejects(read(client, "often", 7), { code: 11 });
+    const lease = await client.lease.leaseTimeToLive({ id: 77n, keys: true });
+    assert.deepEqual(
+      lease.keys.map((key) => `${Buffer.from(key)}`),
+      ["leased"],
+    );
+    assert.ok(lease.ttl > 0);
+    const { header } = await client.kv.put({ key: bytes(`new ${start}`), value: bytes("1") });
+    assert.equal(header!.revision, LAST_REVISION + start);
+    assert.equal((await client.maintenance.status()).storageVersion, "3.7.0");
+  }
+});
+
+// Recorded from etcd 3.4.23 with --enable-v2 --snapshot-count=10. The .snap file has the v2 keys
+// /service/pg/config, /gone/a, /gone/b and /old. The log after it adds /service/pg/leader, and
+// deletes /gone (recursively) and /old.
+test("v2 keys stop the startup and fail doctor, unless the operator discards them", async (t) => {
+  const parent = mkdtempSync(join(tmpdir(), "quorate-old-"));
+  t.after(() => rmSync(parent, { recursive: true }));
+  const dataDir = join(parent, "m1");
+  unpackFolder(join(findRoot(), "test/integration/old-data/etcd-3.4-v2.json.gz"), dataDir);
+  const problem = /2 v2 keys would be lost \("\/service\/pg\/config", "\/service\/pg\/leader"\)/;
+
+  const doctor = spawnSync(programPath("etcdutl"), ["doctor", dataDir], { encoding: "utf8" });
+  assert.equal(doctor.status, 1);
+  assert.match(doctor.stdout, problem);
+  assert.doesNotMatch(doctor.stdout, /snapshot restore|member remove/);
+  // A rejected startup must not make the next one skip the check.
+  for (const _ of [1, 2]) await assert.rejects(startEtcd({ dataDir: parent }), problem);
+
+  for (const flags of [["--v2-deprecation=write-only-skip-check"], []]) {
+    await using etcd = await startEtcd({ dataDir: parent, flags });
+    const client = new Client({ endpoints: [...etcd.endpoints] });
+    t.after(() => client.close());
+    const { kvs } = await client.kv.range({ key: bytes("v3") });
+    assert.equal(`${Buffer.from(kvs[0]!.value)}`, "kept");
+  }
+});

@@ -1,0 +1,44 @@
+// Records the data directory of a member that etcd 3.5 wrote: node
+// dist/test/integration/old-data/record.js
+//
+// The first run ends cleanly behind several snapshots. The second is killed before its database
+// was committed, so the log ends with entries that the next version has to apply: some of the v2
+// store among them, which etcd 3.5 writes at every start.
+
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import type { Client } from "../../../src/client/rpc/client.ts";
+import { MemberProcess } from "../../compat/member-process.ts";
+import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { freePorts } from "../../support/ports.ts";
+import { packFolder } from "./packed-folder.ts";
+
+const LEASE_SECONDS = 1_000_000_000;
+
+async function put(client: Client, key: string, value: string, lease = 0n): Promise<void> {
+  await client.kv.put({ key: bytes(key), value: bytes(value), lease });
+}
+
+const { etcd } = stockBinaries("3.5");
+const root = mkdtempSync(join(tmpdir(), "quorate-old-"));
+const dataDir = join(root, "data");
+const ports = await freePorts();
+
+const first = await MemberProcess.start(etcd!, dataDir, ports, ["--snapshot-count", "5"]);
+for (let at = 1; at <= 12; at++) await put(first.client, "often", `${at}`);
+await first.client.kv.compact({ revision: 8, physical: true });
+await first.stop();
+
+const late = ["--backend-batch-interval", "1h", "--backend-batch-limit", "100000"];
+const second = await MemberProcess.start(etcd!, dataDir, ports, late);
+await second.client.lease.leaseGrant({ id: 77n, ttl: LEASE_SECONDS });
+await put(second.client, "leased", "yes", 77n);
+await put(second.client, "gone", "soon");
+await second.client.kv.deleteRange({ key: bytes("gone") });
+await put(second.client, "often", "last");
+await second.kill();
+
+packFolder(dataDir, process.argv[2] ?? "test/integration/old-data/etcd-3.5.json.gz");
+rmSync(root, { recursive: true });

@@ -1,0 +1,12 @@
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { test } from "node:test";
+import { programPath } from "../../support/programs.ts";
+
+test("etcdctl receives bytes that are not UTF-8 as they are", () => {
+  // Node cannot pass such an argument itself.
+  const script = `exec "$0" "$(printf 'k\\377')"`;
+  const args = ["-c", script, programPath("etcdctl")];
+  const { stderr } = spawnSync("sh", args, { encoding: "utf8" });
+  assert.match(stderr, /^Error: unknown command "k\\xff" for "etcdctl"/);
+});

@@ -1,0 +1,41 @@
+// The page /console is a file beside the programs of the package, and inside the released ones.
+
+import assert from "node:assert/strict";
+import { cpSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-console-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+test("a member serves the console, and tells a browser that its copy is current", async () => {
+  const member = await MemberProcess.start(OUR_ETCD, join(root, "data"), await freePorts());
+  const url = `http://${member.endpoint}/console`;
+  const first = await fetch(url);
+  const text = await first.text();
+  const tag = first.headers.get("etag")!;
+  const again = await fetch(url, { headers: { "if-none-match": tag } });
+  await member.stop();
+  assert.equal(first.status, 200);
+  assert.match(text, /^<!doctype html>/);
+  assert.equal(again.status, 304);
+  assert.equal(again.headers.get("content-length"), null);
+});
+
+test("a member whose package was removed still serves the console and takes passwords", async () => {
+  const copy = join(root, "package");
+  for (const folder of ["bin", "dist/programs"]) {
+    cpSync(join(findRoot(), folder), join(copy, folder), { recursive: true });
+  }
+  const program = join(copy, "bin", "etcd");
+  const member = await MemberProcess.start(program, join(root, "removed"), await freePorts());
+  rmSync(copy, { recursive: true });
+  const { status } = await fetch(`http://${member.endpoint}/console`, { method: "HEAD" });
+  await member.client.auth.userAdd({ name: "ann", password: "words" });
+  await member.stop();
+  assert.equal(status, 200);
+});

@@ -1,0 +1,80 @@
+// etcdctl exits on a signal like a Go program does, and `lock` releases the lock first.
+
+import assert from "node:assert/strict";
+import { type ChildProcess, spawn } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { after, before, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { atIntervals, until } from "../../support/until.ts";
+
+const OUR_ETCDCTL = join(dirname(OUR_ETCD), "etcdctl");
+const root = mkdtempSync(join(tmpdir(), "quorate-interrupts-"));
+let member: MemberProcess;
+before(async () => {
+  member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());
+});
+after(async () => {
+  await member.stop();
+  rmSync(root, { recursive: true, force: true });
+});
+
+function etcdctl(endpoint: string, ...words: string[]) {
+  const child = spawn(OUR_ETCDCTL, ["--endpoints", endpoint, ...words]);
+  const out = collect(child.stdout);
+  const err = collect(child.stderr);
+  const ended = new Promise<string>((resolve) => {
+    child.once("close", (code, signal) => resolve(`${signal ?? code} ${err()}`));
+  });
+  return { child, ended, out, err };
+}
+
+function collect(stream: ChildProcess["stdout"]): () => string {
+  let text = "";
+  stream!.on("data", (data: Buffer) => {
+    text += data;
+  });
+  return () => text;
+}
+
+/** Returns the number of keys below the lock's name: holders and waiters. */
+async function inLine(): Promise<number> {
+  const range = { key: Buffer.from("l/"), rangeEnd: Buffer.from("l0"), countOnly: true };
+  return (await member.client.kv.range(range)).count;
+}
+
+for (const signal of ["SIGINT", "SIGTERM"] as const) {
+  test(`etcdctl lock leaves the queue when ${signal} arrives while it waits`, async () => {
+    const holder = etcdctl(member.endpoint, "lock", "l");
+    await until(() => holder.out() !== "", atIntervals);
+    const waiter = etcdctl(member.endpoint, "lock", "l");
+    await until(async () => (await inLine()) === 2, atIntervals);
+    waiter.child.kill(signal);
+    // The log also shows the call that the signal interrupted.
+    assert.match(await waiter.ended, /^1 .*Error: context canceled\n$/s);
+    assert.equal(await inLine(), 1);
+    holder.child.kill(signal);
+    assert.equal(await holder.ended, "0 ");
+    assert.equal(await inLine(), 0);
+  });
+}
+
+test("etcdctl lock can be interrupted while it connects", async () => {
+  const { client } = await freePorts();
+  const waiter = etcdctl(`127.0.0.1:${client}`, "--debug", "lock", "l");
+  // etcdctl logs its settings before it connects.
+  await until(() => waiter.err() !== "", atIntervals);
+  waiter.child.kill("SIGINT");
+  // Log lines of the connection come before and after the error.
+  assert.match(await waiter.ended, /^1 .*\nError: context canceled\n/s);
+});
+
+test("other commands are ended by a signal immediately", async () => {
+  const { client } = await freePorts();
+  const get = etcdctl(`127.0.0.1:${client}`, "--debug", "--command-timeout=60s", "get", "a");
+  await until(() => get.err() !== "", atIntervals);
+  get.child.kill("SIGTERM");
+  assert.match(await get.ended, /^SIGTERM /);
+});

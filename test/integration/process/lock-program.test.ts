@@ -1,0 +1,50 @@
+// `etcdctl lock NAME PROGRAM` holds the lock for as long as the program runs, even past the lease's
+// TTL.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+
+/** Short, but long enough for a renewal on a busy machine; the test waits for twice as long. */
+const TTL_SECONDS = 4;
+const LONGER_MS = 9000;
+
+const root = mkdtempSync(join(tmpdir(), "quorate-lock-program-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+test("a program that runs longer than the TTL keeps its lock", async () => {
+  const member = await MemberProcess.start(OUR_ETCD, join(root, "m"), await freePorts());
+  const holders = async (): Promise<number> => {
+    const { count } = await member.client.kv.range({ key: bytes("l/"), rangeEnd: bytes("l0") });
+    return count;
+  };
+  const end = join(root, "end");
+  const program = `echo started; while [ ! -e '${end}' ]; do sleep 0.1; done`;
+  const etcdctl = spawn(
+    join(dirname(OUR_ETCD), "etcdctl"),
+    [
+      ...["--endpoints", member.endpoint, "lock", "--ttl", `${TTL_SECONDS}`, "l", "--"],
+      "sh",
+      "-c",
+      program,
+    ],
+    { stdio: ["ignore", "pipe", "inherit"] },
+  );
+  const [started] = await Promise.race([once(etcdctl.stdout, "data"), once(etcdctl, "exit")]);
+  assert.equal(String(started), "started\n");
+  await sleep(LONGER_MS);
+  const held = await holders();
+  writeFileSync(end, "");
+  const [code] = await once(etcdctl, "exit");
+  const left = await holders();
+  await member.stop();
+  assert.deepEqual({ held, code, left }, { held: 1, code: 0, left: 0 });
+});

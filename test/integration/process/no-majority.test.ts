@@ -1,0 +1,121 @@
+// What a member tells when it has lost the others, and when it is started without them.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { request } from "node:https";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { STATUS_GREETING } from "../../../src/wire/rpc.ts";
+import { BARE_ENVIRONMENT, OUR_ETCD } from "../../compat/member-process.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { programPath } from "../../support/programs.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { ProcessCluster } from "../cluster/process-cluster.ts";
+import { SecureCluster } from "../cluster/secure-cluster.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-no-majority-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const CRITICAL = 2;
+const SECRET = Buffer.from("secret");
+
+/** Returns the screen of `etcdctl status` as soon as it reports that there is no leader. */
+async function criticalAt(endpoint: string, ...flags: readonly string[]): Promise<string> {
+  const words = ["status", `--endpoints=${endpoint}`, ...flags];
+  let screen = "";
+  const isTold = (): Promise<boolean> =>
+    new Promise((resolve) => {
+      execFile(programPath("etcdctl"), words, { env: BARE_ENVIRONMENT }, (error, out) => {
+        screen = out;
+        resolve(error?.code === CRITICAL);
+      });
+    });
+  await until(isTold, atIntervals);
+  return screen;
+}
+
+test("a member that starts without a majority tells only its status, and other clients wait", async (t) => {
+  const cluster = await ProcessCluster.make(mkdtempSync(join(root, "two-")), [OUR_ETCD, OUR_ETCD]);
+  t.after(() => cluster.close());
+  const endpoints = [cluster.endpoints[0]!];
+  const url = `http://${endpoints[0]}`;
+  cluster.members[0]!.start(["--enable-pprof"]);
+  assert.match(
+    await criticalAt(endpoints[0]!),
+    /^CRITICAL: quorum is lost.*m1 can reach 1 of 2 voting members/s,
+  );
+
+  const client = new Client({ endpoints });
+  const early = new Client({ endpoints, greeting: Buffer.from(STATUS_GREETING) });
+  t.after(() => [client, early].map((one) => one.close()));
+  const others = [fetch(`${url}/version`), client.maintenance.status({})];
+  await assert.rejects(early.kv.put({ key: SECRET }), { message: /has not joined/ });
+  const headers = { "Quorate-Console": "1", connection: "close" };
+  const ask = async (path: string, body?: object): Promise<number> => {
+    const post = body === undefined ? {} : { method: "POST", body: JSON.stringify(body) };
+    return (await fetch(`${url}${path}`, { headers, ...post })).status;
+  };
+  const responses = Promise.all([
+    ask("/console"),
+    ask("/v3/care/status", {}),
+    ask("/v3/kv/range", { key: "AA==", serializable: true }),
+    ask("/v3/care/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
+    ask("/v3/maintenance/snapshot", {}),
+    ask("/debug/pprof/heap"),
+  ]);
+  assert.deepEqual(await Promise.race([responses, ...others]), [200, 200, 503, 503, 503, 503]);
+  cluster.members[1]!.start();
+  await Promise.all(others);
+  await early.kv.range({ key: SECRET });
+});
+
+test("with TLS and passwords, a member without a leader tells its status without addresses", async (t) => {
+  const folder = mkdtempSync(join(root, "secure-"));
+  const authority = new Authority(folder, "authority");
+  const cluster = await SecureCluster.start(folder, [OUR_ETCD, OUR_ETCD], authority);
+  t.after(() => cluster.close());
+  const [last, other] = [cluster.members[0]!, cluster.members[1]!];
+  const client = cluster.connect(last);
+  await client.kv.put({ key: SECRET, value: SECRET });
+  await client.auth.userAdd({ name: "root", password: "words" });
+  await client.auth.userGrantRole({ user: "root", role: "root" });
+  await client.auth.authEnable();
+  client.close();
+  const { trustedFile } = cluster;
+  const { certFile, keyFile } = authority.issue("root", { hosts: [], usages: ["clientAuth"] });
+  const [ca, cert, key] = [trustedFile, certFile, keyFile].map((file) => readFileSync(file));
+  /** Calls as the console does. The name in the certificate must not count as a login there. */
+  const ask = (method: string, body: object, shown: object = { cert, key }): Promise<string> =>
+    new Promise((resolve, reject) => {
+      const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, ...shown };
+      request(`${last.endpoint}/v3/${method}`, { ...options, agent: false }, (response) => {
+        response.toArray().then((parts) => resolve(parts.join("")), reject);
+      })
+        .on("error", reject)
+        .end(JSON.stringify(body));
+    });
+  const read = { key: SECRET.toString("base64"), serializable: true };
+  assert.match(await ask("care/status", {}), /user name is empty/);
+  const login = { name: "root", password: "words" };
+  assert.match(await ask("auth/authenticate", login), /"token"/);
+
+  const flags = [`--cacert=${trustedFile}`, `--cert=${certFile}`, `--key=${keyFile}`];
+  const withAddress = /From m1: dial tcp 127\.0\.0\.1:\d+: connect: connection refused/;
+  const redacted = /From m1: connection refused/;
+  await other.stop("SIGKILL");
+  assert.match(await criticalAt(last.endpoint, ...flags), withAddress);
+  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), /m2 is unreachable/);
+  assert.doesNotMatch(await ask("care/status", {}), /127\.0\.0\.1|checksum/);
+  assert.match(await ask("kv/range", read), /user name is empty/);
+
+  await last.stop();
+  cluster.restart(last);
+  assert.match(await criticalAt(last.endpoint, ...flags), redacted);
+  assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), redacted);
+  assert.match(await ask("care/status", {}), /"status":"CRITICAL"/);
+  assert.match(await ask("kv/range", read), /has not joined/);
+  await assert.rejects(ask("care/status", {}, {}));
+});

@@ -1,0 +1,47 @@
+// The probes that a kubelet sends to --listen-metrics-urls while a member waits for the others.
+// After an outage of all members, a failing probe must not get the first one to start killed.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { freePort } from "../../support/ports.ts";
+import { ServedProcess } from "../security/served-process.ts";
+
+test("one of three members answers probes while it waits for the others", async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), "quorate-probes-"));
+  const [peer, client, metrics] = [await freePort(), await freePort(), await freePort()];
+  const [absent, missing] = [await freePort(), await freePort()];
+  const url = (port: number): string => `http://127.0.0.1:${port}`;
+  const stop = await ServedProcess.begin([
+    `--data-dir=${join(folder, "m1")}`,
+    "--name=m1",
+    `--listen-peer-urls=${url(peer)}`,
+    `--initial-advertise-peer-urls=${url(peer)}`,
+    `--initial-cluster=m1=${url(peer)},m2=${url(absent)},m3=${url(missing)}`,
+    `--listen-client-urls=${url(client)}`,
+    `--advertise-client-urls=${url(client)}`,
+    `--listen-metrics-urls=${url(metrics)}`,
+    // A short heartbeat also shortens how long a read waits for a leader.
+    "--heartbeat-interval=10",
+    "--election-timeout=100",
+  ]);
+  t.after(async () => {
+    await stop();
+    rmSync(folder, { recursive: true });
+  });
+  const ask = async (path: string): Promise<string> => {
+    const response = await fetch(`${url(metrics)}${path}`);
+    return `${response.status} ${await response.text()}`;
+  };
+  assert.equal(await ask("/livez"), "200 ok\n");
+  assert.equal(await ask("/livez/"), "404 404 page not found\n");
+  // Pages of other sites must not read this port.
+  const { headers } = await fetch(`${url(metrics)}/metrics`);
+  assert.equal(headers.get("access-control-allow-origin"), null);
+  assert.equal(await ask("/health?serializable=true"), '200 {"health":"true","reason":""}');
+  assert.equal(await ask("/health"), '503 {"health":"false","reason":"RAFT NO LEADER"}\n');
+  assert.match(await ask("/metrics"), /\netcd_server_has_leader 0\n/);
+  assert.match(await ask("/readyz"), /^503 .*\[-\]linearizable_read failed: etcdserver: /s);
+});

@@ -1,0 +1,55 @@
+// Signals have the same effect as on etcd, and none of them opens Node's debugger.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { dirname, join } from "node:path";
+import { test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { until } from "../../support/until.ts";
+import { startLogged } from "./scripted.ts";
+
+/** Signals that a Go program ignores. */
+const HARMLESS = [
+  ...(["SIGUSR1", "SIGUSR2", "SIGALRM", "SIGVTALRM"] as const),
+  ...(["SIGPROF", "SIGXCPU", "SIGPWR", "SIGIO"] as const),
+];
+
+test("signals that etcd ignores have no effect", async () => {
+  const { member, log } = await startLogged(OUR_ETCD);
+  for (const signal of HARMLESS) {
+    member.child.kill(signal);
+    await member.client.kv.put({ key: bytes("after"), value: bytes(signal) });
+  }
+  assert.equal(await member.endedBy("SIGTERM"), "SIGTERM");
+  assert.doesNotMatch(log(), /debugger|inspector/i);
+});
+
+test("signals that etcdctl ignores do not end a watch", async () => {
+  const { member } = await startLogged(OUR_ETCD);
+  const program = join(dirname(OUR_ETCD), "etcdctl");
+  const watch = spawn(program, ["--endpoints", member.endpoint, "watch", "k"]);
+  let output = "";
+  watch.stdout.on("data", (text: Buffer) => {
+    output += text;
+  });
+  for (const signal of ["start", ...HARMLESS]) {
+    if (signal !== "start") watch.kill(signal as NodeJS.Signals);
+    // The watch may begin after the first puts.
+    const sees = async (): Promise<boolean> => {
+      await member.client.kv.put({ key: bytes("k"), value: bytes(signal) });
+      return output.includes(signal) || watch.signalCode !== null;
+    };
+    await until(sees, { next: () => sleep(50) });
+    assert.equal(watch.signalCode, null);
+  }
+  watch.kill();
+  await member.stop();
+});
+
+test("any other SIGHUP shuts the member down cleanly", async () => {
+  const { member, log } = await startLogged(OUR_ETCD);
+  assert.equal(await member.endedBy("SIGHUP"), "SIGHUP");
+  assert.match(log(), /"hangup"[\s\S]*closed etcd server/);
+});

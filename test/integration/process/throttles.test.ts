@@ -1,0 +1,43 @@
+import assert from "node:assert/strict";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { request } from "node:https";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { test } from "node:test";
+import { OUR_ETCD } from "../../compat/member-process.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { SecureCluster } from "../cluster/secure-cluster.ts";
+
+test("a throttle on a certificate name also covers the JSON gateway", async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), "quorate-throttles-"));
+  const authority = new Authority(folder, "authority");
+  const cluster = await SecureCluster.start(folder, [OUR_ETCD], authority);
+  t.after(async () => {
+    await cluster.close();
+    rmSync(folder, { recursive: true, force: true });
+  });
+  const clientNamed = (name: string) => {
+    const { certFile, keyFile } = authority.issue(name, { hosts: [], usages: ["clientAuth"] });
+    const [ca, cert, key] = [cluster.trustedFile, certFile, keyFile].map((file) =>
+      readFileSync(file),
+    );
+    const options = { method: "POST", headers: { "Quorate-Console": "1" }, ca, cert, key };
+    return (method: string, body: object): Promise<string> =>
+      new Promise((resolve, reject) => {
+        const url = `${cluster.members[0]!.endpoint}/v3/${method}`;
+        request(url, { ...options, agent: false }, (response) => {
+          response.toArray().then((parts) => resolve(parts.join("")), reject);
+        })
+          .on("error", reject)
+          .end(JSON.stringify(body));
+      });
+  };
+  const [admin, batch] = [clientNamed("admin"), clientNamed("batch")];
+  const selector = { certificate_name: "batch" };
+  const put = { key: "aw==" };
+  assert.match(await admin("care/throttle/add", { selector, block: true }), /"expires_in_ms"/);
+  assert.match(await batch("kv/put", put), /too many requests/);
+  assert.match(await admin("kv/put", put), /"revision"/);
+  await admin("care/throttle/remove", { selector });
+  assert.match(await batch("kv/put", put), /"revision"/);
+});

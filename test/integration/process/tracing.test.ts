@@ -1,0 +1,68 @@
+// Traces of a member's requests, as an OpenTelemetry collector receives them.
+
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { connect } from "node:http2";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { freePorts } from "../../support/ports.ts";
+import { ServedProcess } from "../security/served-process.ts";
+import { makeTracedCalls, TestCollector, TRACES } from "./collector.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-tracing-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+async function trace(rate: number, use: (endpoint: string) => Promise<void>) {
+  const collector = await TestCollector.start();
+  const ports = await freePorts();
+  const [url, peer] = [ports.client, ports.peer].map((port) => `http://127.0.0.1:${port}`);
+  const member = await ServedProcess.start([
+    ...["--data-dir", mkdtempSync(join(root, "data-")), "--initial-cluster", `default=${peer}`],
+    ...["--listen-client-urls", url!, "--advertise-client-urls", url!, "--unsafe-no-fsync"],
+    ...["--listen-peer-urls", peer!, "--initial-advertise-peer-urls", peer!],
+    ...["--enable-distributed-tracing", "--distributed-tracing-address", collector.address],
+    ...["--distributed-tracing-sampling-rate", String(rate)],
+    ...["--distributed-tracing-instance-id", "m1"],
+  ]);
+  try {
+    await use(url!);
+  } finally {
+    // Sends the last spans.
+    await member.stop();
+    collector.close();
+  }
+  return collector;
+}
+
+test("a call is traced with what the member does for it, and without values", async () => {
+  const collector = await trace(1_000_000, makeTracedCalls);
+  assert.deepEqual([...collector.resources], ['service.instance.id="m1" service.name="etcd"']);
+  assert.equal(collector.table(), readFileSync(TRACES, "utf8"));
+});
+
+test("only requests of traced callers are traced at a rate of 0", async () => {
+  const traceId = "0af7651916cd43dd8448eb211c80319c";
+  const { spans } = await trace(0, async (endpoint) => {
+    await makeTracedCalls(endpoint);
+    const session = connect(endpoint);
+    const call = session.request({
+      ...{ ":method": "POST", ":path": Paths.KV.Put, "content-type": "application/grpc" },
+      ...{ te: "trailers", traceparent: `00-${traceId}-b7ad6b7169203331-01` },
+    });
+    const request = encodePutRequest({ key: Buffer.from("a") });
+    call.end(Buffer.concat([Buffer.of(0, 0, 0, 0, request.length), request]));
+    await once(call.resume(), "end");
+    session.close();
+  });
+  assert.deepEqual(
+    spans.map((span) => [span.traceId, span.parentId === "b7ad6b7169203331"]),
+    [
+      [traceId, false],
+      [traceId, true],
+    ],
+  );
+});

@@ -1,0 +1,83 @@
+// Runs the README's cluster and adds a fourth member with the commands that the README shows. Only
+// the ports differ.
+
+import assert from "node:assert/strict";
+import { type ChildProcess, execFile, spawn } from "node:child_process";
+import { mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { setTimeout as sleep } from "node:timers/promises";
+import { promisify } from "node:util";
+import { portsInARow } from "../../support/ports.ts";
+import { until } from "../../support/until.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+
+/** The ports of the README's members. */
+const FIRST_PORT = 2379;
+const LAST_PORT = 2390;
+const RETRY_MS = 500;
+const repository = findRoot();
+const root = mkdtempSync(join(tmpdir(), "quorate-readme-cluster-"));
+const started: ChildProcess[] = [];
+
+after(async () => {
+  for (const child of started) {
+    const ended = new Promise((resolve) => child.once("exit", resolve));
+    if (child.kill("SIGTERM")) await ended;
+  }
+  rmSync(root, { recursive: true, force: true });
+});
+
+test("the README's commands add a fourth member to its cluster", async () => {
+  const port = await portsInARow(LAST_PORT - FIRST_PORT + 1);
+  const options = ["--port", `${port}`, "--data-dir", join(root, "cluster")];
+  start(process.execPath, [join(repository, "tools", "cluster.mjs"), ...options]);
+  const [add, run, promote] = readCommands(port);
+  // A command that changes the members must not give up before the response: it cannot be repeated.
+  const patience = { ETCDCTL_COMMAND_TIMEOUT: "60s" };
+  const env = { ...process.env, ...patience, ETCDCTL_ENDPOINTS: `127.0.0.1:${port}` };
+
+  const added = await retry(add!, env);
+  // One ID in 16 has fewer than 16 digits, and etcdctl puts blanks before it.
+  const [, id] = /^Member +(\w+) added as learner/.exec(added)!;
+  start(join(repository, "bin", "etcd"), [...run!.slice(1), "--data-dir", join(root, "m4")]);
+  const promoteIt = promote!.map((word) => (word === "ID" ? id! : word));
+  assert.match(await retry(promoteIt, env), /promoted/);
+});
+
+/** Returns the words of the README's commands, with `port` in the place of the default port. */
+function readCommands(port: number): string[][] {
+  const readme = readFileSync(join(repository, "README.md"), "utf8");
+  const [, text] = /```\n([^`]*member add.*?)```/s.exec(readme)!;
+  const moved = text!.replace(/127\.0\.0\.1:(\d+)/g, (_, shown) => {
+    return `127.0.0.1:${Number(shown) - FIRST_PORT + port}`;
+  });
+  const lines = moved.replaceAll("\\\n", "").replace(/#.*/g, "").trim().split("\n");
+  return lines.map((line) => line.trim().split(/\s+/));
+}
+
+function start(program: string, args: readonly string[]): void {
+  started.push(spawn(program, args, { cwd: root, stdio: "ignore" }));
+}
+
+/**
+ * Runs a command of etcdctl until it succeeds, and returns its output. Members refuse a new one
+ * until they have been connected for five seconds, and promote a learner only when it has caught
+ * up.
+ */
+async function retry(command: readonly string[], env: NodeJS.ProcessEnv): Promise<string> {
+  const [program, ...args] = command;
+  let output = "";
+  const succeeds = async (): Promise<boolean> => {
+    try {
+      output = (await promisify(execFile)(join(repository, program!), args, { env })).stdout;
+      return true;
+    } catch {
+      return false;
+    }
+  };
+  const next = (): Promise<void> => sleep(RETRY_MS);
+  await until(succeeds, { next, what: `success of ${command.join(" ")}` });
+  return output;
+}

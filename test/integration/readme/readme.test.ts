@@ -1,0 +1,45 @@
+// Runs the README's example as a user would, with the package installed. Only the member at the
+// default port is replaced by one that the test starts.
+
+import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, before, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { freePorts } from "../../support/ports.ts";
+import { findRoot } from "../../tidy/source-file.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-readme-"));
+let member: MemberProcess;
+before(async () => {
+  member = await MemberProcess.start(OUR_ETCD, join(root, "data"), await freePorts());
+});
+after(async () => {
+  await member.stop();
+  rmSync(root, { recursive: true, force: true });
+});
+
+test("the example in the README runs", () => {
+  const readme = readFileSync(join(findRoot(), "README.md"), "utf8");
+  const [, example] = /```js\n(.*?)```/s.exec(readme)!;
+  mkdirSync(join(root, "node_modules"));
+  const client = join(findRoot(), "packages", "client");
+  symlinkSync(client, join(root, "node_modules", "quorate-client"));
+  writeFileSync(join(root, "example.mjs"), example!.replace("127.0.0.1:2379", member.endpoint));
+  const output = execFileSync(process.execPath, ["example.mjs"], { cwd: root, encoding: "utf8" });
+  assert.match(output, /^hello\nrevision \d+ is mine\n$/);
+});
+
+test("every entry of the packages has its file and its types", () => {
+  const entries = { ".": [".", "./embed", "./testing"], "packages/client": ["."] };
+  for (const [folder, expected] of Object.entries(entries)) {
+    const text = readFileSync(join(findRoot(), folder, "package.json"), "utf8");
+    const { exports } = JSON.parse(text) as { exports: Record<string, unknown> };
+    assert.deepEqual(Object.keys(exports), [...expected, "./package.json"]);
+    const paths = JSON.stringify(exports).match(/\.\/dist[^"]*/g)!;
+    assert.equal(paths.length, 4 * expected.length);
+    for (const path of paths) readFileSync(join(findRoot(), folder, path));
+  }
+});

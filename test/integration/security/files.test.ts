@@ -1,0 +1,80 @@
+// Only the member's own user may read the files that it writes, whatever the umask.
+
+import assert from "node:assert/strict";
+import { chmodSync, mkdirSync, mkdtempSync, readdirSync, rmSync, statSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { freePorts } from "../../support/ports.ts";
+import { ServedProcess } from "./served-process.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-files-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+function modesOf(directory: string): Map<string, string> {
+  const names = readdirSync(directory, { recursive: true }) as string[];
+  return new Map(
+    names.map((name) => {
+      const mode = statSync(join(directory, name)).mode & 0o777;
+      return [name, mode.toString(8)];
+    }),
+  );
+}
+
+test("directories have mode 0700 and files 0600, including certificates, keys and snapshots", async () => {
+  const umask = process.umask(0);
+  const dataDir = join(root, "data");
+  const ports = await freePorts();
+  const [client, peer] = [`https://127.0.0.1:${ports.client}`, `https://127.0.0.1:${ports.peer}`];
+  const member = await ServedProcess.start([
+    ...["--data-dir", dataDir, "--auto-tls", "--peer-auto-tls", "--snapshot-count", "5"],
+    ...["--listen-client-urls", client, "--advertise-client-urls", client],
+    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    ...["--initial-cluster", `default=${peer}`],
+  ]);
+  const quorate = new Client({ endpoints: [client], tls: { rejectUnauthorized: false } });
+  try {
+    for (let count = 0; count < 20; count++) {
+      await quorate.kv.put({ key: Buffer.from("k"), value: Buffer.from("v") });
+    }
+  } finally {
+    quorate.close();
+    await member.stop();
+    process.umask(umask);
+  }
+  const modes = modesOf(dataDir);
+  const wrong = [...modes].filter(
+    ([name, mode]) => mode !== (name.includes(".") || name.endsWith("db") ? "600" : "700"),
+  );
+  assert.deepEqual(wrong, []);
+  for (const file of ["fixtures/client/key.pem", "fixtures/peer/key.pem", "member/snap/db"]) {
+    assert.ok(modes.has(file), `${file} is not there`);
+  }
+  assert.ok([...modes.keys()].some((name) => name.endsWith(".snap")));
+});
+
+test("a data directory that other users can read causes etcd's warning", async () => {
+  const dataDir = join(root, "open");
+  const directories = [dataDir, join(dataDir, "member"), join(dataDir, "member", "snap")];
+  for (const directory of directories) {
+    mkdirSync(directory);
+    chmodSync(directory, 0o755);
+  }
+  const ports = await freePorts();
+  const [client, peer] = [`http://127.0.0.1:${ports.client}`, `http://127.0.0.1:${ports.peer}`];
+  const member = await ServedProcess.start([
+    ...["--data-dir", dataDir, "--initial-cluster", `default=${peer}`],
+    ...["--listen-client-urls", client, "--advertise-client-urls", client],
+    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+  ]);
+  await member.stop();
+  const lines = member.lines.filter(({ message }) => message === "check file permission");
+  const warningOf = (directory: string): string =>
+    `directory "${directory}" exist, but the permission is "drwxr-xr-x". The recommended ` +
+    'permission is "-rwx------" to prevent possible unprivileged access to the data';
+  assert.deepEqual(
+    lines.map(({ fields }) => fields["error"]),
+    directories.map(warningOf),
+  );
+});

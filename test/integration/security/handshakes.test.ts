@@ -1,0 +1,80 @@
+// A flood of TLS connections must not slow down other clients (GHSA-6vch-q96h-7gc3): silent
+// connections are closed, and only one expensive handshake runs at a time.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { connect, type Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, type TestContext, test } from "node:test";
+import { type Handshake, HandshakeQueue } from "../../../src/net/tls/handshake-queue.ts";
+import { SteppedClock } from "../../support/manual-clock.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { TestServer } from "../../support/net/test-server.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-handshakes-"));
+after(() => rmSync(root, { recursive: true }));
+
+const FLOOD = 50;
+const HOUR_MS = 3_600_000;
+
+/**
+ * Returns how many handshakes start in a row, without other work in between, when many are waiting.
+ */
+async function longestBurst(): Promise<number> {
+  const queue = new HandshakeQueue(new SteppedClock());
+  let begun = 0;
+  const steps = { begin: () => begun++, refuse() {} };
+  for (let count = 0; count < FLOOD; count++) {
+    queue.ready(queue.add({ remoteAddress: "10.0.0.1" } as Socket, steps));
+  }
+  let longest = begun;
+  while (begun < FLOOD) {
+    const before = begun;
+    await new Promise((resolve) => setImmediate(resolve));
+    longest = Math.max(longest, begun - before);
+  }
+  return longest;
+}
+
+/** Returns how many silent connections are still open after an hour. */
+async function silentAfterAnHour(t: TestContext): Promise<number> {
+  const target = new TestServer({ tls: new Authority(root).issue("server") });
+  const address = await target.listen("https://127.0.0.1:0");
+  const sockets = Array.from({ length: FLOOD }, () =>
+    connect(Number(address.split(":")[1]), "127.0.0.1"),
+  );
+  t.after(() => {
+    for (const socket of sockets) socket.destroy();
+    return target.close();
+  });
+  let closed = 0;
+  for (const socket of sockets) socket.on("error", () => {}).on("close", () => closed++);
+  await target.until(() => target.server.connectionCount === FLOOD);
+  target.clock.pass(HOUR_MS);
+  // The clients see the closed connections only in a later turn of the event loop.
+  for (let turn = 0; turn < 1000 && closed < FLOOD; turn++) {
+    await new Promise((resolve) => setImmediate(resolve));
+  }
+  return target.server.connectionCount;
+}
+
+test("one handshake begins at a time, and none lasts without limit", async (t) => {
+  assert.equal(await longestBurst(), 1);
+  assert.equal(await silentAfterAnHour(t), 0);
+});
+
+test("the check detects a mutant that begins all handshakes at once", async (t) => {
+  t.mock.method(HandshakeQueue.prototype, "ready", (handshake: Handshake) => {
+    handshake.steps.begin();
+  });
+  assert.equal(await longestBurst(), FLOOD);
+});
+
+test("the check detects a mutant that never times out", async (t) => {
+  const add = HandshakeQueue.prototype.add;
+  t.mock.method(HandshakeQueue.prototype, "add", function (this: HandshakeQueue, socket, steps) {
+    return add.call(this, socket, { ...steps, refuse() {} });
+  } satisfies typeof add);
+  assert.equal(await silentAfterAnHour(t), FLOOD);
+});

@@ -1,0 +1,85 @@
+// Users by the name in their certificate: over gRPC, and not through the JSON gateway.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { request } from "node:https";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { Authority, type Identity } from "../../support/net/authority.ts";
+import { freePorts } from "../../support/ports.ts";
+import { ServedProcess } from "./served-process.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-names-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const authority = new Authority(root);
+
+function connect(port: number, { cert, key }: Identity): Client {
+  const tls = { ca: authority.cert, cert, key };
+  return new Client({ endpoints: [`https://127.0.0.1:${port}`], tls });
+}
+
+interface Received {
+  readonly status: number;
+  readonly text: string;
+}
+
+function post(port: number, path: string, { cert, key }: Identity): Promise<Received> {
+  return new Promise((resolve, reject) => {
+    const where = { port, host: "127.0.0.1", path, method: "POST", agent: false };
+    const asked = request({ ...where, ca: authority.cert, cert, key }, (response) => {
+      let text = "";
+      response.on("data", (chunk) => {
+        text += chunk;
+      });
+      response.on("end", () => resolve({ status: response.statusCode ?? 0, text }));
+    });
+    asked.on("error", reject);
+    asked.end(JSON.stringify({ key: "aw==" }));
+  });
+}
+
+test("the common name of a certificate is the user of a gRPC call; the gateway refuses it", async () => {
+  const server = authority.issue("server");
+  const ports = await freePorts();
+  const url = `https://127.0.0.1:${ports.client}`;
+  const peer = `http://127.0.0.1:${ports.peer}`;
+  const member = await ServedProcess.start([
+    ...["--data-dir", join(root, "data"), "--initial-cluster", `default=${peer}`],
+    ...["--listen-client-urls", url, "--advertise-client-urls", url],
+    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    ...["--cert-file", server.certFile, "--key-file", server.keyFile],
+    ...["--client-cert-auth", "--trusted-ca-file", authority.certFile],
+  ]);
+  const admin = authority.issue("root", { hosts: [] });
+  const stranger = authority.issue("ann", { hosts: [] });
+  const [known, unknown] = [connect(ports.client, admin), connect(ports.client, stranger)];
+  try {
+    const before = await post(ports.client, "/v3/kv/range", admin);
+    assert.equal(before.status, 200);
+    await known.auth.userAdd({ name: "root", options: { noPassword: true } });
+    await known.auth.userGrantRole({ user: "root", role: "root" });
+    await known.auth.authEnable();
+
+    await known.kv.put({ key: Buffer.from("k"), value: Buffer.from("v") });
+    await assert.rejects(unknown.kv.range({ key: Buffer.from("k") }), {
+      message: "etcdserver: permission denied",
+    });
+    for (const path of ["/v3/kv/range", "/v3beta/kv/range"]) {
+      const { status, text } = await post(ports.client, path, admin);
+      assert.equal(status, 400);
+      assert.equal(
+        text,
+        "CommonName of client sending a request against gateway will be ignored " +
+          "and not used as expected\n",
+      );
+    }
+    assert.equal((await post(ports.client, "/health", admin)).status, 405);
+  } finally {
+    known.close();
+    unknown.close();
+    await member.stop();
+  }
+});

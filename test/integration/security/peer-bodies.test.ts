@@ -1,0 +1,64 @@
+// Request bodies that unknown clients send to the peer port must not fill a member's memory.
+
+import assert from "node:assert/strict";
+import { connect } from "node:net";
+import { after, before, test } from "node:test";
+import { QUESTION_BYTES_MAX, RequestBodies } from "../../../src/net/peer/http-bodies.ts";
+import { type Node, portOf, raw, startNode } from "../../support/net/peers.ts";
+
+const MIB = 1024 * 1024;
+/** Far above what any request needs, and quick to send. */
+const SENT_BYTES_MAX = 64 * MIB;
+
+let node: Node;
+before(async () => {
+  node = await startNode(0xf1n);
+});
+after(() => node.transport.close());
+
+/**
+ * Sends an endless body to `path`. Returns how many bytes the member took before it disconnected.
+ */
+function flood(path: string): Promise<number> {
+  return new Promise((resolve) => {
+    const socket = connect(portOf(node), "127.0.0.1");
+    const chunk = `${MIB.toString(16)}\r\n${"x".repeat(MIB)}\r\n`;
+    let sentBytes = 0;
+    const send = (): void => {
+      if (sentBytes >= SENT_BYTES_MAX || socket.destroyed) {
+        socket.destroy();
+        return;
+      }
+      sentBytes += MIB;
+      socket.write(chunk, () => setImmediate(send));
+    };
+    socket.resume();
+    socket.on("error", () => socket.destroy());
+    socket.on("close", () => resolve(sentBytes));
+    socket.write(`POST ${path} HTTP/1.1\r\nHost: m\r\nTransfer-Encoding: chunked\r\n\r\n`);
+    send();
+  });
+}
+
+test("a body that is too large is refused, and an endless one is cut off", async () => {
+  const body = "x".repeat(QUESTION_BYTES_MAX + 1);
+  const response = await raw(node, "/leases", { method: "POST", body });
+  assert.deepEqual([response.status, response.headers.connection], [400, "close"]);
+  for (const path of ["/leases", "/leases/internal", "/members/hashkv"]) {
+    const sentBytes = await flood(path);
+    assert.ok(sentBytes < SENT_BYTES_MAX, `${path} took ${sentBytes} bytes`);
+  }
+});
+
+test("the check detects a mutant without a limit", async (t) => {
+  const { read } = RequestBodies.prototype;
+  t.mock.method(
+    RequestBodies.prototype,
+    "read",
+    function (this: RequestBodies, ...parts: Parameters<typeof read>) {
+      const [exchange, , done] = parts;
+      read.call(this, exchange, Number.POSITIVE_INFINITY, done);
+    },
+  );
+  assert.equal(await flood("/leases"), SENT_BYTES_MAX);
+});

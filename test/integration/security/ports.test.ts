@@ -1,0 +1,134 @@
+// With the flags of a kubeadm static pod, every port of a member admits the same clients. In etcd
+// the revocation list once applied to one port only (GHSA-3wh4-j44w-pg92).
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { TlsAcceptor } from "../../../src/net/tls/acceptor.ts";
+import { isAdmitted } from "../../support/net/admission.ts";
+import { Authority, type Identity } from "../../support/net/authority.ts";
+import { freePort } from "../../support/ports.ts";
+import { ServedProcess } from "./served-process.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-ports-"));
+after(() => rmSync(root, { recursive: true, force: true }));
+
+const authority = new Authority(root);
+const foreign = new Authority(root, "foreign");
+const server = authority.issue("node1");
+/** Issued like kubeadm's: for client use only, without host names. */
+const healthcheck = authority.issue("healthcheck", { hosts: [], usages: ["clientAuth"] });
+const revoked = authority.issue("revoked", { hosts: [] });
+authority.revoke(revoked);
+
+const clients: Readonly<Record<string, Identity | undefined>> = {
+  healthcheck,
+  anonymous: undefined,
+  foreign: foreign.issue("foreign", { hosts: [] }),
+  revoked,
+  late: authority.issue("late", { hosts: [], days: -1 }),
+  "server's": authority.issue("servers", { hosts: [], usages: ["serverAuth"] }),
+  "another address's": authority.issue("elsewhere", { hosts: ["10.1.2.3"] }),
+};
+
+interface Ports {
+  readonly client: number;
+  readonly http: number;
+  readonly metrics: number;
+  readonly peer: number;
+}
+
+async function freePorts(): Promise<Ports> {
+  const client = await freePort();
+  const http = await freePort();
+  return { client, http, metrics: await freePort(), peer: await freePort() };
+}
+
+/**
+ * Returns the flags that kubeadm gives etcd 3.6 and later, plus an HTTP port and a revocation list.
+ */
+function flags(ports: Ports, more: readonly string[] = []): string[] {
+  const url = (port: number): string => `https://127.0.0.1:${port}`;
+  return [
+    `--advertise-client-urls=${url(ports.client)}`,
+    `--cert-file=${server.certFile}`,
+    "--client-cert-auth=true",
+    `--data-dir=${mkdtempSync(join(root, "data-"))}`,
+    "--feature-gates=InitialCorruptCheck=true",
+    `--initial-advertise-peer-urls=${url(ports.peer)}`,
+    `--initial-cluster=node1=${url(ports.peer)}`,
+    `--key-file=${server.keyFile}`,
+    `--listen-client-urls=${url(ports.client)}`,
+    `--listen-metrics-urls=${url(ports.metrics)}`,
+    `--listen-peer-urls=${url(ports.peer)}`,
+    "--name=node1",
+    `--peer-cert-file=${server.certFile}`,
+    "--peer-client-cert-auth=true",
+    `--peer-key-file=${server.keyFile}`,
+    `--peer-trusted-ca-file=${authority.certFile}`,
+    "--snapshot-count=10000",
+    `--trusted-ca-file=${authority.certFile}`,
+    "--watch-progress-notify-interval=5s",
+    `--listen-client-http-urls=${url(ports.http)}`,
+    `--client-crl-file=${authority.crlFile}`,
+    `--peer-crl-file=${authority.crlFile}`,
+    ...more,
+  ];
+}
+
+/** Returns which clients get a response on which port. */
+async function admissions(ports: Ports): Promise<Record<string, string>> {
+  const found: Record<string, string> = {};
+  for (const [name, identity] of Object.entries(clients)) {
+    const open: string[] = [];
+    for (const [port, number] of Object.entries(ports)) {
+      const kind = port === "client" ? "grpc" : "http";
+      if (await isAdmitted({ kind, number }, authority.cert, identity)) open.push(port);
+    }
+    found[name] = open.join(" ");
+  }
+  return found;
+}
+
+const WANTED: Readonly<Record<string, string>> = {
+  healthcheck: "client http metrics peer",
+  anonymous: "",
+  foreign: "",
+  revoked: "",
+  late: "",
+  "server's": "",
+  // As in etcd, only these two ports check the client's address.
+  "another address's": "client http",
+};
+
+test("each port admits exactly the clients that it should", async () => {
+  const ports = await freePorts();
+  const member = await ServedProcess.start(flags(ports));
+  try {
+    assert.deepEqual(await admissions(ports), WANTED);
+  } finally {
+    await member.stop();
+  }
+});
+
+test("the check detects a mutant that uses the revocation list for one port only", async (t) => {
+  const { certificateFault } = TlsAcceptor.prototype;
+  let first: TlsAcceptor | undefined;
+  t.mock.method(
+    TlsAcceptor.prototype,
+    "certificateFault",
+    function (this: TlsAcceptor, ...args: Parameters<typeof certificateFault>) {
+      first ??= this;
+      return this === first ? certificateFault.apply(this, args) : null;
+    },
+  );
+  const ports = await freePorts();
+  const member = await ServedProcess.start(flags(ports));
+  try {
+    assert.notDeepEqual(await admissions(ports), WANTED);
+  } finally {
+    await member.stop();
+  }
+});

@@ -1,0 +1,87 @@
+// Runs a whole member with real ports in this process, so that a test can replace one of its
+// methods to plant a bug.
+
+import { type Loaded, loadConfig, StartRefused } from "../../../src/daemon/config/load-config.ts";
+import { type Running, start } from "../../../src/daemon/start.ts";
+import type { ProcessLogger } from "../../../src/daemon/telemetry/logger.ts";
+import type { Disk } from "../../../src/io/io.ts";
+import { NodeDisk } from "../../../src/io/node-disk.ts";
+
+export interface Line {
+  readonly level: string;
+  readonly message: string;
+  readonly fields: Readonly<Record<string, unknown>>;
+}
+
+export class ServedProcess {
+  readonly lines: readonly Line[];
+  readonly #running: Running;
+
+  private constructor(lines: readonly Line[], running: Running) {
+    this.lines = lines;
+    this.#running = running;
+  }
+
+  /** Resolves when it serves clients. @throws Error (rejects) with the last line of its log */
+  static async start(args: readonly string[]): Promise<ServedProcess> {
+    const lines: Line[] = [];
+    const disk = new NodeDisk();
+    const loaded = await load(args, disk, lines);
+    const running = await start(loaded, {
+      ...{ disk, opening() {}, waiting() {}, ready() {}, removed() {}, died() {} },
+    });
+    return new ServedProcess(lines, running);
+  }
+
+  /**
+   * Starts a member without waiting until it has joined its cluster. Resolves, once the member has
+   * read its data, with a function that stops it.
+   */
+  static async begin(args: readonly string[]): Promise<() => Promise<void>> {
+    const disk = new NodeDisk();
+    const loaded = await load(args, disk, []);
+    return new Promise((resolve, reject) => {
+      const host = { disk, opening() {}, waiting: resolve, ready() {}, removed() {}, died() {} };
+      start(loaded, host).catch(reject);
+    });
+  }
+
+  stop(): Promise<void> {
+    return this.#running.stop();
+  }
+}
+
+async function load(args: readonly string[], disk: Disk, lines: Line[]): Promise<Loaded> {
+  try {
+    return await loadConfig({
+      ...{ args, disk },
+      environment: {},
+      stdout() {},
+      stderr() {},
+      makeLogger: () => recorder(lines),
+      resolve: async (name) => [name],
+    });
+  } catch (error) {
+    if (error instanceof StartRefused)
+      throw new Error(`not started: ${JSON.stringify(lines.at(-1))}`);
+    throw error;
+  }
+}
+
+function recorder(lines: Line[]): ProcessLogger {
+  const add =
+    (level: string) =>
+    (message: string, fields = {}): void => {
+      lines.push({ level, message, fields });
+    };
+  return {
+    ...{ debug: add("debug"), info: add("info"), warn: add("warn"), error: add("error") },
+    panic: add("panic"),
+    fatal(message, fields) {
+      add("fatal")(message, fields);
+      throw new StartRefused(1);
+    },
+    named: () => recorder(lines),
+    flush() {},
+  };
+}

@@ -1,0 +1,96 @@
+// What `etcdctl status` prints when a real member is healthy and only TLS is wrong.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { assertGolden } from "../../simulation/status/golden.ts";
+import { Authority, type Identity } from "../../support/net/authority.ts";
+import { freePort, freePorts } from "../../support/ports.ts";
+import { programPath } from "../../support/programs.ts";
+
+const root = mkdtempSync(join(tmpdir(), "quorate-status-"));
+const ca = new Authority(root, "etcd-ca");
+const server = ca.issue("m1");
+const admin = ca.issue("admin");
+const [ports, tlsPort] = [await freePorts(), await freePort()];
+const url = `https://127.0.0.1:${tlsPort}`;
+// The plaintext port tells when the member is ready.
+const member = await MemberProcess.start(OUR_ETCD, join(root, "m1"), ports, [
+  `--listen-client-urls=http://127.0.0.1:${ports.client},${url}`,
+  `--cert-file=${server.certFile}`,
+  `--key-file=${server.keyFile}`,
+  `--trusted-ca-file=${ca.certFile}`,
+]);
+after(async () => {
+  await member.stop();
+  rmSync(root, { recursive: true });
+});
+
+const TRUST = `--cacert=${ca.certFile}`;
+
+function as({ certFile, keyFile }: Identity): string[] {
+  return [`--cert=${certFile}`, `--key=${keyFile}`];
+}
+
+function status(endpoint: string, ...flags: string[]): Promise<{ out: string; code: number }> {
+  const words = ["status", `--endpoints=${endpoint}`, ...flags];
+  return new Promise((resolve) => {
+    execFile(programPath("etcdctl"), words, { env: BARE_ENVIRONMENT }, (error, out) => {
+      resolve({ out, code: Number(error?.code ?? 0) });
+    });
+  });
+}
+
+/** Masks what varies between runs, and joins wrapped lines because their breaks depend on it. */
+function check(
+  name: string,
+  condition: string,
+  { out, code }: { out: string; code: number },
+): void {
+  assert.equal(code, 3, out);
+  const masked = out
+    .replace(/(?<!\.|^UNKNOWN.*)\n {2}(?!Runbook)/gm, " ")
+    .replaceAll(root, "/pki")
+    .replace(/127\.0\.0\.1:\d+/g, "127.0.0.1:2379")
+    .replace(/\d{4}-\d\d-\d\d[ T][\d:]+( UTC|Z)/g, "<time>")
+    // Whether the client sees a close, a reset or an alert first is a race.
+    .replace(/(server preface: ).*/g, "$1<error>.");
+  assertGolden(name, condition, { out: masked, code });
+}
+
+test("--cacert is missing", async () => {
+  check("tls-cacert-missing", "--cacert was forgotten.", await status(url, ...as(admin)));
+});
+
+test("the client certificate is missing or has expired", async () => {
+  const expired = as(ca.issue("old-admin", { days: -1 }));
+  const [none, old] = await Promise.all([status(url, TRUST), status(url, TRUST, ...expired)]);
+  check("tls-client-certificate-missing", "--cert and --key were forgotten.", none);
+  check("tls-client-certificate-expired", "The certificate in --cert has expired.", old);
+});
+
+test("the endpoint has the wrong scheme", async () => {
+  const plaintext = await status(url.replace("https", "http"));
+  check("tls-wrong-scheme", "The endpoint is http://, but the port serves TLS.", plaintext);
+});
+
+test("a connected client's certificate that expires tomorrow is named", async () => {
+  const { out, code } = await status(url, TRUST, ...as(ca.issue("app", { days: 1.5 })));
+  assert.equal(code, 1);
+  assert.match(
+    out,
+    /^WARNING {2}the client certificate "CN=app" expires in 1d 1\dh\n.* 127\.0\.0\.1/m,
+  );
+});
+
+test("the server's certificate has expired", async () => {
+  const { cert, key } = ca.issue("expired-m1", { days: -1 });
+  writeFileSync(server.keyFile, key);
+  writeFileSync(server.certFile, cert);
+  const result = await status(url, TRUST, ...as(admin));
+  check("tls-server-certificate-expired", "The server's certificate has expired.", result);
+});

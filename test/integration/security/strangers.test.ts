@@ -1,0 +1,281 @@
+// What a stranger's bytes cost. Each byte and each frame that a client without an account sends may
+// cause only constant work, and may hold only constant memory, on every port. Otherwise a few
+// megabytes stop a member, because one thread serves everybody.
+
+import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { silentLogger } from "../../../src/base/log.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
+import { SharedBudget } from "../../../src/io/shared-budget.ts";
+import { JsonGateway } from "../../../src/net/gateway/gateway.ts";
+import { GrpcMetrics } from "../../../src/net/grpc/metrics.ts";
+import type { Gateway } from "../../../src/net/http1/web-requests.ts";
+import { Flag, FrameType, PREFACE, Setting } from "../../../src/net/http2/frames.ts";
+import { PeerTransport } from "../../../src/net/peer/transport.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import type { Method } from "../../../src/wire/rpc.ts";
+import { SteppedClock } from "../../support/manual-clock.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { RecordingHandlers } from "../../support/net/peers.ts";
+import { frame, grpcHeaders, headerBlock, uint32 } from "../../support/net/raw-client.ts";
+import { OpenDoor, type Stranger } from "../../support/net/stranger.ts";
+import { TestServer } from "../../support/net/test-server.ts";
+import { heldBytes, workOf } from "../../support/net/work-meter.ts";
+
+/** Limits the steps of our code per byte: a frame of 10 bytes may cause 150 … */
+const STEPS_MAX = 15;
+/** … and per packet, because a packet may have a single byte. */
+const PACKET_STEPS = 100;
+/** Limits how often a byte is copied. */
+const COPIES_MAX = 8;
+/** Limits the memory that is held for a byte. */
+const HELD_MAX = 4;
+/** Limits what a connection may cost besides. */
+const CONNECTION_STEPS = 5000;
+const CONNECTION_BYTES = 512 * 1024;
+
+interface Attack {
+  readonly door: OpenDoor;
+  /** Sent before the measurement. */
+  readonly begin?: readonly Uint8Array[];
+  readonly packets: readonly Uint8Array[];
+}
+
+interface Costs {
+  /** How many bytes the server has read. */
+  readonly bytes: number;
+  /** Per byte: see the limits above. */
+  readonly steps: number;
+  readonly copies: number;
+}
+
+async function costsOf(stranger: Stranger, { begin = [], packets }: Attack): Promise<Costs> {
+  await stranger.send(begin);
+  const begunBytes = stranger.takenBytes;
+  let packetCount = 0;
+  const { steps, copiedBytes } = await workOf(async () => {
+    packetCount = await stranger.send(packets);
+  });
+  const bytes = stranger.takenBytes - begunBytes;
+  const freeSteps = CONNECTION_STEPS + packetCount * PACKET_STEPS;
+  return { bytes, steps: Math.max(0, steps - freeSteps) / bytes, copies: copiedBytes / bytes };
+}
+
+const times = <Packet>(count: number, packet: (at: number) => Packet): Packet[] =>
+  Array.from({ length: count }, (_, at) => packet(at));
+
+const root = mkdtempSync(join(tmpdir(), "quorate-strangers-"));
+after(() => rmSync(root, { recursive: true }));
+
+/** Echoes the body, or never answers. */
+const gateway: Gateway = {
+  handle(exchange) {
+    if (exchange.url === "/v3/silent") return true;
+    if (exchange.url !== "/v3/echo") return false;
+    exchange.begin(200, []);
+    exchange.body = {
+      onData: (bytes) => exchange.write([bytes]),
+      onEnd: () => exchange.end(),
+      onClosed() {},
+    };
+    return true;
+  },
+};
+
+function clientDoor(url = "http://127.0.0.1:0"): OpenDoor {
+  const tls = url.startsWith("https") ? new Authority(root).issue("server") : undefined;
+  const door = new OpenDoor(url);
+  new TestServer({ tls, gateway }).server.serve([door.listener]);
+  return door;
+}
+
+// ── HTTP/2 ──
+
+const hello = Buffer.concat([PREFACE, frame(FrameType.Settings, 0, 0)]);
+const block = headerBlock(grpcHeaders("/test.T/Hold"));
+const open = (id: number): Buffer => frame(FrameType.Headers, Flag.EndHeaders, id, block);
+const openMany = (count: number): Buffer[] => times(count, (at) => open(2 * at + 1));
+const reset = (id: number): Buffer => frame(FrameType.RstStream, 0, id, uint32(8));
+const windows = (...sizes: number[]): Buffer => {
+  const values = sizes.map((size) => [Buffer.from([0, Setting.InitialWindowSize]), uint32(size)]);
+  return frame(FrameType.Settings, 0, 0, Buffer.concat(values.flat()));
+};
+const STREAMS = 2000;
+/** Streams with a higher id are new. */
+const later = (at: number): number => 2 * (STREAMS + at) + 1;
+
+const http2Attacks: Readonly<Record<string, readonly Buffer[]>> = {
+  "empty SETTINGS": times(1000, () => frame(FrameType.Settings, 0, 0)),
+  PING: times(1000, () => frame(FrameType.Ping, 0, 0, Buffer.alloc(8))),
+  "acknowledged PING": times(1000, () => frame(FrameType.Ping, Flag.Ack, 0, Buffer.alloc(8))),
+  PRIORITY: times(1000, () => frame(FrameType.Priority, 0, 1, Buffer.alloc(5))),
+  "an unknown frame": times(1000, () => frame(0xbe, 0, 0)),
+  "WINDOW_UPDATE of a stream": times(1000, () => frame(FrameType.WindowUpdate, 0, 1, uint32(1))),
+  "empty DATA": times(1000, () => frame(FrameType.Data, 0, 1)),
+  "DATA of a byte": times(1000, () => frame(FrameType.Data, 0, 1, Buffer.alloc(1))),
+  "padded DATA": times(200, () => frame(FrameType.Data, Flag.Padded, 1, Buffer.alloc(200, 199))),
+  HEADERS: times(1000, (at) => open(later(at))),
+  "HEADERS in packets of a byte": times(100, (at) => [...open(later(at))])
+    .flat()
+    .map((byte) => Buffer.from([byte])),
+  "HEADERS and RST_STREAM": times(900, (at) => Buffer.concat([open(later(at)), reset(later(at))])),
+  "empty CONTINUATION": [
+    frame(FrameType.Headers, 0, later(0), block),
+    ...times(1000, () => frame(FrameType.Continuation, 0, later(0))),
+  ],
+};
+
+/** For a connection with many streams. */
+const crowdedAttacks: Readonly<Record<string, readonly Buffer[]>> = {
+  "RST_STREAM of each stream": times(900, (at) => reset(2 * at + 1)),
+  "SETTINGS that change all windows": times(500, () => windows(65_536, 65_535)),
+  // Whoever checks whether a window becomes too large must not visit all of them.
+  "SETTINGS after a stream with a large window": times(500, (at) => {
+    const update = frame(FrameType.WindowUpdate, 0, later(at), uint32(0x7fff_ffff - 65_535));
+    return Buffer.concat([open(later(at)), update, reset(later(at)), windows(65_536, 65_535)]);
+  }),
+};
+
+// ── HTTP/1.1 ──
+
+const bytesOf = (text: string): Buffer[] =>
+  [...Buffer.from(text)].map((byte) => Buffer.from([byte]));
+const post = (path: string, more = "Transfer-Encoding: chunked\r\n\r\n"): Buffer =>
+  Buffer.from(`POST ${path} HTTP/1.1\r\nHost: x\r\n${more}`);
+const piece = Buffer.from("1\r\nx\r\n".repeat(1000));
+const get = Buffer.from("GET /health HTTP/1.1\r\nHost: x\r\n\r\n");
+
+/** `path` takes a body; a request to `silent` is not answered. */
+function http1Attacks(path: string, silent: string): Record<string, Omit<Attack, "door">> {
+  const pipelined = times(20, () => Buffer.concat(times(1500, () => get)));
+  return {
+    "requests in a row": { packets: times(20, () => Buffer.concat(times(50, () => get))) },
+    "requests behind a silent one": { begin: [post(silent, "\r\n")], packets: pipelined },
+    "a head in packets of a byte": { packets: bytesOf(`GET /${"x".repeat(3000)}`) },
+    "headers in packets of a byte": { packets: bytesOf(get.toString().repeat(60)) },
+    "short headers": { begin: [post(path, "")], packets: times(200, () => Buffer.from("a:\r\n")) },
+    "chunks of a byte": { begin: [post(path)], packets: times(100, () => piece) },
+    "chunks of a byte in packets of a byte": {
+      begin: [post(path)],
+      packets: bytesOf("1\r\nx\r\n".repeat(500)),
+    },
+    trailers: {
+      begin: [post(path), Buffer.from("0\r\n")],
+      packets: times(1000, () => Buffer.from("a:\r\n")),
+    },
+  };
+}
+
+// ── WebSocket ──
+
+const offer =
+  "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n" +
+  "Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+const MASK = [0, 0, 0, 0];
+/** The head of a text of 8,000 bytes. */
+const text = Buffer.from([0x81, 0xfe, 8000 >> 8, 8000 & 0xff, ...MASK]);
+
+const socketAttacks: Readonly<Record<string, Omit<Attack, "door">>> = {
+  "WebSocket: pings": { packets: times(1000, () => Buffer.from([0x89, 0x80, ...MASK])) },
+  "WebSocket: empty messages": {
+    packets: times(10, () =>
+      Buffer.concat(times(200, () => Buffer.from([0x81, 0x82, ...MASK, ...Buffer.from("{}")]))),
+    ),
+  },
+  "WebSocket: empty fragments": {
+    packets: [
+      Buffer.from([0x01, 0x80, ...MASK]),
+      ...times(3000, () => Buffer.from([0, 0x80, ...MASK])),
+    ],
+  },
+  "WebSocket: a text in packets of a byte": {
+    packets: [text, ...times(7000, () => Buffer.from(" "))],
+  },
+};
+
+/** A port whose gateway has a watch that says nothing. */
+function socketDoor(): OpenDoor {
+  const silent = { onMessage() {}, onEnd() {}, onCancel() {} };
+  const watch: Method = { kind: "bidi-stream", open: () => silent };
+  const methods = new Map([[Paths.Watch.Watch, watch]]);
+  const clock = new SteppedClock();
+  const gateway = new JsonGateway({
+    ...{ clock, methods, log: silentLogger, metrics: new GrpcMetrics(methods) },
+    ...{ limits: { messageBytesMax: 100_000 }, held: new SharedBudget(clock, 1 << 30) },
+  });
+  const door = new OpenDoor("http://127.0.0.1:0");
+  new TestServer({ gateway, methods }).server.serve([door.listener]);
+  return door;
+}
+
+// ── TLS ──
+
+/** The beginning of a first message in records of one byte. */
+function drip(count: number): Buffer[] {
+  const message = Buffer.alloc(count);
+  message.writeUInt32BE((1 << 24) + 30_000);
+  return Array.from(message, (byte) => Buffer.from([0x16, 3, 1, 0, 1, byte]));
+}
+
+/** The peer port of a member without peers. */
+function peerDoor(): OpenDoor {
+  const door = new OpenDoor("http://127.0.0.1:0");
+  const transport = new PeerTransport({
+    ...{ clock: new NodeClock(), log: silentLogger, listeners: [door.listener] },
+  });
+  after(() => transport.close());
+  const handlers = new RecordingHandlers(1n, 1n);
+  handlers.request = () => {};
+  transport.listen(handlers);
+  return door;
+}
+
+test("a stranger's bytes cause constant work and hold constant memory", async () => {
+  const plain = clientDoor();
+  const secure = clientDoor("https://127.0.0.1:0");
+  const attacks: Record<string, Attack> = {
+    "TLS records of a byte": { door: secure, packets: drip(5000) },
+  };
+  const http2 = (begin: readonly Buffer[], all: typeof http2Attacks): void => {
+    for (const [name, packets] of Object.entries(all)) {
+      attacks[name] = { door: plain, begin: [hello, ...begin], packets };
+    }
+  };
+  const http1 = (port: string, door: OpenDoor, path: string, silent: string): void => {
+    for (const [name, attack] of Object.entries(http1Attacks(path, silent))) {
+      attacks[`${port}: ${name}`] = { door, ...attack };
+    }
+  };
+  http1("client", plain, "/health", "/v3/silent");
+  const echoed = http1Attacks("/v3/echo", "/v3/silent")["chunks of a byte"]!;
+  attacks["gateway: chunks of a byte"] = { door: plain, ...echoed };
+  http1("peer", peerDoor(), "/leases", "/members");
+  const sockets = socketDoor();
+  await import("ws");
+  for (const [name, attack] of Object.entries(socketAttacks)) {
+    attacks[name] = { door: sockets, begin: [Buffer.from(offer)], ...attack };
+  }
+  http2([open(1)], http2Attacks);
+  http2(openMany(STREAMS), crowdedAttacks);
+  const table: Record<string, Costs> = {};
+  const strangers: Stranger[] = [];
+  const heldBefore = heldBytes();
+  for (const [name, attack] of Object.entries(attacks)) {
+    const stranger = attack.door.enter();
+    strangers.push(stranger);
+    table[name] = await costsOf(stranger, attack);
+  }
+  const held = heldBytes() - heldBefore;
+  if (process.env["QUORATE_SHOW_COSTS"] !== undefined) console.table(table);
+  const dear = Object.entries(table).filter(
+    ([, { steps, copies }]) => steps > STEPS_MAX || copies > COPIES_MAX,
+  );
+  assert.deepEqual(dear, []);
+  const takenBytes = strangers.reduce((sum, one) => sum + one.takenBytes, 0);
+  const heldMax = takenBytes * HELD_MAX + strangers.length * CONNECTION_BYTES;
+  assert.ok(held < heldMax, `${held} bytes held for ${takenBytes}`);
+  for (const stranger of strangers) stranger.destroy();
+});

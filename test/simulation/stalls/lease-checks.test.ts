@@ -1,0 +1,109 @@
+// A user may renew, revoke and extend a lease only with permission for all of its keys. There may
+// be a million of them, so the member must not check them in one turn of the event loop.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { encodeAuthRoleAddRequest } from "../../../src/wire/generated/messages/rpc-auth.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  decodeLeaseKeepAliveResponse,
+  encodeLeaseGrantRequest,
+  encodeLeaseKeepAliveRequest,
+  encodeLeaseRevokeRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { bytes, GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
+
+const { Auth, KV, Lease } = Paths;
+const LEASE = 7n;
+const KEYS = 20_000;
+const KEYS_PER_TXN = 100;
+/** A slice has up to eight steps, each of a thousand keys, and checks some for the next request. */
+const LOOKED_MAX = 9000;
+const LIMIT_MS = 60_000;
+
+/** A member with a lease of many keys that ann and bo may write, and the most keys it looks at. */
+class CountingMember extends GuardedMember {
+  #looked = 0;
+
+  constructor() {
+    super();
+    this.addUser("bo", "bo-password", ["a", "b"], "root");
+    this.logIn("bo", "bo-password");
+    this.done("ann", Lease.LeaseGrant, encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 }));
+    const { index } = this.served.member.mvcc;
+    const keyOf = index.keyOf.bind(index);
+    index.keyOf = (slot) => {
+      this.#looked++;
+      return keyOf(slot);
+    };
+  }
+
+  /** Attaches more keys to the lease. */
+  attach(from: number, count: number): void {
+    const success = Array.from({ length: count }, (_, at) => ({
+      requestPut: { key: bytes(`a/${from + at}`), lease: LEASE },
+    }));
+    this.done("ann", KV.Txn, encodeTxnRequest({ success }));
+  }
+
+  /** Runs until `isDone`. Returns the most keys that were looked at in one turn. */
+  most(isDone: () => boolean): number {
+    let most = 0;
+    const look = (): boolean => {
+      most = Math.max(most, this.#looked);
+      this.#looked = 0;
+      return isDone();
+    };
+    assert.ok(this.served.world.runUntil(look, LIMIT_MS));
+    return most;
+  }
+
+  /** Makes a call as a user. Returns its error, after checking how much was done in one turn. */
+  ask(user: string, path: string, request: Uint8Array): string {
+    this.#looked = 0;
+    const call = this.served.call(path, request, new FakeUnary(this.metadata(user)));
+    const most = this.most(() => call.isDone);
+    assert.ok(most <= LOOKED_MAX, `${path} of ${user}: ${most} keys in one turn`);
+    return call.error?.message ?? "";
+  }
+}
+
+test("the keys of a lease are checked in slices, and only new ones again", () => {
+  const member = new CountingMember();
+  for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
+    member.attach(from, KEYS_PER_TXN);
+    // Each transaction attaches more keys than one put, but checks none of the old ones.
+    const most = member.most(() => true);
+    assert.ok(most <= 10 * KEYS_PER_TXN, `${most} keys after ${from}`);
+  }
+  const put = encodePutRequest({ key: bytes("a"), lease: LEASE });
+  const txn = encodeTxnRequest({ success: [{ requestPut: { key: bytes("a"), lease: LEASE } }] });
+  assert.equal(member.ask("bo", KV.Put, put), "");
+  const change = (name: string): void =>
+    member.done("root", Auth.RoleAdd, encodeAuthRoleAddRequest({ name }));
+  change("one");
+  assert.equal(member.ask("ann", KV.Txn, txn), "");
+  change("two");
+  const ttls: number[] = [];
+  const keepAlive = new FakeStream(
+    (message) => ttls.push(decodeLeaseKeepAliveResponse(message.slice()).ttl),
+    member.metadata("bo"),
+  );
+  const renewal = encodeLeaseKeepAliveRequest({ id: LEASE });
+  member.served.open(Lease.LeaseKeepAlive, keepAlive).onMessage(renewal, 0, renewal.length);
+  assert.ok(member.most(() => ttls.length > 0) <= LOOKED_MAX);
+  assert.deepEqual(ttls, [1e6]);
+  change("three");
+  const revoke = encodeLeaseRevokeRequest({ id: LEASE });
+  member.put("root", "secret", { lease: LEASE });
+  for (const request of [put, put]) {
+    assert.equal(member.ask("bo", KV.Put, request), "etcdserver: permission denied");
+  }
+  assert.equal(member.ask("ann", Lease.LeaseRevoke, revoke), "etcdserver: permission denied");
+  member.put("root", "secret");
+  member.done("ann", Lease.LeaseRevoke, revoke);
+  assert.equal(member.served.member.mvcc.index.liveCount, 1);
+});

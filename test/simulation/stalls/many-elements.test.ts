@@ -1,0 +1,69 @@
+// A request of a megabyte may have a million empty elements. Decoding them would take a quarter of
+// a second, so the member must refuse it before.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Errors } from "../../../src/wire/errors.ts";
+import { encodeMemberAddRequest } from "../../../src/wire/generated/messages/rpc-cluster.ts";
+import {
+  encodeTxnRequest,
+  type RequestOpInit,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { encodeWatchRequest } from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { ProtoError, Reader } from "../../../src/wire/protobuf/reader.ts";
+import { GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { FakeStream } from "../watch/fake-call.ts";
+
+const COUNT = 500_000;
+const READ_MAX = 50_000;
+
+test("a request with too many elements is refused before they are decoded", () => {
+  const guarded = new GuardedMember();
+  let read = 0;
+  const { enter, int32, string } = Reader.prototype;
+  Reader.prototype.enter = function () {
+    read++;
+    return enter.call(this);
+  };
+  Reader.prototype.int32 = function () {
+    read++;
+    return int32.call(this);
+  };
+  Reader.prototype.string = function () {
+    read++;
+    return string.call(this);
+  };
+  const refuses = (what: string, ask: () => void): void => {
+    read = 0;
+    ask();
+    assert.ok(read <= READ_MAX, `${what}: ${read} elements`);
+  };
+  const many = <T>(one: T): T[] => new Array<T>(COUNT).fill(one);
+  const nested = (success: RequestOpInit[]): Uint8Array =>
+    encodeTxnRequest({ success: [{ requestTxn: { success } }] });
+  try {
+    const txns = [
+      encodeTxnRequest({ success: many({}) }),
+      encodeTxnRequest({ compare: many({}) }),
+      nested(many({})),
+    ];
+    for (const txn of txns) {
+      refuses("transaction", () => {
+        assert.equal(guarded.refusal("ann", Paths.KV.Txn, txn), Errors.TooManyOps.message);
+      });
+    }
+    const watch = encodeWatchRequest({ createRequest: { key: Buffer.of(97), filters: many(0) } });
+    refuses("filters", () => {
+      const stream = guarded.served.open(Paths.Watch.Watch, new FakeStream(() => {}));
+      assert.throws(() => stream.onMessage(watch, 0, watch.length), ProtoError);
+    });
+    const urls = encodeMemberAddRequest({ peerURLs: many("") });
+    refuses("URLs", () => {
+      const refusal = guarded.refusal("root", Paths.Cluster.MemberAdd, urls);
+      assert.equal(refusal, Errors.MemberBadURLs.message);
+    });
+  } finally {
+    Object.assign(Reader.prototype, { enter, int32, string });
+  }
+});

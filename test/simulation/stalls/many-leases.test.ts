@@ -1,0 +1,69 @@
+// There may be a million leases, so no request may visit all of them in one turn of the event loop.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { decodeWritersResponse } from "../../../src/wire/generated/messages/quorate.ts";
+import {
+  decodeLeaseLeasesResponse,
+  encodeLeaseRevokeRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { GuardedMember } from "../../integration/auth/guarded-member.ts";
+import { FakeUnary } from "../watch/fake-call.ts";
+
+const LEASES = 40_000;
+/** A slice has up to eight steps, of which the longest visits 4,000 leases. */
+const VISITED_MAX = 33_000;
+const LIMIT_MS = 60_000;
+
+test("requests about all leases visit some of them per turn", () => {
+  const guarded = new GuardedMember();
+  const { leases } = guarded.served.member.state;
+  for (let at = 1; at <= LEASES; at++) leases.grant(BigInt(at), 1000 + ((at * 7919) % LEASES));
+  let visited = 0;
+  const all = leases.all.bind(leases);
+  leases.all = function* () {
+    for (const lease of all()) {
+      visited++;
+      yield lease;
+    }
+  };
+  const ask = (user: string, path: string): Uint8Array => {
+    visited = 0;
+    const call = guarded.served.call(
+      path,
+      new Uint8Array(0),
+      new FakeUnary(guarded.metadata(user)),
+    );
+    const look = (): boolean => {
+      assert.ok(visited <= VISITED_MAX, `${path}: ${visited} leases in one turn`);
+      visited = 0;
+      return call.isDone;
+    };
+    assert.ok(look() || guarded.served.world.runUntil(look, LIMIT_MS));
+    return call.response!;
+  };
+  for (const user of ["root", "ann"]) {
+    const listed = decodeLeaseLeasesResponse(ask(user, Paths.Lease.LeaseLeases)).leases;
+    assert.equal(listed.length, LEASES);
+    const ttls = listed.map(({ id }) => leases.find(id)!.ttl);
+    assert.deepEqual(
+      ttls,
+      ttls.toSorted((a, b) => a - b),
+    );
+  }
+  guarded.put("root", "a", { lease: 7n });
+  guarded.put("root", "b", { lease: 9n });
+  guarded.put("root", "b", { lease: 9n });
+  guarded.done("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
+  const writers = decodeWritersResponse(ask("root", Paths.Care.Writers));
+  assert.deepEqual(
+    writers.leases.map(({ lease, writes }) => [lease, writes]),
+    [
+      [9n, 2],
+      [7n, 1],
+    ],
+  );
+  assert.deepEqual([writers.leaseCount, writers.emptyLeaseCount], [LEASES - 1, LEASES - 3]);
+  ask("root", Paths.Care.Usage);
+});

@@ -1,0 +1,175 @@
+// Sends the most expensive legal form of each method to a member with many keys, and limits how
+// much the member does in one turn of the event loop: keys looked up and records read. The time
+// that the same requests take with a million keys is measured by `npm run bench -- stalls`.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { type HeavyClient, LEASE, PREFIX, rounds } from "../../../bench/heavy-requests.ts";
+import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
+import { served } from "../watch/served-member.ts";
+
+const KEYS = 20_000;
+const KEYS_PER_TXN = 100;
+/** A slice has up to eight steps, each of about a thousand keys with their records. */
+const WORK_MAX = 9000;
+/** Commits read the pages that the last one wrote, which only this disk forgets. */
+const WAITED_MAX = 30;
+const LIMIT_MS = 600_000;
+
+/** Sends requests to a simulated member and counts what it does between two events. */
+class CountingClient implements HeavyClient {
+  readonly #member = served({ maxRequestBytes: 1_600_000 });
+  /** In keys that are looked up and read. */
+  mostWork = 0;
+  #work = 0;
+
+  /** The disk of the member. */
+  readonly disk = this.#member.world.machine(1n).disk;
+
+  constructor() {
+    const { world } = this.#member;
+    const grant = encodeLeaseGrantRequest({ id: LEASE, ttl: 1e6 });
+    const calls = [this.#member.call(Paths.Lease.LeaseGrant, grant)];
+    for (let from = 0; from < KEYS; from += KEYS_PER_TXN) {
+      const success = Array.from({ length: KEYS_PER_TXN }, (_, at) => {
+        const key = Buffer.from(PREFIX + String(from + at).padStart(10, "0"));
+        return { requestPut: { key, value: Buffer.alloc(100, at), lease: LEASE } };
+      });
+      calls.push(this.#member.call(Paths.KV.Txn, encodeTxnRequest({ success })));
+    }
+    assert.ok(
+      world.runUntil(() => calls.every(({ response }) => response !== undefined), LIMIT_MS),
+    );
+    this.#countWork();
+  }
+
+  /** Commits everything, and makes the system forget the pages of the database. */
+  cool(): void {
+    this.#member.world.runFor(10_000);
+    this.disk.isCold = true;
+    this.disk.cachedPages.clear();
+    this.disk.waitedCount = 0;
+  }
+
+  call(path: string, request: Uint8Array): Promise<number> {
+    return Promise.resolve(this.#ask(path, request, Number.POSITIVE_INFINITY, LIMIT_MS));
+  }
+
+  callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
+    this.#ask(path, request, Number.POSITIVE_INFINITY, timeoutMs);
+    return Promise.resolve();
+  }
+
+  listen(path: string, request: Uint8Array, bytesMax: number): Promise<number> {
+    return Promise.resolve(this.#ask(path, request, bytesMax, LIMIT_MS));
+  }
+
+  async watchers(
+    request: Uint8Array,
+    count: number,
+    change: () => Promise<unknown>,
+  ): Promise<void> {
+    const member = this.#member;
+    let responses = 0;
+    const stream = new FakeStream(() => {
+      responses++;
+      this.#work += 0.5;
+    });
+    const handler = member.open(Paths.Watch.Watch, stream);
+    for (let i = 0; i < count; i++) handler.onMessage(request, 0, request.length);
+    await change();
+    assert.equal(responses, 2 * count);
+    handler.onCancel();
+  }
+
+  get(): Promise<void> {
+    assert.fail("the simulated member has no HTTP server");
+  }
+
+  post(): Promise<void> {
+    assert.fail("the simulated member has no HTTP server");
+  }
+
+  /** Returns the size of the response. */
+  #ask(path: string, request: Uint8Array, bytesMax: number, timeoutMs: number): number {
+    const member = this.#member;
+    let bytes = 0;
+    const stream = new FakeStream((message) => {
+      bytes += message.length;
+    });
+    const unary = new FakeUnary();
+    const method = member.methods.get(path)!;
+    this.#work = 0;
+    if (method.kind === "unary") member.call(path, request, unary);
+    else if (method.kind === "server-stream") member.listen(path, request, stream);
+    else member.open(path, stream).onMessage(request, 0, request.length);
+    const call = method.kind === "unary" ? unary : stream;
+    const isDone = (): boolean => {
+      this.mostWork = Math.max(this.mostWork, this.#work);
+      this.#work = 0;
+      return call.isCancelled || bytes >= bytesMax;
+    };
+    member.world.runUntil(isDone, timeoutMs);
+    call.isCancelled = true;
+    assert.equal(call.error?.message, undefined, path);
+    // Work may continue after the response, and the next request must not meet it.
+    member.world.runUntil(() => isDone() && false, 1000);
+    return unary.response?.length ?? bytes;
+  }
+
+  #countWork(): void {
+    const { mvcc } = this.#member.member;
+    const { records, index } = mvcc;
+    const count = <This extends object, Name extends keyof This>(
+      target: This,
+      name: Name,
+      workOf: (args: readonly unknown[]) => number,
+    ): void => {
+      const method = target[name] as (...args: unknown[]) => unknown;
+      const counting = (...args: unknown[]): unknown => {
+        this.#work += workOf(args);
+        return method.apply(target, args);
+      };
+      Object.defineProperty(target, name, { value: counting });
+    };
+    count(index, "keyOf", () => 0.1);
+    count(index.history, "find", () => 0.5);
+    count(mvcc, "loadRecord", () => 0.5);
+    count(records, "copyRecords", ([copies]) => (copies as { count: number }).count);
+    const scan = records.scanRecords;
+    records.scanRecords = (main, sub, visit) => {
+      scan.call(records, main, sub, (...record) => {
+        this.#work++;
+        return visit(...record);
+      });
+    };
+  }
+}
+
+test("no request makes a member work for long without a pause", async () => {
+  for (const list of rounds(KEYS)) {
+    const client = new CountingClient();
+    for (const { name, isHttp, run } of list) {
+      if (isHttp === true) continue;
+      client.mostWork = 0;
+      await run(client);
+      assert.ok(client.mostWork <= WORK_MAX, `${name}: ${client.mostWork} keys in one turn`);
+    }
+  }
+});
+
+test("no request makes the main thread wait for the records of a cold database", async () => {
+  for (const list of rounds(KEYS)) {
+    const client = new CountingClient();
+    for (const { name, isHttp, run } of list) {
+      if (isHttp === true) continue;
+      client.cool();
+      await run(client);
+      const { waitedCount } = client.disk;
+      assert.ok(waitedCount <= WAITED_MAX, `${name}: ${waitedCount} reads have waited`);
+    }
+  }
+});

@@ -1,0 +1,482 @@
+// Failure conditions, injected into a simulated cluster, and the exact output of `etcdctl status`
+// for each. Conditions that need real TLS connections are in tls.test.ts.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { THROTTLE_PREFIX } from "../../../src/server/admission/throttle-keys.ts";
+import type { ProcessStats } from "../../../src/server/health/resources.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { Origin } from "../../../src/wire/rpc.ts";
+import { flipBitIn } from "../corruption.ts";
+import { backupOf, force, restoreMember } from "../restoring.ts";
+import { urlOf } from "../sim-network.ts";
+import { assertGolden } from "./golden.ts";
+import { DAY_MS, MINUTE_MS, StatusCluster } from "./status-cluster.ts";
+
+interface Condition {
+  readonly description: string;
+  /** The first word of the output, stated here so that a rewrite cannot change it unnoticed. */
+  readonly status: "HEALTHY" | "DEGRADED" | "CRITICAL" | "UNKNOWN";
+  /** Default: 3. */
+  readonly size?: number;
+  readonly options?: Partial<MemberOptions>;
+  readonly flags?: readonly string[];
+  readonly inject: (cluster: StatusCluster) => void | Promise<void>;
+}
+
+const EXIT_CODES = ["HEALTHY", "DEGRADED", "CRITICAL", "UNKNOWN"];
+const BACKUP = { directory: "/backups", intervalMs: DAY_MS, keepCount: 7 };
+const ONLY_M1 = ["--endpoints=http://m1:2379"];
+const EXPIRED =
+  "tls: failed to verify certificate: x509: certificate has expired or is not yet valid";
+
+/** Lets every member probe the others, applies a fault, and lets `seconds` pass. */
+function after(cluster: StatusCluster, seconds: number, fault: () => void): void {
+  cluster.world.runFor(1000);
+  for (const member of cluster.running) cluster.report(cluster.numberOf(member));
+  fault();
+  cluster.world.runFor(1000 * seconds + 100);
+}
+
+function kill(seconds: number, ...members: readonly number[]): Condition["inject"] {
+  return (cluster) =>
+    after(cluster, seconds, () => {
+      for (const at of members) cluster.kill(at);
+    });
+}
+
+function corrupt(cluster: StatusCluster, at: number): void {
+  cluster.put(cluster.leader!, "b", "<value>");
+  cluster.world.runFor(1000);
+  flipBitIn(cluster.world.machine(BigInt(at)).disk, "<value>");
+  cluster.member(at).scrubber.start();
+  cluster.world.runFor(5000);
+}
+
+function throttle(cluster: StatusCluster, selector: string, limit: string): void {
+  cluster.put(cluster.member(1), THROTTLE_PREFIX + selector, limit);
+  assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+}
+
+function partitionM1(cluster: StatusCluster): void {
+  cluster.elect(2);
+  after(cluster, 130, () => cluster.world.network.isolate(1n));
+}
+
+async function forceM1(cluster: StatusCluster): Promise<void> {
+  cluster.elect(2);
+  after(cluster, 130, () => cluster.kill(1));
+  cluster.world.network.isolate(1n);
+  await force(cluster, 1);
+  cluster.start(1);
+  assert.ok(cluster.awaitReady());
+}
+
+/** `days` gets half an hour of slack, because virtual time passes before the status is printed. */
+function certificate(
+  cluster: StatusCluster,
+  kind: "member" | "ca" | "client",
+  subject: string,
+  source: string,
+  days: number,
+): Pick<ProcessStats, "certificates"> {
+  const expiresUnixMs = cluster.wallMs + days * (DAY_MS + 30 * MINUTE_MS);
+  return { certificates: [{ kind, subject, source, expiresUnixMs }] };
+}
+
+function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, at: number): void {
+  const memberID = cluster.member(at).id;
+  const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
+  const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
+  cluster.member(1).propose(RequestField.Alarm, body, 0, body.length, waiter);
+  cluster.world.runFor(100);
+}
+
+function addMember(cluster: StatusCluster, isLearner: boolean): void {
+  cluster.world.runFor(10_000);
+  cluster.member(1).duties.membership.add([urlOf(4n)], isLearner, () => {});
+  assert.ok(cluster.until(() => cluster.running.every((one) => one.members.all().length === 4)));
+}
+
+const CONDITIONS: Readonly<Record<string, Condition>> = {
+  healthy: { description: "Three members, no fault.", status: "HEALTHY", inject: () => {} },
+  "single-member": { description: "One member.", status: "HEALTHY", size: 1, inject: () => {} },
+  "two-voters": { description: "Two voters.", status: "DEGRADED", size: 2, inject: () => {} },
+  "go-member": {
+    description: "m3 runs Go etcd.",
+    status: "HEALTHY",
+    inject: (cluster) => {
+      cluster.goMembers.add(3);
+      const { handlers } = cluster.world.network.port(3n)!;
+      const handle = handlers!.request.bind(handlers);
+      handlers!.request = (request, respond) => {
+        if (!request.path.startsWith("/quorate/")) handle(request, respond);
+        else respond({ status: 404, headers: {}, body: new Uint8Array(0) });
+      };
+    },
+  },
+  "member-down-briefly": {
+    description: "m2 was killed 14 s ago.",
+    status: "DEGRADED",
+    inject: kill(14, 2),
+  },
+  "member-down-long": {
+    description: "m2 was killed 31 minutes ago.",
+    status: "DEGRADED",
+    options: { tickMs: 1000, electionMs: 10_000 },
+    inject: kill(31 * 60, 2),
+  },
+  "member-down-kubeadm": {
+    description: "m2 was killed 14 s ago, and the members are kubeadm's static pods.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      cluster.setStats({ supervisor: "kubeadm" });
+      kill(14, 2)(cluster);
+    },
+  },
+  "member-down-of-five": {
+    description: "One of five members was killed, and the supervisor is not known.",
+    status: "DEGRADED",
+    size: 5,
+    inject: (cluster) => {
+      cluster.setStats({ supervisor: "" });
+      kill(14, 5)(cluster);
+    },
+  },
+  "member-not-started": {
+    description: "A fourth voter was added and never started.",
+    status: "DEGRADED",
+    inject: (cluster) => addMember(cluster, false),
+  },
+  "learner-not-started": {
+    description: "A learner was added and never started.",
+    status: "DEGRADED",
+    inject: (cluster) => addMember(cluster, true),
+  },
+  "majority-down": {
+    description: "m2 and m3 were killed.",
+    status: "CRITICAL",
+    inject: kill(130, 2, 3),
+  },
+  "majority-down-with-auth": {
+    description: "m2 and m3 were killed, so no login is possible and addresses are hidden.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      cluster.audience = "unauthenticated";
+      kill(130, 2, 3)(cluster);
+    },
+  },
+  "one-of-two-down": {
+    description: "One of two voters was killed.",
+    status: "CRITICAL",
+    size: 2,
+    inject: kill(130, 2),
+  },
+  "all-down": {
+    description: "All members were killed.",
+    status: "UNKNOWN",
+    inject: kill(1, 1, 2, 3),
+  },
+  "partition-seen-from-minority": {
+    description: "m1 is partitioned, m2 and m3 have a quorum, and only m1 is queried.",
+    status: "CRITICAL",
+    flags: ONLY_M1,
+    inject: partitionM1,
+  },
+  "partition-seen-from-all": {
+    description: "m1 is partitioned, m2 and m3 have a quorum, and --cluster finds them through m1.",
+    status: "DEGRADED",
+    flags: [...ONLY_M1, "--cluster"],
+    inject: partitionM1,
+  },
+  "partitioned-go-member": {
+    description:
+      "m3 has been partitioned for 31 minutes. Its endpoint responds, but with no report.",
+    status: "DEGRADED",
+    options: { tickMs: 1000, electionMs: 10_000 },
+    inject: (cluster) => {
+      cluster.goMembers.add(3);
+      after(cluster, 31 * 60, () => cluster.world.network.isolate(3n));
+    },
+  },
+  "previous-incarnation": {
+    description: "m1 and m2 were restored with the old token. m3 returned with its old data.",
+    status: "DEGRADED",
+    inject(cluster) {
+      after(cluster, 6, () => {});
+      for (const at of [1, 2, 3]) cluster.kill(at);
+      for (const at of [1, 2]) {
+        const machine = cluster.world.machine(BigInt(at));
+        machine.disk.remove("/data");
+        restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(at));
+        cluster.start(at);
+      }
+      assert.ok(cluster.awaitReady());
+      after(cluster, 20, () => cluster.start(3));
+    },
+  },
+  "partition-of-all": {
+    description: "No member can reach any other.",
+    status: "CRITICAL",
+    inject: (cluster) =>
+      after(cluster, 130, () => {
+        for (const id of [1n, 2n, 3n]) cluster.world.network.isolate(id);
+      }),
+  },
+  "followers-disconnected": {
+    description: "m2 and m3 cannot reach each other, but both reach the leader.",
+    status: "DEGRADED",
+    inject: (cluster) => after(cluster, 10, () => cluster.world.network.partition([2n], [3n])),
+  },
+  "split-brain": {
+    description: "m1 was forced into a new cluster while m2 and m3 kept running.",
+    status: "CRITICAL",
+    inject: forceM1,
+  },
+  "stale-member": {
+    description: "m1 was forced into a new cluster, and m2 of the old one is running.",
+    status: "DEGRADED",
+    flags: ["--endpoints=http://m1:2379,http://m2:2379"],
+    inject: async (cluster) => {
+      await forceM1(cluster);
+      kill(10, 3)(cluster);
+    },
+  },
+  "wrong-endpoint": {
+    description: "The cluster is healthy, but one of the endpoints is not a member.",
+    status: "DEGRADED",
+    flags: ["--endpoints=http://m1:2379,http://m9:2379"],
+    inject: () => {},
+  },
+  "peer-certificate-expired": {
+    description: "m3's peer certificate has expired. Its Raft streams are still open.",
+    status: "DEGRADED",
+    flags: ONLY_M1,
+    inject: (cluster) => {
+      cluster.stats.set(3, certificate(cluster, "member", "CN=m3", "/etc/etcd/peer.crt", -1));
+      after(cluster, 10, () => cluster.failProbes(1, 3, EXPIRED));
+    },
+  },
+  "peer-certificates-all-expired": {
+    description: "All peer certificates have expired, and the Raft streams have closed.",
+    status: "CRITICAL",
+    flags: ONLY_M1,
+    inject: (cluster) => {
+      for (const at of [1, 2, 3]) {
+        cluster.stats.set(
+          at,
+          certificate(cluster, "member", `CN=m${at}`, "/etc/etcd/peer.crt", -1),
+        );
+      }
+      after(cluster, 10, () => {
+        cluster.world.network.isolate(1n);
+        for (const to of [2, 3]) cluster.failProbes(1, to, EXPIRED);
+      });
+    },
+  },
+  "ca-expires-tomorrow": {
+    description: "The CA that signed the members' certificates expires tomorrow.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      cluster.setStats(certificate(cluster, "ca", "CN=etcd-ca", "/etc/etcd/ca.crt", 1)),
+  },
+  "client-certificate-expires-tomorrow": {
+    description: "The certificate of a connected client expires tomorrow.",
+    status: "DEGRADED",
+    inject: (cluster) =>
+      cluster.setStats(certificate(cluster, "client", "CN=kube-apiserver", "10.0.0.21", 1)),
+  },
+  "certificate-unreadable": {
+    description: "m2's certificate file was overwritten with something else.",
+    status: "CRITICAL",
+    inject: (cluster) =>
+      void cluster.stats.set(2, certificate(cluster, "member", "", "/etc/etcd/m2.crt", Number.NaN)),
+  },
+  diverged: {
+    description: "m2 has a write that the others do not have.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      const { mvcc } = cluster.member(2);
+      mvcc.begin();
+      mvcc.put(Buffer.from("a"), 0, 1, Buffer.from("2"), 0, 1, 0n);
+      mvcc.end();
+    },
+  },
+  quarantined: {
+    description: "m2 has found a flipped bit in its database and is waiting for a snapshot.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      for (const { backend } of cluster.running) backend.snapshot = () => {};
+      corrupt(cluster, 2);
+    },
+  },
+  "quarantined-alone": {
+    description: "The only member has found a flipped bit in its database.",
+    status: "CRITICAL",
+    size: 1,
+    inject: (cluster) => corrupt(cluster, 1),
+  },
+  "no-space": {
+    description: "m1 has raised the NOSPACE alarm.",
+    status: "CRITICAL",
+    inject: (cluster) => raiseAlarm(cluster, AlarmType.NOSPACE, 1),
+  },
+  "disk-nearly-full": {
+    description: "The data disks of m2 and m3 are 95% full.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      const disks = [{ path: "/var/lib/etcd", usedBytes: 19e9, totalBytes: 20e9 }];
+      for (const at of [2, 3]) cluster.stats.set(at, { disks });
+    },
+  },
+  "memory-high": {
+    description: "m2 is above the memory watermark for warnings, but below 90% of its limit.",
+    status: "DEGRADED",
+    inject: (cluster) => after(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.6e9 })),
+  },
+  "memory-exhausted": {
+    description: "m2 is rejecting new keys for lack of memory.",
+    status: "CRITICAL",
+    inject: (cluster) => after(cluster, 11, () => cluster.stats.set(2, { rssBytes: 1.76e9 })),
+  },
+  "connections-nearly-exhausted": {
+    description: "m1 has 950 of at most 1,000 connections.",
+    status: "DEGRADED",
+    inject: (cluster) => void cluster.stats.set(1, { connections: 950 }),
+  },
+  "prefix-quota-full": {
+    description: "A prefix has reached its key quota.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      cluster.put(cluster.member(1), "quorate.io/quotas//jobs/", ":2");
+      cluster.putMany(cluster.member(1), 2, "/jobs/");
+      assert.ok(cluster.awaitResponses() && cluster.awaitEqual());
+    },
+  },
+  "writes-failing": {
+    description: "Every write is failing, while ten times as many reads succeed.",
+    status: "CRITICAL",
+    inject: (cluster) =>
+      cluster.setStats({
+        requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
+      }),
+  },
+  "few-requests-failing": {
+    description: "Three writes have failed on an idle cluster.",
+    status: "HEALTHY",
+    inject: (cluster) =>
+      cluster.setStats({ requests: { reads: 0, failedReads: 0, writes: 2, failedWrites: 1 } }),
+  },
+  "throttle-blocking": {
+    description: "A throttle blocks all writes of the only client.",
+    status: "CRITICAL",
+    inject: (cluster) => {
+      const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
+      throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
+      const origin = new Origin("10.0.0.1:1", "kube-apiserver");
+      for (const { care } of cluster.running) {
+        for (let n = 0; n < 400; n++) assert.ok(!care.throttles.admit("", origin));
+      }
+      cluster.setStats({
+        requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },
+      });
+    },
+  },
+  "throttle-forgotten": {
+    description: "A throttle without an expiry is active, and its client is idle.",
+    status: "DEGRADED",
+    inject: (cluster) => throttle(cluster, "user=shop&agent=shop+v2", "rate=10"),
+  },
+  "backup-good": {
+    description: "Every member has taken a backup.",
+    status: "HEALTHY",
+    options: { backup: BACKUP },
+    inject: (cluster) => cluster.world.runFor(2.5 * MINUTE_MS),
+  },
+  "backup-first-failure": {
+    description: "After a good backup, the disk of m2 has no space for the next one.",
+    status: "DEGRADED",
+    options: { backup: { ...BACKUP, intervalMs: 2 * MINUTE_MS } },
+    inject: (cluster) => {
+      cluster.world.runFor(MINUTE_MS);
+      const { disk } = cluster.world.machine(2n);
+      const open = disk.open.bind(disk);
+      disk.open = (path, options) => {
+        if (path.startsWith("/backups/")) throw new Error("no space left on device");
+        return open(path, options);
+      };
+      assert.ok(
+        cluster.world.runUntil(() => cluster.member(2).health.backup()!.failing, 2 * MINUTE_MS),
+      );
+      cluster.world.runFor(10_500);
+    },
+  },
+  "backup-failed": {
+    description: "The backup directory cannot be created.",
+    status: "DEGRADED",
+    size: 1,
+    inject: (cluster) => {
+      cluster.kill(1);
+      const { disk } = cluster.world.machine(1n);
+      const makeDirectory = disk.makeDirectory.bind(disk);
+      disk.makeDirectory = (path) => {
+        if (path === "/backups") throw new Error("mkdir /backups: permission denied");
+        makeDirectory(path);
+      };
+      cluster.start(1, { backup: BACKUP });
+      cluster.world.runFor(2 * MINUTE_MS);
+    },
+  },
+  "slow-disk": {
+    description: "Every fsync takes 200 ms.",
+    status: "DEGRADED",
+    size: 1,
+    inject: (cluster) => {
+      cluster.world.machine(1n).disk.syncMs = [200, 201];
+      for (let second = 0; second < 360; second += 5) {
+        cluster.put(cluster.member(1), "a", "1");
+        cluster.world.runFor(5000);
+      }
+    },
+  },
+  "event-loop-stalls": {
+    description: "The event loop has been stalling for 300 ms for 10 minutes.",
+    status: "DEGRADED",
+    size: 1,
+    inject: (cluster) => after(cluster, 600, () => cluster.setStats({ longestStepMs: 300 })),
+  },
+  "leader-flapping": {
+    description: "The leader has changed six times.",
+    status: "DEGRADED",
+    inject: (cluster) => {
+      // Lets the initial election leave the window.
+      cluster.world.runFor(16 * MINUTE_MS);
+      for (const at of [2, 1, 2, 1, 2, 1]) cluster.elect(at);
+      cluster.world.runFor(11_000);
+    },
+    options: { tickMs: 1000, electionMs: 10_000 },
+  },
+};
+
+for (const [name, condition] of Object.entries(CONDITIONS)) {
+  test(`${name}: ${condition.description}`, async () => {
+    const { description, status, size = 3, options, flags = [], inject } = condition;
+    const cluster = new StatusCluster(size, options);
+    await inject(cluster);
+    const { out, err, code } = await cluster.status(...flags);
+    assert.equal(err, "");
+    // The IDs of added members and forced clusters depend on the time.
+    assertGolden(name, description, {
+      out: out.replace(/\b[0-9a-f]{14,16}\b/g, "0123456789abcdef"),
+      code,
+    });
+    assert.ok(out.startsWith(`${status}: `), out);
+    assert.equal(EXIT_CODES[code], status);
+  });
+}

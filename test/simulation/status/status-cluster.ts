@@ -1,0 +1,125 @@
+// A simulated cluster with injectable process statistics, against which `etcdctl status` can run.
+
+import assert from "node:assert/strict";
+import type { Audience } from "../../../src/server/health/health.ts";
+import { NO_REQUESTS } from "../../../src/server/health/request-window.ts";
+import type { ProcessStats } from "../../../src/server/health/resources.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import {
+  encodeHealthReport,
+  type HealthReport,
+} from "../../../src/wire/generated/messages/quorate.ts";
+import { Code, RpcError } from "../../../src/wire/status.ts";
+import { type FakeSetup, type Ran, run } from "../../support/fake-world.ts";
+import { SmallCluster } from "../small-cluster.ts";
+
+export const MINUTE_MS = 60_000;
+export const DAY_MS: number = 24 * 60 * MINUTE_MS;
+
+/** Smaller databases are reported with this size, so that golden files survive format changes. */
+const SMALL_DB_BYTES = 100_000;
+
+export class StatusCluster extends SmallCluster {
+  /** Overrides of the process statistics, by member number. */
+  readonly stats: Map<number, Partial<ProcessStats>> = new Map();
+  /** Members that run Go etcd, as far as etcdctl can tell. */
+  readonly goMembers: Set<number> = new Set();
+  /** How the members regard etcdctl. */
+  audience: Audience = "admin";
+  readonly #endpoints: string;
+
+  /** Starts the members and makes m1 the leader. */
+  constructor(size: number, options: Partial<MemberOptions> = {}) {
+    super(1, size, options);
+    this.#endpoints = Array.from({ length: size }, (_, at) => `http://m${at + 1}:2379`).join();
+    this.program = (_, at) => this.#statsOf(at);
+    this.memory = (at) => ({
+      read: () => {
+        const usedBytes = this.#statsOf(at).rssBytes;
+        return { usedBytes, limitBytes: 2e9, heapUsedBytes: 3e7, heapLimitBytes: 1e9 };
+      },
+      collectGarbage: () => {},
+    });
+    this.startAll();
+    assert.ok(this.awaitReady());
+    this.elect(1);
+    this.put(this.member(1), "a", "1");
+    assert.ok(this.awaitResponses() && this.awaitEqual());
+  }
+
+  get wallMs(): number {
+    return this.world.machine(1n).clock.wallMs();
+  }
+
+  elect(at: number): void {
+    const { id } = this.member(at);
+    if (this.leader?.id !== id) this.leader!.moveLeader(id, () => {});
+    assert.ok(this.until(() => this.running.every((one) => one.raftStatus().lead === id)));
+  }
+
+  /** Sets statistics on all running members. */
+  setStats(stats: Partial<ProcessStats>): void {
+    for (const member of this.running) this.stats.set(this.numberOf(member), stats);
+  }
+
+  /** Makes new peer requests from one member to another fail, while Raft streams stay open. */
+  failProbes(from: number, to: number, error: string): void {
+    const network = this.world.network.port(BigInt(from))!;
+    const ask = network.ask.bind(network);
+    network.ask = (url, request, done) => {
+      if (url.includes(`m${to}:`)) network.later(() => done(new Error(error)));
+      else ask(url, request, done);
+    };
+  }
+
+  report(at: number, audience: Audience = "admin"): HealthReport {
+    let report: HealthReport | undefined;
+    this.member(at).health.report(audience, (result) => {
+      report = result;
+    });
+    assert.ok(this.until(() => report !== undefined));
+    return report!;
+  }
+
+  /** Runs `etcdctl status`, by default with the endpoints of all initial members. */
+  status(...flags: readonly string[]): Promise<Ran> {
+    const hasEndpoints = flags.some((flag) => flag.startsWith("--endpoints"));
+    const words = ["status", ...(hasEndpoints ? [] : [`--endpoints=${this.#endpoints}`]), ...flags];
+    return run(words, {
+      byEndpoint: (endpoint) => this.#serve(Number(/m(\d)/.exec(endpoint)?.[1])),
+    });
+  }
+
+  #serve(at: number): FakeSetup {
+    return {
+      isUp: this.running.some((member) => this.numberOf(member) === at),
+      answer: () => {
+        if (this.goMembers.has(at)) throw new RpcError(Code.Unimplemented, "unknown service");
+        const report = structuredClone(this.report(at, this.audience));
+        for (const { report: own } of report.members) {
+          if (own === undefined) continue;
+          own.version = "0.1.0";
+          if (own.dbSize > SMALL_DB_BYTES) continue;
+          own.dbSize = SMALL_DB_BYTES;
+          own.resources.find(({ kind }) => kind === "backend-quota")!.used = SMALL_DB_BYTES;
+        }
+        return encodeHealthReport({ ...report, header: this.member(at).headerAt() });
+      },
+    };
+  }
+
+  #statsOf(at: number): ProcessStats {
+    return {
+      cpuMs: 0,
+      longestStepMs: 5,
+      rssBytes: 120e6,
+      connections: 30,
+      connectionsMax: 1000,
+      disks: [{ path: "/var/lib/etcd", usedBytes: 2e9, totalBytes: 20e9 }],
+      certificates: [],
+      requests: NO_REQUESTS,
+      supervisor: "systemd:etcd",
+      ...this.stats.get(at),
+    };
+  }
+}

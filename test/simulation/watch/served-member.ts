@@ -1,0 +1,102 @@
+// A single member in the simulated world with its API, for tests that call services.
+
+import assert from "node:assert/strict";
+import { Api } from "../../../src/api/api.ts";
+import { type Logger, silentLogger } from "../../../src/base/log.ts";
+import type { World } from "../../../src/io/io.ts";
+import { Member } from "../../../src/server/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import type { MethodTable, StreamHandler } from "../../../src/wire/rpc.ts";
+import { memberOptions } from "../member-options.ts";
+import { SimHasher } from "../sim-hasher.ts";
+import { SimWorld } from "../world.ts";
+import { type FakeStream, FakeUnary } from "./fake-call.ts";
+
+const LIMIT_MS = 60_000;
+
+/** A member and its methods. Call `start` before using it. */
+export class ServedMember {
+  readonly member: Member;
+  readonly methods: MethodTable;
+  readonly #world: SimWorld;
+  #isReady = false;
+
+  constructor(world: SimWorld, io: World, options: MemberOptions, log: Logger = silentLogger) {
+    this.#world = world;
+    this.member = new Member({
+      world: io,
+      log,
+      options,
+      hasher: new SimHasher(io.clock),
+      onFatal: (error) => assert.fail(error),
+      onAnswered: () => {},
+      onReady: () => {
+        this.#isReady = true;
+      },
+    });
+    this.methods = new Api(this.member, silentLogger).methods;
+  }
+
+  /** Starts the member; `look` is called before each event. */
+  start(look: () => void = () => {}): this {
+    this.member.start();
+    const isReady = (): boolean => {
+      look();
+      return this.#isReady;
+    };
+    assert.ok(this.#world.runUntil(isReady, LIMIT_MS), "the member becomes ready");
+    return this;
+  }
+
+  /** Starts a call; the world has to run until it is answered. */
+  call(path: string, request: Uint8Array, call: FakeUnary = new FakeUnary()): FakeUnary {
+    const method = this.methods.get(path);
+    assert.ok(method?.kind === "unary", path);
+    method.handle(call, request, 0, request.length);
+    return call;
+  }
+
+  /** Makes a call and returns the decoded answer. */
+  ask<Response>(
+    path: string,
+    request: Uint8Array,
+    decode: (bytes: Uint8Array) => Response,
+  ): Response {
+    const call = this.call(path, request);
+    this.#world.runUntil(() => call.isDone, LIMIT_MS);
+    assert.ok(call.response !== undefined, call.error?.message ?? `${path} is not answered`);
+    return decode(call.response);
+  }
+
+  /** Makes a call that must fail and returns the text of its error. */
+  refusal(path: string, request: Uint8Array): string {
+    const call = this.call(path, request);
+    this.#world.runUntil(() => call.isDone, LIMIT_MS);
+    assert.ok(call.error !== undefined, `${path} succeeds`);
+    return `${call.error.code} ${call.error.message}`;
+  }
+
+  open(path: string, call: FakeStream): StreamHandler {
+    const method = this.methods.get(path);
+    assert.ok(method?.kind === "bidi-stream", path);
+    return method.open(call);
+  }
+
+  /** Calls a streaming method. */
+  listen(path: string, request: Uint8Array, call: FakeStream): { onCancel(): void } {
+    const method = this.methods.get(path);
+    assert.ok(method?.kind === "server-stream", path);
+    return method.handle(call, request, 0, request.length);
+  }
+}
+
+/** Returns a running member in its own world. */
+export function served(
+  different: Partial<MemberOptions> = {},
+  seed = 1,
+  log: Logger = silentLogger,
+): ServedMember & { world: SimWorld } {
+  const world = new SimWorld(seed);
+  const member = new ServedMember(world, world.machine(1n).start(), memberOptions(different), log);
+  return Object.assign(member.start(), { world });
+}

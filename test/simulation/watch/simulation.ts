@@ -1,0 +1,369 @@
+// A member in the simulated world, clients that change keys, and watchers of all kinds: from past,
+// current and future revisions, with fast, slow and stuck readers, across compactions and crashes.
+// Limits are small, so that a few hundred changes reach every path. At the end all clients read
+// everything, and every watch is compared with the history.
+
+import assert from "node:assert/strict";
+import type { World } from "../../../src/io/io.ts";
+import type { Member } from "../../../src/server/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import type { Outcome } from "../../../src/state/outcome.ts";
+import type { WatchLimits } from "../../../src/state/watch/watcher.ts";
+import {
+  encodeDeleteRangeRequest,
+  encodePutRequest,
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import {
+  encodeLeaseGrantRequest,
+  encodeLeaseRevokeRequest,
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import {
+  encodeCompactionRequest,
+  encodeTxnRequest,
+  type RequestOpInit,
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import {
+  FilterType,
+  type WatchCreateRequest,
+} from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import type { MethodTable } from "../../../src/wire/rpc.ts";
+import { memberOptions } from "../member-options.ts";
+import type { SimRandom } from "../sim-random.ts";
+import { SimWorld } from "../world.ts";
+import { checkGuarantees } from "./guarantees.ts";
+import { History } from "./history.ts";
+import { KnownChanges } from "./known-changes.ts";
+import { ServedMember } from "./served-member.ts";
+import { type ClientWatch, WatchClient } from "./watch-client.ts";
+
+const LIVES = 3;
+const STEPS = 120;
+const LIMIT_MS = 60_000;
+const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
+
+const KEYS = ["a/1", "a/2", "a/3", "b/1", "b/2", "c"];
+const RANGES: readonly (readonly [string, string])[] = [
+  ...KEYS.map((key) => [key, ""] as const),
+  ["a/", "a0"],
+  ["b/", "b0"],
+  ["a/2", "b/2"],
+  ["", "\0"],
+  ["b", "\0"],
+];
+
+/** Counters that show whether the workload reaches what it should test. */
+export interface Tally {
+  events: number;
+  canceledCompacted: number;
+  blocked: number;
+  fragments: number;
+  progress: number;
+  /** How often a delivery was not complete after a step. */
+  steps: number;
+}
+
+export class WatchSimulation {
+  readonly world: SimWorld;
+  readonly tally: Tally = {
+    events: 0,
+    canceledCompacted: 0,
+    blocked: 0,
+    fragments: 0,
+    progress: 0,
+    steps: 0,
+  };
+  member!: Member;
+  readonly #random: SimRandom;
+  readonly #options: MemberOptions;
+  readonly #limits: Partial<WatchLimits>;
+  readonly #turnMs: number;
+  #history = new History();
+  #methods!: MethodTable;
+  #clients: WatchClient[] = [];
+  #watches: ClientWatch[] = [];
+  #leases = 0n;
+  #values = 0;
+
+  constructor(seed: number) {
+    this.world = new SimWorld(seed);
+    const random = this.world.random.fork("limits");
+    this.#random = this.world.random.fork("workload");
+    this.#options = optionsFor(random);
+    const delivery = random.fork("deliveries");
+    this.#turnMs = delivery.pick([0, 0.5, 3]);
+    this.#limits = {
+      // In a simulation each response costs about forty.
+      stepCost: delivery.pick([1, 50, 200, 4000]),
+      queuedEvents: delivery.pick([1, 5, 50, 50_000]),
+      queuedBytes: delivery.pick([200, 64_000_000]),
+      streamBytesMax: random.pick([1, 100, 400, 2000, 100_000]),
+      streamBytesMin: 1,
+      fragmentBytes: random.pick([100, 300, 100_000]),
+      responseBytes: random.pick([1, 200, 1000, 100_000]),
+      sliceRecords: random.pick([1, 2, 5, 20, 1000]),
+      sliceBytes: random.pick([1, 300, 100_000]),
+      revisionRecords: random.fork("revisions").pick([1, 3, 4000]),
+      pauseMsPerResponse: random.pick([0.02, 1, 20]),
+      pauseMsMin: 1,
+      pauseMsMax: 40,
+    };
+  }
+
+  play(): void {
+    const machine = this.world.machine(1n);
+    machine.disk.fates = ["kept", "lost", "torn"];
+    for (let life = 0; life < LIVES; life++) {
+      const io = machine.start();
+      machine.clock.turnMs = this.#turnMs;
+      this.#start(io);
+      this.#resume();
+      for (let step = 0; step < STEPS; step++) {
+        this.#act();
+        if (this.#random.oneIn(3)) this.#run(this.#random.below(40) / 10);
+      }
+      if (life === LIVES - 1) break;
+      const known = new KnownChanges(this.#history.changes);
+      for (const watch of this.#watches) checkGuarantees(watch, known);
+      machine.crash();
+    }
+    this.#finish();
+  }
+
+  #start(io: World): void {
+    const served = new ServedMember(this.world, io, this.#options);
+    const { member } = served;
+    Object.assign(member.watch.limits, this.#limits);
+    this.member = member;
+    this.#methods = served.methods;
+    served.start(() => {
+      // After a restart the member first has the data on disk, then replays the log.
+      if (member.revision >= this.#history.revision) this.#look();
+    });
+  }
+
+  /** Reconnects the clients, which continue after the last event they have seen. */
+  #resume(): void {
+    const before = this.#clients;
+    this.#clients = [];
+    for (const old of before.length > 0 ? before : [undefined, undefined]) {
+      const client = this.#connect();
+      for (const { request, nextRevision, hasEnded } of old?.live.values() ?? []) {
+        if (!hasEnded) this.#watch(client, { ...request, startRevision: nextRevision });
+      }
+    }
+  }
+
+  #connect(): WatchClient {
+    const client = new WatchClient(this.member, this.#methods);
+    client.call.isFast = !this.#random.oneIn(3);
+    this.#clients.push(client);
+    return client;
+  }
+
+  #look(): void {
+    this.#history.look(this.member.backend, this.member.revision);
+  }
+
+  #run(durationMs: number): void {
+    const endMs = this.world.nowMs + durationMs;
+    this.world.runUntil(() => {
+      this.#look();
+      return false;
+    }, durationMs);
+    this.world.schedule.advanceTo(endMs);
+  }
+
+  #act(): void {
+    const draw = this.#random.below(100);
+    if (draw < 30) this.#put();
+    else if (draw < 40) this.#delete();
+    else if (draw < 48) this.#txn();
+    else if (draw < 53) this.#compact();
+    else if (draw < 56) this.#expire();
+    else if (draw < 70) this.#watchSome();
+    else if (draw < 74) this.#pickClient().progress();
+    else if (draw < 77) this.#cancelSome();
+    else if (draw < 82) this.#changeSpeed();
+    else if (draw < 96) this.#pickClient().call.take(1 + this.#random.below(4));
+    else if (draw < 98) this.#replaceClient();
+    else this.#run(this.#random.below(300));
+    if (this.member.watch.isDelivering) {
+      this.tally.steps++;
+      this.#interrupt();
+    }
+    this.tally.blocked += this.#clients.filter((client) => client.call.queuedBytes > 0).length;
+  }
+
+  /** Sends requests to a member that has served only some of the watchers. */
+  #interrupt(): void {
+    if (this.#random.oneIn(3)) this.#cancelSome();
+    if (this.#random.oneIn(3)) for (const client of this.#clients) client.progress();
+  }
+
+  #pickClient(): WatchClient {
+    return this.#random.pick(this.#clients);
+  }
+
+  #propose(field: number, body: Uint8Array, then: (outcome: Outcome) => void = () => {}): void {
+    const waiter = { settle: then, fail: () => {} };
+    this.member.propose(field, body, 0, body.length, waiter);
+  }
+
+  #putOf(key: string, lease = 0n): RequestOpInit["requestPut"] {
+    const value = `${this.#values++}${"x".repeat(this.#random.below(60))}`;
+    return encodePutRequest({ key: bytes(key), value: bytes(value), lease });
+  }
+
+  #put(): void {
+    const body = this.#putOf(this.#random.pick(KEYS)) as Uint8Array;
+    // Create some watchers in the middle of a batch of entries.
+    const isWatched = this.#random.oneIn(8);
+    this.#propose(RequestField.Put, body, () => isWatched && this.#watchSome());
+  }
+
+  #delete(): void {
+    const [key, rangeEnd] = this.#random.pick(RANGES.slice(0, 8));
+    const body = encodeDeleteRangeRequest({ key: bytes(key), rangeEnd: bytes(rangeEnd) });
+    // Sometimes compact up to this deletion, and start a watcher that needs it.
+    const isCompacted = this.#random.oneIn(4);
+    this.#propose(RequestField.DeleteRange, body, ({ deleted, revision }) => {
+      if (!isCompacted || deleted === 0) return;
+      this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }), () => {
+        this.#watch(this.#pickClient(), {
+          key: bytes(""),
+          rangeEnd: bytes("\0"),
+          startRevision: revision,
+        });
+      });
+    });
+  }
+
+  #txn(): void {
+    const keys = KEYS.filter(() => this.#random.oneIn(2));
+    const success = keys.map((key) =>
+      this.#random.oneIn(3)
+        ? { requestDeleteRange: { key: bytes(key) } }
+        : { requestPut: this.#putOf(key) },
+    );
+    this.#propose(RequestField.Txn, encodeTxnRequest({ success }));
+  }
+
+  #compact(): void {
+    const revision = Math.max(1, this.member.revision - this.#random.below(30));
+    this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }));
+  }
+
+  /** All keys of a lease are deleted at one revision. */
+  #expire(): void {
+    const id = ++this.#leases;
+    this.#propose(RequestField.LeaseGrant, encodeLeaseGrantRequest({ id, ttl: 1000 }));
+    for (const key of KEYS.slice(0, 3)) {
+      this.#propose(RequestField.Put, this.#putOf(key, id) as Uint8Array);
+    }
+    this.#propose(RequestField.LeaseRevoke, encodeLeaseRevokeRequest({ id }));
+  }
+
+  #watchSome(): void {
+    const random = this.#random;
+    const [key, rangeEnd] = random.pick(RANGES);
+    const { revision } = this.member;
+    const startRevision = random.pick([
+      ...[
+        0,
+        0,
+        revision + 1,
+        revision,
+        revision + 2 + random.below(10),
+        1 + random.below(revision),
+      ],
+      Math.max(1, this.member.mvcc.compactRevision),
+      Math.max(1, revision - random.below(20)),
+    ]);
+    const options = {
+      key: bytes(key),
+      rangeEnd: bytes(rangeEnd),
+      startRevision,
+      prevKv: random.oneIn(2),
+      fragment: random.oneIn(2),
+      progressNotify: random.oneIn(3),
+      filters: random.pick([[], [], [], [FilterType.NOPUT], [FilterType.NODELETE]]),
+    };
+    // Equal watchers form a group, which is served in several steps.
+    const count = random.oneIn(6) ? 5 : 1;
+    for (let i = 0; i < count; i++) this.#watch(this.#pickClient(), options);
+  }
+
+  #watch(client: WatchClient, options: Partial<WatchCreateRequest>): void {
+    this.#watches.push(client.watch(options));
+  }
+
+  #cancelSome(): void {
+    const client = this.#pickClient();
+    const ids = [...client.live.keys()];
+    if (ids.length > 0) client.cancel(this.#random.pick(ids));
+  }
+
+  #changeSpeed(): void {
+    const { call } = this.#pickClient();
+    call.isFast = !call.isFast;
+    if (call.isFast) call.take(Number.POSITIVE_INFINITY);
+  }
+
+  /** Replaces a client that disappears without closing its watchers. */
+  #replaceClient(): void {
+    const at = this.#random.below(this.#clients.length);
+    this.#clients.splice(at, 1)[0]!.close();
+    this.#connect();
+  }
+
+  /** Lets all clients read: no watcher may stay behind, and no event may be missing. */
+  #finish(): void {
+    const isCaughtUp = (): boolean => {
+      this.#look();
+      for (const { call } of this.#clients) {
+        call.isFast = true;
+        call.take(Number.POSITIVE_INFINITY);
+      }
+      const { pendingProposals, watch } = this.member;
+      return pendingProposals === 0 && !watch.isDelivering && watch.lag().watchers === 0;
+    };
+    assert.ok(this.world.runUntil(isCaughtUp, LIMIT_MS), "a watcher never catches up");
+    // Watchers are notified of a compaction in slices, too.
+    this.#run(100);
+    assert.ok(isCaughtUp(), "a watcher is behind again");
+    for (const client of this.#clients) {
+      for (const watch of client.live.values()) watch.completeThrough = this.#history.revision;
+    }
+    const known = new KnownChanges(this.#history.changes);
+    for (const watch of this.#watches) {
+      checkGuarantees(watch, known);
+      this.#count(watch);
+    }
+    assert.ok(this.world.nowMs > 0);
+  }
+
+  #count({ received }: ClientWatch): void {
+    for (const { response } of received) {
+      this.tally.events += response.events.length;
+      if (response.compactRevision > 0) this.tally.canceledCompacted++;
+      if (response.fragment) this.tally.fragments++;
+      const isProgress = response.events.length === 0 && !response.created && !response.canceled;
+      if (isProgress) this.tally.progress++;
+    }
+  }
+}
+
+/** Returns small limits, so that rare situations happen in every run. */
+function optionsFor(random: SimRandom): MemberOptions {
+  return memberOptions({
+    snapshotCount: 20 + random.below(100),
+    snapshotCatchupEntries: random.below(20),
+    backendBatchIntervalMs: 5 + random.below(100),
+    backendBatchLimit: 1 + random.below(60),
+    compactionBatchLimit: 1 + random.below(20),
+    compactionSleepMs: 1,
+    watchProgressNotifyMs: random.pick([20, 150, 600_000]),
+    sliceKeys: random.fork("slices").pick([1, 2, 512]),
+  });
+}

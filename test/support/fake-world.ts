@@ -1,0 +1,135 @@
+// Helpers for tests of commands: an in-memory console and a cluster with scripted responses.
+
+import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
+import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
+import { type Console, type Piece, toBytes } from "../../src/cmd/etcdctl/console.ts";
+import type { CtlWorld } from "../../src/cmd/etcdctl/ctl-session.ts";
+import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
+import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
+import { NodeRandom } from "../../src/io/node-random.ts";
+import {
+  type FakeCall,
+  FakeConnection,
+  type Responder,
+  SkippingClock,
+  type StreamResponse,
+} from "../integration/client/fake-cluster.ts";
+
+export interface FakeSetup {
+  readonly answer?: Responder;
+  readonly stream?: StreamResponse;
+  readonly stdin?: string | Uint8Array;
+  readonly environment?: Readonly<Record<string, string>>;
+  readonly isUp?: boolean;
+  /** Overrides `answer` and `isUp` for an endpoint. */
+  readonly byEndpoint?: (endpoint: string) => Pick<FakeSetup, "answer" | "isUp">;
+  readonly interrupted?: () => Promise<void>;
+  readonly isInputTerminal?: boolean;
+  readonly isErrorTerminal?: boolean;
+}
+
+export interface Ran {
+  readonly code: number;
+  readonly out: string;
+  readonly outBytes: Buffer;
+  readonly err: string;
+  readonly calls: readonly FakeCall[];
+  readonly options: readonly ClientOptions[];
+  /** Total time that the command slept. */
+  readonly sleptMs: number;
+}
+
+/** Runs a command line against the fake cluster. */
+export async function run(words: readonly string[], setup: FakeSetup = {}): Promise<Ran> {
+  const console = new MemoryConsole(setup.stdin, setup.isErrorTerminal);
+  console.isInputTerminal = setup.isInputTerminal ?? false;
+  const clock = new SkippingClock();
+  const connections: FakeConnection[] = [];
+  const options: ClientOptions[] = [];
+  let sleptMs = 0;
+  const connect = ({ text }: { readonly text: string }): FakeConnection => {
+    const { answer, isUp } = { ...setup, ...setup.byEndpoint?.(text) };
+    const connection = new FakeConnection(answer ?? (() => new Uint8Array(0)), {
+      isUp: isUp ?? true,
+      ...(setup.stream === undefined ? {} : { stream: setup.stream }),
+    });
+    connections.push(connection);
+    return connection;
+  };
+  const world: CtlWorld = {
+    console,
+    environment: setup.environment ?? {},
+    open: async (given) => {
+      options.push(given);
+      return dial({ ...given, clock, random: new NodeRandom(), connect });
+    },
+    sleep: async (ms) => {
+      sleptMs += ms;
+      // Let other tasks run: a loop that only sleeps must not starve them.
+      await new Promise(setImmediate);
+    },
+    interrupted: setup.interrupted ?? (() => new Promise(() => {})),
+    begun: () => {},
+    nowMs: () => clock.monotonicMs(),
+  };
+  const code = await runEtcdctl(rootCommand(), words, world);
+  const outBytes = console.output;
+  return {
+    code,
+    out: outBytes.toString(),
+    outBytes,
+    err: console.errors,
+    calls: connections.flatMap((one) => one.calls),
+    options,
+    sleptMs,
+  };
+}
+
+/** Returns the lines of standard error that are not log lines. */
+export function plainErrors({ err }: Ran): string {
+  return err
+    .split("\n")
+    .filter((line) => !line.startsWith('{"level":'))
+    .join("\n");
+}
+
+/** Keeps what a program prints, and answers its reads from `input`. */
+export class MemoryConsole implements Console {
+  readonly #parts: Buffer[] = [];
+  errors = "";
+  #input: Buffer;
+  isInputTerminal = false;
+  readonly isOutputTerminal = false;
+  readonly isErrorTerminal: boolean;
+
+  constructor(input: string | Uint8Array = "", isErrorTerminal = false) {
+    this.#input = Buffer.from(typeof input === "string" ? bytesOf(input) : input);
+    this.isErrorTerminal = isErrorTerminal;
+  }
+
+  get output(): Buffer {
+    return Buffer.concat(this.#parts);
+  }
+
+  out(output: Piece | readonly Piece[]): void {
+    // A copy, because the program may use the memory again.
+    this.#parts.push(Buffer.from(toBytes(output)));
+  }
+
+  err(text: string): void {
+    this.errors += Buffer.from(toBytes(text)).toString();
+  }
+
+  async readLine(): Promise<string> {
+    const end = this.#input.indexOf(10);
+    const line = end < 0 ? this.#input : this.#input.subarray(0, end + 1);
+    this.#input = this.#input.subarray(line.length);
+    return byteText(line);
+  }
+
+  async readAll(): Promise<Uint8Array> {
+    const all = this.#input;
+    this.#input = Buffer.alloc(0);
+    return all;
+  }
+}

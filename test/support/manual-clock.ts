@@ -1,0 +1,70 @@
+// A clock for unit tests: time advances only when the test says so.
+
+import type { Clock, Timer } from "../../src/io/io.ts";
+
+interface Due {
+  readonly atMs: number;
+  readonly task: () => void;
+}
+
+export class ManualClock implements Clock {
+  readonly #wallAheadMs: number;
+  #nowMs: number;
+  #due: Due[] = [];
+
+  constructor(startMs = 1_000_000, startWallMs = 1_700_000_000_000) {
+    this.#nowMs = startMs;
+    this.#wallAheadMs = startWallMs - startMs;
+  }
+
+  monotonicMs(): number {
+    return this.#nowMs;
+  }
+
+  wallMs(): number {
+    return this.#wallAheadMs + this.#nowMs;
+  }
+
+  after(delayMs: number, task: () => void): Timer {
+    const due = { atMs: this.#nowMs + delayMs, task };
+    this.#due.push(due);
+    return {
+      cancel: () => {
+        this.#due = this.#due.filter((one) => one !== due);
+      },
+    };
+  }
+
+  endOfTurn(task: () => void): void {
+    this.after(0, task);
+  }
+
+  /** Advances the time and runs the timers that are due, in order. */
+  pass(durationMs: number): void {
+    const untilMs = this.#nowMs + durationMs;
+    for (;;) {
+      const next = this.#due.reduce<Due | undefined>(
+        (first, one) => (first === undefined || one.atMs < first.atMs ? one : first),
+        undefined,
+      );
+      if (next === undefined || next.atMs > untilMs) break;
+      this.#due = this.#due.filter((one) => one !== next);
+      this.#nowMs = Math.max(this.#nowMs, next.atMs);
+      next.task();
+    }
+    this.#nowMs = untilMs;
+  }
+}
+
+// A clock for tests over real sockets: time only moves when the test says so, but turns end with
+// those of the real event loop.
+
+export class SteppedClock extends ManualClock {
+  constructor(startWallMs = 0) {
+    super(0, startWallMs);
+  }
+
+  override endOfTurn(task: () => void): void {
+    setImmediate(task);
+  }
+}

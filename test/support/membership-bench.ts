@@ -1,0 +1,155 @@
+// The membership parts of one member, with a fake raft and fake peers that the test controls.
+
+import { silentLogger } from "../../src/base/log.ts";
+import type { PeerRequest, PeerResponse } from "../../src/io/io.ts";
+import type { ProgressStatus, RaftStatus } from "../../src/raft/ready.ts";
+import { LearnerPromotion } from "../../src/server/cluster/learner-promotion.ts";
+import { Membership, ReconfigCheck } from "../../src/server/cluster/membership.ts";
+import { AppliedWait } from "../../src/server/replication/reads.ts";
+import type { MemberRecord } from "../../src/state/members.ts";
+import { Errors } from "../../src/wire/errors.ts";
+import { encodeClusterMemberAttrSetRequest } from "../../src/wire/generated/messages/membership.ts";
+import type { ConfChange } from "../../src/wire/generated/messages/raft.ts";
+import { RequestField } from "../../src/wire/internal-raft-request.ts";
+import { RpcError } from "../../src/wire/status.ts";
+import { AppliedState } from "../model/applied-state.ts";
+import { ManualClock } from "./manual-clock.ts";
+
+export const OWN = 0x11n;
+export const CLUSTER = 0xccn;
+
+/** The result of a change: the URLs of the members, or the error's text. */
+type ResponseValue = string[] | string;
+
+export class MembershipBench {
+  readonly clock: ManualClock = new ManualClock();
+  readonly applied: AppliedState = new AppliedState({ maxLearners: 1 });
+  readonly membership: Membership;
+  readonly promotion: LearnerPromotion;
+  readonly appliedWait: AppliedWait;
+  /** The changes proposed to raft, in order. */
+  readonly proposed: ConfChange[] = [];
+  /** Since when each peer is connected. Peers that are missing are down. */
+  readonly activeSinceMs: Map<bigint, number> = new Map();
+  readonly asked: (PeerRequest & { readonly url: string })[] = [];
+  readonly match: Map<bigint, number> = new Map();
+  responses: ((url: string) => PeerResponse | Error)[] = [];
+  answerOfRaft: "ok" | "dropped" | "not now" = "ok";
+  lead: bigint = OWN;
+  commitIndex = 0;
+
+  constructor(isStrict = true) {
+    const { clock } = this;
+    const log = silentLogger;
+    const { members } = this.applied.state;
+    const network = {
+      activeSinceMs: (id: bigint) => this.activeSinceMs.get(id),
+      ask: (url: string, request: PeerRequest, done: (response: PeerResponse | Error) => void) => {
+        this.asked.push({ ...request, url });
+        done(this.responses.shift()?.(url) ?? new Error("connection refused"));
+      },
+    };
+    const ids = { memberId: OWN, clusterId: CLUSTER };
+    const check = isStrict
+      ? new ReconfigCheck({ clock, log, members, network, ...ids })
+      : undefined;
+    const options = { electionMs: 1000 };
+    this.membership = new Membership({
+      ...{ clock, log, members, check, options, memberId: OWN },
+      raft: {
+        proposeConfChange: (change) => {
+          if (this.answerOfRaft === "ok") this.proposed.push(change as ConfChange);
+          return this.answerOfRaft;
+        },
+      },
+      timeoutReason: () => Errors.Timeout,
+      wake() {},
+    });
+    this.appliedWait = new AppliedWait(
+      clock,
+      () => this.commitIndex,
+      () => this.applied.state.appliedIndex,
+    );
+    const raft = this.#raft();
+    this.promotion = new LearnerPromotion({
+      ...{ clock, log, members, check, options, network, raft, memberId: OWN },
+      membership: this.membership,
+      applied: this.appliedWait,
+    });
+  }
+
+  /** Adds a member without proposing a change. */
+  has(id: bigint, url: string, given: { name?: string; isLearner?: boolean } = {}): this {
+    const { name = `m${id}`, isLearner = false } = given;
+    const context = Buffer.from(
+      `{"id":${id},"peerURLs":["${url}"]${isLearner ? ',"isLearner":true' : ""}}`,
+    );
+    this.apply({ type: isLearner ? 3 : 0, nodeId: id, context, id: 1n });
+    if (name !== "") {
+      const memberAttributes = { name, clientUrls: [] };
+      const request = encodeClusterMemberAttrSetRequest({ memberID: id, memberAttributes });
+      this.applied.apply(RequestField.ClusterMemberAttrSet, request);
+    }
+    return this;
+  }
+
+  /** Marks the given peers as connected for a long time. */
+  connected(...ids: bigint[]): this {
+    for (const id of ids) this.activeSinceMs.set(id, this.clock.monotonicMs() - 60_000);
+    return this;
+  }
+
+  apply(change: ConfChange): void {
+    const { state } = this.applied;
+    const confState = {
+      voters: [],
+      learners: [],
+      votersOutgoing: [],
+      learnersNext: [],
+      autoLeave: false,
+    };
+    const outcome = state.applyConfChange(state.appliedIndex + 1, 1, change, () => confState);
+    this.membership.settle(outcome);
+  }
+
+  /** Applies all proposed changes, then lets raft advance. */
+  settle(): void {
+    for (const change of this.proposed.splice(0)) this.apply(change);
+    this.membership.advanced();
+    this.appliedWait.answerApplied();
+  }
+
+  #raft() {
+    const cluster = this;
+    return {
+      get isLeader() {
+        return cluster.lead === OWN;
+      },
+      get lead() {
+        return cluster.lead;
+      },
+      status: (): RaftStatus => {
+        const progress = new Map(
+          [...cluster.match].map(([id, match]) => [id, { match } as ProgressStatus]),
+        );
+        return { id: OWN, progress } as unknown as RaftStatus;
+      },
+    };
+  }
+}
+
+/** Records the response of a request. */
+class Outcome {
+  value: ResponseValue | undefined;
+
+  readonly done = (result: readonly MemberRecord[] | RpcError): void => {
+    this.value =
+      result instanceof RpcError
+        ? result.message
+        : result.map(({ peerUrls }) => peerUrls.join(" "));
+  };
+}
+
+export function newResponse(): Outcome {
+  return new Outcome();
+}

@@ -1,0 +1,61 @@
+// Tests whether a TLS port admits a client.
+
+import { request } from "node:https";
+import { Client } from "../../../src/client/rpc/client.ts";
+import type { Identity } from "./authority.ts";
+
+interface Port {
+  readonly kind: "grpc" | "http";
+  readonly number: number;
+}
+
+/** `ca` is the server's authority; `identity` is the client's certificate, if it has one. */
+export function isAdmitted(
+  { kind, number }: Port,
+  ca: string,
+  identity: Identity | undefined,
+): Promise<boolean> {
+  const own = identity === undefined ? {} : { cert: identity.cert, key: identity.key };
+  return kind === "grpc" ? isServed(number, { ca, ...own }) : isAnswered(number, { ca, ...own });
+}
+
+interface Shown {
+  readonly ca: string;
+  readonly cert?: string;
+  readonly key?: string;
+}
+
+function isServed(port: number, tls: Shown): Promise<boolean> {
+  return new Promise((resolve) => {
+    const client = new Client({
+      endpoints: [`https://127.0.0.1:${port}`],
+      tls,
+      onState: (_, state) => {
+        if (state === "failed") finish(false);
+      },
+    });
+    const finish = (isIn: boolean): void => {
+      resolve(isIn);
+      client.close();
+    };
+    client.maintenance.status().then(
+      () => finish(true),
+      () => finish(false),
+    );
+  });
+}
+
+/** Reports whether the server responds at all, with any status. */
+function isAnswered(port: number, tls: Shown): Promise<boolean> {
+  return new Promise((resolve) => {
+    const asked = request(
+      { port, host: "127.0.0.1", path: "/metrics", agent: false, ...tls },
+      (response) => {
+        response.resume();
+        resolve(true);
+      },
+    );
+    asked.on("error", () => resolve(false));
+    asked.end();
+  });
+}

@@ -1,0 +1,91 @@
+// A client without an account, and its connection: a stream in place of a socket, so that a test
+// decides what arrives in which packet, and sees when the server stops reading.
+
+import { Duplex } from "node:stream";
+import { endpointsOf, type Listener, type ListenerHooks } from "../../../src/net/listener.ts";
+
+/** Turns of the event loop without a read after which the server has stopped reading. */
+const PATIENCE_TURNS = 50;
+
+const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+
+export class Stranger extends Duplex {
+  readonly remoteAddress: string = "192.0.2.1";
+  readonly remotePort: number = 4711;
+  readonly remoteFamily: string = "IPv4";
+  /** Bytes that the server has read. */
+  takenBytes = 0;
+  /** Bytes that the server has sent. */
+  responseBytes = 0;
+  #isWanted = false;
+
+  constructor() {
+    super();
+    this.on("error", () => {});
+  }
+
+  /** Sends packets until the server stops reading. Returns how many it took. */
+  async send(packets: Iterable<Uint8Array>): Promise<number> {
+    let count = 0;
+    for (const packet of packets) {
+      for (let turn = 0; !this.#isWanted && turn < PATIENCE_TURNS; turn++) await nextTurn();
+      if (!this.#isWanted || this.destroyed) break;
+      this.#isWanted = false;
+      this.takenBytes += packet.length;
+      this.push(packet);
+      count++;
+    }
+    for (let turn = 0; turn < PATIENCE_TURNS; turn++) await nextTurn();
+    return count;
+  }
+
+  override _read(): void {
+    this.#isWanted = true;
+  }
+
+  override _write(chunk: Buffer, _encoding: BufferEncoding, done: () => void): void {
+    this.responseBytes += chunk.length;
+    done();
+  }
+
+  // What servers ask of a socket.
+
+  setNoDelay(): this {
+    return this;
+  }
+
+  setKeepAlive(): this {
+    return this;
+  }
+
+  setTimeout(): this {
+    return this;
+  }
+
+  destroySoon(): void {
+    this.end(() => this.destroy());
+  }
+}
+
+/** A port that strangers reach without a network. */
+export class OpenDoor {
+  #hooks: ListenerHooks | undefined;
+  readonly listener: Listener;
+
+  constructor(url: string) {
+    this.listener = {
+      endpoint: endpointsOf([url])[0],
+      address: "door",
+      serve: (hooks: ListenerHooks) => {
+        this.#hooks = hooks;
+      },
+      close() {},
+    } as unknown as Listener;
+  }
+
+  enter(): Stranger {
+    const stranger = new Stranger();
+    this.#hooks!.onSocket(stranger as unknown as Parameters<ListenerHooks["onSocket"]>[0]);
+    return stranger;
+  }
+}
