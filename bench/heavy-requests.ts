@@ -151,7 +151,7 @@ const reads = (keys: number): readonly Heavy[] => [
       return client.callFor(Paths.Lock.Lock, request, LOCK_MS);
     },
   },
-  { ...unary("Care.Usage", Paths.Care.Usage, encodeUsageRequest({ depth: 5 })), isOurs: true },
+  { ...unary("Admin.Usage", Paths.Admin.Usage, encodeUsageRequest({ depth: 5 })), isOurs: true },
   { name: "GET /metrics", isHttp: true, run: (client) => client.get("/metrics") },
   {
     name: "Range of everything as JSON",

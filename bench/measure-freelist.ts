@@ -29,7 +29,7 @@ export async function measureFreelist(bench: Bench): Promise<Row[]> {
       const flags = ["--backend-bbolt-freelist-type", type, "--quota-backend-bytes=-1"];
       const server = await startServer({
         ...{ kind, programs: bench.programs, port: PORT, dataDir },
-        flags: kind === "ours" ? [...flags, "--self-care=off"] : flags,
+        flags: kind === "ours" ? [...flags, "--auto-maintenance=off"] : flags,
       });
       started[type][kind].push(server.startedAfterMs);
       const load = put(bench.tools, server.endpoint, 100, 10, PUTS);

@@ -87,7 +87,12 @@ type Shrinking = Record<"tookMs" | "maxMs" | "moreMegabytes" | "megabytes", numb
 
 async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise<Shrinking> {
   // Ours would begin by itself.
-  const server = await start(bench, kind, dataDir, kind === "ours" ? ["--self-care=off"] : []);
+  const server = await start(
+    bench,
+    kind,
+    dataDir,
+    kind === "ours" ? ["--auto-maintenance=off"] : [],
+  );
   const client = new Client({ endpoints: [server.endpoint] });
   const directory = join(dataDir, "data/member/snap");
   const sizeBytes = (): number =>

@@ -3,9 +3,9 @@
 // bench/RESULTS.md up to date. Only compare ratios: absolute figures differ between machines and
 // between days.
 //
-// Groups: put txn range tls security watch lease memory compaction self-care stalls calm cold cli
-// client; cluster, which includes catch-up and latency; and maintenance, which includes reads
-// parallel-reads million revisions defragmentation freelist compaction.
+// Groups: put txn range tls security watch lease memory compaction auto-maintenance stalls calm
+// cold cli client; cluster, which includes catch-up and latency; and maintenance, which includes
+// reads parallel-reads million revisions defragmentation freelist compaction.
 //
 // Only when named: kubernetes [--small] [--proxy], which needs micromamba or $KUBERNETES_BIN, and
 // scale [--small] [--keys] [--shrink] [--objects], which takes an hour and up to 70 GB of disk.
@@ -16,6 +16,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { stockBinaries } from "../test/compat/stock-binaries.ts";
 import { median, type Result, runLoad } from "./loads.ts";
+import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
 import { measureCalm } from "./measure-calm.ts";
 import { measureCli } from "./measure-cli.ts";
 import { measureClient } from "./measure-client.ts";
@@ -29,7 +30,6 @@ import { measureMaintenance } from "./measure-maintenance.ts";
 import { measureMemory } from "./measure-memory.ts";
 import { measureScale } from "./measure-scale.ts";
 import { measureSecurity } from "./measure-security.ts";
-import { measureSelfCare } from "./measure-self-care.ts";
 import { measureStalls } from "./measure-stalls.ts";
 import { measureWatch } from "./measure-watch.ts";
 import { addResults } from "./results.ts";
@@ -69,7 +69,7 @@ async function main(): Promise<void> {
   if (wants("watch")) rows.push(...(await measureWatch(bench)));
   if (wants("lease")) rows.push(...(await measureLeases(bench)));
   if (wants("security")) rows.push(...(await measureSecurity(bench, certificate)));
-  if (wants("self-care")) rows.push(...(await measureSelfCare(bench)));
+  if (wants("auto-maintenance")) rows.push(...(await measureAutoMaintenance(bench)));
   if (wants("memory")) rows.push(...(await measureMemory(bench)));
   if (wants("compaction") || wants("maintenance")) rows.push(...(await measureCompaction(bench)));
   if (wants("stalls")) rows.push(...(await measureStalls(bench)));

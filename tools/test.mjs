@@ -26,7 +26,7 @@ const wanted = (file) =>
 const isCompat = paths.some((path) => /^test\/(compat|integration\/cluster)/.test(path));
 // Files that take minutes start first, so that none of them runs alone at the end.
 const LONGEST =
-  /\b(golden|flags|changes|mixed-cluster|migration|rounds|self-care|pages)\.test\.js$/;
+  /\b(golden|flags|changes|mixed-cluster|migration|rounds|auto-maintenance|pages)\.test\.js$/;
 const files = readdirSync(dist, { recursive: true, withFileTypes: true })
   .filter((entry) => entry.isFile() && entry.name.endsWith(".test.js"))
   .map((entry) => relative(dist, join(entry.parentPath ?? entry.path, entry.name)))

@@ -4,11 +4,11 @@
 import type { Logger } from "../base/log.ts";
 import type { Member } from "../server/member.ts";
 import type { Method, MethodTable } from "../wire/rpc.ts";
+import { adminMethods } from "./admin.ts";
 import { type FailWith, withRights } from "./auth/admission.ts";
 import { authMethods } from "./auth/auth-service.ts";
 import { JudgedCalls } from "./auth/judged-calls.ts";
 import { type CallerLimits, LimitedCallers, NO_LIMITS } from "./caller-limits.ts";
-import { careMethods } from "./care.ts";
 import { clusterMethods } from "./cluster.ts";
 import { healthMethods } from "./grpc-health.ts";
 import { Guard } from "./guard.ts";
@@ -52,7 +52,7 @@ export class Api {
       ...electionMethods(member, locks),
       ...maintenanceMethods(member),
       ...clusterMethods(member),
-      ...careMethods(member, this.guard),
+      ...adminMethods(member, this.guard),
       ...throttleMethods(member),
       ...authMethods(member),
       ...healthMethods(member),

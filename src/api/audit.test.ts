@@ -121,6 +121,6 @@ test("the user is logged even if this member learns of the token only after the 
 
 test("a throttle is logged with its client and its rate", () => {
   const request = { selector: { address: "10.0.0.7" }, writesPerSecond: 5 };
-  const [line] = linesOf("root", Paths.Care.ThrottleAdd, encodeThrottleAddRequest(request));
+  const [line] = linesOf("root", Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(request));
   assert.deepEqual(line.request, { selector: { address: "10.0.0.7" }, writes_per_second: "5" });
 });

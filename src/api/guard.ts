@@ -28,13 +28,13 @@ const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Maintenance.Status,
   Paths.Maintenance.Snapshot,
   Paths.KV.Range,
-  Paths.Care.Usage,
-  Paths.Care.Writers,
-  Paths.Care.Forecast,
-  Paths.Care.Actions,
-  Paths.Care.Quotas,
-  Paths.Care.Status,
-  Paths.Care.History,
+  Paths.Admin.Usage,
+  Paths.Admin.Writers,
+  Paths.Admin.Forecast,
+  Paths.Admin.Actions,
+  Paths.Admin.Quotas,
+  Paths.Admin.Status,
+  Paths.Admin.History,
   Paths.Health.Check,
   Paths.Health.Watch,
 ]);
@@ -206,10 +206,10 @@ export class Guard {
       this.#lastCounter = this.clientRequests.with(type, version ?? UNKNOWN_VERSION);
     }
     this.#lastCounter.add();
-    if (this.#member.isQuarantined && path !== Paths.Care.Status) {
+    if (this.#member.isQuarantined && path !== Paths.Admin.Status) {
       return this.#member.hasLeader && WRITE_METHODS.has(path) ? retryElsewhere : quarantined;
     }
-    if (this.isJoining && path !== Paths.Care.Status) return notJoined;
+    if (this.isJoining && path !== Paths.Admin.Status) return notJoined;
     if (!isForLearner && this.#member.isLearner) return Errors.NotSupportedForLearner;
     if (!this.#member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
     return null;

@@ -1,4 +1,4 @@
-// The usual script to repair a full store also works if self-care was faster:
+// The usual script to repair a full store also works if auto-maintenance was faster:
 //
 //   rev=…; etcdctl compact $rev; etcdctl defrag; etcdctl alarm disarm
 
@@ -32,8 +32,11 @@ function filled(count: number) {
   return one;
 }
 
-function compactAsSelfCare({ member, world }: ReturnType<typeof filled>, revision: number): void {
-  const body = encodeCompactionEntry({ revision, selfCare: true });
+function compactAsAutoMaintenance(
+  { member, world }: ReturnType<typeof filled>,
+  revision: number,
+): void {
+  const body = encodeCompactionEntry({ revision, autoMaintenance: true });
   let isDone = false;
   const end = (error: RpcError | null): void => {
     assert.equal(error, null);
@@ -46,10 +49,10 @@ function compactAsSelfCare({ member, world }: ReturnType<typeof filled>, revisio
 }
 
 for (const physical of [false, true]) {
-  test(`compact succeeds once where only self-care has compacted, physical: ${physical}`, () => {
+  test(`compact succeeds once where only auto-maintenance has compacted, physical: ${physical}`, () => {
     const one = filled(50);
     const { revision } = one.member;
-    compactAsSelfCare(one, revision);
+    compactAsAutoMaintenance(one, revision);
     const request = encodeCompactionRequest({ revision, physical });
     const { header } = one.ask(COMPACT, request, decodeCompactionResponse);
     assert.equal(header?.revision, revision);

@@ -62,17 +62,17 @@ class Harness {
 
   add(request: ThrottleAddRequestInit): string {
     return (
-      this.call(Paths.Care.ThrottleAdd, encodeThrottleAddRequest(request)).error?.message ?? ""
+      this.call(Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(request)).error?.message ?? ""
     );
   }
 
   remove(selector: ClientSelectorInit, origin = OPERATOR, at = 1): string {
     const request = encodeThrottleRemoveRequest({ selector });
-    return this.call(Paths.Care.ThrottleRemove, request, origin, at).error?.message ?? "";
+    return this.call(Paths.Admin.ThrottleRemove, request, origin, at).error?.message ?? "";
   }
 
   list(at = 1) {
-    const { response } = this.call(Paths.Care.ThrottleList, EMPTY, OPERATOR, at);
+    const { response } = this.call(Paths.Admin.ThrottleList, EMPTY, OPERATOR, at);
     return decodeThrottleResponse(response!).throttles;
   }
 }
@@ -143,7 +143,7 @@ test("a throttle covers every way of writing, and no read", () => {
   assert.equal(errorOf(Paths.KV.Txn, readOnly), undefined);
   // A new method must be throttled, or be added to this list deliberately.
   const exempt =
-    /\.(Watch|Cluster|Maintenance|Care|Health)\/|\/(Txn|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List))$/;
+    /\.(Watch|Cluster|Maintenance|Admin|Health)\/|\/(Txn|Range|RangeStream|LeaseKeepAlive|LeaseTimeToLive|LeaseLeases|Leader|Observe|AuthStatus|Authenticate|(User|Role)(Get|List))$/;
   for (const path of METHOD_RIGHTS.keys()) {
     assert.notEqual(THROTTLED_METHODS.has(path), exempt.test(path), path);
   }
@@ -171,8 +171,8 @@ test("a throttle selects an authenticated user, and expires while authentication
     block: true,
     durationMs: 5000,
   });
-  assert.notEqual(call(Paths.Care.ThrottleAdd, add).error, undefined);
-  assert.equal(call(Paths.Care.ThrottleAdd, add, root).error, undefined);
+  assert.notEqual(call(Paths.Admin.ThrottleAdd, add).error, undefined);
+  assert.equal(call(Paths.Admin.ThrottleAdd, add, root).error, undefined);
   assert.equal(call(Paths.KV.Put, PUT, alice).error?.message, TOO_MANY);
   assert.equal(call(Paths.KV.Put, PUT, root).error, undefined);
   assert.ok(server.world.runUntil(() => server.member.care.throttles.isEmpty, MINUTE_MS));

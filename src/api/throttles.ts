@@ -92,13 +92,13 @@ export function withThrottles(member: ThrottleMember, path: string, method: Meth
 export function throttleMethods(member: ThrottleMember): [string, Method][] {
   return [
     [
-      Paths.Care.ThrottleAdd,
+      Paths.Admin.ThrottleAdd,
       unary((call, bytes, start, end) => {
         add(member, call, decodeThrottleAddRequest(bytes, start, end));
       }),
     ],
     [
-      Paths.Care.ThrottleRemove,
+      Paths.Admin.ThrottleRemove,
       unary((call, bytes, start, end) => {
         const selector = normalize(decodeThrottleRemoveRequest(bytes, start, end).selector);
         if (selector instanceof RpcError) call.fail(selector);
@@ -106,7 +106,7 @@ export function throttleMethods(member: ThrottleMember): [string, Method][] {
       }),
     ],
     [
-      Paths.Care.ThrottleList,
+      Paths.Admin.ThrottleList,
       withoutFields((call) => afterCatchUp(member, call, () => sendThrottles(member, call))),
     ],
   ];

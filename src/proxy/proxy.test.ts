@@ -558,7 +558,7 @@ test("locks and elections stay inside the namespace", async () => {
 test("a namespace rejects snapshots and the admin API, which cover all keys", async () => {
   const [client] = await proxyWith({ namespace: "tenant/" });
   await assert.rejects(client.maintenance.snapshot().next(), { code: Code.PermissionDenied });
-  for (const path of Object.values(Paths.Care)) {
+  for (const path of Object.values(Paths.Admin)) {
     await assert.rejects(invoke(client, path, {}), { code: Code.Unimplemented }, path);
   }
   assert.notEqual((await client.maintenance.status()).version, "");

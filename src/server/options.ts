@@ -27,7 +27,7 @@ export interface BackupOptions {
   readonly keepCount: number;
 }
 
-export type SelfCareMode = "on" | "observe" | "off";
+export type AutoMaintenanceMode = "on" | "observe" | "off";
 
 export type AutoCompaction =
   | { readonly mode: "periodic"; readonly periodMs: number }
@@ -93,7 +93,7 @@ export interface MemberOptions extends TestOptions {
   /** undefined: off. */
   readonly autoCompaction?: AutoCompaction | undefined;
   /** Automatic compaction and defragmentation. Off if left out. */
-  readonly selfCare?: SelfCareMode;
+  readonly autoMaintenance?: AutoMaintenanceMode;
   /** Automatic backups. None if left out. */
   readonly backup?: BackupOptions | undefined;
   readonly unsafeNoFsync: boolean;

@@ -339,8 +339,11 @@ const txn: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) =>
 };
 
 const compaction: Handler["handle"] = (state, bytes, start, end, outcome) => {
-  const { revision, selfCare } = decodeCompactionEntry(bytes, start, end);
-  outcome.error = state.compaction.schedule(revision, selfCare ? "self-care" : "client");
+  const { revision, autoMaintenance } = decodeCompactionEntry(bytes, start, end);
+  outcome.error = state.compaction.schedule(
+    revision,
+    autoMaintenance ? "auto-maintenance" : "client",
+  );
   if (outcome.error !== Errors.FutureRev) outcome.compaction = state.compaction.last ?? null;
 };
 

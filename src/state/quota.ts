@@ -16,7 +16,7 @@ export class Quota {
   readonly quotaBytes: number;
   /**
    * Returns how much of the file the member can use again by itself: free pages, and history that
-   * it may compact. 0 as in etcd, unless self-care is on.
+   * it may compact. 0 as in etcd, unless auto-maintenance is on.
    */
   spareBytes: () => number = () => 0;
   readonly #store: { readonly sizeBytes: number };

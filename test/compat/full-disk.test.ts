@@ -222,7 +222,7 @@ test("a defragmentation makes room on a full disk", async () => {
   try {
     const dataDir = join(disk.path, "data");
     const program = disk.wrap(OUR_ETCD, join(root, "defragment.sh"));
-    const flags = ["--self-care=off"];
+    const flags = ["--auto-maintenance=off"];
     const member = await MemberProcess.start(program, dataDir, await freePorts(), flags);
     const { kv, maintenance } = member.client;
     const put = (at: number) => kv.put({ key: bytes(`key ${at % 50}`), value: bytes(VALUE) });

@@ -99,7 +99,7 @@ class Runner {
     const [program, ...before] = this.#ownNetwork ? ["unshare", "-n", "sh"] : ["sh"];
     // The names are short because sockets lie there, whose paths have at most 107 characters.
     const temporary = mkdtempSync(join(tmpdir(), "qt-"));
-    const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_SELF_CARE: "off" } : {};
+    const maintenance = NEEDS_NOSPACE.test(name) ? { ETCD_AUTO_MAINTENANCE: "off" } : {};
     const child = spawn(program!, [...before, "-c", shell], {
       cwd: join(this.#sources, suite),
       env: { E2E_TEST_MINIMAL: "true", ...maintenance, ...process.env, TMPDIR: temporary },

@@ -70,14 +70,15 @@ function screen(program: string, ...args: string[]): void {
 async function main(): Promise<void> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-fills-"));
   const dataDir = join(directory, "data");
-  // Self-care only reports, so that it does not clean up before we look.
-  const flags = ["--self-care=observe", `--quota-backend-bytes=${256 * 1024 * 1024}`];
+  // Auto-maintenance only reports, so that it does not clean up before we look.
+  const flags = ["--auto-maintenance=observe", `--quota-backend-bytes=${256 * 1024 * 1024}`];
   const member = await MemberProcess.start(OUR_ETCD, dataDir, await freePorts(), flags);
   try {
     await services(member.client);
     await polledLock(member.client);
     const at = `--endpoints=${member.endpoint}`;
-    for (const command of ["du", "writers", "forecast", "care"]) screen("etcdctl", command, at);
+    for (const command of ["du", "writers", "forecast", "auto-maintenance"])
+      screen("etcdctl", command, at);
     screen("etcdctl", "top", at, "--count=1");
     screen("etcdctl", "reclaim", at, "--force", "--dry-run");
   } finally {

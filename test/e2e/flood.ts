@@ -1,5 +1,5 @@
 // Rewrites a few keys as fast as several clients can, in a quota that their history would fill many
-// times, while all cores are busy. Self-care must make room in time: no put is refused, and
+// times, while all cores are busy. Auto-maintenance must make room in time: no put is refused, and
 // afterwards no alarm is active and the file is smaller than the quota.
 //
 //   npm run test:e2e -- flood [NAME …]  one, small, many, tight, three, large, steady; default: all
@@ -196,11 +196,11 @@ function sizesOf({ endpoints }: ProcessCluster): Promise<number[]> {
   return Promise.all(sizes);
 }
 
-/** Returns what self-care has done, as "12 × compact done, 1 × disarm done". */
+/** Returns what auto-maintenance has done, as "12 × compact done, 1 × disarm done". */
 function actionsOf({ dataDir }: MemberPlace): string {
   const log = readFileSync(`${dataDir}.log`, "utf8");
   const counts = new Map<string, number>();
-  const lines = log.matchAll(/"msg":"self-care","action":"([a-z]+)".*?"result":"([^"]+)"/g);
+  const lines = log.matchAll(/"msg":"auto-maintenance","action":"([a-z]+)".*?"result":"([^"]+)"/g);
   for (const [, action, result] of lines) {
     const what = `${action} ${result}`;
     counts.set(what, (counts.get(what) ?? 0) + 1);

@@ -10,7 +10,7 @@ import { Errors } from "../../src/wire/errors.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { selfCareOptions } from "./member-options.ts";
+import { autoMaintenanceOptions } from "./member-options.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 const QUOTA_BYTES = 1 << 20;
@@ -38,7 +38,7 @@ const FLOODS: readonly Flood[] = [
 ];
 
 function startedCluster(seed: number, size: number): SmallCluster {
-  const cluster = SmallCluster.started(seed, size, selfCareOptions(QUOTA_BYTES));
+  const cluster = SmallCluster.started(seed, size, autoMaintenanceOptions(QUOTA_BYTES));
   assert.ok(cluster.until(() => cluster.leader !== undefined));
   return cluster;
 }
@@ -84,7 +84,7 @@ function overwrite(cluster: SmallCluster, count: number, pauseMs: number): void 
 }
 
 function clusterWithRetention(autoCompaction: AutoCompaction): SmallCluster {
-  return SmallCluster.started(63, 3, { ...selfCareOptions(QUOTA_BYTES), autoCompaction });
+  return SmallCluster.started(63, 3, { ...autoMaintenanceOptions(QUOTA_BYTES), autoCompaction });
 }
 
 test("history beyond the retention flag is compacted before a write is rejected", () => {

@@ -17,7 +17,7 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
     maxSnapshots: 2,
     maxWals: 2,
     backendCalmIntervalMs: undefined,
-    selfCare: "off",
+    autoMaintenance: "off",
     warningApplyMs: 1e9,
     warningUnaryRequestMs: 1e9,
     leaseCheckpoint: false,
@@ -26,10 +26,10 @@ export function memberOptions(different: Partial<MemberOptions> = {}): MemberOpt
   };
 }
 
-/** Options with which self-care has something to do soon: a small quota, batches and log. */
-export function selfCareOptions(quotaBackendBytes: number): Partial<MemberOptions> {
+/** Options with which auto-maintenance has something to do soon: a small quota, batches and log. */
+export function autoMaintenanceOptions(quotaBackendBytes: number): Partial<MemberOptions> {
   return {
-    selfCare: "on",
+    autoMaintenance: "on",
     quotaBackendBytes,
     compactionBatchLimit: 50,
     backendBatchIntervalMs: 50,

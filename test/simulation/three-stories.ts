@@ -21,13 +21,13 @@ import { SmallCluster } from "./small-cluster.ts";
  */
 const DAY_MS = 4 * 3600_000;
 const MIB = 1024 ** 2;
-const isTold = process.env["SELF_CARE_STORY"] === "1";
+const isTold = process.env["AUTO_MAINTENANCE_STORY"] === "1";
 
 /** Coarse ticks, because a month of heartbeats would take most of the CPU time. */
 const OPTIONS: Partial<MemberOptions> = {
   tickMs: 60_000,
   electionMs: 600_000,
-  selfCare: "on",
+  autoMaintenance: "on",
   quotaBackendBytes: 8 * MIB,
   snapshotCount: 2000,
   snapshotCatchupEntries: 500,
@@ -117,7 +117,7 @@ export class Story {
       const held = space.total(Column.LiveBytes) + space.total(Column.HistoryBytes);
       const file = member.backend.sizeBytes;
       this.fileMax = Math.max(this.fileMax, file);
-      // A few free pages always remain, and self-care does not copy a file for a small gain.
+      // A few free pages always remain, and auto-maintenance does not copy a file for a small gain.
       const spareBytes = OPTIONS.quotaBackendBytes! / 256 + 64 * 1024;
       const ratio = (file - spareBytes) / held;
       this.ratioMax = Math.max(this.ratioMax, ratio);

@@ -106,7 +106,7 @@ class Admission {
   refuse(call: Caller): RpcError | null {
     const { auth } = this.#member;
     if (!auth.isEnabled) return null;
-    if (this.#path === Paths.Care.Status && !this.#member.hasLeader) return null;
+    if (this.#path === Paths.Admin.Status && !this.#member.hasLeader) return null;
     const who = auth.identify(call);
     if (who instanceof RpcError) return who;
     return this.#right === "admin" ? auth.refuseNonAdmin(who) : auth.refuseAnonymous(who);

@@ -88,10 +88,10 @@ test("a lagging or leaderless member still rejects calls without the required ro
   const { member } = guarded.served;
   t.mock.getter(member, "isReadReady", () => false);
   t.mock.method(member, "awaitRead", (waiter: { ready(): void }) => waiter.ready());
-  assert.equal(guarded.refusal("ann", Paths.Care.Writers), DENIED);
+  assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
   t.mock.getter(member, "hasLeader", () => false);
-  assert.equal(guarded.refusal("ann", Paths.Care.Writers), DENIED);
-  assert.equal(guarded.refusal("", Paths.Care.Writers), Errors.UserEmpty.message);
+  assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
+  assert.equal(guarded.refusal("", Paths.Admin.Writers), Errors.UserEmpty.message);
 });
 
 test("forbidden reads, locks and alarm changes are rejected before they reach the log", () => {

@@ -70,18 +70,18 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   [Paths.Auth.RoleRevokePermission, "admin"],
 
   // The responses reveal names of keys and clients.
-  [Paths.Care.Usage, "admin"],
-  [Paths.Care.Writers, "admin"],
-  [Paths.Care.Actions, "admin"],
-  [Paths.Care.Quotas, "admin"],
-  [Paths.Care.ThrottleAdd, "admin"],
-  [Paths.Care.ThrottleRemove, "admin"],
-  [Paths.Care.ThrottleList, "admin"],
-  [Paths.Care.Forecast, "user"],
+  [Paths.Admin.Usage, "admin"],
+  [Paths.Admin.Writers, "admin"],
+  [Paths.Admin.Actions, "admin"],
+  [Paths.Admin.Quotas, "admin"],
+  [Paths.Admin.ThrottleAdd, "admin"],
+  [Paths.Admin.ThrottleRemove, "admin"],
+  [Paths.Admin.ThrottleList, "admin"],
+  [Paths.Admin.Forecast, "user"],
   // Only administrators see the names of prefixes in it. A login needs a leader, so a member
   // without one tells anybody, and leaves out the addresses.
-  [Paths.Care.Status, "user"],
-  [Paths.Care.History, "user"],
+  [Paths.Admin.Status, "user"],
+  [Paths.Admin.History, "user"],
 
   [Paths.Health.Check, "anyone"],
   [Paths.Health.Watch, "anyone"],

@@ -457,9 +457,9 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
   ];
 }
 
-// Metrics of storage accounting and self-care, under our own name. The number of labels is limited:
-// the largest prefixes two levels deep and the busiest callers, and the sum of all others as
-// "(other)". A reader that may not ask quoratepb.Care for these names sees only the sums.
+// Metrics of storage accounting and auto-maintenance, under our own name. The number of labels is
+// limited: the largest prefixes two levels deep and the busiest callers, and the sum of all others
+// as "(other)". A reader that may not ask quoratepb.Admin for these names sees only the sums.
 
 /** Limits the series per metric: a dashboard can show no more, and a scrape stays small. */
 const PREFIXES_MAX = 20;
@@ -497,8 +497,14 @@ export function careMetrics(member: Member): Metric[] {
         (readsNames) => writerSamples(member, readsNames),
       ],
       quorate_throttled_requests_total: ["Writes rejected by a throttle.", care.throttles.rejected],
-      quorate_self_care_actions_total: ["Actions that self-care has taken.", care.self.actions],
-      quorate_self_care_won_bytes_total: ["Bytes that self-care has freed.", care.self.bytesWon],
+      quorate_auto_maintenance_actions_total: [
+        "Actions that auto-maintenance has taken.",
+        care.self.actions,
+      ],
+      quorate_auto_maintenance_reclaimed_bytes_total: [
+        "Bytes that auto-maintenance has freed.",
+        care.self.bytesWon,
+      ],
     }),
   ];
 }

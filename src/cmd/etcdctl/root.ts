@@ -7,7 +7,6 @@ import { type CtlGlobals, defineGlobals } from "./globals.ts";
 import {
   alarm,
   auth,
-  care,
   check,
   completion,
   defrag,
@@ -21,6 +20,7 @@ import {
   member,
   moveLeader,
   options,
+  quorateCommands,
   role,
   snapshot,
   user,
@@ -36,7 +36,7 @@ export interface CtlRoot {
 const groups: readonly CommandGroup[] = [
   { id: "kv", title: "Key-value commands" },
   { id: "cluster", title: "Cluster maintenance commands" },
-  { id: "care", title: "Store care commands" },
+  { id: "quorate", title: "Quorate commands" },
   { id: "concurrency", title: "Concurrency commands" },
   { id: "auth", title: "Authentication commands" },
   { id: "util", title: "Utility commands" },
@@ -48,7 +48,7 @@ export function rootCommand(): CtlRoot {
   const commands = [
     ...kv,
     ...[alarm, defrag, endpoint(), moveLeader, watch, version, lease, member, snapshot],
-    ...care,
+    ...quorateCommands,
     ...[makeMirror, lock, elect, auth, user, role, check, completion, downgrade, options],
   ];
   const root: Command<CtlSession> = {

@@ -465,19 +465,19 @@ const quota: readonly Command<CtlSession>[] = [
   {
     name: "list",
     short: "Shows the quotas of prefixes and how much of them is used",
-    load: async () => (await import("./commands/care/quota.ts")).quotaList,
+    load: async () => (await import("./commands/admin/quota.ts")).quotaList,
   },
   {
     name: "set",
     arguments: "<prefix> <bytes[:keys]>",
     short: "Limits the size or the number of keys below a prefix",
-    load: async () => (await import("./commands/care/quota.ts")).quotaSet,
+    load: async () => (await import("./commands/admin/quota.ts")).quotaSet,
   },
   {
     name: "remove",
     arguments: "<prefix>",
     short: "Removes the quota of a prefix",
-    load: async () => (await import("./commands/care/quota.ts")).quotaRemove,
+    load: async () => (await import("./commands/admin/quota.ts")).quotaRemove,
   },
 ];
 
@@ -486,18 +486,18 @@ const throttle: readonly Command<CtlSession>[] = [
     name: "add",
     arguments: "<selector>... (--rate <writes per second> | --block)",
     short: "Limits or blocks a client's writes on all members",
-    load: async () => (await import("./commands/care/throttle.ts")).throttleAdd,
+    load: async () => (await import("./commands/admin/throttle.ts")).throttleAdd,
   },
   {
     name: "list",
     short: "Lists the active throttles",
-    load: async () => (await import("./commands/care/throttle.ts")).throttleList,
+    load: async () => (await import("./commands/admin/throttle.ts")).throttleList,
   },
   {
     name: "remove",
     arguments: "<selector>...",
     short: "Removes a throttle before it expires",
-    load: async () => (await import("./commands/care/throttle.ts")).throttleRemove,
+    load: async () => (await import("./commands/admin/throttle.ts")).throttleRemove,
   },
 ];
 
@@ -505,14 +505,14 @@ const throttle: readonly Command<CtlSession>[] = [
  * Only suggest our commands for near matches, so that etcd's suggestions for misspelt commands stay
  * the same.
  */
-const ours = { group: "care", suggestionDistance: 1, needsFullName: true };
+const ours = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
-export const care: readonly Command<CtlSession>[] = [
+export const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "status",
     short: "Checks the health of the cluster and suggests fixes",
     ...ours,
-    load: async () => (await import("./commands/care/status.ts")).statusCommand,
+    load: async () => (await import("./commands/admin/status.ts")).statusCommand,
   },
   {
     name: "runbook",
@@ -526,26 +526,26 @@ export const care: readonly Command<CtlSession>[] = [
     arguments: "[prefix]",
     short: "Shows the size of each prefix, and why it grows",
     ...ours,
-    load: async () => (await import("./commands/care/du.ts")).duCommand,
+    load: async () => (await import("./commands/admin/du.ts")).duCommand,
   },
   {
     name: "top",
     arguments: "[prefix]",
     short: "Shows live which prefixes and clients change the store most",
     ...ours,
-    load: async () => (await import("./commands/care/top.ts")).topCommand,
+    load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
   {
     name: "writers",
     short: "Shows which clients write most",
     ...ours,
-    load: async () => (await import("./commands/care/writers.ts")).writersCommand,
+    load: async () => (await import("./commands/admin/writers.ts")).writersCommand,
   },
   {
     name: "forecast",
     short: "Predicts when the database reaches its quota",
     ...ours,
-    load: async () => (await import("./commands/care/care.ts")).forecastCommand,
+    load: async () => (await import("./commands/admin/maintenance.ts")).forecastCommand,
   },
   {
     name: "quota",
@@ -562,15 +562,15 @@ export const care: readonly Command<CtlSession>[] = [
     commands: throttle,
   },
   {
-    name: "care",
-    short: "Shows what self-care has done, and why",
+    name: "auto-maintenance",
+    short: "Shows what auto-maintenance has done, and why",
     ...ours,
-    load: async () => (await import("./commands/care/care.ts")).careCommand,
+    load: async () => (await import("./commands/admin/maintenance.ts")).autoMaintenanceCommand,
   },
   {
     name: "reclaim",
     short: "Frees space after a NOSPACE alarm by discarding history",
     ...ours,
-    load: async () => (await import("./commands/care/reclaim.ts")).reclaimCommand,
+    load: async () => (await import("./commands/admin/reclaim.ts")).reclaimCommand,
   },
 ];

@@ -52,14 +52,14 @@ const WRITERS_MAX = 50;
 const LEASES_MAX = 10;
 
 export function Clients() {
-  const writers = useLive<Writers>("care/writers", { limit: WRITERS_MAX }, EVERY_MS);
+  const writers = useLive<Writers>("admin/writers", { limit: WRITERS_MAX }, EVERY_MS);
   const throttles = useLive<{ throttles?: readonly Throttle[] }>(
-    "care/throttle/list",
+    "admin/throttle/list",
     {},
     EVERY_MS,
   );
   const change: ChangeThrottle = async (action, body) => {
-    await ask(`care/throttle/${action}`, body);
+    await ask(`admin/throttle/${action}`, body);
     throttles.refresh();
     return "Done.";
   };

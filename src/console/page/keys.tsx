@@ -334,7 +334,7 @@ function useSizes(prefix: string): ReadonlyMap<string, DirectorySizeFigures> | u
     const stop = new AbortController();
     setSizes(undefined);
     const above = prefix.slice(0, prefix.lastIndexOf("/") + 1);
-    ask<{ prefixes?: UsageRow[] }>("care/usage", { prefix: btoa(above), depth: 1 }, stop.signal)
+    ask<{ prefixes?: UsageRow[] }>("admin/usage", { prefix: btoa(above), depth: 1 }, stop.signal)
       .then(({ prefixes = [] }) => {
         const entries = prefixes.map((row): [string, DirectorySizeFigures] => {
           return [characters(row.prefix), { keys: int(row.keys), bytes: int(row.live_bytes) }];

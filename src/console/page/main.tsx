@@ -44,7 +44,7 @@ addEventListener("hashchange", () => {
 const STATUS_MS = 5000;
 
 function App() {
-  const status = useLive<Status>("care/status", {}, STATUS_MS);
+  const status = useLive<Status>("admin/status", {}, STATUS_MS);
   const [, path = "", rest = ""] = /^#?\/?([a-z]*)\/?(.*)$/.exec(place.value) ?? [];
   const view = VIEWS.find((one) => one.path === path) ?? VIEWS[0]!;
   useEffect(() => {

@@ -177,7 +177,7 @@ export function useLive<T>(method: string, body: object, everyMs: number): Live<
   const lastBody = useRef(bodyText);
   const isRefused = wantsLogin.value !== false;
   useEffect(() => {
-    if (isRefused && method !== "care/status") return undefined;
+    if (isRefused && method !== "admin/status") return undefined;
     const ended = new AbortController();
     let timer = 0;
     let waitMs = everyMs;

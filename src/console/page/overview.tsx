@@ -75,11 +75,11 @@ interface Problem {
 }
 
 interface Actions {
-  readonly self_care?: string;
-  readonly actions?: readonly CareAction[];
+  readonly auto_maintenance?: string;
+  readonly actions?: readonly MaintenanceAction[];
 }
 
-interface CareAction {
+interface MaintenanceAction {
   readonly unix_ms: string;
   readonly action: string;
   readonly reason?: string;
@@ -99,7 +99,7 @@ export function Overview({ status }: { readonly status: Live<Status> }) {
         <>
           <ClusterStatus status={data} />
           <Activity />
-          <SelfCare />
+          <AutoMaintenance />
         </>
       )}
     </Loaded>
@@ -318,7 +318,7 @@ const span = signal<"hour" | "day">("hour");
 const HISTORY_MS = { hour: 15_000, day: 300_000 };
 
 function Activity() {
-  const history = useLive<History>("care/history", { window: span.value }, HISTORY_MS[span.value]);
+  const history = useLive<History>("admin/history", { window: span.value }, HISTORY_MS[span.value]);
   const choice = (name: "hour" | "day") => (
     <button
       type="button"
@@ -343,14 +343,14 @@ function Activity() {
 
 const MODES: Readonly<Record<string, string>> = {
   on: "This member compacts and defragments by itself.",
-  observe: "This member only reports what it would do (--self-care=observe).",
-  off: "Compaction and defragmentation are left to you (--self-care=off).",
+  observe: "This member only reports what it would do (--auto-maintenance=observe).",
+  off: "Compaction and defragmentation are left to you (--auto-maintenance=off).",
 };
 
-function SelfCare() {
-  const live = useLive<Actions>("care/actions", {}, ACTIONS_MS);
+function AutoMaintenance() {
+  const live = useLive<Actions>("admin/actions", {}, ACTIONS_MS);
   return (
-    <Section title="Self-care" note={MODES[live.data?.self_care ?? ""]}>
+    <Section title="Auto-maintenance" note={MODES[live.data?.auto_maintenance ?? ""]}>
       <Loaded live={live}>
         {({ actions = [] }) =>
           actions.length === 0 ? (
@@ -371,7 +371,7 @@ function SelfCare() {
   );
 }
 
-function ActionRow({ action }: { readonly action: CareAction }) {
+function ActionRow({ action }: { readonly action: MaintenanceAction }) {
   const freed = int(action.bytes_before) - int(action.bytes_after);
   return (
     <li>

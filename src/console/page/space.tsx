@@ -81,7 +81,7 @@ const KEYS_MAX = 10;
 
 export function Space({ place }: { readonly place: string }) {
   const prefix = decodeURIComponent(place);
-  const usage = useLive<Usage>("care/usage", { prefix: btoa(prefix), depth: 1 }, EVERY_MS);
+  const usage = useLive<Usage>("admin/usage", { prefix: btoa(prefix), depth: 1 }, EVERY_MS);
   const rewritten = (usage.data?.most_written ?? []).filter(({ version }) => int(version) > 1);
   return (
     <>
@@ -114,7 +114,7 @@ export function Space({ place }: { readonly place: string }) {
 }
 
 function StoreSize() {
-  const forecast = useLive<Forecast>("care/forecast", {}, EVERY_MS);
+  const forecast = useLive<Forecast>("admin/forecast", {}, EVERY_MS);
   return (
     <Section title="Store">
       <Loaded live={forecast}>{(data) => <StoreBar forecast={data} />}</Loaded>
@@ -300,7 +300,7 @@ function DirectRow(props: { readonly top: PrefixUsage; readonly below: readonly 
 }
 
 function Quotas() {
-  const live = useLive<Quotas>("care/quotas", {}, EVERY_MS);
+  const live = useLive<Quotas>("admin/quotas", {}, EVERY_MS);
   const quotas = live.data?.quotas ?? [];
   if (quotas.length === 0) return null;
   return (

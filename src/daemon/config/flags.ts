@@ -829,9 +829,9 @@ const SECURITY_FLAGS = {
 
 const DAY_NS = 24 * 3600e9;
 
-const CARE_FLAGS = {
-  selfCare: flag(
-    "self-care",
+const MAINTENANCE_FLAGS = {
+  autoMaintenance: flag(
+    "auto-maintenance",
     choice("on", "observe", "off"),
     "on",
     "Compact and defragment before the quota is reached; 'observe' only logs what would be done.",
@@ -887,7 +887,7 @@ const SECTIONS = {
   Logging: LOGGING_FLAGS,
   "Distributed tracing": TRACING_FLAGS,
   Features: FEATURE_FLAGS,
-  "Self-care": CARE_FLAGS,
+  "Auto-maintenance": MAINTENANCE_FLAGS,
   Unsafe: UNSAFE_FLAGS,
   Deprecated: DEPRECATED_FLAGS,
 };
@@ -1005,7 +1005,7 @@ export function buildConfig(values: FlagValues, source: ConfigSource): EtcdConfi
     ...LOGGING_FLAGS,
     ...TRACING_FLAGS,
     ...FEATURE_FLAGS,
-    ...CARE_FLAGS,
+    ...MAINTENANCE_FLAGS,
     ...UNSAFE_FLAGS,
     ...DEPRECATED_FLAGS,
   });

@@ -5,8 +5,8 @@
 //   0 ──────────── used ──────── 80 % ──────── 90 % ──── limit
 //                                warning       new keys are refused
 //
-// Older revisions take memory, too. From the warning on, self-care keeps them few. If they grow all
-// the same while new keys are refused, so are changes of existing keys.
+// Older revisions take memory, too. From the warning on, auto-maintenance keeps them few. If they
+// grow all the same while new keys are refused, so are changes of existing keys.
 //
 // V8's heap has a limit of its own, and counts in the same way. Garbage can be half of what a small
 // member uses, so it is collected before something changes. That takes some 30 ms. With more than a
@@ -120,7 +120,7 @@ interface MemoryRoomParts {
 export class MemoryRoom {
   /** True while new keys and leases are refused. */
   isShort = false;
-  /** How many older revisions of keys self-care should keep. */
+  /** How many older revisions of keys auto-maintenance should keep. */
   historyRecordsMax: number = Number.POSITIVE_INFINITY;
   /** Above this many leases without keys, api/leases/empty-lease-limit.ts limits each caller. */
   emptyLeasesMax: number = Number.POSITIVE_INFINITY;

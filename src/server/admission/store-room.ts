@@ -1,5 +1,5 @@
-// Tells how much room the database has for new data. With self-care, free pages and history count
-// as room, because the member can use their space again:
+// Tells how much room the database has for new data. With auto-maintenance, free pages and history
+// count as room, because the member can use their space again:
 //
 //   0 ─────────── needed ───────────── used ───────────── quota
 //     live data          history, what          free
@@ -13,7 +13,7 @@
 // History that --auto-compaction-retention keeps cannot be compacted, so with that flag a put may
 // exceed the quota only while a compaction is running.
 //
-// Without self-care the size of the file decides, as in etcd.
+// Without auto-maintenance the size of the file decides, as in etcd.
 
 import type { Logger } from "../../base/log.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
@@ -42,7 +42,7 @@ const EXCESS_HISTORY_MIN = 0.05;
 interface StoreRoomParts {
   readonly state: State;
   readonly backend: Backend;
-  readonly options: Pick<MemberOptions, "selfCare" | "autoCompaction">;
+  readonly options: Pick<MemberOptions, "autoMaintenance" | "autoCompaction">;
 }
 
 export class StoreRoom {
@@ -54,7 +54,7 @@ export class StoreRoom {
   constructor({ state, backend, options }: StoreRoomParts) {
     this.#state = state;
     this.#backend = backend;
-    this.#isManaged = options.selfCare === "on";
+    this.#isManaged = options.autoMaintenance === "on";
     this.#hasRetention = options.autoCompaction !== undefined;
     state.quota.spareBytes = () => this.#spareBytes();
   }

@@ -268,7 +268,7 @@ function* loadDatabase(
     yield* defragmentAtStart(backend, options, log);
     const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
     const { state, readBytes } = yield* restore(restoring);
-    // With too much, self-care would compact recent history, and puts would be refused.
+    // With too much, auto-maintenance would compact recent history, and puts would be refused.
     backend.expectInUse(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);

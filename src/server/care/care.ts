@@ -1,6 +1,6 @@
 // Monitors a member's store and takes care of it: who writes to it, how fast it grows, and
-// self-care. The sizes per prefix are part of the state (state/accounting); this file has the parts
-// that need a clock.
+// auto-maintenance. The sizes per prefix are part of the state (state/accounting); this file has
+// the parts that need a clock.
 //
 //   every 10 s      decide whether to act; note which revisions are old enough to compact, and the
 //                   figures for the forecast and for plots
@@ -33,19 +33,19 @@ import { RequestWindow } from "../health/request-window.ts";
 import type { ProcessStats } from "../health/resources.ts";
 import type { AutoCompactor } from "../maintenance/auto-compactor.ts";
 import {
+  AutoMaintenance,
+  answerNeeds,
+  askNeeds,
+  NEEDED_REVISION_PATH,
+  type OwnFigures,
+  WriteRate,
+} from "../maintenance/auto-maintenance.ts";
+import {
   FIRST_WATERMARK,
   type Figures,
   HISTORY_WINDOW_MS,
   HistoryWindow,
 } from "../maintenance/policy.ts";
-import {
-  answerNeeds,
-  askNeeds,
-  NEEDED_REVISION_PATH,
-  type OwnFigures,
-  SelfCare,
-  WriteRate,
-} from "../maintenance/self-care.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -102,7 +102,7 @@ export class Care {
   readonly #writtenLately = new WriteRate(60_000);
   readonly history: History = new History();
   readonly requests: RequestWindow = new RequestWindow();
-  readonly self: SelfCare;
+  readonly self: AutoMaintenance;
   readonly quotas: PrefixQuotas;
   readonly throttles: Throttles;
   /** undefined when automatic backups are off. */
@@ -132,9 +132,9 @@ export class Care {
     this.quotas = new PrefixQuotas(parts.state.mvcc, parts.log, parts.clock);
     this.quotas.refresh();
     this.throttles = new Throttles(parts);
-    const mode = parts.options.selfCare ?? "off";
+    const mode = parts.options.autoMaintenance ?? "off";
     const silentSinceMs = new Map<bigint, number>();
-    this.self = new SelfCare({
+    this.self = new AutoMaintenance({
       ...{ ...parts, mode, figures: (own) => this.#figures(own) },
       askPeers: (timeoutMs, done) =>
         askNeeds({ ...parts, members: parts.state.members.all(), timeoutMs, silentSinceMs }, done),

@@ -212,7 +212,7 @@ export class Health {
       unixMs,
       prefixQuotas,
       endpoints: [],
-      selfCare: care.self.mode,
+      autoMaintenance: care.self.mode,
     };
   }
 

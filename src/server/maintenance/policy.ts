@@ -1,5 +1,5 @@
-// Decides what self-care does next: one function from figures to a decision, so that every case is
-// one row of a test, and the simulator runs the same code as production.
+// Decides what auto-maintenance does next: one function from figures to a decision, so that every
+// case is one row of a test, and the simulator runs the same code as production.
 //
 // A write that fits comes first, then five minutes of history, then a small file.
 //
@@ -120,7 +120,7 @@ export interface Figures {
 
 export type Decision =
   | { readonly action: "none" }
-  /** Self-care cannot act, and operators should know why. */
+  /** Auto-maintenance cannot act, and operators should know why. */
   | { readonly action: "warn"; readonly reason: string }
   | {
       readonly action: "compact";

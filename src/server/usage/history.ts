@@ -153,9 +153,9 @@ function quantile(
   return bounds.at(-1);
 }
 
-// Estimates how fast the store grows. Shrinking through self-care and compactions is not counted,
-// so only rises are added up, from minute to minute: within a minute, pages that a commit frees and
-// the next one uses would count as growth.
+// Estimates how fast the store grows. Shrinking through auto-maintenance and compactions is not
+// counted, so only rises are added up, from minute to minute: within a minute, pages that a commit
+// frees and the next one uses would count as growth.
 
 const GROWTH_STEP_MS = 60_000;
 /** A process that has just started fills its caches and its log. */

@@ -56,13 +56,13 @@ test("compactions run in the order in which they were scheduled", () => {
   assert.equal(second.isDone, true);
 });
 
-test("a client's first compaction succeeds even if self-care has compacted that revision", () => {
+test("a client's first compaction succeeds even if auto-maintenance has compacted that revision", () => {
   const s = new AppliedState();
   for (let n = 0; n < 9; n++) s.put("a", `${n}`);
-  const selfCare = (revision: number) =>
-    s.apply(RequestField.Compaction, encodeCompactionEntry({ revision, selfCare: true }));
+  const autoMaintenance = (revision: number) =>
+    s.apply(RequestField.Compaction, encodeCompactionEntry({ revision, autoMaintenance: true }));
   assert.equal(s.compact(2).error, null);
-  assert.equal(selfCare(8).error, null);
+  assert.equal(autoMaintenance(8).error, null);
   const running = s.state.compaction.last!;
   const repeated = s.compact(6);
   assert.equal(repeated.error, null);
@@ -70,7 +70,7 @@ test("a client's first compaction succeeds even if self-care has compacted that 
   assert.equal(s.state.mvcc.compactRevision, 8);
   assert.equal(s.compact(6).error, Errors.Compacted, "it was asked for before");
   assert.equal(s.compact(2).error, Errors.Compacted);
-  assert.equal(selfCare(8).error, Errors.Compacted);
+  assert.equal(autoMaintenance(8).error, Errors.Compacted);
   s.finishCompaction();
   const restarted = s.restarted();
   assert.equal(restarted.compact(6).error, Errors.Compacted);
@@ -81,10 +81,10 @@ test("a client's first compaction succeeds even if self-care has compacted that 
   assert.equal(restarted.compact(11).error, Errors.FutureRev);
 });
 
-test("revision 0 is refused if only self-care has compacted, as it would be without self-care", () => {
+test("revision 0 is refused if only auto-maintenance has compacted, as it would be without auto-maintenance", () => {
   const s = new AppliedState();
   s.put("a");
-  s.apply(RequestField.Compaction, encodeCompactionEntry({ revision: 2, selfCare: true }));
+  s.apply(RequestField.Compaction, encodeCompactionEntry({ revision: 2, autoMaintenance: true }));
   assert.equal(s.compact(0).error, Errors.Compacted);
   assert.equal(s.compact(1).error, null);
 });

@@ -13,9 +13,10 @@
 // the job runs again from its beginning, which is harmless. The server calls `step`, and after each
 // slice of records it pauses; this file has no clock.
 //
-// Scripts compact to a revision and stop at an error. So if self-care has compacted a revision, a
-// client's request to compact it still succeeds once, as it would without self-care. While
-// self-care is ahead of the clients, meta has the highest revision that they have asked for.
+// Scripts compact to a revision and stop at an error. So if auto-maintenance has compacted a
+// revision, a client's request to compact it still succeeds once, as it would without
+// auto-maintenance. While auto-maintenance is ahead of the clients, meta has the highest revision
+// that they have asked for.
 
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -142,7 +143,7 @@ export class Compaction {
   }
 
   /** Schedules a compaction. Revision 0 is allowed once, on a store that was never compacted. */
-  schedule(revision: number, by: "client" | "self-care"): RpcError | null {
+  schedule(revision: number, by: "client" | "auto-maintenance"): RpcError | null {
     const { compactRevision, currentRevision } = this.#mvcc;
     if (revision > currentRevision) return Errors.FutureRev;
     const asked = this.#askedRevision;

@@ -135,7 +135,7 @@ import {
   UnlockResponse_DESCRIPTOR,
 } from "./descriptors/v3lock.ts";
 import { HealthPaths } from "./paths/health.ts";
-import { CarePaths } from "./paths/care.ts";
+import { AdminPaths } from "./paths/admin.ts";
 import { KVPaths } from "./paths/kv.ts";
 import { WatchPaths } from "./paths/watch.ts";
 import { LeasePaths } from "./paths/lease.ts";
@@ -160,7 +160,7 @@ export interface ServiceMethod {
 /** Paths by service and method, for tables. */
 export const Paths: {
   readonly Health: typeof HealthPaths;
-  readonly Care: typeof CarePaths;
+  readonly Admin: typeof AdminPaths;
   readonly KV: typeof KVPaths;
   readonly Watch: typeof WatchPaths;
   readonly Lease: typeof LeasePaths;
@@ -171,7 +171,7 @@ export const Paths: {
   readonly Lock: typeof LockPaths;
 } = {
   Health: HealthPaths,
-  Care: CarePaths,
+  Admin: AdminPaths,
   KV: KVPaths,
   Watch: WatchPaths,
   Lease: LeasePaths,
@@ -200,80 +200,80 @@ const ALL: readonly ServiceMethod[] = [
     response: HealthCheckResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Usage",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Usage",
+    service: "quoratepb.Admin",
     name: "Usage",
     kind: "unary",
     request: UsageRequest_DESCRIPTOR,
     response: UsageResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Writers",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Writers",
+    service: "quoratepb.Admin",
     name: "Writers",
     kind: "unary",
     request: WritersRequest_DESCRIPTOR,
     response: WritersResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Forecast",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Forecast",
+    service: "quoratepb.Admin",
     name: "Forecast",
     kind: "unary",
     request: ForecastRequest_DESCRIPTOR,
     response: ForecastResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Actions",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Actions",
+    service: "quoratepb.Admin",
     name: "Actions",
     kind: "unary",
     request: ActionsRequest_DESCRIPTOR,
     response: ActionsResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Quotas",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Quotas",
+    service: "quoratepb.Admin",
     name: "Quotas",
     kind: "unary",
     request: QuotasRequest_DESCRIPTOR,
     response: QuotasResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/Status",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/Status",
+    service: "quoratepb.Admin",
     name: "Status",
     kind: "unary",
     request: HealthReportRequest_DESCRIPTOR,
     response: HealthReport_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/History",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/History",
+    service: "quoratepb.Admin",
     name: "History",
     kind: "unary",
     request: HistoryRequest_DESCRIPTOR,
     response: HistoryResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/ThrottleAdd",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/ThrottleAdd",
+    service: "quoratepb.Admin",
     name: "ThrottleAdd",
     kind: "unary",
     request: ThrottleAddRequest_DESCRIPTOR,
     response: ThrottleResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/ThrottleRemove",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/ThrottleRemove",
+    service: "quoratepb.Admin",
     name: "ThrottleRemove",
     kind: "unary",
     request: ThrottleRemoveRequest_DESCRIPTOR,
     response: ThrottleResponse_DESCRIPTOR,
   },
   {
-    path: "/quoratepb.Care/ThrottleList",
-    service: "quoratepb.Care",
+    path: "/quoratepb.Admin/ThrottleList",
+    service: "quoratepb.Admin",
     name: "ThrottleList",
     kind: "unary",
     request: ThrottleListRequest_DESCRIPTOR,

@@ -31,7 +31,7 @@ export function testBoth(what: string, round: (both: Both, seed: number) => Prom
     test(`seed ${seed}: ${what}`, { timeout: TIMEOUT_MS }, async () => {
       const root = mkdtempSync(join(tmpdir(), "quorate-differential-"));
       const stock = await start(stockBinaries("3.7")["etcd"]!, join(root, "stock"), []);
-      const ours = await start(OUR_ETCD, join(root, "ours"), ["--self-care=off"]);
+      const ours = await start(OUR_ETCD, join(root, "ours"), ["--auto-maintenance=off"]);
       const faults: string[] = [];
       const compare = (input: string, expected: string, actual: string): boolean => {
         if (actual !== expected) faults.push(`${input}\n  etcd: ${expected}\n  ours: ${actual}`);

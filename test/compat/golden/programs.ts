@@ -8,8 +8,8 @@ import type { Programs } from "./run-program.ts";
 export type ProgramName = keyof Programs;
 
 export function ourPrograms(): Programs {
-  // Self-care would prevent the recorded alarm, or disarm it.
-  const etcd = [...programWords("etcd"), "--self-care=off"];
+  // Auto-maintenance would prevent the recorded alarm, or disarm it.
+  const etcd = [...programWords("etcd"), "--auto-maintenance=off"];
   return { etcd, etcdctl: programWords("etcdctl"), etcdutl: programWords("etcdutl") };
 }
 

@@ -49,7 +49,7 @@ before(async () => {
 
 /** Starts a member that only compacts when the test asks for it. */
 async function start(dataDir: string, flags: readonly string[] = []): Promise<MemberProcess> {
-  return MemberProcess.start(OUR_ETCD, dataDir, ports, ["--self-care=off", ...flags]);
+  return MemberProcess.start(OUR_ETCD, dataDir, ports, ["--auto-maintenance=off", ...flags]);
 }
 
 /** Runs a member on its own copy of the data. */

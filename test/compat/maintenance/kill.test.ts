@@ -26,7 +26,7 @@ const COMPACT_AT = 19_000;
 const FIRST_DELETED_BYTES = 1 << 20;
 /** Compacts at the pace of a busy server: the whole compaction takes some hundred milliseconds. */
 const FLAGS = [
-  "--self-care=off",
+  "--auto-maintenance=off",
   "--compaction-batch-limit",
   "500",
   "--compaction-sleep-interval",

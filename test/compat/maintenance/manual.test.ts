@@ -24,8 +24,8 @@ async function run(name: string, etcd: string, tools: string): Promise<string> {
   const directory = join(root, name);
   mkdirSync(directory);
   const dataDir = join(directory, "data");
-  // Self-care would compact before the quota is reached.
-  const flags = etcd === OUR_ETCD ? [...QUOTA, "--self-care=off"] : QUOTA;
+  // Auto-maintenance would compact before the quota is reached.
+  const flags = etcd === OUR_ETCD ? [...QUOTA, "--auto-maintenance=off"] : QUOTA;
   const member = await MemberProcess.start(etcd, dataDir, await freePorts(), flags);
   const bin = join(directory, "bin");
   mkdirSync(bin);

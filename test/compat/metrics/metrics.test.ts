@@ -43,7 +43,7 @@ function recorded(mode: string): string[] {
 
 for (const mode of ["basic", "extensive"]) {
   test(`--metrics ${mode} has every metric of etcd`, async () => {
-    const flags = ["--metrics", mode, "--self-care=off"];
+    const flags = ["--metrics", mode, "--auto-maintenance=off"];
     const member = await MemberProcess.start(OUR_ETCD, join(root, mode), await freePorts(), flags);
     try {
       await use(member);
@@ -74,7 +74,7 @@ async function sizes(endpoint: string): Promise<{ total: number; inUse: number }
 }
 
 test("the size metrics change with writes, compactions and defragmentations", async () => {
-  const flags = ["--backend-batch-interval", "10ms", "--self-care=off"];
+  const flags = ["--backend-batch-interval", "10ms", "--auto-maintenance=off"];
   const member = await MemberProcess.start(OUR_ETCD, join(root, "sizes"), await freePorts(), flags);
   try {
     const { kv, maintenance } = member.client;

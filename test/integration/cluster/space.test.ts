@@ -24,7 +24,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-space-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
 const flagsOf = ({ place }: ClusterMember): string[] =>
-  place.program === OUR_ETCD ? [QUOTA_FLAG, "--self-care=off"] : [QUOTA_FLAG];
+  place.program === OUR_ETCD ? [QUOTA_FLAG, "--auto-maintenance=off"] : [QUOTA_FLAG];
 
 async function fill({ kv }: Client): Promise<void> {
   for (let put = 0; put < PUTS_MAX; put++) {

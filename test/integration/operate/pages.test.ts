@@ -53,7 +53,7 @@ const ABSENT = [
   "quorate_certificate_expiry_timestamp_seconds",
   "quorate_client_certificate_expiry_timestamp_seconds",
   "quorate_resource_exhaustion_seconds",
-  "quorate_self_care_actions_total",
+  "quorate_auto_maintenance_actions_total",
 ];
 
 test("what monitoring asks, and the metrics that alerts and pages name", async (t) => {

@@ -60,9 +60,9 @@ test("a member that starts without a majority tells only its status, and other c
   };
   const responses = Promise.all([
     ask("/console"),
-    ask("/v3/care/status", {}),
+    ask("/v3/admin/status", {}),
     ask("/v3/kv/range", { key: "AA==", serializable: true }),
-    ask("/v3/care/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
+    ask("/v3/admin/throttle/add", { selector: { address: "10.0.0.7" }, writes_per_second: 1 }),
     ask("/v3/maintenance/snapshot", {}),
     ask("/debug/pprof/heap"),
   ]);
@@ -98,7 +98,7 @@ test("with TLS and passwords, a member without a leader tells its status without
         .end(JSON.stringify(body));
     });
   const read = { key: SECRET.toString("base64"), serializable: true };
-  assert.match(await ask("care/status", {}), /user name is empty/);
+  assert.match(await ask("admin/status", {}), /user name is empty/);
   const login = { name: "root", password: "words" };
   assert.match(await ask("auth/authenticate", login), /"token"/);
 
@@ -108,14 +108,14 @@ test("with TLS and passwords, a member without a leader tells its status without
   await other.stop("SIGKILL");
   assert.match(await criticalAt(last.endpoint, ...flags), withAddress);
   assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), /m2 is unreachable/);
-  assert.doesNotMatch(await ask("care/status", {}), /127\.0\.0\.1|checksum/);
+  assert.doesNotMatch(await ask("admin/status", {}), /127\.0\.0\.1|checksum/);
   assert.match(await ask("kv/range", read), /user name is empty/);
 
   await last.stop();
   cluster.restart(last);
   assert.match(await criticalAt(last.endpoint, ...flags), redacted);
   assert.match(await criticalAt(last.endpoint, ...flags, "--user=root:words"), redacted);
-  assert.match(await ask("care/status", {}), /"status":"CRITICAL"/);
+  assert.match(await ask("admin/status", {}), /"status":"CRITICAL"/);
   assert.match(await ask("kv/range", read), /has not joined/);
-  await assert.rejects(ask("care/status", {}, {}));
+  await assert.rejects(ask("admin/status", {}, {}));
 });

@@ -35,9 +35,9 @@ test("a throttle on a certificate name also covers the JSON gateway", async (t) 
   const [admin, batch] = [clientNamed("admin"), clientNamed("batch")];
   const selector = { certificate_name: "batch" };
   const put = { key: "aw==" };
-  assert.match(await admin("care/throttle/add", { selector, block: true }), /"expires_in_ms"/);
+  assert.match(await admin("admin/throttle/add", { selector, block: true }), /"expires_in_ms"/);
   assert.match(await batch("kv/put", put), /too many requests/);
   assert.match(await admin("kv/put", put), /"revision"/);
-  await admin("care/throttle/remove", { selector });
+  await admin("admin/throttle/remove", { selector });
   assert.match(await batch("kv/put", put), /"revision"/);
 });

@@ -56,7 +56,7 @@ export function recover(cluster: SimCluster, mayLose = true): void {
   cluster.trace.add(`recovery of ${cluster.upNodes.map(({ number }) => `m${number}`)}`);
   awaitRemoved(cluster);
   awaitRepair(cluster);
-  const hasQuota = plan.options.selfCare === "on";
+  const hasQuota = plan.options.autoMaintenance === "on";
   if (hasQuota) for (const node of cluster.nodes) withoutQuota(node);
   if (hasQuota || plan.operations.includes("odd")) restartAll(cluster);
   proveLife(cluster);

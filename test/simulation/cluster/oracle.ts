@@ -80,7 +80,7 @@ export class Oracle {
   /** Knows which requests the active alarms block. */
   readonly #alarms = new AlarmModel();
   readonly #users = new AccountModel(this.model);
-  /** The newest compaction by a client, if self-care has compacted more. */
+  /** The newest compaction by a client, if auto-maintenance has compacted more. */
   #askedRevision: number | undefined;
   readonly #nowMs: () => number;
   readonly #minLeaseTtl: number;
@@ -250,14 +250,17 @@ export class Oracle {
     }
   }
 
-  /** What self-care has compacted, a client may compact once more. */
-  #compact({ revision, selfCare }: ReturnType<typeof decodeCompactionEntry>): RpcError | null {
+  /** What auto-maintenance has compacted, a client may compact once more. */
+  #compact({
+    revision,
+    autoMaintenance,
+  }: ReturnType<typeof decodeCompactionEntry>): RpcError | null {
     const { model } = this;
     const asked = this.#askedRevision ?? model.compactRevision;
-    const isRepeated = !selfCare && revision > asked && revision <= model.compactRevision;
+    const isRepeated = !autoMaintenance && revision > asked && revision <= model.compactRevision;
     const error = isRepeated ? null : model.compact(revision);
     if (error !== null) return error;
-    const newest = selfCare ? Math.max(0, asked) : revision;
+    const newest = autoMaintenance ? Math.max(0, asked) : revision;
     this.#askedRevision = newest < model.compactRevision ? newest : undefined;
     return null;
   }

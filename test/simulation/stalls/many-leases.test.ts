@@ -56,7 +56,7 @@ test("requests about all leases visit some of them per turn", () => {
   guarded.put("root", "b", { lease: 9n });
   guarded.put("root", "b", { lease: 9n });
   guarded.done("root", Paths.Lease.LeaseRevoke, encodeLeaseRevokeRequest({ id: 8n }));
-  const writers = decodeWritersResponse(ask("root", Paths.Care.Writers));
+  const writers = decodeWritersResponse(ask("root", Paths.Admin.Writers));
   assert.deepEqual(
     writers.leases.map(({ lease, writes }) => [lease, writes]),
     [
@@ -65,5 +65,5 @@ test("requests about all leases visit some of them per turn", () => {
     ],
   );
   assert.deepEqual([writers.leaseCount, writers.emptyLeaseCount], [LEASES - 1, LEASES - 3]);
-  ask("root", Paths.Care.Usage);
+  ask("root", Paths.Admin.Usage);
 });

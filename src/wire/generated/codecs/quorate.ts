@@ -17,15 +17,15 @@ export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PU
 export const LeaseWriter_DESCRIPTOR: MessageDescriptor<LeaseWriter, LeaseWriterInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseWriter", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
 export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseWriter_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
-export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i quota_in_ms:12i quota_of_live_in_ms:13i self_care:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
+export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i quota_in_ms:12i quota_of_live_in_ms:13i auto_maintenance:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
 export const ActionsRequest_DESCRIPTOR: MessageDescriptor<ActionsRequest, ActionsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsRequest", "proto3");
-export const CareAction_DESCRIPTOR: MessageDescriptor<CareAction, CareActionInit> = /* @__PURE__ */ describeMessage("quoratepb.CareAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i took_ms:8i");
-export const ActionsResponse_DESCRIPTOR: MessageDescriptor<ActionsResponse, ActionsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsResponse", "proto3", "header:1m self_care:2s actions:3m*", () => [ResponseHeader_DESCRIPTOR, CareAction_DESCRIPTOR]);
+export const MaintenanceAction_DESCRIPTOR: MessageDescriptor<MaintenanceAction, MaintenanceActionInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i took_ms:8i");
+export const ActionsResponse_DESCRIPTOR: MessageDescriptor<ActionsResponse, ActionsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsResponse", "proto3", "header:1m auto_maintenance:2s actions:3m*", () => [ResponseHeader_DESCRIPTOR, MaintenanceAction_DESCRIPTOR]);
 export const QuotasRequest_DESCRIPTOR: MessageDescriptor<QuotasRequest, QuotasRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasRequest", "proto3");
 export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b bytes_max:2i keys_max:3i bytes:4i keys:5i problem:6s");
 export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, QuotasResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasResponse", "proto3", "header:1m quotas:2m*", () => [ResponseHeader_DESCRIPTOR, QuotaUsage_DESCRIPTOR]);
 export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportRequest, HealthReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReportRequest", "proto3");
-export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* self_care:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
+export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
 export const EndpointStatus_DESCRIPTOR: MessageDescriptor<EndpointStatus, EndpointStatusInit> = /* @__PURE__ */ describeMessage("quoratepb.EndpointStatus", "proto3", "endpoint:1s member:2s leader:3s has_quorum:4t error:5s");
 export const MemberHealth_DESCRIPTOR: MessageDescriptor<MemberHealth, MemberHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberHealth", "proto3", "id:1U name:2s peer_urls:3s* client_urls:4s* role:5s status:6s reachable:7t probe_error:8s raft_connected:9t last_contact_ms:10i etcd_version:11s raft_lag:12i revision:13i checksum:14s compared_index:15i diverged:16t report:17m", () => [MemberReport_DESCRIPTOR]);
 export const MemberReport_DESCRIPTOR: MessageDescriptor<MemberReport, MemberReportInit> = /* @__PURE__ */ describeMessage("quoratepb.MemberReport", "proto3", "version:1s etcd_version:2s supervisor:3s leader_id:4U applied_index:5i db_size:6i db_size_in_use:7i resources:8m* certificates:9m* requests:10m wal_fsync_p99_ms:11i longest_stall_ms:12i backup:13m throttles:14m* quarantined:20t repair_error:21s", () => [Resource_DESCRIPTOR, Certificate_DESCRIPTOR, RequestCounts_DESCRIPTOR, BackupHealth_DESCRIPTOR, Throttle_DESCRIPTOR]);
@@ -43,7 +43,7 @@ export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest
 export const ThrottleRemoveRequest_DESCRIPTOR: MessageDescriptor<ThrottleRemoveRequest, ThrottleRemoveRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleRemoveRequest", "proto3", "selector:1m", () => [ClientSelector_DESCRIPTOR]);
 export const ThrottleListRequest_DESCRIPTOR: MessageDescriptor<ThrottleListRequest, ThrottleListRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleListRequest", "proto3");
 export const ThrottleResponse_DESCRIPTOR: MessageDescriptor<ThrottleResponse, ThrottleResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleResponse", "proto3", "header:1m throttles:2m*", () => [ResponseHeader_DESCRIPTOR, Throttle_DESCRIPTOR]);
-export const CompactionEntry_DESCRIPTOR: MessageDescriptor<CompactionEntry, CompactionEntryInit> = /* @__PURE__ */ describeMessage("quoratepb.CompactionEntry", "proto3", "revision:1i physical:2t self_care:1000t");
+export const CompactionEntry_DESCRIPTOR: MessageDescriptor<CompactionEntry, CompactionEntryInit> = /* @__PURE__ */ describeMessage("quoratepb.CompactionEntry", "proto3", "revision:1i physical:2t auto_maintenance:1000t");
 
 export interface UsageRequest {
   prefix: Uint8Array;
@@ -481,7 +481,7 @@ export interface ForecastResponse {
   revisionsPerHour: number;
   quotaInMs: number;
   quotaOfLiveInMs: number;
-  selfCare: string;
+  autoMaintenance: string;
   nextAction: string;
 }
 
@@ -499,7 +499,7 @@ export interface ForecastResponseInit {
   readonly revisionsPerHour?: number | undefined;
   readonly quotaInMs?: number | undefined;
   readonly quotaOfLiveInMs?: number | undefined;
-  readonly selfCare?: string | undefined;
+  readonly autoMaintenance?: string | undefined;
   readonly nextAction?: string | undefined;
 }
 
@@ -557,7 +557,7 @@ export function encodeActionsRequest(m: ActionsRequestInit): Uint8Array {
   return encodeMessage(ActionsRequest_DESCRIPTOR, m);
 }
 
-export interface CareAction {
+export interface MaintenanceAction {
   unixMs: number;
   action: string;
   reason: string;
@@ -568,7 +568,7 @@ export interface CareAction {
   tookMs: number;
 }
 
-export interface CareActionInit {
+export interface MaintenanceActionInit {
   readonly unixMs?: number | undefined;
   readonly action?: string | undefined;
   readonly reason?: string | undefined;
@@ -579,40 +579,40 @@ export interface CareActionInit {
   readonly tookMs?: number | undefined;
 }
 
-export function newCareAction(): CareAction {
-  return newMessage(CareAction_DESCRIPTOR);
+export function newMaintenanceAction(): MaintenanceAction {
+  return newMessage(MaintenanceAction_DESCRIPTOR);
 }
 
-export function decodeCareAction(bytes: Uint8Array, start = 0, end: number = bytes.length): CareAction {
-  return readCareAction(new Reader(bytes, start, end), newCareAction());
+export function decodeMaintenanceAction(bytes: Uint8Array, start = 0, end: number = bytes.length): MaintenanceAction {
+  return readMaintenanceAction(new Reader(bytes, start, end), newMaintenanceAction());
 }
 
-export function readCareAction(r: Reader, m: CareAction): CareAction {
-  return readMessage(r, CareAction_DESCRIPTOR, m);
+export function readMaintenanceAction(r: Reader, m: MaintenanceAction): MaintenanceAction {
+  return readMessage(r, MaintenanceAction_DESCRIPTOR, m);
 }
 
-export function sizeCareAction(m: CareActionInit): number {
-  return sizeMessage(CareAction_DESCRIPTOR, m);
+export function sizeMaintenanceAction(m: MaintenanceActionInit): number {
+  return sizeMessage(MaintenanceAction_DESCRIPTOR, m);
 }
 
-export function writeCareAction(m: CareActionInit, target: Uint8Array, at: number): number {
-  return writeMessage(CareAction_DESCRIPTOR, m, target, at);
+export function writeMaintenanceAction(m: MaintenanceActionInit, target: Uint8Array, at: number): number {
+  return writeMessage(MaintenanceAction_DESCRIPTOR, m, target, at);
 }
 
-export function encodeCareAction(m: CareActionInit): Uint8Array {
-  return encodeMessage(CareAction_DESCRIPTOR, m);
+export function encodeMaintenanceAction(m: MaintenanceActionInit): Uint8Array {
+  return encodeMessage(MaintenanceAction_DESCRIPTOR, m);
 }
 
 export interface ActionsResponse {
   header: ResponseHeader | undefined;
-  selfCare: string;
-  actions: CareAction[];
+  autoMaintenance: string;
+  actions: MaintenanceAction[];
 }
 
 export interface ActionsResponseInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
-  readonly selfCare?: string | undefined;
-  readonly actions?: readonly (CareActionInit | Uint8Array)[] | undefined;
+  readonly autoMaintenance?: string | undefined;
+  readonly actions?: readonly (MaintenanceActionInit | Uint8Array)[] | undefined;
 }
 
 export function newActionsResponse(): ActionsResponse {
@@ -786,7 +786,7 @@ export interface HealthReport {
   members: MemberHealth[];
   problems: Problem[];
   prefixQuotas: Resource[];
-  selfCare: string;
+  autoMaintenance: string;
   endpoints: EndpointStatus[];
 }
 
@@ -801,7 +801,7 @@ export interface HealthReportInit {
   readonly members?: readonly (MemberHealthInit | Uint8Array)[] | undefined;
   readonly problems?: readonly (ProblemInit | Uint8Array)[] | undefined;
   readonly prefixQuotas?: readonly (ResourceInit | Uint8Array)[] | undefined;
-  readonly selfCare?: string | undefined;
+  readonly autoMaintenance?: string | undefined;
   readonly endpoints?: readonly (EndpointStatusInit | Uint8Array)[] | undefined;
 }
 
@@ -1522,13 +1522,13 @@ export function encodeThrottleResponse(m: ThrottleResponseInit): Uint8Array {
 export interface CompactionEntry {
   revision: number;
   physical: boolean;
-  selfCare: boolean;
+  autoMaintenance: boolean;
 }
 
 export interface CompactionEntryInit {
   readonly revision?: number | undefined;
   readonly physical?: boolean | undefined;
-  readonly selfCare?: boolean | undefined;
+  readonly autoMaintenance?: boolean | undefined;
 }
 
 export function newCompactionEntry(): CompactionEntry {

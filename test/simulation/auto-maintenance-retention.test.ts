@@ -1,7 +1,7 @@
-// Self-care keeps the revisions that clients still need. Any response names a revision in its
-// header; five minutes later clients can still read and watch from it, even with more than three
-// quarters of the quota in use. Self-care compacts earlier only when writes would soon be refused,
-// and when clients go on writing so fast that five minutes do not fit.
+// Auto-maintenance keeps the revisions that clients still need. Any response names a revision in
+// its header; five minutes later clients can still read and watch from it, even with more than
+// three quarters of the quota in use. Auto-maintenance compacts earlier only when writes would soon
+// be refused, and when clients go on writing so fast that five minutes do not fit.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -9,13 +9,13 @@ import type { Member } from "../../src/server/member.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
-import { selfCareOptions } from "./member-options.ts";
+import { autoMaintenanceOptions } from "./member-options.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
 const QUOTA_BYTES = 4 << 20;
 const VALUE_BYTES = 4000;
 const MINUTE_MS = 60_000;
-const OPTIONS = selfCareOptions(QUOTA_BYTES);
+const OPTIONS = autoMaintenanceOptions(QUOTA_BYTES);
 
 function startedCluster(seed: number, size: number): SmallCluster {
   const cluster = SmallCluster.started(seed, size, OPTIONS);

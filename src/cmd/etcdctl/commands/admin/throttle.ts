@@ -18,8 +18,8 @@ import {
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { messageView, tableView, type View } from "../../printers.ts";
-import { warnIfNotEnforced } from "./care.ts";
 import { endpointClients, queryAll, writeOnce } from "./endpoints.ts";
+import { warnIfNotEnforced } from "./maintenance.ts";
 
 const NS_PER_MS = 1e6;
 
@@ -91,8 +91,8 @@ and changes to users and roles all count as writes. Reads, watches, logins and l
         block: block.value,
         durationMs: forever.value ? -1 : Math.ceil(duration.value / NS_PER_MS),
       };
-      const response = await writeOnce(session, (care) =>
-        care.throttleAdd(request, session.callOptions),
+      const response = await writeOnce(session, (admin) =>
+        admin.throttleAdd(request, session.callOptions),
       );
       session.show(throttlesView(response));
       await warnIfNotEnforced(session, "throttles");
@@ -106,8 +106,8 @@ fails if there is none. Prints the throttles that remain.`,
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
   prepare: () => async (session, args) => {
     const selector = parseSelector(args);
-    const response = await writeOnce(session, (care) =>
-      care.throttleRemove({ selector }, session.callOptions),
+    const response = await writeOnce(session, (admin) =>
+      admin.throttleRemove({ selector }, session.callOptions),
     );
     session.show(throttlesView(response));
   },
@@ -119,7 +119,9 @@ export const throttleList: Body<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("throttle list command accepts no arguments");
     const clients = await endpointClients(session);
-    const all = await queryAll(session, clients, (care) => care.throttleList(session.callOptions));
+    const all = await queryAll(session, clients, (admin) =>
+      admin.throttleList(session.callOptions),
+    );
     const responses = [...all.values()];
     const throttles = sumRejections(responses.map((response) => response.throttles));
     session.show(throttlesView({ header: responses[0]!.header, throttles }));

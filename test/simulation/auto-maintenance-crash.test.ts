@@ -1,19 +1,20 @@
-// Runs kill -9 at random moments of self-care, during a compaction or defragmentation that the
-// member has started by itself. Afterwards all pages must be valid, all acknowledged writes must be
-// there, and HashKV must show the same history. SELF_CARE_CRASHES=100 runs more rounds.
+// Runs kill -9 at random moments of auto-maintenance, during a compaction or defragmentation that
+// the member has started by itself. Afterwards all pages must be valid, all acknowledged writes
+// must be there, and HashKV must show the same history. AUTO_MAINTENANCE_CRASHES=100 runs more
+// rounds.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../src/server/member.ts";
 import { hashOf } from "../model/hash-of.ts";
-import { selfCareOptions } from "./member-options.ts";
+import { autoMaintenanceOptions } from "./member-options.ts";
 import { SmallCluster } from "./small-cluster.ts";
 
-const ROUNDS = Number(process.env["SELF_CARE_CRASHES"] ?? 25);
+const ROUNDS = Number(process.env["AUTO_MAINTENANCE_CRASHES"] ?? 25);
 const LIMIT_MS = 600_000;
-const OPTIONS = selfCareOptions(1 << 20);
+const OPTIONS = autoMaintenanceOptions(1 << 20);
 
-/** Writes until self-care has started. */
+/** Writes until auto-maintenance has started. */
 function fill(
   cluster: SmallCluster,
   member: Member,
@@ -30,7 +31,7 @@ function fill(
   }
 }
 
-test(`${ROUNDS} crashes during self-care leave valid pages and equal hashes`, () => {
+test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hashes`, () => {
   const cluster = new SmallCluster(7, 1, OPTIONS);
   const random = cluster.world.random.fork("crashes");
   const values = new Map<string, string>();

@@ -1,14 +1,14 @@
-// Runs the three stories with self-care as the only maintenance. `npm test` simulates ten days;
-// this simulates a month and prints each action with its reason:
+// Runs the three stories with auto-maintenance as the only maintenance. `npm test` simulates ten
+// days; this simulates a month and prints each action with its reason:
 //
-//   SELF_CARE_DAYS=30 SELF_CARE_STORY=1 node --test test/simulation/self-care.test.ts
+//   AUTO_MAINTENANCE_DAYS=30 AUTO_MAINTENANCE_STORY=1 npm test -- simulation/auto-maintenance.test
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
 import { actionsOf, Story } from "./three-stories.ts";
 
-const DAYS = Number(process.env["SELF_CARE_DAYS"] ?? 10);
+const DAYS = Number(process.env["AUTO_MAINTENANCE_DAYS"] ?? 10);
 /** Three members exchange messages every second, so simulate fewer days with more load in each. */
 const DAYS_OF_THREE = Math.ceil(DAYS * 0.3);
 function assertCared(story: Story): void {
@@ -20,7 +20,7 @@ function assertCared(story: Story): void {
   }
 }
 
-test("on one member, self-care keeps the file small under all three loads", () => {
+test("on one member, auto-maintenance keeps the file small under all three loads", () => {
   const story = new Story(1, 1);
   for (let day = 0; day < DAYS; day++) story.day(40);
   story.tell("one member");
@@ -31,7 +31,7 @@ test("on one member, self-care keeps the file small under all three loads", () =
   assert.ok(actionsOf(member!, "defragment") >= 1, "it defragmented");
 });
 
-test("on three members, self-care keeps all files small", () => {
+test("on three members, auto-maintenance keeps all files small", () => {
   const story = new Story(2, 3);
   for (let day = 0; day < DAYS_OF_THREE; day++) story.day(27, 80);
   story.tell("three members");
@@ -43,15 +43,15 @@ test("on three members, self-care keeps all files small", () => {
   for (const member of all) assert.ok(actionsOf(member, "defragment") >= 1);
 });
 
-test("without self-care, the same loads fill the quota", () => {
-  const story = new Story(3, 1, { selfCare: "off" });
+test("without auto-maintenance, the same loads fill the quota", () => {
+  const story = new Story(3, 1, { autoMaintenance: "off" });
   for (let day = 0; day < DAYS && story.errors.length === 0; day++) story.day(40);
   assert.match(story.errors[0] ?? "", /database space exceeded/);
   assert.deepEqual(story.cluster.running[0]!.care.self.events, []);
 });
 
 test("observe mode reports and does nothing", () => {
-  const story = new Story(4, 1, { selfCare: "observe" });
+  const story = new Story(4, 1, { autoMaintenance: "observe" });
   for (let day = 0; day < 4; day++) story.day(40);
   const [member] = story.cluster.running;
   const { events } = member!.care.self;

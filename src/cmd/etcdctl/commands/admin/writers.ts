@@ -16,8 +16,8 @@ import {
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { leaseId, messageView, tableView, type View } from "../../printers.ts";
-import { rateText } from "./care.ts";
 import { endpointClients, queryAll } from "./endpoints.ts";
+import { rateText } from "./maintenance.ts";
 
 const LIMIT_DEFAULT = 20n;
 
@@ -111,8 +111,8 @@ To slow down a client, see "etcdctl throttle --help".`,
     return async (session, args) => {
       if (args.length > 0) throw badArguments("writers command accepts no arguments");
       const limit = Number(limitFlag.value);
-      const responses = await queryAll(session, await endpointClients(session), (care) =>
-        care.writers({ limit }, session.callOptions),
+      const responses = await queryAll(session, await endpointClients(session), (admin) =>
+        admin.writers({ limit }, session.callOptions),
       );
       session.show(writersView(sumWriters(responses.values(), limit)));
     };

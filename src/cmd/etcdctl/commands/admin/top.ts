@@ -14,9 +14,9 @@ import { ESCAPE } from "../../console.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { tableView, type View } from "../../printers.ts";
-import { keyText, rateText } from "./care.ts";
 import { databaseText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
+import { keyText, rateText } from "./maintenance.ts";
 import { CLIENT_HEADS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
 
 const ROWS_MAX = 12;
@@ -38,11 +38,11 @@ async function sample(
   clients: readonly EndpointClient[],
   prefix: string,
 ): Promise<Sample> {
-  const { client: source, response: usage } = await queryAny(session, clients, (care) =>
-    care.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
+  const { client: source, response: usage } = await queryAny(session, clients, (admin) =>
+    admin.usage({ prefix: bytesOf(prefix), depth: 0 }, session.callOptions),
   );
-  const writers = await queryAll(session, clients, (care) =>
-    care.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
+  const writers = await queryAll(session, clients, (admin) =>
+    admin.writers({ limit: SAMPLED_WRITERS }, session.callOptions),
   );
   return { source, usage, writers };
 }

@@ -4,7 +4,7 @@
 // answered and reports every connection error as "context deadline exceeded". These commands need
 // the opposite: one member per connection, and the real error as soon as it occurs.
 
-import { Care } from "../../../../client/rpc/care.ts";
+import { Admin } from "../../../../client/rpc/admin.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
@@ -18,8 +18,8 @@ export class ConnectionError extends Error {
 
 export class EndpointClient {
   readonly endpoint: string;
-  readonly #open: () => Promise<Care>;
-  #care: Promise<Care> | undefined;
+  readonly #open: () => Promise<Admin>;
+  #admin: Promise<Admin> | undefined;
   /** Set while the connection is down. */
   #failure: ConnectionError | undefined;
   readonly #pending = new Set<(error: ConnectionError) => void>();
@@ -35,16 +35,16 @@ export class EndpointClient {
     };
     // Callers report failures themselves, so the client's retry log would only be noise.
     const own = { ...options, onState, onFailure: () => {} };
-    this.#open = async () => new Care(await session.callerOf(endpoint, own));
+    this.#open = async () => new Admin(await session.callerOf(endpoint, own));
   }
 
   /** @throws ConnectionError, RpcError, or Exit if the login failed */
-  call<Response>(request: (care: Care) => Promise<Response>): Promise<Response> {
+  call<Response>(request: (admin: Admin) => Promise<Response>): Promise<Response> {
     if (this.#failure !== undefined) return Promise.reject(this.#failure);
     return new Promise((resolve, reject) => {
       this.#pending.add(reject);
-      this.#care ??= this.#open();
-      this.#care
+      this.#admin ??= this.#open();
+      this.#admin
         .then(request)
         .then(resolve, reject)
         .finally(() => this.#pending.delete(reject));
@@ -67,7 +67,7 @@ export async function endpointClients(session: CtlSession): Promise<EndpointClie
 /** How long an endpoint may stay silent before the next one is tried as well. */
 const HEDGE_AFTER_MS = 1000;
 
-type Request<Response> = (care: Care) => Promise<Response>;
+type Request<Response> = (admin: Admin) => Promise<Response>;
 
 /**
  * Returns the first response, trying the endpoints in order, and the client that gave it.
@@ -118,8 +118,8 @@ export async function writeOnce<Response>(
   session: CtlSession,
   request: Request<Response>,
 ): Promise<Response> {
-  const { client } = await queryAny(session, await endpointClients(session), (care) =>
-    care.actions({ ...session.callOptions, requireLeader: true }),
+  const { client } = await queryAny(session, await endpointClients(session), (admin) =>
+    admin.actions({ ...session.callOptions, requireLeader: true }),
   );
   return client.call(request).catch((error: unknown) => {
     throw allFailed(new Map([[client, error]]));

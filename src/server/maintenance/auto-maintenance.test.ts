@@ -7,16 +7,16 @@ import type { PeerResponse } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { RecentReaders } from "../care/care.ts";
-import type { SelfCareMode } from "../options.ts";
-import type { Figures } from "./policy.ts";
+import type { AutoMaintenanceMode } from "../options.ts";
 import {
+  AutoMaintenance,
   answerNeeds,
   askNeeds,
   type OwnFigures,
   type PeerNeeds,
-  SelfCare,
   WriteRate,
-} from "./self-care.ts";
+} from "./auto-maintenance.ts";
+import type { Figures } from "./policy.ts";
 
 const MB = 1 << 20;
 const full: Omit<Figures, keyof OwnFigures> = {
@@ -43,12 +43,14 @@ const NOTHING: PeerNeeds = {
 };
 const GO_MEMBER = "member f cannot tell which history its watchers need";
 
-/** Runs self-care on figures that the test sets, and applies its proposals to a small state. */
+/**
+ * Runs auto-maintenance on figures that the test sets, and applies its proposals to a small state.
+ */
 class Bench {
   readonly clock = new ManualClock();
   readonly applied = new AppliedState();
   readonly lines: Fields[] = [];
-  readonly self: SelfCare;
+  readonly self: AutoMaintenance;
   figures: Partial<Figures> = {};
   needs: PeerNeeds = NOTHING;
   defragmentations = 0;
@@ -56,12 +58,12 @@ class Bench {
   defragmentBy: ((done: (error: Error | null) => void) => void) | undefined;
   proposed = 0;
 
-  constructor(mode: SelfCareMode = "on") {
+  constructor(mode: AutoMaintenanceMode = "on") {
     for (let i = 0; i < 99; i++) this.applied.put("k", `${i}`);
     const tell = (_message: string, fields: Fields = {}): void => {
       this.lines.push(fields);
     };
-    this.self = new SelfCare({
+    this.self = new AutoMaintenance({
       ...{ clock: this.clock, state: this.applied.state, memberId: 1n, mode },
       log: { ...silentLogger, info: tell, warn: tell },
       backend: this.#backend(),

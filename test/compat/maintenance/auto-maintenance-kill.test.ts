@@ -1,7 +1,7 @@
-// Runs kill -9 during a member's automatic maintenance (self-care, a backup), and kills the member
-// or the command during `etcdctl reclaim`. Afterwards the file must pass `bbolt check`, and HashKV
-// must equal that of a store that was not killed. QUORATE_MAINTENANCE_KILLS sets the rounds for
-// each.
+// Runs kill -9 during a member's automatic maintenance (auto-maintenance, a backup), and kills the
+// member or the command during `etcdctl reclaim`. Afterwards the file must pass `bbolt check`, and
+// HashKV must equal that of a store that was not killed. QUORATE_MAINTENANCE_KILLS sets the rounds
+// for each.
 
 import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
-import { Care } from "../../../src/client/rpc/care.ts";
+import { Admin } from "../../../src/client/rpc/admin.ts";
 import type { Ports } from "../../support/ports.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
@@ -24,12 +24,17 @@ const MORE_KILLS = 8;
 const TIMEOUT_MS = 60_000 + KILLS * 60_000;
 const REVISIONS = 12_000;
 const KEYS = 1000;
-const OFF = ["--self-care=off"];
-/** With this quota the file is above all watermarks of self-care. */
-const SELF_CARE = ["--quota-backend-bytes", `${20 << 20}`, "--compaction-batch-limit", "500"];
+const OFF = ["--auto-maintenance=off"];
+/** With this quota the file is above all watermarks of auto-maintenance. */
+const AUTO_MAINTENANCE = [
+  "--quota-backend-bytes",
+  `${20 << 20}`,
+  "--compaction-batch-limit",
+  "500",
+];
 const BIN = dirname(OUR_ETCD);
 
-const root = mkdtempSync(join(tmpdir(), "quorate-care-kill-"));
+const root = mkdtempSync(join(tmpdir(), "quorate-auto-maintenance-kill-"));
 const full = join(root, "full");
 const killed = join(root, "killed");
 const backups = join(root, "backups");
@@ -123,38 +128,38 @@ before(async () => {
   await member.stop();
 });
 
-/** Returns the names of the actions that self-care has completed. */
+/** Returns the names of the actions that auto-maintenance has completed. */
 async function actionsOf({ client }: MemberProcess): Promise<string[]> {
-  const { actions } = await new Care(client.caller).actions();
+  const { actions } = await new Admin(client.caller).actions();
   return actions.filter(({ result }) => result === "done").map(({ action }) => action);
 }
 
-/** Self-care may start with a compaction or a defragmentation. */
-async function untilCaredFor(member: MemberProcess): Promise<void> {
+/** Auto-maintenance may start with a compaction or a defragmentation. */
+async function waitForMaintenance(member: MemberProcess): Promise<void> {
   const isDone = async (): Promise<boolean> => {
     const done = await actionsOf(member);
     return done.includes("compact") && done.at(-1) === "defragment";
   };
-  await until(isDone, { ...atIntervals, what: "self-care to compact and defragment" });
+  await until(isDone, { ...atIntervals, what: "auto-maintenance to compact and defragment" });
 }
 
-test(`${KILLS} kills during self-care lose no data`, { timeout: TIMEOUT_MS }, async () => {
-  const first = await start(fresh(), SELF_CARE);
+test(`${KILLS} kills during auto-maintenance lose no data`, { timeout: TIMEOUT_MS }, async () => {
+  const first = await start(fresh(), AUTO_MAINTENANCE);
   const beganMs = performance.now();
-  await untilCaredFor(first);
+  await waitForMaintenance(first);
   const wholeMs = performance.now() - beganMs;
   await first.stop();
   assert.ok((await check(killed)) > 0);
   let cutCount = 0;
   for (let kill = 0; isToGoOn(kill, cutCount); kill++) {
-    const member = await start(fresh(), SELF_CARE);
+    const member = await start(fresh(), AUTO_MAINTENANCE);
     await pause(random.spread(kill, KILLS, wholeMs));
     const done = await actionsOf(member);
     await member.kill();
     if (done.at(-1) !== "defragment") cutCount++;
     await check(killed);
   }
-  console.log(`# ${KILLS} kills, ${cutCount} before self-care had done all`);
+  console.log(`# ${KILLS} kills, ${cutCount} before auto-maintenance had done all`);
   assert.ok(cutCount > 0, "none of them came in time");
 });
 

@@ -1,4 +1,5 @@
-// `etcdctl care` and `etcdctl forecast`, and helpers that the commands in this folder share.
+// `etcdctl auto-maintenance` and `etcdctl forecast`, and helpers that the commands in this folder
+// share.
 
 import { spanText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
@@ -9,11 +10,11 @@ import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
   type ActionsResponse,
   ActionsResponse_DESCRIPTOR,
-  type CareAction,
   encodeActionsResponse,
   encodeForecastResponse,
   type ForecastResponse,
   ForecastResponse_DESCRIPTOR,
+  type MaintenanceAction,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Code } from "../../../../wire/status.ts";
 import type { CtlSession } from "../../ctl-session.ts";
@@ -31,7 +32,7 @@ export async function warnIfNotEnforced(
   const checks = members.map(async ({ name, clientURLs: [url] }): Promise<string> => {
     if (url === undefined) return "";
     try {
-      await new EndpointClient(session, url).call((care) => care.quotas(session.callOptions));
+      await new EndpointClient(session, url).call((admin) => admin.quotas(session.callOptions));
       return "";
     } catch (error) {
       const problem =
@@ -57,7 +58,7 @@ export function rateText(rate: number): string {
 
 const HEADS = ["time", "action", "result", "before", "after", "took", "reason"];
 
-function cells(event: CareAction): string[] {
+function cells(event: MaintenanceAction): string[] {
   return [
     `${new Date(event.unixMs).toISOString().slice(0, 19)}Z`,
     event.revision === 0 ? event.action : `${event.action} ${event.revision}`,
@@ -74,19 +75,19 @@ function actionsView(response: ActionsResponse): View {
     ...messageView(response, ActionsResponse_DESCRIPTOR, encodeActionsResponse),
     ...tableView((table) => [
       table(HEADS, response.actions.map(cells)),
-      `\nThis member runs with --self-care=${response.selfCare}.\n`,
+      `\nThis member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
     ]),
   };
 }
 
-export const careCommand: Body<CtlSession> = {
+export const autoMaintenanceCommand: Body<CtlSession> = {
   long: `Lists the automatic maintenance that a member has performed, and why. BEFORE and AFTER are the
 bytes in use for a compaction, and the file size otherwise. Each member has its own list; this shows
 that of the first endpoint that responds.`,
   prepare: () => async (session, args) => {
-    if (args.length > 0) throw badArguments("care command accepts no arguments");
+    if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(
-      actionsView(await queryFirst(session, (care) => care.actions(session.callOptions))),
+      actionsView(await queryFirst(session, (admin) => admin.actions(session.callOptions))),
     );
   },
 };
@@ -101,7 +102,8 @@ function perHour(bytes: number): string {
 }
 
 function forecastView(response: ForecastResponse): View {
-  const { dbSizeInUse, liveBytes, historyBytes, dbSizeQuota, selfCare, nextAction } = response;
+  const { dbSizeInUse, liveBytes, historyBytes, dbSizeQuota, autoMaintenance, nextAction } =
+    response;
   const rows = [
     [
       "in use",
@@ -125,7 +127,7 @@ function forecastView(response: ForecastResponse): View {
       table(["data", "size", "growth", "quota full in"], rows),
       `\nDB size ${humanSize(response.dbSize)}, ${quota}. `,
       `${numberText(response.revisionsPerHour)} revisions/h, measured over ${spanText(response.windowMs)}.\n`,
-      `This member runs with --self-care=${selfCare}.${next}\n`,
+      `This member runs with --auto-maintenance=${autoMaintenance}.${next}\n`,
     ]),
   };
 }
@@ -137,7 +139,7 @@ reaches the quota, only deleting keys or raising the quota helps.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(
-      forecastView(await queryFirst(session, (care) => care.forecast(session.callOptions))),
+      forecastView(await queryFirst(session, (admin) => admin.forecast(session.callOptions))),
     );
   },
 };

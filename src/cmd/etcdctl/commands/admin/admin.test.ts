@@ -24,7 +24,7 @@ const header = { clusterId: 1n, memberId: 0xa1n, revision: 50, raftTerm: 2 };
 
 function byMethod(responses: Record<string, () => Uint8Array>): FakeSetup {
   const unknown = (): never => {
-    throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Care");
+    throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Admin");
   };
   return { answer: ({ path }) => (responses[path.split("/").at(-1)!] ?? unknown)() };
 }
@@ -84,7 +84,7 @@ const usage = byMethod({
       inUseBytesPerHour: 2048,
       quotaInMs: 100 * 3600_000,
       quotaOfLiveInMs: -1,
-      selfCare: "on",
+      autoMaintenance: "on",
     }),
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
@@ -92,7 +92,7 @@ const usage = byMethod({
   Actions: () =>
     encodeActionsResponse({
       header,
-      selfCare: "on",
+      autoMaintenance: "on",
       actions: [
         {
           ...{ unixMs: 1_700_000_000_000, action: "compact", revision: 40, result: "done" },
@@ -157,7 +157,7 @@ test("du leaves out prefixes that contain only one other prefix", () => {
   assert.equal(folded(3).length, 6);
 });
 
-test("writers, forecast and care print their reports", async () => {
+test("writers, forecast and auto-maintenance print their reports", async () => {
   const writers = await run(["writers"], usage);
   assert.equal(
     writers.out,
@@ -179,20 +179,28 @@ live     100 B   +0 B/h     -
 history  50 B    +0 B/h     -
 
 DB size 8.2 kB, quota 1.0 MB. 0 revisions/h, measured over 1h.
-This member runs with --self-care=on.
+This member runs with --auto-maintenance=on.
 `,
   );
   assert.equal(
-    (await run(["care"], usage)).out,
+    (await run(["auto-maintenance"], usage)).out,
     `TIME                  ACTION      RESULT  BEFORE  AFTER   TOOK  REASON
 2023-11-14T22:13:20Z  compact 40  done    9.0 kB  1.0 kB  12ms  50 % of the quota is in use
 
-This member runs with --self-care=on.
+This member runs with --auto-maintenance=on.
 `,
   );
 });
 
-const READ_COMMANDS = ["du", "top", "writers", "forecast", "care", "quota list", "throttle list"];
+const READ_COMMANDS = [
+  "du",
+  "top",
+  "writers",
+  "forecast",
+  "auto-maintenance",
+  "quota list",
+  "throttle list",
+];
 
 /** Runs a command on two endpoints, of which the second works. */
 function withFirst(first: FakeSetup, command: string): Promise<Ran> {
@@ -264,7 +272,7 @@ test("writers names the member that is not Quorate, and counts the others", asyn
   let calls = 0;
   const answer = (): Uint8Array => {
     calls++;
-    if (calls === 2) throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Care");
+    if (calls === 2) throw new RpcError(Code.Unimplemented, "unknown service quoratepb.Admin");
     return encodeWritersResponse({});
   };
   const ran = await run(["writers", "--endpoints=a:1,b:2"], { answer });

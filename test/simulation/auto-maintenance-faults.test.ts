@@ -1,6 +1,6 @@
-// Obstacles to self-care: a leader that fails during an action, a member that is down when its turn
-// comes, an operator's cron job that does the same work, a watcher that blocks compaction for days,
-// and live data above the quota.
+// Obstacles to auto-maintenance: a leader that fails during an action, a member that is down when
+// its turn comes, an operator's cron job that does the same work, a watcher that blocks compaction
+// for days, and live data above the quota.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -9,7 +9,7 @@ import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts"
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { hashOf } from "../model/hash-of.ts";
-import { selfCareOptions } from "./member-options.ts";
+import { autoMaintenanceOptions } from "./member-options.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import { actionsOf } from "./three-stories.ts";
 
@@ -19,7 +19,7 @@ const DAY_MS = 24 * HOUR_MS;
 const LIMIT_MS = 600_000;
 const VALUE_BYTES = 600;
 const KEYS = 40;
-const OPTIONS = selfCareOptions(MIB);
+const OPTIONS = autoMaintenanceOptions(MIB);
 
 function startedCluster(seed: number, size: number): SmallCluster {
   const cluster = SmallCluster.started(seed, size, OPTIONS);
@@ -52,7 +52,7 @@ function assertCared(cluster: SmallCluster): void {
   }
 }
 
-test("if the leader fails during an action, the next leader continues self-care", () => {
+test("if the leader fails during an action, the next leader continues auto-maintenance", () => {
   const cluster = startedCluster(31, 3);
   let caught = 0;
   for (let round = 0; round < 6; round++) {
@@ -97,7 +97,7 @@ test("a member that was down is defragmented after its return", () => {
   assertCared(cluster);
 });
 
-test("self-care and an operator's cron job do not disturb each other", () => {
+test("auto-maintenance and an operator's cron job do not disturb each other", () => {
   const cluster = startedCluster(33, 1);
   const member = awaitLeader(cluster);
   const results: string[] = [];

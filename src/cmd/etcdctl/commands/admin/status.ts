@@ -37,7 +37,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     new EndpointClient(session, endpoint, {
       ...login,
       greeting: Buffer.from(STATUS_GREETING),
-    }).call((care) => care.status(session.callOptions));
+    }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
       // A login needs a leader, so a member that has none reports without a login.

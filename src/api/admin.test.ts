@@ -65,7 +65,7 @@ class Bench {
     const request = encodeUsageRequest({ prefix: Buffer.from(prefix), depth });
     // An earlier survey is cached for a few seconds.
     this.world.runFor(6000);
-    return this.served.ask("/quoratepb.Care/Usage", request, decodeUsageResponse);
+    return this.served.ask("/quoratepb.Admin/Usage", request, decodeUsageResponse);
   }
 }
 
@@ -96,7 +96,7 @@ test("usage reports the space by prefix, the largest values and the most written
   assert.equal(bench.usage("/registry/").prefixes[0]!.keys, 4);
   assert.equal(
     bench.served.refusal(
-      "/quoratepb.Care/Usage",
+      "/quoratepb.Admin/Usage",
       encodeUsageRequest({ prefix: Buffer.from("/registry/pods/p") }),
     ),
     '5 etcdserver: "/registry/pods/p" has no sums of its own: they are part of those of "/registry/pods/"',
@@ -143,7 +143,7 @@ test("writers reports the clients that write and their leases", () => {
   for (let i = 0; i < 3; i++) bench.put("a", "value", 5n);
   bench.put("b", "value");
   bench.delete("b");
-  const response = bench.served.ask("/quoratepb.Care/Writers", NOTHING, decodeWritersResponse);
+  const response = bench.served.ask("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
   const sums = { puts: 0, deletes: 0, leases: 0 };
   for (const { address, puts, deletes, leases } of response.writers) {
     assert.equal(address, "127.0.0.1");
@@ -176,7 +176,7 @@ test("writers counts the writes that the members refused while the alarm NOSPACE
   for (const [path, request] of Object.entries(requests)) {
     assert.match(bench.served.refusal(path, request), /database space exceeded/);
   }
-  const { writers } = bench.served.ask("/quoratepb.Care/Writers", NOTHING, decodeWritersResponse);
+  const { writers } = bench.served.ask("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
   assert.deepEqual(
     writers.map(({ refused }) => refused),
     [2],
@@ -189,14 +189,14 @@ test("the forecast uses the growth of the last hour", () => {
     for (let i = 0; i < 10; i++) bench.put(`/data/${minute}.${i}`, "x".repeat(10_000));
     bench.world.runFor(60_000);
   }
-  const response = bench.served.ask("/quoratepb.Care/Forecast", NOTHING, decodeForecastResponse);
+  const response = bench.served.ask("/quoratepb.Admin/Forecast", NOTHING, decodeForecastResponse);
   // 100 KB a minute fill 100 MiB in about seventeen hours.
   const hours = response.quotaInMs / 3600_000;
   assert.ok(hours > 10 && hours < 18, `${hours}`);
   const liveHours = response.quotaOfLiveInMs / 3600_000;
   assert.ok(liveHours > 10 && liveHours < 18, `${liveHours}`);
   assert.equal(response.historyBytesPerHour, 0);
-  assert.equal(response.selfCare, "off");
+  assert.equal(response.autoMaintenance, "off");
 });
 
 test("the history has the requests of each step", () => {
@@ -207,7 +207,7 @@ test("the history has the requests of each step", () => {
   }
   const of = (window: string) => {
     const request = encodeHistoryRequest({ window });
-    return bench.served.ask("/quoratepb.Care/History", request, decodeHistoryResponse);
+    return bench.served.ask("/quoratepb.Admin/History", request, decodeHistoryResponse);
   };
   const { series, stepMs } = of("hour");
   const values = (name: string) => series.find((one) => one.name === name)!.values;
@@ -217,20 +217,20 @@ test("the history has the requests of each step", () => {
   assert.ok(values("live_bytes").at(-1)! > 0);
   assert.equal(of("day").series[0]!.values.length, 1);
   assert.match(
-    bench.served.refusal("/quoratepb.Care/History", encodeHistoryRequest({ window: "week" })),
+    bench.served.refusal("/quoratepb.Admin/History", encodeHistoryRequest({ window: "week" })),
     /the window is "hour" or "day", not "week"/,
   );
 });
 
-test("actions returns what self-care has done", () => {
-  const bench = new Bench({ selfCare: "on", quotaBackendBytes: 2 << 20 });
+test("actions returns what auto-maintenance has done", () => {
+  const bench = new Bench({ autoMaintenance: "on", quotaBackendBytes: 2 << 20 });
   for (let i = 0; i < 400; i++) {
     bench.put("key", `${i}`.padEnd(10_000, "v"));
     bench.world.runFor(50);
   }
   bench.world.runFor(60_000);
-  const response = bench.served.ask("/quoratepb.Care/Actions", NOTHING, decodeActionsResponse);
-  assert.equal(response.selfCare, "on");
+  const response = bench.served.ask("/quoratepb.Admin/Actions", NOTHING, decodeActionsResponse);
+  assert.equal(response.autoMaintenance, "on");
   const compaction = response.actions.find(({ action }) => action === "compact");
   assert.equal(compaction?.result, "done");
   assert.ok(compaction!.bytesAfter < compaction!.bytesBefore);
@@ -248,7 +248,7 @@ test("a write over the quota of a prefix fails with the name of the prefix", () 
     '8 etcdserver: quota of prefix "/jobs/" exceeded: 1 of 1 keys',
   );
   bench.put("/other", "");
-  const { quotas } = bench.served.ask("/quoratepb.Care/Quotas", NOTHING, decodeQuotasResponse);
+  const { quotas } = bench.served.ask("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
   assert.deepEqual(
     quotas.map(({ prefix, bytesMax, keysMax, keys, problem }) => [
       ...[text(prefix), bytesMax, keysMax, keys, problem],

@@ -24,7 +24,7 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
-import type { SelfCareMode } from "../options.ts";
+import type { AutoMaintenanceMode } from "../options.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import { type Decision, decide, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
 
@@ -62,31 +62,31 @@ interface Failure {
   readonly message: string;
 }
 
-/** The figures that self-care tracks itself. */
+/** The figures that auto-maintenance tracks itself. */
 export type OwnFigures = Pick<
   Figures,
   "compactionMs" | "isCompactionBlocked" | "isUrgentCompactionBlocked" | "isDefragmentationBlocked"
 >;
 
-interface SelfCareParts {
+interface AutoMaintenanceParts {
   readonly clock: Clock;
   readonly log: Logger;
   readonly state: State;
   readonly backend: Backend;
   readonly proposals: Pick<Proposals, "propose">;
   readonly memberId: bigint;
-  readonly mode: SelfCareMode;
+  readonly mode: AutoMaintenanceMode;
   /** Completes the figures with those of the store. */
   readonly figures: (own: OwnFigures) => Figures;
   /** Asks the other members which history their clients need. */
   readonly askPeers: (timeoutMs: number, done: (needs: PeerNeeds) => void) => void;
 }
 
-export class SelfCare {
+export class AutoMaintenance {
   readonly events: CareEvent[] = [];
   readonly actions: Family<Counter> = new Family(["action", "result"], () => new Counter());
   readonly bytesWon: Counter = new Counter();
-  readonly #parts: SelfCareParts;
+  readonly #parts: AutoMaintenanceParts;
   readonly #loggedAtMs = new Map<string, number>();
   readonly #acting = new Set<Decision["action"]>();
   #isStopped = false;
@@ -94,11 +94,11 @@ export class SelfCare {
   readonly #blocked = new Map<string, { untilMs: number; retryMs: number }>();
   #compactionMs = 0;
 
-  constructor(parts: SelfCareParts) {
+  constructor(parts: AutoMaintenanceParts) {
     this.#parts = parts;
   }
 
-  get mode(): SelfCareMode {
+  get mode(): AutoMaintenanceMode {
     return this.#parts.mode;
   }
 
@@ -110,7 +110,7 @@ export class SelfCare {
     this.#isStopped = true;
   }
 
-  /** Returns what self-care would do now, for status requests. */
+  /** Returns what auto-maintenance would do now, for status requests. */
   next(): Decision {
     return decide(this.figures());
   }
@@ -224,7 +224,7 @@ export class SelfCare {
 
   #proposeCompaction(revision: number, done: (error: Failure | null) => void): void {
     const { proposals, backend } = this.#parts;
-    const body = encodeCompactionEntry({ revision, selfCare: true });
+    const body = encodeCompactionEntry({ revision, autoMaintenance: true });
     proposals.propose(RequestField.Compaction, body, 0, body.length, {
       settle: ({ error, compaction }) => {
         // Another client has already compacted this revision, which is just as good.
@@ -269,8 +269,8 @@ export class SelfCare {
       ...(result === "done" ? { "bytes-won": won, won: humanSize(won) } : {}),
       took: `${Math.round(tookMs)}ms`,
     };
-    if (result === "done") log.info("self-care", fields);
-    else log.warn("self-care", fields);
+    if (result === "done") log.info("auto-maintenance", fields);
+    else log.warn("auto-maintenance", fields);
   }
 }
 

@@ -1,7 +1,7 @@
-// Measures the cost of self-care: the accounting of a put, and the latency of puts while 1 GB is
-// defragmented. The accounting is measured inside one process, alternately with and without it, and
-// compared with the total cost of a put on the server. A difference of a few percent between two
-// servers would be lost in the noise.
+// Measures the cost of auto-maintenance: the accounting of a put, and the latency of puts while 1
+// GB is defragmented. The accounting is measured inside one process, alternately with and without
+// it, and compared with the total cost of a put on the server. A difference of a few percent
+// between two servers would be lost in the noise.
 
 import { accountingMicros } from "./accounting-cost.ts";
 import { capture, median, runLoad } from "./loads.ts";
@@ -21,7 +21,7 @@ const PUT_SECONDS = 12;
 const COST_MAX = 0.03;
 const LONGEST_MAX_MS = 50;
 
-export async function measureSelfCare(bench: Bench): Promise<Row[]> {
+export async function measureAutoMaintenance(bench: Bench): Promise<Row[]> {
   return [await accountingRow(bench), ...(await defragmentationRows(bench))];
 }
 

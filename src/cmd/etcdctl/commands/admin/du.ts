@@ -13,8 +13,8 @@ import {
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments } from "../../exit.ts";
 import { messageView, tableView, type View } from "../../printers.ts";
-import { keyText } from "./care.ts";
 import { queryFirst } from "./endpoints.ts";
+import { keyText } from "./maintenance.ts";
 
 const DU_HEADS = [
   "total",
@@ -137,8 +137,8 @@ lists known patterns of use that make a store grow.`,
         prefix: bytesOf(args[0] ?? ""),
         depth: depth.changed ? Number(depth.value) : 0,
       };
-      const response = await queryFirst(session, (care) =>
-        care.usage(request, session.callOptions),
+      const response = await queryFirst(session, (admin) =>
+        admin.usage(request, session.callOptions),
       );
       session.show(usageView(response, depth.changed ? undefined : Number(LEVELS_DEFAULT)));
     };

@@ -31,8 +31,8 @@ import { confirm } from "../../confirm.ts";
 import type { CtlSession } from "../../ctl-session.ts";
 import { badArguments, Exit, ExitCode } from "../../exit.ts";
 import { changeView, messageView, tableView, type View } from "../../printers.ts";
-import { keyText, warnIfNotEnforced } from "./care.ts";
 import { codeOf, queryFirst } from "./endpoints.ts";
+import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 
 const HEADS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
@@ -61,7 +61,9 @@ export const quotaList: Body<CtlSession> = {
 counts, not the history.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("quota list command accepts no arguments");
-    session.show(quotasView(await queryFirst(session, (care) => care.quotas(session.callOptions))));
+    session.show(
+      quotasView(await queryFirst(session, (admin) => admin.quotas(session.callOptions))),
+    );
   },
 };
 
@@ -92,7 +94,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
   try {
     const request = { prefix, depth: 1 };
     [usage] = (
-      await queryFirst(session, (care) => care.usage(request, session.callOptions))
+      await queryFirst(session, (admin) => admin.usage(request, session.callOptions))
     ).prefixes;
   } catch (error) {
     // NotFound means that the prefix is too small to be tracked, or empty.

@@ -1,6 +1,7 @@
-// quoratepb.Care: whether the cluster is well, what fills the store, and what self-care does about
-// it. This is our own service: a Go member answers Unimplemented, and etcd's clients never call it.
-// Every response describes the member that responds; replicated data is the same on all members.
+// quoratepb.Admin: whether the cluster is well, what fills the store, and what auto-maintenance
+// does about it. This is our own service: a Go member answers Unimplemented, and etcd's clients
+// never call it. Every response describes the member that responds; replicated data is the same on
+// all members.
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
@@ -42,7 +43,7 @@ import { runForCall } from "./run-for-call.ts";
 import { sendBytes, withoutFields } from "./send.ts";
 
 /** What this needs of a member. */
-type CareMember = Pick<
+type AdminMember = Pick<
   Member,
   | "isQuarantined"
   | "auth"
@@ -61,10 +62,10 @@ const WRITERS_DEFAULT = 20;
 const LEASES_MAX = 20;
 const HOUR_MS = 3600_000;
 
-export function careMethods(member: CareMember, guard: Guard): [string, Method][] {
+export function adminMethods(member: AdminMember, guard: Guard): [string, Method][] {
   return [
     [
-      Paths.Care.Usage,
+      Paths.Admin.Usage,
       unary((call, bytes, start, end) => {
         const { prefix, depth } = decodeUsageRequest(bytes, start, end);
         const text = latin1(prefix);
@@ -72,24 +73,24 @@ export function careMethods(member: CareMember, guard: Guard): [string, Method][
       }),
     ],
     [
-      Paths.Care.Writers,
+      Paths.Admin.Writers,
       unary((call, bytes, start, end) => {
         const { limit } = decodeWritersRequest(bytes, start, end);
         const busiest = new BusiestLeases(member.state.leases.all(), LEASES_MAX);
-        runForCall(member, call, Paths.Care.Writers, busiest, () => {
+        runForCall(member, call, Paths.Admin.Writers, busiest, () => {
           sendWriters(member, call, limit, busiest.leases);
         });
       }),
     ],
-    [Paths.Care.Forecast, withoutFields((call) => sendForecast(member, call))],
-    [Paths.Care.Actions, withoutFields((call) => sendActions(member, call))],
-    [Paths.Care.Quotas, withoutFields((call) => sendQuotas(member, call))],
+    [Paths.Admin.Forecast, withoutFields((call) => sendForecast(member, call))],
+    [Paths.Admin.Actions, withoutFields((call) => sendActions(member, call))],
+    [Paths.Admin.Quotas, withoutFields((call) => sendQuotas(member, call))],
     [
-      Paths.Care.Status,
+      Paths.Admin.Status,
       withoutFields((call) => sendStatus(member, call, guard.isJoining || member.isQuarantined)),
     ],
     [
-      Paths.Care.History,
+      Paths.Admin.History,
       unary((call, bytes, start, end) => {
         sendHistory(member, call, decodeHistoryRequest(bytes, start, end).window);
       }),
@@ -98,7 +99,7 @@ export function careMethods(member: CareMember, guard: Guard): [string, Method][
 }
 
 function sendUsage(
-  member: CareMember,
+  member: AdminMember,
   call: UnaryCall,
   prefix: string,
   depth: number,
@@ -157,7 +158,7 @@ function keyUsage({ key, bytes, version, createRevision, modRevision }: Surveyed
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: CareMember, mostWritten: readonly SurveyedKey[]): FindingInit[] {
+function findings(member: AdminMember, mostWritten: readonly SurveyedKey[]): FindingInit[] {
   const { mvcc, state, care } = member;
   return findPatterns({
     space: mvcc.space,
@@ -171,7 +172,7 @@ function findings(member: CareMember, mostWritten: readonly SurveyedKey[]): Find
 }
 
 function sendWriters(
-  member: CareMember,
+  member: AdminMember,
   call: UnaryCall,
   limit: number,
   leases: readonly Lease[],
@@ -214,7 +215,7 @@ function sendWriters(
   );
 }
 
-function sendForecast(member: CareMember, call: UnaryCall): void {
+function sendForecast(member: AdminMember, call: UnaryCall): void {
   const { care, state } = member;
   const now = care.now();
   const rates = care.history.rates(now);
@@ -243,25 +244,25 @@ function sendForecast(member: CareMember, call: UnaryCall): void {
       revisionsPerHour: perHour(rates.revisionsPerMs),
       quotaInMs: reachedInMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
       quotaOfLiveInMs: reachedInMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
-      selfCare: care.self.mode,
+      autoMaintenance: care.self.mode,
       nextAction: nextText,
     }),
   );
 }
 
-function sendActions(member: CareMember, call: UnaryCall): void {
+function sendActions(member: AdminMember, call: UnaryCall): void {
   const { self } = member.care;
   sendBytes(
     call,
     encodeActionsResponse({
       header: member.headerAt(),
-      selfCare: self.mode,
+      autoMaintenance: self.mode,
       actions: self.events.map((event) => ({ ...event, tookMs: Math.round(event.tookMs) })),
     }),
   );
 }
 
-function sendQuotas(member: CareMember, call: UnaryCall): void {
+function sendQuotas(member: AdminMember, call: UnaryCall): void {
   const limit = (value: number): number => (Number.isFinite(value) ? value : -1);
   sendBytes(
     call,
@@ -276,18 +277,18 @@ function sendQuotas(member: CareMember, call: UnaryCall): void {
   );
 }
 
-function audienceOf({ auth }: CareMember, call: UnaryCall): Audience {
+function audienceOf({ auth }: AdminMember, call: UnaryCall): Audience {
   if (auth.refuseNonAdminCall(call) === null) return "admin";
   return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "unauthenticated";
 }
 
-function sendStatus(member: CareMember, call: UnaryCall, isJoining: boolean): void {
+function sendStatus(member: AdminMember, call: UnaryCall, isJoining: boolean): void {
   member.health.report(isJoining ? "unauthenticated" : audienceOf(member, call), (report) => {
     sendBytes(call, encodeHealthReport({ ...report, header: member.headerAt() }));
   });
 }
 
-function sendHistory(member: CareMember, call: UnaryCall, window: string): void {
+function sendHistory(member: AdminMember, call: UnaryCall, window: string): void {
   const { clock, care } = member;
   if (window !== "" && window !== "hour" && window !== "day") {
     const text = `etcdserver: the window is "hour" or "day", not ${JSON.stringify(window)}`;

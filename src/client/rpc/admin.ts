@@ -1,5 +1,5 @@
-// The quoratepb.Care service: whether the cluster is well, what fills a member's store, and what
-// self-care does about it.
+// The quoratepb.Admin service: whether the cluster is well, what fills a member's store, and what
+// auto-maintenance does about it.
 // Members that are not Quorate answer Unimplemented.
 
 import {
@@ -35,77 +35,77 @@ import {
   type WritersRequestInit,
   type WritersResponse,
 } from "../../wire/generated/messages/quorate.ts";
-import { CarePaths } from "../../wire/generated/paths/care.ts";
+import { AdminPaths } from "../../wire/generated/paths/admin.ts";
 import type { CallEngine, CallOptions, UnaryMethod } from "./call-engine.ts";
 
 const usage: UnaryMethod<UsageRequestInit, UsageResponse> = {
-  path: CarePaths.Usage,
+  path: AdminPaths.Usage,
   effect: "read",
   encode: encodeUsageRequest,
   decode: decodeUsageResponse,
 };
 const writers: UnaryMethod<WritersRequestInit, WritersResponse> = {
-  path: CarePaths.Writers,
+  path: AdminPaths.Writers,
   effect: "read",
   encode: encodeWritersRequest,
   decode: decodeWritersResponse,
 };
 const forecast: UnaryMethod<object, ForecastResponse> = {
-  path: CarePaths.Forecast,
+  path: AdminPaths.Forecast,
   effect: "read",
   encode: encodeForecastRequest,
   decode: decodeForecastResponse,
 };
 const actions: UnaryMethod<object, ActionsResponse> = {
-  path: CarePaths.Actions,
+  path: AdminPaths.Actions,
   effect: "read",
   encode: encodeActionsRequest,
   decode: decodeActionsResponse,
 };
 
 const quotas: UnaryMethod<object, QuotasResponse> = {
-  path: CarePaths.Quotas,
+  path: AdminPaths.Quotas,
   effect: "read",
   encode: encodeQuotasRequest,
   decode: decodeQuotasResponse,
 };
 
 const status: UnaryMethod<object, HealthReport> = {
-  path: CarePaths.Status,
+  path: AdminPaths.Status,
   effect: "read",
   encode: encodeHealthReportRequest,
   decode: decodeHealthReport,
 };
 
 const history: UnaryMethod<HistoryRequestInit, HistoryResponse> = {
-  path: CarePaths.History,
+  path: AdminPaths.History,
   effect: "read",
   encode: encodeHistoryRequest,
   decode: decodeHistoryResponse,
 };
 
 const throttleAdd: UnaryMethod<ThrottleAddRequestInit, ThrottleResponse> = {
-  path: CarePaths.ThrottleAdd,
+  path: AdminPaths.ThrottleAdd,
   effect: "write",
   encode: encodeThrottleAddRequest,
   decode: decodeThrottleResponse,
 };
 
 const throttleRemove: UnaryMethod<ThrottleRemoveRequestInit, ThrottleResponse> = {
-  path: CarePaths.ThrottleRemove,
+  path: AdminPaths.ThrottleRemove,
   effect: "write",
   encode: encodeThrottleRemoveRequest,
   decode: decodeThrottleResponse,
 };
 
 const throttleList: UnaryMethod<object, ThrottleResponse> = {
-  path: CarePaths.ThrottleList,
+  path: AdminPaths.ThrottleList,
   effect: "read",
   encode: encodeThrottleListRequest,
   decode: decodeThrottleResponse,
 };
 
-export class Care {
+export class Admin {
   readonly #caller: CallEngine;
 
   constructor(caller: CallEngine) {
@@ -160,7 +160,7 @@ export class Care {
     return this.#caller.unary(quotas, {}, options);
   }
 
-  /** Returns the actions that self-care has taken, newest last. */
+  /** Returns the actions that auto-maintenance has taken, newest last. */
   actions(options?: CallOptions): Promise<ActionsResponse> {
     return this.#caller.unary(actions, {}, options);
   }
