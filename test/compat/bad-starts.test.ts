@@ -19,10 +19,16 @@ import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
+import {
+  failedStart,
+  logLines,
+  refused,
+  runToEnd,
+  setStorageVersion,
+} from "../support/bad-days.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
 import { atIntervals, until } from "../support/until.ts";
-import { failedStart, logLines, refused, runToEnd, setStorageVersion } from "./bad-days.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 
 const PAGE_BYTES = 4096;

@@ -8,8 +8,8 @@ import { createServer, type Server } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "../support/member-process.ts";
 import { freePort, freePorts } from "../support/ports.ts";
-import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
 
 /** Docker's limit before it kills a container; every stop here should take far less. */
 const STOP_LIMIT_MS = 10_000;

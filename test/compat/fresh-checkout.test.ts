@@ -9,10 +9,10 @@ import { basename, join, relative } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { ETCD_VERSION } from "../../src/base/etcd-version.ts";
+import { memberFlags } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
 import { within } from "../support/until.ts";
 import { findRoot } from "../tidy/source-file.ts";
-import { memberFlags } from "./member-process.ts";
 
 /** Includes installing and compiling. */
 const START_TIMEOUT_MS = 300_000;

@@ -20,9 +20,9 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
+import { failedStart, fingerprint, lastWords, logLines, refused } from "../support/bad-days.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
-import { failedStart, fingerprint, lastWords, logLines, refused } from "./bad-days.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 import { SmallDisk } from "./small-disk.ts";
 
 const MIB = 1024 * 1024;

@@ -7,8 +7,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { ETCD_VERSION } from "../../src/base/etcd-version.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-clients-"));
 let member: MemberProcess;

@@ -10,9 +10,9 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
+import { Lcg } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
-import { Lcg } from "./mixed-load.ts";
 
 const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? 25);
 /** Far more than the usual duration, so that a hang fails the test instead of blocking CI. */

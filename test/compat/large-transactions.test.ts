@@ -9,7 +9,7 @@ import { test } from "node:test";
 import { connect } from "../../src/client/index.ts";
 import { checkLargeTransactions } from "../integration/client/large-transactions.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
-import { OUR_ETCD } from "./member-process.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 import { stockBinaries } from "./stock-binaries.ts";
 
 const START_MS = 120_000;

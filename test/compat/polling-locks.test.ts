@@ -10,9 +10,9 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { Candidate } from "../../src/client/rpc/candidate.ts";
 import { Session } from "../../src/client/rpc/session.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { GoProgram, goProgram } from "./go-program.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 
 /** The original report polls every 5 s; the test counts polls, so it can be faster. */
 const POLL_EVERY_MS = 50;

@@ -6,8 +6,8 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
-import { MemberProcess, OUR_ETCD } from "./member-process.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-pprof-"));
 after(() => rmSync(root, { recursive: true, force: true }));

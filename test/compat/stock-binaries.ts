@@ -21,7 +21,7 @@ const found = new Map<StockSet, Record<string, string>>();
 export function stockBinaries(set: StockSet): Record<string, string> {
   const known = found.get(set);
   if (known !== undefined) return known;
-  const script = join(findRoot(), "scripts", "stock.mjs");
+  const script = join(findRoot(), "tools", "stock.mjs");
   const built = spawnSync(process.execPath, [script, "--only", set], { encoding: "utf8" });
   if (built.status !== 0) throw new Error(`the reference programs: ${built.stderr}`);
   const paths = (JSON.parse(built.stdout) as Record<string, Record<string, string>>)[set]!;

@@ -15,12 +15,12 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
 import { startEtcd } from "../../src/embed/start-etcd.ts";
-import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
 import {
   type KubernetesObject,
   kubernetesValue,
   type Message,
 } from "../support/kubernetes-value.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { atIntervals, until } from "../support/until.ts";
 

@@ -12,8 +12,8 @@ import { spawn, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
-import { OUR_ETCD } from "../compat/member-process.ts";
 import { stockBinaries } from "../compat/stock-binaries.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 import { findRoot } from "../tidy/source-file.ts";
 
 const SUITES = ["common", "e2e"] as const;

@@ -10,7 +10,7 @@ import { dirname, join } from "node:path";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 
 const SERVICES = 10_000;

@@ -11,7 +11,7 @@ import { copyFileSync, cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
-import { OUR_ETCD } from "../compat/member-process.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 import { findRoot } from "../tidy/source-file.ts";
 
 const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];

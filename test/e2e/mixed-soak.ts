@@ -11,10 +11,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { OUR_ETCD } from "../compat/member-process.ts";
 import { stockBinaries } from "../compat/stock-binaries.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 
 const [minutes = 60, seed = Math.floor(Math.random() * 1e9)] = process.argv.slice(3).map(Number);
 const TIMEOUT_MS = 120_000;

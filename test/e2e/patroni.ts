@@ -10,8 +10,8 @@ import { tmpdir, userInfo } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { OUR_ETCD } from "../compat/member-process.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 import { Postgres, type Runner } from "./patroni-node.ts";
 
 const PATRONI = "patroni[etcd3,psycopg2-binary]==4.0.5";

@@ -13,7 +13,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import WebSocket from "ws";
 import { Client } from "../../src/client/rpc/client.ts";
-import { MemberProcess, OUR_ETCD } from "../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePort, freePorts } from "../support/ports.ts";
 
 const START_WITHIN_MS = 10_000;

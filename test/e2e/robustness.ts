@@ -19,8 +19,8 @@ import {
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
-import { OUR_ETCD } from "../compat/member-process.ts";
 import { stockBinaries } from "../compat/stock-binaries.ts";
+import { OUR_ETCD } from "../support/member-process.ts";
 import { Authority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";
 

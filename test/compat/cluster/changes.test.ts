@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { extent } from "../extent.ts";
+import { extent } from "../../support/scale.ts";
 import { type Make, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-changes-"));

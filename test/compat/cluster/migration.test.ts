@@ -14,9 +14,9 @@ import { Workload } from "../../integration/cluster/workload.ts";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionFault } from "../../model/linearizability/revisions.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
+import { Lcg } from "../../support/mixed-load.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { OUR_ETCD } from "../member-process.ts";
-import { Lcg } from "../mixed-load.ts";
 import { stockBinaries } from "../stock-binaries.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;

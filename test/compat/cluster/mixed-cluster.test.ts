@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { amount, extent } from "../extent.ts";
+import { amount, extent } from "../../support/scale.ts";
 import {
   type Make,
   type MixedCluster,

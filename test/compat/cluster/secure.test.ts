@@ -7,10 +7,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { SecureCluster, type SecureMember } from "../../integration/cluster/secure-cluster.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
+import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { Authority, type Identity } from "../../support/net/authority.ts";
-import { OUR_ETCD } from "../member-process.ts";
-import { runMixedLoad } from "../mixed-load.ts";
 import { stockBinaries } from "../stock-binaries.ts";
 import { eventually } from "./mixed-cluster.ts";
 

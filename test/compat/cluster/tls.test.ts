@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
-import { extent } from "../extent.ts";
+import { extent } from "../../support/scale.ts";
 import { SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const DAY_MS = 24 * 3600 * 1000;

@@ -3,7 +3,7 @@
 
 import fc from "fast-check";
 import { Client } from "../../../src/client/rpc/client.ts";
-import type { MemberProcess } from "../member-process.ts";
+import type { MemberProcess } from "../../support/member-process.ts";
 import { accountCalls, USERS } from "./account-requests.ts";
 import { testBoth } from "./both.ts";
 import { wellFormed } from "./requests.ts";

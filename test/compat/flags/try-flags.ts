@@ -3,8 +3,8 @@
 import { spawn } from "node:child_process";
 import { mkdirSync, mkdtempSync } from "node:fs";
 import { join } from "node:path";
+import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { BARE_ENVIRONMENT } from "../member-process.ts";
 
 /** Whether the member runs, or the error with which it exited. */
 export type Fate = { readonly runs: true } | { readonly runs: false; exit: number; error: string };

@@ -5,7 +5,7 @@
 import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { test } from "node:test";
-import { extent } from "../extent.ts";
+import { extent } from "../../support/scale.ts";
 import { compareTranscripts, showDifference } from "./compare.ts";
 import { choosePrograms } from "./programs.ts";
 import { readKnown } from "./run.ts";

@@ -18,8 +18,8 @@ import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
-import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 
 const NO_SPACE = { message: "etcdserver: mvcc: database space exceeded" };
 const COMPACTED = { message: "etcdserver: mvcc: required revision has been compacted" };

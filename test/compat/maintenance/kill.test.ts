@@ -10,10 +10,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
+import { Lcg } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
-import { MemberProcess, OUR_ETCD } from "../member-process.ts";
-import { Lcg } from "../mixed-load.ts";
 import { stockBinaries } from "../stock-binaries.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? 6);

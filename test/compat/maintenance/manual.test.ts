@@ -8,9 +8,9 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../tidy/source-file.ts";
-import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 
 const QUOTA = ["--quota-backend-bytes", String(16 * 1024 * 1024)];

@@ -8,10 +8,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { findRoot } from "../../tidy/source-file.ts";
-import { MemberProcess, OUR_ETCD } from "../member-process.ts";
 import { metricRows, scrape, use } from "./use.ts";
 
 /**

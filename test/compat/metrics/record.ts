@@ -3,9 +3,9 @@
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../tidy/source-file.ts";
-import { MemberProcess } from "../member-process.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 import { metricRows, scrape, use } from "./use.ts";
 

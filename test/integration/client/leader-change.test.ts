@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect, type Etcd, isEtcdError } from "../../../src/client/index.ts";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { type ClusterMember, ProcessCluster } from "../cluster/process-cluster.ts";
 
 const QUICK = ["--heartbeat-interval=50", "--election-timeout=500"];

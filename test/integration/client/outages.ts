@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { connect, type Etcd, isEtcdError, type Mirror } from "../../../src/client/index.ts";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { type LinkFault, LinkProxy } from "../cluster/link-proxy.ts";

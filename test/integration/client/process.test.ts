@@ -11,7 +11,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { inspect } from "node:util";
 import { connect, Etcd, type EtcdError } from "../../../src/client/index.ts";
-import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-process-"));

@@ -7,7 +7,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { atIntervals, until } from "../../support/until.ts";

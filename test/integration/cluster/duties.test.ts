@@ -10,8 +10,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
-import { changeDatabase } from "../../compat/bad-days.ts";
-import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { changeDatabase } from "../../support/bad-days.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { type ClusterMember, ProcessCluster } from "./process-cluster.ts";
 

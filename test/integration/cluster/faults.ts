@@ -2,7 +2,7 @@
 // seed.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import type { Lcg } from "../../compat/mixed-load.ts";
+import type { Lcg } from "../../support/mixed-load.ts";
 import type { ProcessCluster } from "./process-cluster.ts";
 
 /** From a pause between two heartbeats to one that outlasts several elections. */

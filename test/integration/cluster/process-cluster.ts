@@ -6,7 +6,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { memberIdOf } from "../../../src/server/bootstrap/identity.ts";
-import { BARE_ENVIRONMENT } from "../../compat/member-process.ts";
+import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
 import { PeerProxy } from "./peer-proxy.ts";

@@ -5,7 +5,7 @@ import { closeSync, copyFileSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { ClientTls } from "../../../src/net/grpc/client-tls.ts";
-import { BARE_ENVIRONMENT } from "../../compat/member-process.ts";
+import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import type { Authority, Identity } from "../../support/net/authority.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";

@@ -10,8 +10,8 @@ import {
   CompareTarget,
   type TxnRequestInit,
 } from "../../../src/wire/generated/messages/rpc-txn.ts";
-import type { Lcg } from "../../compat/mixed-load.ts";
 import type { Action, Operation, Value } from "../../model/linearizability/history.ts";
+import type { Lcg } from "../../support/mixed-load.ts";
 
 const CALL_TIMEOUT_MS = 2500;
 /** Keeps a client of a dead member from retrying in a busy loop. */

@@ -17,7 +17,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { type TestContext, test } from "node:test";
 import { ETCD_VERSION } from "../../../src/base/etcd-version.ts";
-import { MemberProcess } from "../../compat/member-process.ts";
+import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { findRoot } from "../../tidy/source-file.ts";
 

@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { scripted, startLogged } from "../process/scripted.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-early-signals-"));

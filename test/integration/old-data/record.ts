@@ -10,8 +10,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import type { Client } from "../../../src/client/rpc/client.ts";
-import { MemberProcess } from "../../compat/member-process.ts";
 import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { packFolder } from "./packed-folder.ts";
 

@@ -10,7 +10,7 @@ import { dirname, join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
-import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
 /** Short, but long enough for a renewal on a busy machine; the test waits for twice as long. */

@@ -5,7 +5,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { MemberProcess, memberFlags, OUR_ETCD } from "../../compat/member-process.ts";
+import { MemberProcess, memberFlags, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-name-"));

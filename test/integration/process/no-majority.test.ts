@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { STATUS_GREETING } from "../../../src/wire/rpc.ts";
-import { BARE_ENVIRONMENT, OUR_ETCD } from "../../compat/member-process.ts";
+import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { programPath } from "../../support/programs.ts";
 import { atIntervals, until } from "../../support/until.ts";

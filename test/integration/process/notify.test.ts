@@ -8,7 +8,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { watchdogMs } from "../../../src/daemon/process.ts";
 import { JournalSink } from "../../../src/daemon/telemetry/logger.ts";
-import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 import { NotifySocket } from "./notify-socket.ts";
 import { scripted } from "./scripted.ts";

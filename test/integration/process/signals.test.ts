@@ -6,7 +6,7 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { until } from "../../support/until.ts";
 import { startLogged } from "./scripted.ts";
 

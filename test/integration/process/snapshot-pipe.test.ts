@@ -16,7 +16,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
-import { MemberProcess, OUR_ETCD } from "../../compat/member-process.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { programPath, programWords } from "../../support/programs.ts";
 

@@ -4,7 +4,7 @@ import { request } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
-import { OUR_ETCD } from "../../compat/member-process.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { Authority } from "../../support/net/authority.ts";
 import { SecureCluster } from "../cluster/secure-cluster.ts";
 

@@ -9,7 +9,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
-import { BARE_ENVIRONMENT, OUR_ETCD } from "../../compat/member-process.ts";
+import { BARE_ENVIRONMENT, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";
 

@@ -4,30 +4,30 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
-import { MemberProcess, OUR_ETCD } from "../../test/compat/member-process.ts";
-import { LinkProxy } from "../../test/integration/cluster/link-proxy.ts";
-import { FakeStream } from "../../test/simulation/watch/fake-call.ts";
-import { Authority } from "../../test/support/net/authority.ts";
-import { freePort, freePorts } from "../../test/support/ports.ts";
-import { atIntervals, until } from "../../test/support/until.ts";
-import { plainText } from "../api/http/health-checks.ts";
-import { type Fields, silentLogger } from "../base/log.ts";
-import { bytes, text } from "../client/rpc/bytes.ts";
-import { Client } from "../client/rpc/client.ts";
-import { dial } from "../client/rpc/dial.ts";
-import { unaryMethod } from "../client/rpc/methods.ts";
-import type { Watcher } from "../client/rpc/watcher.ts";
+import { plainText } from "../../../src/api/http/health-checks.ts";
+import { type Fields, silentLogger } from "../../../src/base/log.ts";
+import { bytes, text } from "../../../src/client/rpc/bytes.ts";
+import { Client } from "../../../src/client/rpc/client.ts";
+import { dial } from "../../../src/client/rpc/dial.ts";
+import { unaryMethod } from "../../../src/client/rpc/methods.ts";
+import type { Watcher } from "../../../src/client/rpc/watcher.ts";
+import { Gateway } from "../../../src/proxy/gateway.ts";
+import { GrpcProxy, type GrpcProxyOptions } from "../../../src/proxy/grpc-proxy.ts";
+import { JoinedWatches } from "../../../src/proxy/watches.ts";
 import {
   decodeWatchResponse,
   encodeWatchRequest,
   type WatchResponse,
-} from "../wire/generated/codecs/rpc-watch.ts";
-import type { KeyValue } from "../wire/generated/messages/kv.ts";
-import { METHODS, Paths } from "../wire/generated/services.ts";
-import { Code } from "../wire/status.ts";
-import { Gateway } from "./gateway.ts";
-import { GrpcProxy, type GrpcProxyOptions } from "./grpc-proxy.ts";
-import { JoinedWatches } from "./watches.ts";
+} from "../../../src/wire/generated/codecs/rpc-watch.ts";
+import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
+import { METHODS, Paths } from "../../../src/wire/generated/services.ts";
+import { Code } from "../../../src/wire/status.ts";
+import { FakeStream } from "../../simulation/watch/fake-call.ts";
+import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
+import { Authority } from "../../support/net/authority.ts";
+import { freePort, freePorts } from "../../support/ports.ts";
+import { atIntervals, until } from "../../support/until.ts";
+import { LinkProxy } from "../cluster/link-proxy.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-proxy-"));
 let member: MemberProcess;

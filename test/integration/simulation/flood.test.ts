@@ -3,15 +3,15 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
-import type { AutoCompaction } from "../../src/server/options.ts";
-import type { Outcome } from "../../src/state/outcome.ts";
-import { Errors } from "../../src/wire/errors.ts";
-import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { autoMaintenanceOptions } from "./member-options.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import type { Member } from "../../../src/server/member.ts";
+import type { AutoCompaction } from "../../../src/server/options.ts";
+import type { Outcome } from "../../../src/state/outcome.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const QUOTA_BYTES = 1 << 20;
 /** How many times the clients fill the quota. */

@@ -4,13 +4,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
-import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { hashOf } from "../model/hash-of.ts";
-import { autoMaintenanceOptions } from "./member-options.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import type { Member } from "../../../src/server/member.ts";
+import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { hashOf } from "../../model/hash-of.ts";
+import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 import { actionsOf } from "./three-stories.ts";
 
 const MIB = 1024 ** 2;

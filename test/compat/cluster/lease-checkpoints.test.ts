@@ -7,10 +7,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { OUR_ETCD } from "../../compat/member-process.ts";
-import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
+import { OUR_ETCD } from "../../support/member-process.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { ProcessCluster } from "./process-cluster.ts";
+import { stockBinaries } from "../stock-binaries.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 

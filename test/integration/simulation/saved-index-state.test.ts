@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AppliedState, bytes } from "../../../test/model/applied-state.ts";
-import type { MemoryStore } from "../../../test/model/memory-store.ts";
-import { stateOptions } from "../../../test/model/pair.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { Job } from "../../base/job.ts";
-import { COLUMNS, ROOT } from "../accounting/prefix-tree.ts";
-import { State } from "../state.ts";
-import { type Counted, hasCounted } from "./compaction.ts";
-import { KeyValueHashJob } from "./hash.ts";
-import { type IndexSaving, SavedIndexError } from "./saved-index.ts";
+import { Job } from "../../../src/base/job.ts";
+import { COLUMNS, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
+import { type Counted, hasCounted } from "../../../src/state/mvcc/compaction.ts";
+import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
+import { type IndexSaving, SavedIndexError } from "../../../src/state/mvcc/saved-index.ts";
+import { State } from "../../../src/state/state.ts";
+import { AppliedState, bytes } from "../../model/applied-state.ts";
+import type { MemoryStore } from "../../model/memory-store.ts";
+import { stateOptions } from "../../model/pair.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
 
 /** Opens a copy of the records with the saved index, as a start does. */
 function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {

@@ -4,20 +4,20 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import type { World } from "../../src/io/io.ts";
-import { Member } from "../../src/server/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import type { World } from "../../../src/io/io.ts";
+import { Member } from "../../../src/server/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
 import {
   encodeDeleteRangeRequest,
   encodePutRequest,
-} from "../../src/wire/generated/messages/rpc-kv.ts";
-import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { hashOf } from "../model/hash-of.ts";
-import { memberOptions } from "./member-options.ts";
-import { PowerLoss } from "./sim-disk.ts";
-import { SimWorld } from "./world.ts";
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { hashOf } from "../../model/hash-of.ts";
+import { memberOptions } from "../../simulation/member-options.ts";
+import { PowerLoss } from "../../simulation/sim-disk.ts";
+import { SimWorld } from "../../simulation/world.ts";
 
 const LIMIT_MS = 60_000;
 const WRITES = 150;

@@ -4,16 +4,16 @@
 // scaled down with the load.
 
 import assert from "node:assert/strict";
-import type { Member } from "../../src/server/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
-import { Column } from "../../src/state/accounting/prefix-tree.ts";
+import type { Member } from "../../../src/server/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { Column } from "../../../src/state/accounting/prefix-tree.ts";
 import {
   encodeDeleteRangeRequest,
   encodePutRequest,
-} from "../../src/wire/generated/messages/rpc-kv.ts";
-import { encodeLeaseGrantRequest } from "../../src/wire/generated/messages/rpc-lease.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { SmallCluster } from "./small-cluster.ts";
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 /**
  * The load of a day comes in four hours: the simulation spends most of its time on idle hours, and

@@ -2,28 +2,28 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
-import { plainText } from "../../src/server/cluster/ask-peer.ts";
-import type { Member } from "../../src/server/member.ts";
+import { Api } from "../../../src/api/api.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { plainText } from "../../../src/server/cluster/ask-peer.ts";
+import type { Member } from "../../../src/server/member.ts";
 import {
   encodeAuthRoleAddRequest,
   encodeAuthUserAddRequest,
   encodeAuthUserGrantRoleRequest,
-} from "../../src/wire/generated/messages/rpc-auth.ts";
+} from "../../../src/wire/generated/messages/rpc-auth.ts";
 import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
-} from "../../src/wire/generated/messages/rpc-lease.ts";
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
 import {
   decodeWatchResponse,
   encodeWatchRequest,
-} from "../../src/wire/generated/messages/rpc-watch.ts";
-import { Paths } from "../../src/wire/generated/services.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { RTT_20_MS } from "./sim-network.ts";
-import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream } from "./watch/fake-call.ts";
+} from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { RTT_20_MS } from "../../simulation/sim-network.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { FakeStream } from "../../simulation/watch/fake-call.ts";
 
 const TTL_SECONDS = 10;
 

@@ -8,8 +8,8 @@ import { type HeavyClient, LEASE, PREFIX, rounds } from "../../../bench/heavy-re
 import { encodeLeaseGrantRequest } from "../../../src/wire/generated/messages/rpc-lease.ts";
 import { encodeTxnRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../../src/wire/generated/services.ts";
-import { FakeStream, FakeUnary } from "../watch/fake-call.ts";
-import { served } from "../watch/served-member.ts";
+import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { served } from "../../simulation/watch/served-member.ts";
 
 const KEYS = 20_000;
 const KEYS_PER_TXN = 100;

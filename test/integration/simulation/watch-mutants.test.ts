@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { mutants } from "./mutants.ts";
-import { WatchSimulation } from "./simulation.ts";
+import { mutants } from "../../simulation/watch/mutants.ts";
+import { WatchSimulation } from "../../simulation/watch/simulation.ts";
 
 /** The first seed detects most mutants; none needs half as many as this. */
 const SEEDS_MAX = 60;

@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
+import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { actionsOf, Story } from "./three-stories.ts";
 
 const DAYS = Number(process.env["AUTO_MAINTENANCE_DAYS"] ?? 10);

@@ -3,26 +3,29 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Api } from "../../src/api/api.ts";
-import { silentLogger } from "../../src/base/log.ts";
-import type { Member } from "../../src/server/member.ts";
-import { encodeDeleteRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
+import { Api } from "../../../src/api/api.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import type { Member } from "../../../src/server/member.ts";
+import { encodeDeleteRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
   decodeLeaseKeepAliveResponse,
   encodeLeaseKeepAliveRequest,
-} from "../../src/wire/generated/messages/rpc-lease.ts";
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
 import {
   decodeCampaignResponse,
   encodeCampaignRequest,
-} from "../../src/wire/generated/messages/v3election.ts";
-import { decodeLockResponse, encodeLockRequest } from "../../src/wire/generated/messages/v3lock.ts";
-import { Paths } from "../../src/wire/generated/services.ts";
-import type { MethodTable } from "../../src/wire/rpc.ts";
-import type { RpcError } from "../../src/wire/status.ts";
-import { SimCall } from "./cluster/sim-call.ts";
-import { CALM } from "./sim-network.ts";
-import { SmallCluster } from "./small-cluster.ts";
-import { FakeStream } from "./watch/fake-call.ts";
+} from "../../../src/wire/generated/messages/v3election.ts";
+import {
+  decodeLockResponse,
+  encodeLockRequest,
+} from "../../../src/wire/generated/messages/v3lock.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import type { MethodTable } from "../../../src/wire/rpc.ts";
+import type { RpcError } from "../../../src/wire/status.ts";
+import { SimCall } from "../../simulation/cluster/sim-call.ts";
+import { CALM } from "../../simulation/sim-network.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
+import { FakeStream } from "../../simulation/watch/fake-call.ts";
 
 type Result = Uint8Array | RpcError;
 

@@ -10,8 +10,8 @@ import { NodeClock } from "../../src/io/node-clock.ts";
 import { NodeDisk } from "../../src/io/node-disk.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { Bucket, MetaKey } from "../../src/storage/schema.ts";
-import type { Ports } from "../support/ports.ts";
 import { BARE_ENVIRONMENT, memberFlags, OUR_ETCD } from "./member-process.ts";
+import type { Ports } from "./ports.ts";
 
 /** Far longer than a refusal takes; a process that still runs then is killed. */
 const END_TIMEOUT_MS = 300_000;

@@ -4,16 +4,16 @@
 import assert from "node:assert/strict";
 import { mock, test } from "node:test";
 import { crc32 } from "node:zlib";
-import { Store } from "../../src/storage/store.ts";
-import * as kv from "../../src/wire/generated/messages/rpc-kv.ts";
-import * as txn from "../../src/wire/generated/messages/rpc-txn.ts";
-import * as watch from "../../src/wire/generated/messages/rpc-watch.ts";
-import { Paths } from "../../src/wire/generated/services.ts";
-import type { ResponseSource, ResponseStream } from "../../src/wire/rpc.ts";
-import { memberOptions } from "./member-options.ts";
-import { FakeStream, FakeUnary } from "./watch/fake-call.ts";
-import { ServedMember } from "./watch/served-member.ts";
-import { SimWorld } from "./world.ts";
+import { Store } from "../../../src/storage/store.ts";
+import * as kv from "../../../src/wire/generated/messages/rpc-kv.ts";
+import * as txn from "../../../src/wire/generated/messages/rpc-txn.ts";
+import * as watch from "../../../src/wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
+import { memberOptions } from "../../simulation/member-options.ts";
+import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { ServedMember } from "../../simulation/watch/served-member.ts";
+import { SimWorld } from "../../simulation/world.ts";
 
 const NOTHING = new Uint8Array(0);
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };

@@ -5,12 +5,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
-import { RangeResult, range } from "../../src/state/range/range.ts";
-import { encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
-import { autoMaintenanceOptions } from "./member-options.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import type { Member } from "../../../src/server/member.ts";
+import { RangeResult, range } from "../../../src/state/range/range.ts";
+import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
+import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const QUOTA_BYTES = 4 << 20;
 const VALUE_BYTES = 4000;

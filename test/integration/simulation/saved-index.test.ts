@@ -2,25 +2,25 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Job } from "../../src/base/job.ts";
-import { type Fields, silentLogger } from "../../src/base/log.ts";
-import type { World } from "../../src/io/io.ts";
-import { boot } from "../../src/server/bootstrap/boot.ts";
-import { Member } from "../../src/server/member.ts";
-import { Backend } from "../../src/storage/backend.ts";
+import { Job } from "../../../src/base/job.ts";
+import { type Fields, silentLogger } from "../../../src/base/log.ts";
+import type { World } from "../../../src/io/io.ts";
+import { boot } from "../../../src/server/bootstrap/boot.ts";
+import { Member } from "../../../src/server/member.ts";
+import { Backend } from "../../../src/storage/backend.ts";
 import {
   encodeDeleteRangeRequest,
   encodePutRequest,
-} from "../../src/wire/generated/messages/rpc-kv.ts";
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
   encodeCompactionRequest,
   encodeTxnRequest,
-} from "../../src/wire/generated/messages/rpc-txn.ts";
-import { RequestField } from "../../src/wire/internal-raft-request.ts";
-import { hashOf } from "../model/hash-of.ts";
-import { contentOf, replaceFile } from "./content-of.ts";
-import { memberOptions } from "./member-options.ts";
-import { SimWorld } from "./world.ts";
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { RequestField } from "../../../src/wire/internal-raft-request.ts";
+import { hashOf } from "../../model/hash-of.ts";
+import { contentOf, replaceFile } from "../../simulation/content-of.ts";
+import { memberOptions } from "../../simulation/member-options.ts";
+import { SimWorld } from "../../simulation/world.ts";
 
 const LIMIT_MS = 60_000;
 const FOLDER = "/data/member";

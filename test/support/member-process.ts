@@ -5,10 +5,10 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, openSync, readFileSync } from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { endWithTest } from "../support/end-with-test.ts";
-import type { Ports } from "../support/ports.ts";
-import { programPath } from "../support/programs.ts";
-import { within } from "../support/until.ts";
+import { endWithTest } from "./end-with-test.ts";
+import type { Ports } from "./ports.ts";
+import { programPath } from "./programs.ts";
+import { within } from "./until.ts";
 
 export const OUR_ETCD: string = programPath("etcd");
 
