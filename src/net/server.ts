@@ -27,10 +27,10 @@ import { openExchange } from "./http1/stream-exchange.ts";
 import { type AccessRules, type Gateway, openToAll, WebRequests } from "./http1/web-requests.ts";
 import { Http2Connection } from "./http2/connection.ts";
 import { ErrorCode, PREFACE } from "./http2/frames.ts";
+import { Outbox } from "./http2/outbox.ts";
 import type { Http2Context } from "./http2/receiver.ts";
 import type { RequestHead } from "./http2/request-head.ts";
 import { ResponseScheduler } from "./http2/response-scheduler.ts";
-import { Outbox } from "./http2/sender.ts";
 import type { Http2Stream, StreamSink } from "./http2/stream.ts";
 import {
   defaultLimits,

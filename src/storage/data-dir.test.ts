@@ -5,7 +5,8 @@ import { SimWorld } from "../../test/simulation/world.ts";
 import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
-import { checkDiskRoom, checkWritable, DataDir, DiskRoomError } from "./data-dir.ts";
+import { checkWritable, DataDir } from "./data-dir.ts";
+import { checkDiskRoom, DiskRoomError } from "./disk-space.ts";
 import { Wal } from "./wal/wal.ts";
 
 const NO_WAL_DIR = { dataDir: "/data/m1.etcd", walDir: undefined };

@@ -24,7 +24,7 @@ import type { Run } from "./bolt/output.ts";
 import { Shrink } from "./bolt/shrink.ts";
 import type { Tx } from "./bolt/tx.ts";
 import { fallbackMeta, hasChecksums } from "./checksum.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./data-dir.ts";
+import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./disk-space.ts";
 import { createStore, type Store } from "./store.ts";
 
 /**

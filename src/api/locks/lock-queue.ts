@@ -13,7 +13,7 @@ import { txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import type { Outcome } from "../../state/outcome.ts";
 import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
-import type { Listener } from "../../state/watch/watcher-index.ts";
+import type { Listener } from "../../state/watch/listeners.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeDeleteRangeRequest,

@@ -22,9 +22,9 @@ import {
 import { Code, RpcError } from "../../wire/status.ts";
 import type { CallCount } from "../grpc/metrics.ts";
 import { messageTooLarge, tooLargeToSend, unreadableRequest } from "../grpc/text.ts";
+import type { GatewayOutput } from "./http-output.ts";
 import {
   GatewayMessages,
-  type GatewayOutput,
   type GatewayResponses,
   HeldResponse,
   LargeMessage,

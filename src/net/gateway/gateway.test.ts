@@ -33,7 +33,7 @@ import { CODE_COUNT, GrpcMetrics } from "../grpc/metrics.ts";
 import { Http1Server } from "../http1/server.ts";
 import { WebRequests } from "../http1/web-requests.ts";
 import { gatewayRoutes, JsonGateway } from "./gateway.ts";
-import { gatewayMetadata, parseGatewayTimeout } from "./messages.ts";
+import { gatewayMetadata, parseGatewayTimeout } from "./http-output.ts";
 
 const header = { clusterId: 2n ** 64n - 1n, memberId: 7n, revision: 2, raftTerm: 3 };
 const HEADER_JSON =

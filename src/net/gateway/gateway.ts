@@ -23,13 +23,13 @@ import { type Limits, STREAM_BYTES } from "../limits.ts";
 import { GatewayCall, type GatewayPeer, GatewayRequest, type RequestLimits } from "./call.ts";
 import {
   type GatewayOutput,
-  GatewayResponses,
   gatewayMetadata,
   HttpOutput,
   methodNotAllowed,
   notFound,
   parseGatewayTimeout,
-} from "./messages.ts";
+} from "./http-output.ts";
+import { GatewayResponses } from "./messages.ts";
 import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
 
 /**

@@ -16,7 +16,8 @@ import { Code, type RpcError } from "../../wire/status.ts";
 import { CallCount, GrpcMetrics } from "../grpc/metrics.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import { GatewayCall } from "./call.ts";
-import { type GatewayOutput, GatewayResponses } from "./messages.ts";
+import type { GatewayOutput } from "./http-output.ts";
+import { GatewayResponses } from "./messages.ts";
 
 /** Records what is written; the test sets how much the client has read. */
 class FakeOutput implements GatewayOutput {

@@ -6,14 +6,12 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Account, SharedBudget } from "../../io/shared-budget.ts";
-import { JsonMessagePrinter, type JsonStyle, quoteJson, toJson } from "../../wire/json/to-json.ts";
+import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
-import { Code, RpcError } from "../../wire/status.ts";
-import { UNIT_MS } from "../grpc/text.ts";
-import type { HeaderList, HttpExchange } from "../http1/exchange.ts";
-import type { HttpHeaders } from "../http1/http-reader.ts";
+import type { RpcError } from "../../wire/status.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
+import type { GatewayOutput } from "./http-output.ts";
 
 /** Maximum size of a message that is printed in one step. With small fields that takes 5 ms. */
 export const WHOLE_BYTES_MAX: number = 256 * 1024;
@@ -254,151 +252,4 @@ export class HeldResponse implements ResponseSource {
   close(): void {
     this.#onClose();
   }
-}
-
-// Writes the responses of a gateway call to an HTTP response, or to the frames of a WebSocket
-// (websocket.ts). A unary call has one response; a stream has messages, one JSON object each, and
-// an error is the last of them. Headers are sent with the first response, so that an error before
-// it still has its HTTP status.
-
-export interface GatewayOutput {
-  /** Bytes that were written but not yet accepted by the kernel. */
-  readonly queuedBytes: number;
-  whenDrained(belowBytes: number, task: () => void): void;
-  /** Sends the response of a unary call. */
-  answer(json: string): void;
-  /** Sends a part of a large response. */
-  responsePart(text: string, isLast: boolean): void;
-  /** Sends an error instead of the response. */
-  fail(error: RpcError): void;
-  /** Sends one message of a stream, whose JSON may come in pieces. */
-  message(json: readonly Uint8Array[]): void;
-  /** Ends the stream with an error. */
-  failStream(error: RpcError): void;
-  end(): void;
-  /** Breaks the connection, because a response was begun that cannot be completed. */
-  abandon(): void;
-}
-
-/** What surrounds the JSON of a stream's message. */
-export const MESSAGE_BEGIN: Uint8Array = Buffer.from('{"result":');
-export const MESSAGE_END: Uint8Array = Buffer.from("}\n");
-
-const JSON_TYPE: HeaderList = [["Content-Type", "application/json"]];
-const JSON_HEADERS: HeaderList = [...JSON_TYPE, ["Grpc-Metadata-Content-Type", "application/grpc"]];
-
-export class HttpOutput implements GatewayOutput {
-  readonly #exchange: HttpExchange;
-
-  constructor(exchange: HttpExchange) {
-    this.#exchange = exchange;
-  }
-
-  get queuedBytes(): number {
-    return this.#exchange.queuedBytes;
-  }
-
-  whenDrained(belowBytes: number, task: () => void): void {
-    this.#exchange.whenDrained(belowBytes, task);
-  }
-
-  answer(json: string): void {
-    this.#exchange.respond(200, JSON_HEADERS, json);
-  }
-
-  responsePart(text: string, isLast: boolean): void {
-    this.#begin();
-    this.#exchange.write([Buffer.from(text)]);
-    if (isLast) this.#exchange.end();
-  }
-
-  fail(error: RpcError): void {
-    const isUnknownUser = error.code === Code.Unauthenticated;
-    const more: HeaderList = isUnknownUser ? [["Www-Authenticate", error.message]] : [];
-    const body = errorJson(error, "spaced");
-    this.#exchange.respond(httpStatusOf(error.code), [...JSON_TYPE, ...more], body);
-  }
-
-  /** Clients take a chunk of HTTP/1.1 for a message, so each message becomes one. */
-  message(json: readonly Uint8Array[]): void {
-    this.#begin();
-    this.#exchange.write([MESSAGE_BEGIN, ...json, MESSAGE_END]);
-  }
-
-  failStream(error: RpcError): void {
-    const exchange = this.#exchange;
-    if (!exchange.hasBegun) exchange.begin(httpStatusOf(error.code), JSON_TYPE);
-    exchange.write([Buffer.from(`{"error":${errorJson(error, "compact")}}\n`)]);
-    exchange.end();
-  }
-
-  end(): void {
-    this.#exchange.end();
-  }
-
-  abandon(): void {
-    this.#exchange.abandon();
-  }
-
-  #begin(): void {
-    if (!this.#exchange.hasBegun) this.#exchange.begin(200, JSON_HEADERS);
-  }
-}
-
-// Texts of the gateway: errors as JSON, their HTTP status, and the metadata in request headers.
-
-const STATUS_OF_CODE: Readonly<Record<Code, number>> = {
-  [Code.OK]: 200,
-  [Code.Canceled]: 499,
-  [Code.Unknown]: 500,
-  [Code.InvalidArgument]: 400,
-  [Code.DeadlineExceeded]: 504,
-  [Code.NotFound]: 404,
-  [Code.AlreadyExists]: 409,
-  [Code.PermissionDenied]: 403,
-  [Code.ResourceExhausted]: 429,
-  [Code.FailedPrecondition]: 400,
-  [Code.Aborted]: 409,
-  [Code.OutOfRange]: 400,
-  [Code.Unimplemented]: 501,
-  [Code.Internal]: 500,
-  [Code.Unavailable]: 503,
-  [Code.DataLoss]: 500,
-  [Code.Unauthenticated]: 401,
-};
-
-function httpStatusOf(code: Code): number {
-  return STATUS_OF_CODE[code];
-}
-
-/** google.rpc.Status as JSON. */
-export function errorJson(error: RpcError, style: JsonStyle): string {
-  const parts: string[] = [];
-  if (error.code !== Code.OK) parts.push(`"code":${error.code}`);
-  if (error.message !== "") parts.push(`"message":${quoteJson(error.message, style)}`);
-  return `{${parts.join(style === "spaced" ? ", " : ",")}}`;
-}
-
-export const notFound: RpcError = new RpcError(Code.NotFound, "Not Found");
-export const methodNotAllowed: RpcError = new RpcError(Code.Unimplemented, "Method Not Allowed");
-
-/**
- * Parses a Grpc-Timeout header into milliseconds; 0 means none. Texts and rules differ from gRPC's.
- */
-export function parseGatewayTimeout(text: string): number | RpcError {
-  const match = /^([+-]?[0-9]+)([HMSmun])$/.exec(text);
-  if (match === null) return new RpcError(Code.InvalidArgument, `invalid grpc-timeout: ${text}`);
-  return Number(match[1]) * UNIT_MS[match[2]!]!;
-}
-
-/**
- * Metadata by lower-case name: `Authorization` as it is, `Grpc-Metadata-X` as x, and other headers
- * as grpcgateway-x.
- */
-export function gatewayMetadata(headers: HttpHeaders, name: string): string | undefined {
-  if (name === "authorization" && headers[name] !== undefined) return headers[name];
-  if (name.startsWith("grpcgateway-")) {
-    return headers[name.slice("grpcgateway-".length)];
-  }
-  return headers[`grpc-metadata-${name}`];
 }

@@ -14,7 +14,7 @@ import type { RpcError } from "../../wire/status.ts";
 import type { Http1Exchange } from "../http1/connection.ts";
 import { DrainWatch } from "../http1/exchange.ts";
 import { WRITE_STALL_MS } from "../limits.ts";
-import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./messages.ts";
+import { errorJson, type GatewayOutput, MESSAGE_BEGIN, MESSAGE_END } from "./http-output.ts";
 
 /** Limits a message, which is one JSON value: four times the largest request, as for bodies. */
 const MESSAGE_BYTES_MAX: number = 8 * 1024 * 1024;

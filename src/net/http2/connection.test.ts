@@ -24,9 +24,9 @@ import { GrpcService } from "../grpc/service.ts";
 import { defaultLimits } from "../limits.ts";
 import { Http2Connection, Keepalive } from "./connection.ts";
 import { ErrorCode, Flag, FrameType, Setting } from "./frames.ts";
+import { Outbox } from "./outbox.ts";
 import type { Http2Context } from "./receiver.ts";
 import { ResponseScheduler } from "./response-scheduler.ts";
-import { Outbox } from "./sender.ts";
 
 class FakeSocket extends EventEmitter {
   writableLength = 0;

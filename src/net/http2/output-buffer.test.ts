@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { BufferPool, OUTPUT_BUFFER_BYTES } from "../buffer-pool.ts";
+import { Outbox } from "./outbox.ts";
 import { OutputBuffer, SOCKET_BACKLOG_BYTES_MAX } from "./output-buffer.ts";
-import { Outbox } from "./sender.ts";
 
 class FakeSocket {
   writableLength = 0;

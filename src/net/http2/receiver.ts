@@ -43,9 +43,10 @@ import {
 } from "./frames.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
+import type { Outbox } from "./outbox.ts";
 import { RequestHead } from "./request-head.ts";
 import type { ResponseScheduler } from "./response-scheduler.ts";
-import type { Http2Sender, Outbox } from "./sender.ts";
+import type { Http2Sender } from "./sender.ts";
 import type { Http2Stream, StreamSink } from "./stream.ts";
 
 export interface ReceiverOwner {

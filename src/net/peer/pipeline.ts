@@ -5,8 +5,10 @@ import type { PeerResponse } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibility.ts";
 import { REMOVED_TEXT } from "./http-bodies.ts";
-import type { PeerContext, PeerStatus, UrlPicker } from "./peer-context.ts";
+import type { PeerContext } from "./peer-context.ts";
+import type { PeerStatus } from "./peer-status.ts";
 import { encodeRaftMessage } from "./streams/raft-message.ts";
+import type { UrlPicker } from "./url-picker.ts";
 
 /** etcd's limit: enough to bridge a second without network. */
 const QUEUED_MESSAGES_MAX = 64;

@@ -15,10 +15,12 @@ import { hexId } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { messageRefusal, sendResponse } from "./http-bodies.ts";
 import { collect, networkErrorText } from "./http-client.ts";
-import type { PeerContext, PeerStatus, UrlPicker } from "./peer-context.ts";
+import type { PeerContext } from "./peer-context.ts";
+import type { PeerStatus } from "./peer-status.ts";
 import { postError } from "./pipeline.ts";
 import { MessageDecoder, writeLength } from "./streams/codecs.ts";
 import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./streams/raft-message.ts";
+import type { UrlPicker } from "./url-picker.ts";
 
 /** Size of a piece that is read and written in one turn: a fraction of a millisecond. */
 const SEND_BYTES = 128 * 1024;

@@ -26,7 +26,7 @@ import {
   summaryText,
 } from "../../state/mvcc/content-summary.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
 import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
 import type { BackupOptions } from "../options.ts";
 import {

@@ -3,7 +3,7 @@
 
 import type { Disk, File } from "../../io/io.ts";
 import { decodeMember, idText, type MemberRecord } from "../../state/members.ts";
-import { FileRecords } from "../../state/mvcc/restore.ts";
+import { FileRecords } from "../../state/mvcc/file-records.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";

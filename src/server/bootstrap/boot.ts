@@ -28,8 +28,9 @@ import type { SavedParts } from "../../state/mvcc/restore.ts";
 import { State, type StateOptions } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
-import { checkWritable, DataDir, DiskRoomError, memberPaths } from "../../storage/data-dir.ts";
+import { checkWritable, DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
+import { DiskRoomError } from "../../storage/disk-space.ts";
 import { Bucket, isOurs, MetaKey, uint64Bytes } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import {

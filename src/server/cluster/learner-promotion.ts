@@ -17,9 +17,10 @@ import { idText, type MemberRecord, type Members } from "../../state/members.ts"
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import { requestTimeoutMs } from "../options.ts";
-import type { AppliedWait } from "../replication/reads.ts";
+import type { AppliedWait } from "../replication/applied-wait.ts";
 import { decodePeerMembers } from "./ask-peer.ts";
-import type { MembersDone, Membership, ReconfigCheck } from "./membership.ts";
+import type { MembersDone, Membership } from "./membership.ts";
+import type { ReconfigCheck } from "./reconfig-check.ts";
 
 /**
  * The share of the leader's log that a learner needs before its promotion (etcd:

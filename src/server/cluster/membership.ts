@@ -11,8 +11,7 @@
 // timeout.
 
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network } from "../../io/io.ts";
-import { quorumOf } from "../../raft/quorum.ts";
+import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import {
   encodeMember,
@@ -32,7 +31,8 @@ import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { memberIdOf } from "../bootstrap/identity.ts";
 import { requestTimeoutMs } from "../options.ts";
-import { RequestIds } from "../replication/proposals.ts";
+import { RequestIds } from "../replication/request-ids.ts";
+import type { ReconfigCheck } from "./reconfig-check.ts";
 
 /**
  * Called once, with the members after the change in ascending order of their ids, or with the
@@ -230,137 +230,4 @@ export function changeOf({ data }: { readonly data: Uint8Array }): ConfChange {
     if (!(error instanceof ProtoError)) throw error;
     return decodeConfChange(new Uint8Array(0));
   }
-}
-
-// `--strict-reconfig-check`: refuses membership changes that would put the quorum at risk. This
-// member decides before it proposes anything, from what it sees itself: which members have ever
-// started (published a name), and which have been connected to it for a while.
-
-/**
- * How long a connection must have lasted for its member to count as healthy (etcd: HealthInterval).
- */
-const HEALTHY_MS = 5000;
-
-interface ReconfigCheckParts {
-  readonly clock: Clock;
-  readonly log: Logger;
-  readonly members: Members;
-  readonly network: Pick<Network, "activeSinceMs">;
-  readonly memberId: bigint;
-  readonly clusterId: bigint;
-}
-
-export class ReconfigCheck {
-  readonly #parts: ReconfigCheckParts;
-
-  constructor(parts: ReconfigCheckParts) {
-    this.#parts = parts;
-  }
-
-  /** Returns why a member may not be added now, or null. */
-  refuseAddition(added: MemberRecord): RpcError | null {
-    const { memberId } = this.#parts;
-    const fields = {
-      "local-member-id": idText(memberId),
-      "requested-member-add": showMember(added),
-    };
-    if (!added.isLearner && !this.#hasEnoughToAdd()) {
-      const text = "rejecting member add request; not enough healthy members";
-      return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
-    }
-    const voters = this.#voters();
-    // Count the new member as down. A single member may always add a second one.
-    if (voters.length === 1 || this.#connected(voters) >= quorumOf(voters.length + 1)) return null;
-    const text =
-      "rejecting member add request; local member has not been connected to majority peers, " +
-      "reconfigure breaks active quorum";
-    return this.#refuse(text, fields, Errors.Unhealthy);
-  }
-
-  /** Returns why a member may not be removed now, or null. */
-  refuseRemoval(id: bigint): RpcError | null {
-    const { memberId, members, network } = this.#parts;
-    if (members.find(id)?.isLearner === true) return null;
-    const voters = this.#voters();
-    const others = voters.filter((voter) => voter.id !== id);
-    const fields = { "local-member-id": idText(memberId), "requested-member-remove": idText(id) };
-    if (!this.#hasQuorum("remove", startedOf(others), others.length)) {
-      const text = "rejecting member remove request; not enough healthy members";
-      return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
-    }
-    // Removing a member that is down does not reduce the number of healthy ones.
-    if (id !== memberId && network.activeSinceMs(id) === undefined) return null;
-    const active = this.#connected(voters);
-    if (active - 1 >= quorumOf(voters.length - 1)) return null;
-    const text =
-      "rejecting member remove request; local member has not been connected to all peers, " +
-      "reconfigure breaks active quorum";
-    return this.#refuse(text, { ...fields, "active-peers": active }, Errors.Unhealthy);
-  }
-
-  /** Returns why a learner may not become a voter now, or null. */
-  refusePromotion(id: bigint): RpcError | null {
-    const voters = this.#voters();
-    if (this.#hasQuorum("promote", startedOf(voters) + 1, voters.length + 1)) return null;
-    const fields = {
-      "local-member-id": idText(this.#parts.memberId),
-      "requested-member-remove-id": idText(id),
-    };
-    const text = "rejecting member promote request; not enough healthy members";
-    return this.#refuse(text, fields, Errors.MemberNotEnoughStarted);
-  }
-
-  /** Returns how many of `members` are healthy, including this one. */
-  #connected(members: readonly MemberRecord[]): number {
-    const { clock, network, memberId } = this.#parts;
-    const beforeMs = clock.monotonicMs() - HEALTHY_MS;
-    const isConnected = ({ id }: MemberRecord): boolean => {
-      const sinceMs = network.activeSinceMs(id);
-      return id === memberId || (sinceMs !== undefined && sinceMs < beforeMs);
-    };
-    return members.filter(isConnected).length;
-  }
-
-  #hasEnoughToAdd(): boolean {
-    const voters = this.#voters();
-    const started = startedOf(voters);
-    // Allows a cluster that was restored with one member to grow again.
-    if (started === 1 && voters.length === 1) return true;
-    return this.#hasQuorum("add", started, voters.length + 1);
-  }
-
-  #hasQuorum(what: string, started: number, members: number): boolean {
-    const { log, clusterId, memberId } = this.#parts;
-    const quorum = quorumOf(members);
-    if (started >= quorum) return true;
-    log.warn(`rejecting member ${what}; started member will be less than quorum`, {
-      "number-of-started-member": started,
-      quorum,
-      "cluster-id": idText(clusterId),
-      "local-member-id": idText(memberId),
-    });
-    return false;
-  }
-
-  #voters(): MemberRecord[] {
-    return this.#parts.members.all().filter((member) => !member.isLearner);
-  }
-
-  #refuse(text: string, fields: Readonly<Record<string, unknown>>, error: RpcError): RpcError {
-    this.#parts.log.warn(text, { ...fields, error: error.message });
-    return error;
-  }
-}
-
-/** Counts the members that have published a name, that is, have run at least once. */
-function startedOf(members: readonly MemberRecord[]): number {
-  return members.filter((member) => member.name !== "").length;
-}
-
-/** Formats a member as Go prints the structure. */
-function showMember({ id, peerUrls, isLearner, name, clientUrls }: MemberRecord): string {
-  return (
-    `{ID:${idText(id)} RaftAttributes:{PeerURLs:[${peerUrls.join(" ")}] IsLearner:${isLearner}} ` +
-    `Attributes:{Name:${name} ClientURLs:[${clientUrls.join(" ")}]}}`
-  );
 }

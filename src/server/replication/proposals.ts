@@ -10,11 +10,10 @@
 
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Network, Timer } from "../../io/io.ts";
+import type { Clock, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { costOf } from "../../state/apply.ts";
 import { NO_USER, type Who } from "../../state/auth/rights.ts";
-import type { Members } from "../../state/members.ts";
 import type { Outcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField, sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
@@ -23,6 +22,8 @@ import { fitMemory, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { DueResponses } from "./due-responses.ts";
 import { faultOf } from "./fault.ts";
+import { RequestIds } from "./request-ids.ts";
+import type { Timeouts } from "./timeouts.ts";
 
 /** Waits for an entry to be applied. Either `settle` or `fail` is called, once. */
 export interface Waiter {
@@ -523,87 +524,5 @@ class EntrySlab {
     const at = this.#used;
     this.#used += sizeBytes;
     return new Uint8Array(this.#chunk, at, sizeBytes);
-  }
-}
-
-// Chooses the error for a request that has timed out, so that it points at the cause: an election
-// during the wait, no connection to the leader (or, on the leader, to a quorum), or just a slow
-// cluster.
-
-interface TimeoutsParts {
-  readonly clock: Clock;
-  readonly network: Pick<Network, "activeSinceMs">;
-  readonly raft: Raft;
-  readonly members: Members;
-  readonly memberId: bigint;
-  readonly options: { readonly electionMs: number };
-}
-
-export class Timeouts {
-  readonly #parts: TimeoutsParts;
-  /** When this member last became leader. */
-  #electedMs = Number.NEGATIVE_INFINITY;
-
-  constructor(parts: TimeoutsParts) {
-    this.#parts = parts;
-  }
-
-  /** Called when this member has become leader. */
-  elected(): void {
-    this.#electedMs = this.#parts.clock.monotonicMs();
-  }
-
-  /** Returns the error for a request that began at `sinceMs`. */
-  reason(sinceMs: number): RpcError {
-    const { raft, memberId, options } = this.#parts;
-    const lostMs = this.#electedMs - 2 * options.electionMs;
-    if (sinceMs > lostMs && sinceMs < this.#electedMs) return Errors.TimeoutDueToLeaderFail;
-    const { lead } = raft;
-    if (lead === 0n) return Errors.Timeout;
-    const isConnected =
-      lead === memberId ? this.#hasQuorum(sinceMs) : this.#isConnected(lead, sinceMs);
-    return isConnected ? Errors.Timeout : Errors.TimeoutDueToConnectionLost;
-  }
-
-  #hasQuorum(sinceMs: number): boolean {
-    const { members, memberId } = this.#parts;
-    const { voters } = members.confState();
-    const count = voters.filter((id) => id === memberId || this.#isConnected(id, sinceMs)).length;
-    return count > voters.length / 2;
-  }
-
-  #isConnected(id: bigint, sinceMs: number): boolean {
-    const activeMs = this.#parts.network.activeSinceMs(id);
-    return activeMs !== undefined && activeMs < sinceMs;
-  }
-}
-
-// Ids of proposals: 16 bits of the member's id ‖ 40 bits of milliseconds ‖ 8 bits of counter, as in
-// etcd (pkg/idutil). Two members, or one member before and after a restart, therefore use different
-// ids. The lower 48 bits are one growing Number; the upper 16 never change.
-
-const MILLISECOND_BITS = 40;
-const COUNTER_SIZE = 256;
-const LOW_SIZE = 2 ** 48;
-
-export class RequestIds {
-  /** The upper 16 bits of the id. */
-  readonly high: number;
-  #low: number;
-
-  constructor(memberId: bigint, wallMs: number) {
-    this.high = Number(memberId & 0xffffn);
-    this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_SIZE;
-  }
-
-  /** Returns the lower 48 bits of the next id. */
-  nextLow(): number {
-    this.#low = (this.#low + 1) % LOW_SIZE;
-    return this.#low;
-  }
-
-  /** Returns the whole id as a bigint, which is slower; not for hot paths. */
-  whole(low: number): bigint {
-    return (BigInt(this.high) << 48n) | BigInt(low);
   }
 }

@@ -10,7 +10,7 @@
 
 import { durationText } from "../../base/duration-text.ts";
 import type { Logger } from "../../base/log.ts";
-import type { Clock, Timer } from "../../io/io.ts";
+import type { Clock } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { ReadState } from "../../raft/ready.ts";
 import type { State } from "../../state/state.ts";
@@ -241,70 +241,5 @@ export class Reads {
     this.#round = undefined;
     this.#unapplied = [];
     for (const waiter of all) waiter.fail(Errors.Stopped);
-  }
-}
-
-// Waits until this member has applied everything that was committed at the time of the call (etcd:
-// waitAppliedIndex). Used before a learner's progress is checked, and before a lease is renewed for
-// another member. This usually takes one turn.
-
-/** Timeout of the wait (etcd: applyTimeout). */
-const APPLY_TIMEOUT_MS = 1000;
-
-interface Waiting {
-  readonly index: number;
-  readonly done: (isApplied: boolean) => void;
-  readonly timer: Timer;
-}
-
-export class AppliedWait {
-  readonly #clock: Clock;
-  readonly #commitIndex: () => number;
-  readonly #appliedIndex: () => number;
-  /** In ascending order of index, because the commit index never falls. */
-  #waiting: Waiting[] = [];
-
-  constructor(clock: Clock, commitIndex: () => number, appliedIndex: () => number) {
-    this.#clock = clock;
-    this.#commitIndex = commitIndex;
-    this.#appliedIndex = appliedIndex;
-  }
-
-  /**
-   * Calls `done(true)` when the entries are applied, usually before this returns, or `done(false)`
-   * after the timeout.
-   */
-  wait(done: (isApplied: boolean) => void): void {
-    const index = this.#commitIndex();
-    if (this.#appliedIndex() >= index) {
-      done(true);
-      return;
-    }
-    const waiting: Waiting = {
-      index,
-      done,
-      timer: this.#clock.after(APPLY_TIMEOUT_MS, () => {
-        this.#waiting = this.#waiting.filter((one) => one !== waiting);
-        done(false);
-      }),
-    };
-    this.#waiting.push(waiting);
-  }
-
-  /** Continues what waited for entries that are applied now. */
-  answerApplied(): void {
-    const appliedIndex = this.#appliedIndex();
-    while (this.#waiting.length > 0 && this.#waiting[0]!.index <= appliedIndex) {
-      const { timer, done } = this.#waiting.shift()!;
-      timer.cancel();
-      done(true);
-    }
-  }
-
-  stop(): void {
-    for (const { timer, done } of this.#waiting.splice(0)) {
-      timer.cancel();
-      done(false);
-    }
   }
 }

@@ -31,7 +31,8 @@ import {
 import { idText } from "../../state/members.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { readMetas } from "../../storage/bolt/meta.ts";
-import { type DataDir, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import { KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
 import { askPeer, plainText } from "../cluster/ask-peer.ts";
 import { savedIndexPath } from "./index-saver.ts";
 

@@ -21,7 +21,8 @@ import { type CompactionJob, type Counted, hasCounted } from "../../state/mvcc/c
 import type { IndexSaving } from "../../state/mvcc/saved-index.ts";
 import type { Opening, State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { type DataDir, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import type { DataDir } from "../../storage/data-dir.ts";
+import { KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
 import { PartsReader, PartsWriter } from "../../storage/parts-file.ts";
 import { READ_AT_START_BYTES } from "../options.ts";
 

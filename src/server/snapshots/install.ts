@@ -22,7 +22,7 @@ import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { HardState } from "../../raft/ready.ts";
-import { FileRecords } from "../../state/mvcc/restore.ts";
+import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { KeySpace, State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";

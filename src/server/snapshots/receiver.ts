@@ -13,7 +13,7 @@ import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/data-dir.ts";
+import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
 import { contentsOf, openWithoutFree, type Store } from "../../storage/store.ts";
 import { Verification } from "../../storage/verify.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";

@@ -4,9 +4,10 @@ import { Job } from "../../base/job.ts";
 import type { HashKey } from "../../base/keyed-hash.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Store } from "../../storage/store.ts";
+import { FileRecords } from "./file-records.ts";
 import { KeyIndex } from "./key-index.ts";
 import { Mvcc } from "./mvcc.ts";
-import { FileRecords, Restore } from "./restore.ts";
+import { Restore } from "./restore.ts";
 
 const RECORDS_PER_STEP = 10_000;
 const NO_LEASES = { isAnyAttached: false, attach(): void {}, detach(): void {} };

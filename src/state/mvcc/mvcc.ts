@@ -24,10 +24,10 @@ import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { SpaceAccount } from "../accounting/space-account.ts";
 import { Changes, type ChangesHook } from "./changes.ts";
-import { Pins } from "./hash.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { KeyValueList } from "./key-value-list.ts";
 import { LiveChecksums } from "./live-checksums.ts";
+import { Pins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
 
 const KEY_TAG = (1 << 3) | 2;

@@ -19,8 +19,8 @@ import type { Changes } from "../mvcc/changes.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import type { EventSender } from "./event-sender.ts";
 import { FanOut, type Gate } from "./fan-out.ts";
+import type { KeyEvent } from "./listeners.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
-import type { KeyEvent } from "./watcher-index.ts";
 
 interface SyncedHooks {
   /** Reports whether the watcher's stream accepts more. */

@@ -19,6 +19,7 @@ import type { Changes } from "../mvcc/changes.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { CatchUp } from "./catch-up.ts";
 import { EventSender } from "./event-sender.ts";
+import { type Listener, Listeners } from "./listeners.ts";
 import { SyncedWatchers } from "./synced-watchers.ts";
 import {
   defaultWatchLimits,
@@ -30,7 +31,6 @@ import {
   type WatchSink,
   WatchStream,
 } from "./watcher.ts";
-import { type Listener, Listeners } from "./watcher-index.ts";
 
 interface WatchableStoreParts {
   readonly mvcc: Mvcc;

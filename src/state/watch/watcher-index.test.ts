@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type KeyEvent, Listeners } from "./watcher-index.ts";
+import { type KeyEvent, Listeners } from "./listeners.ts";
 
 const bytes = new Uint8Array(0);
 

@@ -10,7 +10,7 @@ import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { View } from "../bolt/db.ts";
 import { PAGE_SIZE_DEFAULT } from "../bolt/page.ts";
 import { scanBucket } from "../bolt/scan.ts";
-import { checkDiskRoom } from "../data-dir.ts";
+import { checkDiskRoom } from "../disk-space.ts";
 import { Bucket, MetaKey, readRevision, TOMBSTONE_BYTES } from "../schema.ts";
 import { Store } from "../store.ts";
 

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { gatewayMetadata, parseGatewayTimeout } from "../../../src/net/gateway/messages.ts";
+import { gatewayMetadata, parseGatewayTimeout } from "../../../src/net/gateway/http-output.ts";
 import { bearerOf } from "../../../src/net/gateway/websocket.ts";
 import {
   isGrpcContentType,

@@ -1,7 +1,7 @@
 // Finds the id under which a client's request goes into the log. The API does not return it, so we
 // observe the id generator while the method runs.
 
-import { RequestIds } from "../../../src/server/replication/proposals.ts";
+import { RequestIds } from "../../../src/server/replication/request-ids.ts";
 
 let last: string | undefined;
 

@@ -21,7 +21,7 @@ import type { Body } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
-import { checkDiskRoom } from "../../../storage/data-dir.ts";
+import { checkDiskRoom } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../wire/status.ts";
 import { statusText } from "../../../wire/status-text.ts";

@@ -20,7 +20,9 @@ import {
 import { CLUSTER_ID_MISMATCH, hasStreams, hexId, INCOMPATIBLE_VERSION } from "../compatibility.ts";
 import { dial, peerAddress } from "../dial.ts";
 import { networkErrorText } from "../http-client.ts";
-import type { PeerContext, PeerStatus, UrlPicker } from "../peer-context.ts";
+import type { PeerContext } from "../peer-context.ts";
+import type { PeerStatus } from "../peer-status.ts";
+import type { UrlPicker } from "../url-picker.ts";
 import {
   FrameError,
   newDecoder,

@@ -8,7 +8,8 @@ import type { Message } from "../../../wire/generated/messages/raft.ts";
 import type { BufferPool } from "../../buffer-pool.ts";
 import { hexId } from "../compatibility.ts";
 import { networkErrorText } from "../http-client.ts";
-import type { PeerContext, PeerStatus } from "../peer-context.ts";
+import type { PeerContext } from "../peer-context.ts";
+import type { PeerStatus } from "../peer-status.ts";
 import {
   type FrameOutput,
   newEncoder,

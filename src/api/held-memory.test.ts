@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HeldMemory } from "./run-for-call.ts";
+import { HeldMemory } from "./held-memory.ts";
 
 test("above the limit only the oldest large response grows, and all are completed", () => {
   const memory = new HeldMemory(1000);

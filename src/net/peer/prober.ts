@@ -1,0 +1,128 @@
+// Asks a peer every few seconds for its health and its time, for the log and for the metric of the
+// round trip. As in etcd, two probers run per peer: one on connections like those of raft messages,
+// one on those of snapshots.
+
+import type { Histogram } from "../../base/metrics.ts";
+import type { PeerResponse, Timer } from "../../io/io.ts";
+import { hexId } from "./compatibility.ts";
+import type { PeerContext } from "./peer-context.ts";
+
+type RoundTripper = "ROUND_TRIPPER_RAFT_MESSAGE" | "ROUND_TRIPPER_SNAPSHOT";
+
+/** Time between two reports, to the log and the metric. */
+const HEALTHY_REPORT_MS = 30_000;
+const UNHEALTHY_REPORT_MS = 5_000;
+/** Weight of the newest in the smoothed round trip. */
+const NEWEST_WEIGHT = 0.125;
+const CLOCK_DRIFT_MAX_MS = 1000;
+
+const PATH = "/raft/probing";
+
+export class Prober {
+  readonly #context: PeerContext;
+  readonly #name: RoundTripper;
+  readonly #id: string;
+  readonly #seconds: Histogram;
+  #urls: readonly string[];
+  #urlIndex = 0;
+  #probeTimer: Timer | null = null;
+  #reportTimer: Timer | null = null;
+  #cancel: (() => void) | null = null;
+  #isHealthy = false;
+  #error: string | null = null;
+  #roundTripMs = 0;
+  #clockDriftMs = 0;
+
+  constructor(context: PeerContext, name: RoundTripper, peerId: bigint, urls: readonly string[]) {
+    this.#context = context;
+    this.#name = name;
+    this.#id = hexId(peerId);
+    this.#urls = urls;
+    this.#seconds = context.metrics.roundTripSeconds.with(this.#id);
+    this.#probeLater();
+    this.#reportLater(UNHEALTHY_REPORT_MS);
+  }
+
+  update(urls: readonly string[]): void {
+    this.#urls = urls;
+    this.#urlIndex = 0;
+  }
+
+  stop(): void {
+    this.#probeTimer?.cancel();
+    this.#reportTimer?.cancel();
+    this.#cancel?.();
+  }
+
+  #probeLater(): void {
+    const { clock, timeouts } = this.#context;
+    this.#probeTimer = clock.after(timeouts.probeMs, () => this.#probe());
+  }
+
+  #probe(): void {
+    const { client, clock, timeouts } = this.#context;
+    const beganMs = clock.monotonicMs();
+    const call = {
+      method: "GET",
+      url: this.#urls[this.#urlIndex] ?? "",
+      path: PATH,
+      headers: {},
+      timeoutMs: timeouts.dialMs + timeouts.readMs,
+      isAlone: this.#name === "ROUND_TRIPPER_RAFT_MESSAGE",
+    } as const;
+    this.#cancel = client.call(call, (response) => {
+      this.#record(response, `${call.url}${PATH}`, clock.monotonicMs() - beganMs);
+      this.#probeLater();
+    });
+  }
+
+  #record(response: PeerResponse | Error, url: string, roundTripMs: number): void {
+    const result = response instanceof Error ? response.message : readHealth(response, url);
+    if (typeof result === "string") {
+      this.#isHealthy = false;
+      this.#error = result;
+      this.#urlIndex = (this.#urlIndex + 1) % Math.max(1, this.#urls.length);
+      return;
+    }
+    this.#isHealthy = true;
+    this.#error = null;
+    const before = this.#roundTripMs || roundTripMs;
+    this.#roundTripMs = (1 - NEWEST_WEIGHT) * before + NEWEST_WEIGHT * roundTripMs;
+    this.#clockDriftMs = this.#context.clock.wallMs() - result.wallMs - this.#roundTripMs / 2;
+  }
+
+  #reportLater(delayMs: number): void {
+    this.#reportTimer = this.#context.clock.after(delayMs, () => this.#report());
+  }
+
+  #report(): void {
+    const { log } = this.#context;
+    const fields = { "round-tripper-name": this.#name, "remote-peer-id": this.#id };
+    const rtt = `${this.#roundTripMs}ms`;
+    const error = this.#error === null ? {} : { error: this.#error };
+    if (!this.#isHealthy) {
+      log.warn("prober detected unhealthy status", { ...fields, rtt, ...error });
+    }
+    if (this.#clockDriftMs > CLOCK_DRIFT_MAX_MS) {
+      const drift = { "clock-drift": `${this.#clockDriftMs}ms`, rtt };
+      log.warn("prober found high clock drift", { ...fields, ...drift, ...error });
+    }
+    this.#seconds.observe(this.#roundTripMs / 1000);
+    this.#reportLater(this.#isHealthy ? HEALTHY_REPORT_MS : UNHEALTHY_REPORT_MS);
+  }
+}
+
+function readHealth(response: PeerResponse, url: string): { readonly wallMs: number } | string {
+  if (response.status !== 200)
+    return `got unexpected HTTP status code ${response.status} from ${url}`;
+  try {
+    const { OK: isOk, Now: now } = JSON.parse(Buffer.from(response.body).toString()) as {
+      readonly OK?: unknown;
+      readonly Now?: unknown;
+    };
+    const wallMs = Date.parse(String(now));
+    return isOk === true && !Number.isNaN(wallMs) ? { wallMs } : "unhealthy";
+  } catch (error) {
+    return (error as Error).message;
+  }
+}

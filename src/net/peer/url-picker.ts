@@ -1,0 +1,43 @@
+// Chooses one of a peer's URLs. All links to the peer use the same one; a failure moves all to the
+// next.
+
+export class UrlPicker {
+  #urls: readonly string[];
+  #picked = 0;
+  /** URLs whose last attempt was refused. */
+  readonly #refused = new Set<string>();
+
+  constructor(urls: readonly string[]) {
+    this.#urls = urls;
+  }
+
+  update(urls: readonly string[]): void {
+    this.#urls = urls;
+    this.#picked = 0;
+    this.#refused.clear();
+  }
+
+  /** Returns the URL to use now; empty when the member has none. */
+  pick(): string {
+    return this.#urls[this.#picked] ?? "";
+  }
+
+  /**
+   * Moves on to the next URL if `url` is the present one: when four requests fail at the same time,
+   * only the first of them moves the picker.
+   */
+  unreachable(url: string): void {
+    if (url === this.#urls[this.#picked]) this.#picked = (this.#picked + 1) % this.#urls.length;
+  }
+
+  /** Records how an attempt at `url` ended. */
+  ended(url: string, isRefused: boolean): void {
+    if (isRefused) this.#refused.add(url);
+    else this.#refused.clear();
+  }
+
+  /** Reports whether connections to all URLs were refused. False when the member has none. */
+  get isRefusedEverywhere(): boolean {
+    return this.#urls.length > 0 && this.#urls.every((url) => this.#refused.has(url));
+  }
+}

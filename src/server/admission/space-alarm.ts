@@ -1,0 +1,89 @@
+// Raises the NOSPACE alarm through the log, and ends the alarms of removed members: nobody else
+// would, and they would block all writes for ever. Go members apply a removal without ending
+// alarms, so this takes an entry of its own. At most one proposal of each kind is pending.
+
+import type { Logger } from "../../base/log.ts";
+import { idText } from "../../state/members.ts";
+import type { State } from "../../state/state.ts";
+import {
+  AlarmAction,
+  AlarmType,
+  encodeAlarmRequest,
+} from "../../wire/generated/messages/rpc-maintenance.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { Proposals } from "../replication/proposals.ts";
+
+interface SpaceAlarmParts {
+  readonly log: Logger;
+  readonly memberId: bigint;
+  readonly state: State;
+  readonly proposals: Proposals;
+}
+
+export class SpaceAlarm {
+  readonly #parts: SpaceAlarmParts;
+  #isRaising = false;
+  #isEnding = false;
+  #waiting: (() => void)[] = [];
+
+  constructor(parts: SpaceAlarmParts) {
+    this.#parts = parts;
+  }
+
+  raise(): void {
+    const { log, memberId, state, proposals } = this.#parts;
+    if (this.#isRaising || state.alarms.isActive(AlarmType.NOSPACE)) return;
+    this.#isRaising = true;
+    const body = encodeAlarmRequest({
+      action: AlarmAction.ACTIVATE,
+      memberID: memberId,
+      alarm: AlarmType.NOSPACE,
+    });
+    const done = (): void => {
+      this.#isRaising = false;
+      for (const then of this.#waiting.splice(0)) then();
+    };
+    log.warn("alarm raised", { alarm: "NOSPACE", from: idText(memberId) });
+    const waiter = { settle: done, fail: done };
+    proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  }
+
+  /**
+   * Ends an alarm of a removed member, if there is one. Call it after each batch of entries: the
+   * entry that ends one alarm leads to the next. Every member proposes this, because a Go leader
+   * would not.
+   */
+  endRemoved(): void {
+    const { log, state, proposals } = this.#parts;
+    const { alarms, members } = state;
+    if (alarms.count === 0 || this.#isEnding) return;
+    const ended = alarms.list(AlarmType.NONE).find(({ memberID }) => members.isRemoved(memberID));
+    if (ended === undefined) return;
+    this.#isEnding = true;
+    const body = encodeAlarmRequest({ ...ended, action: AlarmAction.DEACTIVATE });
+    const fields = {
+      alarm: ended.alarm === AlarmType.CORRUPT ? "CORRUPT" : "NOSPACE",
+      from: idText(ended.memberID),
+    };
+    const settle = (): void => {
+      this.#isEnding = false;
+      log.info("ended the alarm of a removed member", fields);
+    };
+    const fail = (): void => {
+      this.#isEnding = false;
+    };
+    proposals.propose(RequestField.Alarm, body, 0, body.length, { settle, fail });
+  }
+
+  /** Raises the alarm and calls `fail` when that is applied. */
+  refuse(fail: () => void): void {
+    this.raise();
+    this.afterRaising(fail);
+  }
+
+  /** Calls `then` when the proposed alarm is applied; at once if none is proposed. */
+  afterRaising(then: () => void): void {
+    if (this.#isRaising) this.#waiting.push(then);
+    else then();
+  }
+}

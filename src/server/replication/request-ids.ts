@@ -1,0 +1,29 @@
+// Ids of proposals: 16 bits of the member's id ‖ 40 bits of milliseconds ‖ 8 bits of counter, as in
+// etcd (pkg/idutil). Two members, or one member before and after a restart, therefore use different
+// ids. The lower 48 bits are one growing Number; the upper 16 never change.
+
+const MILLISECOND_BITS = 40;
+const COUNTER_SIZE = 256;
+const LOW_SIZE = 2 ** 48;
+
+export class RequestIds {
+  /** The upper 16 bits of the id. */
+  readonly high: number;
+  #low: number;
+
+  constructor(memberId: bigint, wallMs: number) {
+    this.high = Number(memberId & 0xffffn);
+    this.#low = (Math.floor(wallMs) % 2 ** MILLISECOND_BITS) * COUNTER_SIZE;
+  }
+
+  /** Returns the lower 48 bits of the next id. */
+  nextLow(): number {
+    this.#low = (this.#low + 1) % LOW_SIZE;
+    return this.#low;
+  }
+
+  /** Returns the whole id as a bigint, which is slower; not for hot paths. */
+  whole(low: number): bigint {
+    return (BigInt(this.high) << 48n) | BigInt(low);
+  }
+}

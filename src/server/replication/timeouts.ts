@@ -1,0 +1,57 @@
+// Chooses the error for a request that has timed out, so that it points at the cause: an election
+// during the wait, no connection to the leader (or, on the leader, to a quorum), or just a slow
+// cluster.
+
+import type { Clock, Network } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Members } from "../../state/members.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { RpcError } from "../../wire/status.ts";
+
+interface TimeoutsParts {
+  readonly clock: Clock;
+  readonly network: Pick<Network, "activeSinceMs">;
+  readonly raft: Raft;
+  readonly members: Members;
+  readonly memberId: bigint;
+  readonly options: { readonly electionMs: number };
+}
+
+export class Timeouts {
+  readonly #parts: TimeoutsParts;
+  /** When this member last became leader. */
+  #electedMs = Number.NEGATIVE_INFINITY;
+
+  constructor(parts: TimeoutsParts) {
+    this.#parts = parts;
+  }
+
+  /** Called when this member has become leader. */
+  elected(): void {
+    this.#electedMs = this.#parts.clock.monotonicMs();
+  }
+
+  /** Returns the error for a request that began at `sinceMs`. */
+  reason(sinceMs: number): RpcError {
+    const { raft, memberId, options } = this.#parts;
+    const lostMs = this.#electedMs - 2 * options.electionMs;
+    if (sinceMs > lostMs && sinceMs < this.#electedMs) return Errors.TimeoutDueToLeaderFail;
+    const { lead } = raft;
+    if (lead === 0n) return Errors.Timeout;
+    const isConnected =
+      lead === memberId ? this.#hasQuorum(sinceMs) : this.#isConnected(lead, sinceMs);
+    return isConnected ? Errors.Timeout : Errors.TimeoutDueToConnectionLost;
+  }
+
+  #hasQuorum(sinceMs: number): boolean {
+    const { members, memberId } = this.#parts;
+    const { voters } = members.confState();
+    const count = voters.filter((id) => id === memberId || this.#isConnected(id, sinceMs)).length;
+    return count > voters.length / 2;
+  }
+
+  #isConnected(id: bigint, sinceMs: number): boolean {
+    const activeMs = this.#parts.network.activeSinceMs(id);
+    return activeMs !== undefined && activeMs < sinceMs;
+  }
+}

@@ -1,0 +1,79 @@
+// Alarms: facts about members that restrict what the cluster accepts. With NOSPACE it refuses
+// requests that need space, with CORRUPT all changes of keys.
+
+import { Bucket } from "../storage/schema.ts";
+import {
+  type AlarmMember,
+  AlarmType,
+  decodeAlarmMember,
+  encodeAlarmMember,
+} from "../wire/generated/messages/rpc-maintenance.ts";
+import type { RecordStore } from "./mvcc/record-store.ts";
+
+const NO_VALUE = new Uint8Array(0);
+
+export class Alarms {
+  readonly #records: RecordStore;
+  /** Alarms by member and type. Clients can also raise alarms for members that do not exist. */
+  readonly #active = new Map<string, AlarmMember>();
+  /** The number of alarms of each type, which every applied entry looks up. */
+  readonly #counts = new Map<number, number>();
+
+  constructor(records: RecordStore) {
+    this.#records = records;
+  }
+
+  restore(): void {
+    this.#records.forEach(Bucket.alarm, (key) => {
+      this.#add(decodeAlarmMember(key));
+    });
+  }
+
+  forget(): void {
+    this.#active.clear();
+    this.#counts.clear();
+  }
+
+  get count(): number {
+    return this.#active.size;
+  }
+
+  /** Reports whether any member has raised such an alarm. */
+  isActive(alarm: number): boolean {
+    return this.#active.size > 0 && (this.#counts.get(alarm) ?? 0) > 0;
+  }
+
+  /** Returns the alarms of a type; of all types for NONE. */
+  list(alarm: number): AlarmMember[] {
+    const all = [...this.#active.values()];
+    return alarm === AlarmType.NONE ? all : all.filter((active) => active.alarm === alarm);
+  }
+
+  /** Writes the alarm, unless it is active already. */
+  activate(memberID: bigint, alarm: AlarmType): AlarmMember {
+    const known = this.#active.get(keyOf({ memberID, alarm }));
+    if (known !== undefined) return known;
+    const member: AlarmMember = { memberID, alarm };
+    this.#add(member);
+    this.#records.put(Bucket.alarm, encodeAlarmMember(member), NO_VALUE);
+    return member;
+  }
+
+  deactivate(memberID: bigint, alarm: AlarmType): AlarmMember | undefined {
+    const known = this.#active.get(keyOf({ memberID, alarm }));
+    if (known === undefined) return undefined;
+    this.#active.delete(keyOf(known));
+    this.#counts.set(alarm, this.#counts.get(alarm)! - 1);
+    this.#records.delete(Bucket.alarm, encodeAlarmMember(known));
+    return known;
+  }
+
+  #add(member: AlarmMember): void {
+    this.#active.set(keyOf(member), member);
+    this.#counts.set(member.alarm, (this.#counts.get(member.alarm) ?? 0) + 1);
+  }
+}
+
+function keyOf({ memberID, alarm }: AlarmMember): string {
+  return `${memberID}/${alarm}`;
+}

@@ -1,0 +1,111 @@
+// Read-only access to the records of a database file. Changes are refused or ignored.
+
+import { InvariantError } from "../../base/assert.ts";
+import type { ScanMemory } from "../../storage/bolt/scan.ts";
+import {
+  type EntryVisitor,
+  findRecord,
+  forEachEntry,
+  getValue,
+  type RecordVisitor,
+  scanRecords,
+} from "../../storage/overlay.ts";
+import { copyRecords, type RecordCopies } from "../../storage/record-copies.ts";
+import { newFoundRecord } from "../../storage/revision-search.ts";
+import type { BucketName } from "../../storage/schema.ts";
+import type { Store } from "../../storage/store.ts";
+import type { RecordStore } from "./record-store.ts";
+
+const NOTHING = new Uint8Array(0);
+
+export class FileRecords implements RecordStore {
+  readonly recordBuffer: Uint8Array = NOTHING;
+  readonly appliedIndex = 0;
+  readonly #store: Pick<Store, "db">;
+  readonly #found = newFoundRecord();
+
+  constructor(store: Pick<Store, "db">) {
+    this.#store = store;
+  }
+
+  get sizeBytes(): number {
+    return this.#store.db.sizeBytes;
+  }
+
+  get foundBytes(): Uint8Array {
+    return this.#found.bytes;
+  }
+
+  get foundStart(): number {
+    return this.#found.start;
+  }
+
+  get foundEnd(): number {
+    return this.#found.end;
+  }
+
+  findRecord(main: number, sub: number): boolean {
+    const found = this.#found;
+    return findRecord(this.#store.db.view, [], main, sub, found) && !found.tombstone;
+  }
+
+  /** Waits for the disk: tools have nothing else to do. */
+  attempt(read: () => void): boolean {
+    read();
+    return true;
+  }
+
+  afterPrefetch(task: () => void): void {
+    task();
+  }
+
+  copyRecords(copies: RecordCopies): boolean {
+    return copyRecords(this.#store.db.view, [], copies);
+  }
+
+  scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void {
+    scanRecords(this.#store.db.view, [], fromMain, fromSub, visit, memory);
+  }
+
+  get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined {
+    return getValue(this.#store.db.view, [], bucket, key);
+  }
+
+  forEach(bucket: BucketName, visit: EntryVisitor, after?: Uint8Array): void {
+    forEachEntry(this.#store.db.view, [], bucket, visit, after);
+  }
+
+  /**
+   * Ignored. It would only store the mark of an unfinished compaction, which the file already
+   * contains.
+   */
+  put(): void {}
+
+  delete(): never {
+    return refuseChange();
+  }
+
+  reserveRecord(): never {
+    return refuseChange();
+  }
+
+  deleteRecord(): never {
+    return refuseChange();
+  }
+
+  holdBatch(): never {
+    return refuseChange();
+  }
+
+  setApplied(): never {
+    return refuseChange();
+  }
+
+  setConfState(): never {
+    return refuseChange();
+  }
+}
+
+function refuseChange(): never {
+  throw new InvariantError("change to a database that is open for reading only");
+}
