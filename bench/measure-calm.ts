@@ -63,7 +63,7 @@ async function measure(bench: Bench, kind: Kind): Promise<Figures> {
 
 async function measureBare(): Promise<Figures> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
-  const program = new URL("bare-server.js", import.meta.url);
+  const program = new URL("bare-server.ts", import.meta.url);
   const server = fork(program, [join(directory, "log"), `${BARE_PORT}`]);
   await once(server, "message");
   const socket = connect({ host: "127.0.0.1", port: BARE_PORT, noDelay: true }).resume();

@@ -7,6 +7,7 @@ import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
+import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { capture, median } from "./loads.ts";
 import { type Bench, type Row, ratioRow } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
@@ -34,13 +35,15 @@ export async function measureClient(bench: Bench): Promise<Row[]> {
   );
   const { programs } = bench;
   const server = await startServer({ kind: "ours", programs, port: 26600, dataDir });
-  const program = join(dirname(fileURLToPath(import.meta.url)), "client-load.js");
+  const program = join(dirname(fileURLToPath(import.meta.url)), "client-load.ts");
   const results: Record<Kind, Figures[][]> = { stock: [], ours: [] };
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of ["stock", "ours"] as const) {
       process.stderr.write(`${kind === "stock" ? "etcd3" : "our client"} …\n`);
       const args = [program, kind, server.endpoint, folder];
-      results[kind].push(JSON.parse(await capture(process.execPath, args)) as Figures[]);
+      results[kind].push(
+        JSON.parse(await capture(process.execPath, [...TYPESCRIPT_ARGS, ...args])) as Figures[],
+      );
     }
   }
   await server.stop();

@@ -66,7 +66,7 @@ async function measureCopy(
   const dataDir = `${full}-${kind}`;
   cpSync(full, dataDir, { recursive: true });
   const { programs } = bench;
-  const preload = new URL("cpu-clock.js", import.meta.url);
+  const preload = new URL("cpu-clock.ts", import.meta.url);
   const server = await startServer({ kind, programs, port: PORT, dataDir, flags: FLAGS, preload });
   await measure(bench, server, heavy, (name, pause) => {
     pauses.set(name, { ...pauses.get(name), [kind]: pause });

@@ -60,7 +60,9 @@ export async function startServer(options: ServerOptions): Promise<Server> {
   // Stock etcd logs errors at every stop; ours must not.
   const stderr = options.kind === "stock" ? "ignore" : "inherit";
   const { preload } = options;
-  const env = preload === undefined ? {} : { NODE_OPTIONS: `--import=${preload.href}` };
+  const register = new URL("../tools/register.js", import.meta.url);
+  const env =
+    preload === undefined ? {} : { NODE_OPTIONS: `--import=${register} --import=${preload}` };
   const stdio = ["ignore", "ignore", stderr] as const;
   const child = spawn(program, args, { stdio: [...stdio], env: { ...process.env, ...env } });
   await ready(options.port, child, options.tls !== undefined);

@@ -13,7 +13,7 @@ import type { HttpHandler, HttpRequest, HttpResponse } from "../wire/rpc.ts";
 
 /** tools/bundle.mjs puts the page next to the programs. */
 const PAGE: URL = new URL(
-  import.meta.url.endsWith(".cjs") ? "./console.html" : "../../programs/console.html",
+  import.meta.url.endsWith(".cjs") ? "./console.html" : "../../dist/programs/console.html",
   import.meta.url,
 );
 

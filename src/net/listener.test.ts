@@ -54,7 +54,9 @@ for (const host of ["0.0.0.0", "[::]", ""]) {
 /** Binds a port, and then never runs again. */
 const BUSY = `
   const { parentPort, workerData } = require("node:worker_threads");
-  import(workerData).then(async ({ bindAll }) => {
+  // Node.js 20 does not apply --import to a worker that evaluates a string.
+  import(workerData.register).then(async () => {
+    const { bindAll } = await import(workerData.module);
     const [listener] = await bindAll(["http://127.0.0.1:0"]);
     parentPort.postMessage(listener.address);
     Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0);
@@ -62,7 +64,8 @@ const BUSY = `
 
 test("all clients can connect while the thread is busy", async () => {
   const module = import.meta.url.replace(".test.", ".");
-  const worker = new Worker(BUSY, { eval: true, workerData: module });
+  const register = new URL("../../tools/register.js", import.meta.url).href;
+  const worker = new Worker(BUSY, { eval: true, workerData: { register, module } });
   const [address] = await once(worker, "message");
   const port = Number(address.replace(/^.*:/, ""));
   const isLinux = process.platform === "linux";

@@ -2,7 +2,7 @@
 // Go's protobuf.
 
 import assert from "node:assert/strict";
-import { existsSync, readdirSync, readFileSync } from "node:fs";
+import { readdirSync, readFileSync } from "node:fs";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
@@ -42,19 +42,8 @@ interface Codec {
 }
 
 const here = dirname(fileURLToPath(import.meta.url));
-const root = findRoot(here);
+const root = join(here, "../..");
 const codecs = await loadCodecs();
-
-/**
- * Returns the source directory above this file, even if it runs from dist/; else the current
- * directory.
- */
-function findRoot(from: string): string {
-  for (let path = from; path !== dirname(path); path = dirname(path)) {
-    if (existsSync(join(path, "proto"))) return path;
-  }
-  return process.cwd();
-}
 
 async function loadCodecs(): Promise<readonly Codec[]> {
   const found: Codec[] = [];

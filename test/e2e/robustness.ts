@@ -33,7 +33,16 @@ process.exit(isAlone ? await run(process.argv[3] ?? ".") : runInOwnNetwork());
 /** Runs this story again where only its own processes have ports. */
 function runInOwnNetwork(): number {
   const start = 'ip link set lo up && exec "$@"';
-  const args = ["--net", "sh", "-c", start, "sh", process.execPath, ...process.argv.slice(1)];
+  const args = [
+    "--net",
+    "sh",
+    "-c",
+    start,
+    "sh",
+    process.execPath,
+    ...process.execArgv,
+    ...process.argv.slice(1),
+  ];
   const env = { ...process.env, ROBUSTNESS_NETWORK: "own" };
   return spawnSync("unshare", args, { env, stdio: "inherit" }).status ?? 1;
 }

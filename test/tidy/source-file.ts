@@ -53,7 +53,7 @@ export function show(violations: readonly Violation[]): string {
   return violations.map(({ path, line, what }) => `${path}:${line}: ${what}`).join("\n");
 }
 
-/** Returns the folder of package.json, both from the sources and from dist/. */
+/** Returns the folder of package.json. */
 export function findRoot(): string {
   let directory = dirname(fileURLToPath(import.meta.url));
   while (!readdirSync(directory).includes("package.json")) directory = dirname(directory);

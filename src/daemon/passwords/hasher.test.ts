@@ -1,8 +1,5 @@
 import assert from "node:assert/strict";
-import { execFileSync } from "node:child_process";
-import { join } from "node:path";
 import { test } from "node:test";
-import { findRoot } from "../../../test/tidy/source-file.ts";
 import { BcryptHasher } from "./hasher.ts";
 
 const hash = (hasher: BcryptHasher, password: string): Promise<string | Error> =>
@@ -35,16 +32,4 @@ test("a hash that would take a day does not hold up the next password", async (t
   t.mock.timers.tick(60_000);
   assert.match(String(await response), /too long/);
   assert.equal(await matches(hasher, "secret", GO_HASH), true);
-});
-
-test("the bundled worker starts and responds", () => {
-  const path = join(findRoot(), "dist", "programs", "passwords.cjs");
-  const program = `
-    const worker = new (require("node:worker_threads").Worker)(process.argv[1]);
-    worker.on("message", ({ reply }) => { console.log(reply); worker.terminate(); });
-    worker.postMessage({ id: 1, question: { password: "secret", hash: process.argv[2] } });`;
-  const output = execFileSync(process.execPath, ["-e", program, path, GO_HASH], {
-    encoding: "utf8",
-  });
-  assert.equal(output, "true\n");
 });

@@ -15,7 +15,7 @@ function threadProgram(): string | URL {
   const name = "passwords.cjs";
   let content = embeddedFile(name);
   if (content === undefined) {
-    if (!import.meta.url.endsWith(".cjs")) return new URL("./worker.js", import.meta.url);
+    if (!import.meta.url.endsWith(".cjs")) return new URL("./worker.ts", import.meta.url);
     content = readFileSync(new URL(name, import.meta.url));
   }
   return Buffer.from(content).toString();

@@ -4,6 +4,7 @@ import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { createLogger, encodeConsole, encodeJson, parseLevel, timestamp } from "./logger.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-logger-"));
@@ -94,7 +95,7 @@ test("lines are written in order, and those below the level are dropped", () => 
       ["error", "two", "a.b", undefined],
     ],
   );
-  assert.match(lines[0].caller, /^logging\/logger\.test\.[jt]s:\d+$/);
+  assert.match(lines[0].caller, /^telemetry\/logger\.test\.ts:\d+$/);
 });
 
 test("a file gets all lines of one turn, even above the buffer limit", () => {
@@ -122,14 +123,11 @@ test("of equal lines, a hundred are written per second, and then every hundredth
 
 /** Runs a script that uses this logger in a separate process, with the same runtime and sources. */
 function run(script: string): { status: number | null; stderr: string } {
-  const source = new URL(
-    import.meta.url.endsWith(".ts") ? "logger.ts" : "logger.js",
-    import.meta.url,
-  );
+  const source = new URL("logger.ts", import.meta.url);
   const text = `import { createLogger } from ${JSON.stringify(source.href)};
     const log = createLogger({ level: "info", format: "json", outputs: ["stderr"] });
     ${script}`;
-  const args = ["--input-type=module", "-e", text];
+  const args = [...TYPESCRIPT_ARGS, "--input-type=module", "-e", text];
   return spawnSync(process.execPath, args, { encoding: "utf8" });
 }
 

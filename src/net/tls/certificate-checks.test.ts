@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
 import { findRoot } from "../../../test/tidy/source-file.ts";
+import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import {
   allowedFault,
   commonNameOf,
@@ -38,10 +39,10 @@ test("a certificate with two common names is that of the last one, as in Go", ()
 
 test("node:tls is whole after the common name of a certificate was read first", () => {
   const program = `
-    const { commonNameOf } = await import("${new URL("certificate-checks.js", import.meta.url)}");
+    const { commonNameOf } = await import("${new URL("certificate-checks.ts", import.meta.url)}");
     commonNameOf(new (process.getBuiltinModule("node:crypto").X509Certificate)(\`${TWO_NAMES}\`));
     console.log(typeof process.getBuiltinModule("node:tls").createSecureContext);`;
-  const args = ["--input-type=module", "-e", program];
+  const args = [...TYPESCRIPT_ARGS, "--input-type=module", "-e", program];
   assert.equal(execFileSync(process.execPath, args).toString(), "function\n");
 });
 

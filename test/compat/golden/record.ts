@@ -1,4 +1,5 @@
-// Records the transcripts again with the reference programs: node dist/test/compat/golden/record.js
+// Records the transcripts again with the reference programs:
+//     node --import ./tools/register.js test/compat/golden/record.ts
 // [PATTERN]. It keeps the commands and replaces the answers; review the diff.
 
 import { stockPrograms } from "./programs.ts";

@@ -1,6 +1,7 @@
 // Runs the transcripts and prints the answers that differ:
 //
-//     node dist/test/compat/golden/run.js [PATTERN] [--stock etcd,etcdctl,etcdutl]
+//     node --import ./tools/register.js test/compat/golden/run.ts [PATTERN]
+//       [--stock etcd,etcdctl,etcdutl]
 //         [--etcd "PROGRAM ARGS"] [--etcdctl …] [--etcdutl …] [--known]
 //
 // Programs are ours unless named. The exit code is 1 when there is an unknown difference. With

@@ -1,4 +1,5 @@
-// Records the metrics of stock etcd: node dist/test/compat/metrics/record.js
+// Records the metrics of stock etcd:
+//     node --import ./tools/register.js test/compat/metrics/record.ts
 
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

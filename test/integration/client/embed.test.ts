@@ -11,6 +11,7 @@ import { connect } from "../../../src/client/index.ts";
 import { StartedMember, startEtcd } from "../../../src/embed/start-etcd.ts";
 import type { File, OpenOptions } from "../../../src/io/io.ts";
 import { NodeDisk } from "../../../src/io/node-disk.ts";
+import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { freePort } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
 
@@ -229,13 +230,12 @@ function openFilesBelow(folder: string): string[] {
 }
 
 function urlOf(module: string): string {
-  const suffix = import.meta.url.endsWith(".ts") ? "ts" : "js";
-  return new URL(`../../../${module}.${suffix}`, import.meta.url).href;
+  return new URL(`../../../${module}.ts`, import.meta.url).href;
 }
 
 /** Runs a program, which must end by itself, and returns its output. */
 function outputOf(text: string): string {
-  const args = ["--input-type=module", "-e", text];
+  const args = [...TYPESCRIPT_ARGS, "--input-type=module", "-e", text];
   const { status, stdout, stderr } = spawnSync(process.execPath, args, {
     encoding: "utf8",
     timeout: 120_000,

@@ -11,6 +11,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { inspect } from "node:util";
 import { connect, Etcd, type EtcdError } from "../../../src/client/index.ts";
+import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePort, freePorts } from "../../support/ports.ts";
 
@@ -26,12 +27,11 @@ after(async () => {
 
 /** Runs a program that can call `connect`, and kills it if it does not exit by itself. */
 function run(program: string): { status: number | null; stdout: string; stderr: string } {
-  const suffix = import.meta.url.endsWith(".ts") ? "ts" : "js";
-  const entry = new URL(`../../../src/client/index.${suffix}`, import.meta.url).href;
+  const entry = new URL("../../../src/client/index.ts", import.meta.url).href;
   const text = `import { connect } from ${JSON.stringify(entry)};
     const etcd = await connect(${JSON.stringify(member.endpoint)});
     ${program}`;
-  const args = ["--input-type=module", "-e", text];
+  const args = [...TYPESCRIPT_ARGS, "--input-type=module", "-e", text];
   return spawnSync(process.execPath, args, { encoding: "utf8", timeout: 60_000 });
 }
 

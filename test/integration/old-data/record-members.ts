@@ -1,5 +1,7 @@
 // Records the data directory of a member whose database is wrong about its cluster, as etcd 3.5.17
-// and older versions left it: node dist/test/integration/old-data/record-members.js (see
+// and older versions left it:
+//     node --import ./tools/register.js test/integration/old-data/record-members.ts
+// (see
 // logged-members.ts)
 //
 // etcd writes the directory: the second member is added as a learner, promoted, and gets another

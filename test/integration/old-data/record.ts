@@ -1,5 +1,5 @@
 // Records the data directory of a member that etcd 3.5 wrote: node
-// dist/test/integration/old-data/record.js
+// --import ./tools/register.js test/integration/old-data/record.ts
 //
 // The first run ends cleanly behind several snapshots. The second is killed before its database
 // was committed, so the log ends with entries that the next version has to apply: some of the v2

@@ -112,10 +112,7 @@ export class TestCollector {
 }
 
 /** The traces of `makeTracedCalls`. test/compat/tracing.test.ts compares this file with etcd's. */
-export const TRACES: URL = new URL(
-  "../../../../test/integration/process/testdata/traces.txt",
-  import.meta.url,
-);
+export const TRACES: URL = new URL("testdata/traces.txt", import.meta.url);
 
 /** Makes one call of each kind that has a span of its own, and some others. */
 export async function makeTracedCalls(endpoint: string): Promise<void> {

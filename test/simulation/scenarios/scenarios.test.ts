@@ -7,7 +7,6 @@ import { test } from "node:test";
 import { mutants } from "../mutants/mutants.ts";
 import { Scenario } from "./scenario.ts";
 
-// Compiled tests run from `dist`, which does not contain the scenario files.
 const FOLDER = join(process.cwd(), "test/simulation/scenarios");
 const covered = new Set<string>();
 

@@ -23,7 +23,9 @@ interface Coverage {
 }
 
 /** Our code, and the package that reads frames of WebSockets for us. */
-const OURS = /\/(dist\/src|node_modules\/ws)\//;
+const OURS = ["src", "node_modules/ws"].map(
+  (path) => new URL(`../../../${path}/`, import.meta.url),
+);
 
 /** V8 counts the steps only of functions that it compiles after this. */
 const session = new Session();
@@ -48,7 +50,7 @@ function takeSteps(): number {
   let steps = 0;
   session.post("Profiler.takePreciseCoverage", (_error, coverage) => {
     for (const { url, functions } of (coverage as unknown as Coverage).result) {
-      if (!OURS.test(url)) continue;
+      if (!OURS.some(({ href }) => url.startsWith(href))) continue;
       for (const { ranges } of functions) for (const { count } of ranges) steps += count;
     }
   });

@@ -19,7 +19,7 @@ export function readRunbookFiles(): Runbooks {
   // In the bundle dist/programs/etcdctl.cjs, import.meta.url is a plain path.
   const root = import.meta.url.endsWith(".cjs")
     ? join(import.meta.url, "../../..")
-    : fileURLToPath(new URL("../../../../..", import.meta.url));
+    : fileURLToPath(new URL("../../../..", import.meta.url));
   const directory = join(root, "docs", "runbooks");
   const files = readdirSync(directory).sort();
   return Object.fromEntries(

@@ -1,0 +1,29 @@
+// Lets Node.js 20.19 and later run this repository's TypeScript directly:
+//
+//     node --import ./tools/register.js FILE.ts
+//
+// This file and typescript-hooks.js are JavaScript because they run before anything is installed.
+
+import { spawnSync } from "node:child_process";
+import { existsSync, readFileSync } from "node:fs";
+import module from "node:module";
+
+const root = new URL("..", import.meta.url);
+
+const { devDependencies } = JSON.parse(readFileSync(new URL("package.json", root), "utf8"));
+const isInstalled = (name) => existsSync(new URL(`node_modules/${name}/package.json`, root));
+if (!Object.keys(devDependencies).every(isInstalled)) {
+  console.error("quorate: installing dependencies …");
+  // --include=dev overrides NODE_ENV=production. --ignore-scripts skips our own `prepare` script,
+  // because most commands do not need a build.
+  const args = ["ci", "--include=dev", "--ignore-scripts"];
+  const { status, error } = spawnSync("npm", args, { cwd: root, stdio: ["ignore", 2, 2] });
+  if (error) throw error;
+  if (status !== 0) process.exit(status ?? 1);
+}
+
+process.setSourceMapsEnabled(true);
+const hooks = new URL("typescript-hooks.js", import.meta.url);
+// Synchronous hooks (Node.js 22.15 and later) avoid the cost of a loader thread.
+if (module.registerHooks) module.registerHooks(await import(hooks));
+else module.register(hooks);
