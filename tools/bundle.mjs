@@ -28,6 +28,8 @@ const PROGRAMS = {
   passwords: "src/daemon/passwords/worker",
   // Contains OpenTelemetry's packages, so the server reads it only if it traces.
   tracing: "src/daemon/telemetry/tracing",
+  // Contains the ASN.1 library, which is only needed to generate a certificate for --auto-tls.
+  "self-cert": "src/net/tls/self-cert",
 };
 
 /**
@@ -92,7 +94,10 @@ export async function bundle(root) {
   const programs = { ...COMMON_JS, outdir: join(dist, "programs") };
   const plugins = [callSites(join(dist, "src"))];
   const inject = [join(root, "tools", "real-timers.mjs")];
-  const apart = neighbours({ "./telemetry/tracing.js": "./tracing.cjs" });
+  const apart = neighbours({
+    "./telemetry/tracing.js": "./tracing.cjs",
+    "./self-cert.js": "./self-cert.cjs",
+  });
   const server = await build({
     ...programs,
     entryPoints: entriesOf(PROGRAMS),

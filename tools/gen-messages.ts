@@ -13,34 +13,26 @@
 //   M_DESCRIPTOR       names, numbers and types of the fields, for JSON, `-w fields` and the
 //                      client's rare calls
 //
-// Codecs, descriptors and enums have files of their own, so that a module loads only what it
-// uses; the files in messages/ have everything.
+// Codecs, descriptors and enums have separate files, so that a module loads only what it
+// uses; the files in messages/ re-export all three.
 //
-// Names become camelCase, and names in capitals lower case (`ID` → `id`). Ids of members, clusters,
+// Names become camelCase, and names in capitals lower case (`ID` → `id`). IDs of members, clusters,
 // leases and requests are bigints; all other 64-bit numbers are numbers, the nearest double above
 // 2^53. proto3 messages omit zero fields; proto2 ones (raft, record, snap) write what is given.
 
-import { mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { emitApiMessages } from "./gen/emit-api-messages.ts";
 import { emitDescriptorFile, emitDescriptorNames, emitEnumFile } from "./gen/emit-descriptors.ts";
 import { emitCodecFile, emitMessageFile, HOT_FILES } from "./gen/emit-messages.ts";
 import { emitPaths, emitServices } from "./gen/emit-services.ts";
-import { buildModel } from "./gen/model.ts";
-import { parseProto } from "./gen/parse-proto.ts";
+import { loadModel } from "./gen/model.ts";
 
 const GENERATED = "src/wire/generated";
 
-/** Path below `root` → text of every generated file. */
+/** Returns the text of every generated file, keyed by its path relative to `root`. */
 export function generate(root: string): Map<string, string> {
-  const files = readdirSync(join(root, "proto"))
-    .filter((name) => name.endsWith(".proto"))
-    .sort()
-    .map((name) => {
-      const text = readFileSync(join(root, "proto", name), "utf8");
-      return parseProto(name, text, `${name.slice(0, -".proto".length).replaceAll("_", "-")}.ts`);
-    });
-  const model = buildModel(files);
+  const model = loadModel(join(root, "proto"));
   const result = new Map<string, string>();
   for (const file of model.sources.keys()) {
     result.set(`${GENERATED}/codecs/${file}`, emitCodecFile(model, file));

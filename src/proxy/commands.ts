@@ -11,10 +11,10 @@ import { SystemClock } from "../io/system-clock.ts";
 import { type ClientTls, contextOf } from "../net/grpc/client-tls.ts";
 import { nodeCrypto } from "../net/lazy-node.ts";
 import { discoverEndpoints } from "../net/srv-endpoints.ts";
+import { selfCertFiles } from "../net/tls/auto-tls.ts";
 import { commonNameOf } from "../net/tls/certificate-checks.ts";
 import type { TlsOptions } from "../net/tls/options.ts";
 import { readCredentials } from "../net/tls/read-credentials.ts";
-import { selfCertFiles } from "../net/tls/self-cert.ts";
 import type { GrpcProxyOptions } from "./grpc-proxy.ts";
 
 const LISTEN = "127.0.0.1:23790";
@@ -112,7 +112,9 @@ function refuseName(certFile: string): void {
 }
 
 /** Flags of the port for clients. Returns undefined for a port without TLS. */
-function portTls(flags: FlagSet): (log: ProcessLogger, address: string) => TlsOptions | undefined {
+function portTls(
+  flags: FlagSet,
+): (log: ProcessLogger, address: string) => Promise<TlsOptions | undefined> {
   const certFile = flags.string("cert-file", "", "certificate of the proxy");
   const keyFile = flags.string("key-file", "", "key of this certificate");
   const trustedCaFile = flags.string("trusted-ca-file", "", "authorities of clients' certificates");
@@ -123,7 +125,7 @@ function portTls(flags: FlagSet): (log: ProcessLogger, address: string) => TlsOp
   const minVersion = flags.string("tls-min-version", "TLS1.2", "lowest version of TLS");
   const maxVersion = flags.string("tls-max-version", "", "highest version of TLS");
   const cipherSuites = flags.strings("listen-cipher-suites", [], "cipher suites, with Go's names");
-  return (log, address) => {
+  return async (log, address) => {
     const rules = {
       ...{ trustedCaFile: trustedCaFile.value, crlFile: crlFile.value },
       ...{ minVersion: minVersion.value, maxVersion: maxVersion.value },
@@ -155,7 +157,7 @@ function portTls(flags: FlagSet): (log: ProcessLogger, address: string) => TlsOp
       }
       return undefined;
     }
-    const files = selfCertFiles({
+    const files = await selfCertFiles({
       directory: join(directory.value, "fixtures", "proxy"),
       hosts: [address],
       validityYears: Number(validity.value),
@@ -287,7 +289,7 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
         log: logger,
         endpoints,
         membersTls: membersTls(logger, endpoints),
-        tls: ownTls(logger, address.value),
+        tls: await ownTls(logger, address.value),
         advertisedUrl: advertised.value,
         ...registration,
         ...(await service()),

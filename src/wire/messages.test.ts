@@ -2,12 +2,13 @@
 // Go's protobuf.
 
 import assert from "node:assert/strict";
-import { readdirSync, readFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import fc from "fast-check";
-import { parseProto } from "../../tools/gen/parse-proto.ts";
+import { loadModel } from "../../tools/gen/model.ts";
 import { generate } from "../../tools/gen-messages.ts";
 import {
   decodePutRequest,
@@ -499,12 +500,18 @@ test("messages written by Go are decoded and encoded identically", () => {
   }
 });
 
-test("a field of ours may not have a number that etcd may use", () => {
-  const parse = (field: string) => parseProto("a.proto", `message A {\n  ${field}\n}`, "a.ts");
-  parse("string quorate_note = 1000;");
-  assert.throws(() => parse("string quorate_note = 3;"), {
-    message: "a.proto:2: etcd may use 3: give quorate_note a number from 1000 on",
+test("the generator rejects field numbers reserved for etcd and unsupported types", (t) => {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-proto-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  const load = (field: string) => {
+    writeFileSync(join(directory, "a.proto"), `syntax = "proto3"; message A { ${field} }`);
+    return loadModel(directory);
+  };
+  load("string quorate_note = 1000;");
+  assert.throws(() => load("string quorate_note = 3;"), {
+    message: "field A.quorate_note: etcd may use number 3; use 1000 or higher",
   });
+  assert.throws(() => load("map<string, string> labels = 1;"), /type is not supported/);
 });
 
 test("the committed code equals the generator's output", () => {

@@ -26,6 +26,8 @@ const NARROW: Readonly<Record<string, readonly string[]>> = {
 const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   yaml: ["src/daemon/", "src/console/"],
   bcryptjs: ["src/daemon/passwords/"],
+  "@peculiar": ["src/net/tls/self-cert.ts"],
+  "pprof-format": ["src/daemon/telemetry/pprof.ts"],
   koffi: ["src/io/"],
   ws: ["src/net/gateway/"],
   diff: ["src/console/"],

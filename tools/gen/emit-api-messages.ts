@@ -21,11 +21,11 @@ export function emitApiMessages(model: Model): string {
       for (const field of type.fields) visit(field.type);
     }
   };
-  for (const { package: packageName, service } of model.services) {
-    if (packageName !== "etcdserverpb" || !SERVICES.has(service.name)) continue;
+  for (const service of model.services) {
+    if (!service.fullName.startsWith("etcdserverpb.") || !SERVICES.has(service.name)) continue;
     for (const { request, response } of service.methods) {
-      visit(model.resolveMessage(packageName, request));
-      visit(model.resolveMessage(packageName, response));
+      visit(request);
+      visit(response);
     }
   }
   const types = [...messages].map(({ file, name }) => ({

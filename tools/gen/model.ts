@@ -1,8 +1,23 @@
-// The model of all .proto files that the emitters use, with resolved names, classified types and
-// the TypeScript names.
+// Compiles proto/*.proto with buf and converts the descriptors to the model that the emitters use.
+//
+// Only the features that etcd's protocol needs are supported; other scalar types, maps and nested
+// messages are rejected. A comment `// file: name.ts` selects the output file for the declarations
+// that follow it.
 
+import { execFileSync } from "node:child_process";
+import { createRequire } from "node:module";
+import {
+  createFileRegistry,
+  type DescEnum,
+  type DescField,
+  type DescFile,
+  type DescMessage,
+  type DescMethod,
+  fromBinary,
+  ScalarType as ProtoScalar,
+} from "@bufbuild/protobuf";
+import { FileDescriptorSetSchema } from "@bufbuild/protobuf/wkt";
 import { propertyName, type ScalarType } from "../../src/wire/protobuf/descriptor.ts";
-import type { ProtoField, ProtoFile, ProtoService } from "./parse-proto.ts";
 
 export interface EnumModel {
   readonly kind: "enum";
@@ -37,122 +52,166 @@ export interface MessageModel {
   readonly file: string;
 }
 
-interface ServiceModel {
-  readonly package: string;
-  readonly service: ProtoService;
+interface MethodModel {
+  readonly name: string;
+  readonly kind: (typeof METHOD_KINDS)[DescMethod["methodKind"]];
+  readonly request: MessageModel;
+  readonly response: MessageModel;
+}
+
+export interface ServiceModel {
+  readonly name: string;
+  readonly fullName: string;
+  readonly methods: readonly MethodModel[];
 }
 
 export interface Model {
   readonly messages: readonly MessageModel[];
   readonly enums: readonly EnumModel[];
   readonly services: readonly ServiceModel[];
-  /** Output file → its .proto file. */
+  /** Maps each output file to its .proto file. */
   readonly sources: ReadonlyMap<string, string>;
-  resolveMessage(packageName: string, type: string): MessageModel;
 }
 
-const SCALARS = new Set<string>(["int64", "uint64", "int32", "uint32", "bool", "string", "bytes"]);
+const METHOD_KINDS = {
+  unary: "unary",
+  server_streaming: "server-stream",
+  client_streaming: "client-stream",
+  bidi_streaming: "bidi-stream",
+} as const;
 
-/**
- * 64-bit fields that are opaque ids: they use all bits, so they are bigint. All other 64-bit fields
- * are counts and are number.
- */
+const SCALARS: Partial<Record<ProtoScalar, ScalarType>> = {
+  [ProtoScalar.INT64]: "int64",
+  [ProtoScalar.UINT64]: "uint64",
+  [ProtoScalar.INT32]: "int32",
+  [ProtoScalar.UINT32]: "uint32",
+  [ProtoScalar.BOOL]: "bool",
+  [ProtoScalar.STRING]: "string",
+  [ProtoScalar.BYTES]: "bytes",
+};
+
+/** Fields that we add to etcd's messages start here, so that they cannot collide with etcd's. */
+const FIRST_EXTENSION_NUMBER = 1000;
+
+/** 64-bit fields that hold opaque IDs and become `bigint`. All others become `number`. */
 const ID_FIELDS: ReadonlySet<string> = new Set([
   ..."ID id member_id member_ID memberID cluster_id ClusterID node_id NodeID targetID".split(" "),
   ..."leader_id reporter_id".split(" "),
   ..."lease leader from to vote voters learners voters_outgoing learners_next".split(" "),
 ]);
 
-export function buildModel(files: readonly ProtoFile[]): Model {
-  const byName = new Map<string, EnumModel | MessageModel>();
-  const messages: MessageModel[] = [];
-  const enums: EnumModel[] = [];
-  const services: ServiceModel[] = [];
+/**
+ * Builds the model of all .proto files in `directory`.
+ * @throws Error if a file does not compile or uses an unsupported feature
+ */
+export function loadModel(directory: string): Model {
+  const files = compile(directory);
+  const messages = new Map<DescMessage, MessageModel>();
+  const enums = new Map<DescEnum, EnumModel>();
   const sources = new Map<string, string>();
-  const open: { model: MessageModel; fields: readonly ProtoField[]; file: ProtoFile }[] = [];
-
-  for (const file of files) {
-    for (const { name, scope, values, file: output } of file.enums) {
-      const fullName = [file.package, scope, name].filter((part) => part !== undefined).join(".");
-      const model: EnumModel = {
-        kind: "enum",
-        name: enumName(scope, name),
-        fullName,
-        values,
-        file: output,
-      };
-      enums.push(model);
-      byName.set(fullName, model);
-      sources.set(output, file.path);
-    }
-    for (const message of file.messages) {
-      const model: MessageModel = {
+  for (const source of files) {
+    const syntax = source.proto.syntax === "proto3" ? "proto3" : "proto2";
+    for (const [type, file] of declarations(source)) {
+      sources.set(file, source.proto.name);
+      for (const one of type.kind === "enum" ? [type] : type.nestedEnums) {
+        enums.set(one, buildEnum(one, file));
+      }
+      if (type.kind === "enum") continue;
+      if (type.nestedMessages.length > 0)
+        throw new Error(`${type}: nested messages are not supported`);
+      const name = type.name.charAt(0).toUpperCase() + type.name.slice(1);
+      messages.set(type, {
         kind: "message",
-        name: capitalise(message.name),
-        fullName: `${file.package}.${message.name}`,
-        syntax: file.syntax,
+        name,
+        fullName: type.typeName,
+        syntax,
         fields: [],
-        file: message.file,
-      };
-      messages.push(model);
-      byName.set(model.fullName, model);
-      sources.set(message.file, file.path);
-      open.push({ model, fields: message.fields, file });
+        file,
+      });
     }
-    for (const service of file.services) services.push({ package: file.package, service });
   }
-
-  const resolve = (scopes: readonly string[], type: string): EnumModel | MessageModel => {
-    for (const scope of scopes) {
-      const found = byName.get(scope === "" ? type : `${scope}.${type}`);
-      if (found !== undefined) return found;
-    }
-    throw new Error(`unknown type ${type} in ${scopes[0]}`);
+  // Fields are resolved in a second pass, because messages can refer to each other.
+  const typeOf = (field: DescField): FieldModel["type"] | undefined => {
+    if (field.fieldKind === "map") return undefined;
+    if (field.message !== undefined) return messages.get(field.message);
+    return field.enum !== undefined ? enums.get(field.enum) : SCALARS[field.scalar];
   };
-  for (const { model, fields, file } of open) {
-    const scopes = [model.fullName, file.package, ""];
-    for (const field of fields) {
-      const type = SCALARS.has(field.type)
-        ? (field.type as ScalarType)
-        : resolve(scopes, field.type);
-      model.fields.push(buildField(file, field, type));
-    }
+  for (const [{ fields }, message] of messages) {
+    for (const field of fields) message.fields.push(buildField(message, field, typeOf(field)));
   }
+  const services = files
+    .flatMap((file) => file.services)
+    .map(({ name, typeName, methods }) => ({
+      name,
+      fullName: typeName,
+      methods: methods.map((method) => ({
+        name: method.name,
+        kind: METHOD_KINDS[method.methodKind],
+        request: messages.get(method.input)!,
+        response: messages.get(method.output)!,
+      })),
+    }));
+  return { messages: [...messages.values()], enums: [...enums.values()], services, sources };
+}
+
+/** Returns the files' descriptors, sorted by name. */
+function compile(directory: string): DescFile[] {
+  const buf = createRequire(import.meta.url).resolve("@bufbuild/buf/bin/buf");
+  const image = execFileSync(process.execPath, [buf, "build", "--output", "-"], { cwd: directory });
+  const { files } = createFileRegistry(fromBinary(FileDescriptorSetSchema, image));
+  return [...files].sort((a, b) => (a.proto.name < b.proto.name ? -1 : 1));
+}
+
+/** Yields the top-level messages and enums in source order, each with its output file. */
+function* declarations(source: DescFile): Generator<[DescMessage | DescEnum, string]> {
+  // A location's path starts with a field number of FileDescriptorProto.
+  const byFieldNumber: Record<number, (DescMessage | DescEnum)[]> = {
+    4: source.messages,
+    5: source.enums,
+  };
+  const locations = source.proto.sourceCodeInfo!.location.filter(({ path }) => path.length === 2);
+  let file = `${source.name.replaceAll("_", "-")}.ts`;
+  for (const location of locations.sort((a, b) => a.span[0]! - b.span[0]!)) {
+    const comments = [...location.leadingDetachedComments, location.leadingComments].join("\n");
+    file = /^ file: (\S+)/m.exec(comments)?.[1] ?? file;
+    const type = byFieldNumber[location.path[0]!]?.[location.path[1]!];
+    if (type !== undefined) yield [type, file];
+  }
+}
+
+function buildEnum({ name, typeName, parent, values }: DescEnum, file: string): EnumModel {
   return {
-    messages,
-    enums,
-    services,
-    sources,
-    resolveMessage(packageName, type) {
-      const found = resolve([packageName, ""], type);
-      if (found.kind !== "message") throw new Error(`${type} is not a message`);
-      return found;
-    },
+    kind: "enum",
+    // "Type" alone would be meaningless outside its message.
+    name: name === "Type" ? `${parent?.name ?? ""}${name}` : name,
+    fullName: typeName,
+    values: values.map(({ name, number }) => ({ name, number })),
+    file,
   };
 }
 
-function buildField(file: ProtoFile, field: ProtoField, type: FieldModel["type"]): FieldModel {
-  const repeated = field.label === "repeated";
-  const isVarint = typeof type === "string" ? !["string", "bytes"].includes(type) : false;
-  const isEnum = typeof type !== "string" && type.kind === "enum";
+function buildField(
+  message: MessageModel,
+  field: DescField,
+  type: FieldModel["type"] | undefined,
+): FieldModel {
+  const { name, number } = field;
+  if (type === undefined) throw new Error(`${field}: its type is not supported`);
+  if (field.proto.proto3Optional) throw new Error(`${field}: proto3 optional is not supported`);
+  if (name.startsWith("quorate_") && number < FIRST_EXTENSION_NUMBER) {
+    throw new Error(
+      `${field}: etcd may use number ${number}; use ${FIRST_EXTENSION_NUMBER} or higher`,
+    );
+  }
   return {
-    name: field.name,
-    property: propertyName(field.name),
-    number: field.number,
-    repeated,
+    name,
+    property: propertyName(name),
+    number,
+    repeated: field.fieldKind === "list",
     type,
-    isBig: (type === "int64" || type === "uint64") && ID_FIELDS.has(field.name),
-    oneof: field.oneof,
-    hasPresence: file.syntax === "proto2" || field.oneof !== undefined,
-    isPacked: repeated && (isVarint || isEnum) && file.syntax === "proto3",
+    isBig: (type === "int64" || type === "uint64") && ID_FIELDS.has(name),
+    oneof: field.oneof?.name,
+    hasPresence: message.syntax === "proto2" || field.oneof !== undefined,
+    isPacked: field.fieldKind === "list" && field.packed,
   };
-}
-
-/** Prefixes a nested enum called "Type" with its message: "Type" alone would say nothing. */
-function enumName(scope: string | undefined, name: string): string {
-  return scope !== undefined && name === "Type" ? `${scope}${name}` : name;
-}
-
-function capitalise(name: string): string {
-  return name.charAt(0).toUpperCase() + name.slice(1);
 }

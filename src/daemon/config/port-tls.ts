@@ -7,6 +7,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { PeerTls, PeerTlsOptions, PeerTlsParts } from "../../net/peer/peer-tls.ts";
 import type { PeerTransportOptions } from "../../net/peer/transport.ts";
+import { selfCertFiles } from "../../net/tls/auto-tls.ts";
 import type { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { gateEnabled } from "./feature-gates.ts";
 import type { EtcdConfig, TlsConfig } from "./flags.ts";
@@ -60,13 +61,12 @@ async function makeOptions(
     port === "peer"
       ? config.listenPeerUrls
       : [...config.listenClientUrls, ...config.listenClientHttpUrls];
-  // Imported on demand: few members generate certificates.
-  const { selfCertFiles } = await import("../../net/tls/self-cert.ts");
-  const files = selfCertFiles({
+  const files = await selfCertFiles({
     directory: join(config.dataDir, "fixtures", port),
     hosts: urls.map((url) => url.host),
     validityYears: tls.madeValidityYears,
-    ...{ clock, log },
+    clock,
+    log,
   });
   const rules = port === "client" ? tls : withoutRules(tls, log);
   return { ...rules, ...files, isSelfMade: true };

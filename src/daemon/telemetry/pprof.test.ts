@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { gunzipSync } from "node:zlib";
-import { decodeProfile, type Profile } from "../../wire/generated/messages/profile.ts";
+import { Profile } from "pprof-format";
 import type { HttpResponse } from "../../wire/rpc.ts";
 import { pprofHandler } from "./pprof.ts";
 
@@ -18,19 +18,18 @@ async function get(path: string): Promise<HttpResponse | undefined> {
 async function profile(path: string): Promise<Profile> {
   const response = await get(path);
   assert.equal(response?.status, 200);
-  return decodeProfile(gunzipSync(response.body));
+  return Profile.decode(gunzipSync(response.body));
 }
 
 /** Sums the last value of all samples per function on their stacks. */
 function sumsOf({ sample, location, function: functions, stringTable }: Profile) {
   const sums = new Map<string, number>();
-  const names = new Map(functions.map(({ id, name }) => [id, stringTable[name]!]));
+  const names = new Map(functions.map(({ id, name }) => [id, stringTable.strings[Number(name)]!]));
   for (const { locationId, value } of sample) {
     for (const id of new Set(locationId)) {
       const { line } = location.find((one) => BigInt(one.id) === BigInt(id))!;
-      const name =
-        names.get(line[0]!.functionId as never) ?? names.get(Number(line[0]!.functionId))!;
-      sums.set(name, (sums.get(name) ?? 0) + value.at(-1)!);
+      const name = names.get(line[0]!.functionId)!;
+      sums.set(name, (sums.get(name) ?? 0) + Number(value.at(-1)));
     }
   }
   return sums;
@@ -49,7 +48,7 @@ test("a profile names the functions that took the time", async () => {
   assert.match(String(second.body), /cpu profiling already in use/);
   const cpu = await taken;
   clearInterval(timer);
-  const kinds = cpu.sampleType.map(({ type }) => cpu.stringTable[type]);
+  const kinds = cpu.sampleType.map(({ type }) => cpu.stringTable.strings[Number(type)]);
   assert.deepEqual(kinds, ["samples", "cpu"]);
   const sums = sumsOf(cpu);
   assert.ok(sums.has("keepBusy"), [...sums.keys()].join(" "));

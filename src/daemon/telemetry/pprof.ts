@@ -4,9 +4,9 @@
 import type { HeapProfiler, Session, Profiler as V8Profiler } from "node:inspector";
 import { createRequire } from "node:module";
 import { promisify } from "node:util";
+import { type FunctionInput, Profile, type SampleInput, StringTable } from "pprof-format";
 import { plainText } from "../../api/http/health-checks.ts";
 import { nodeZlib } from "../../net/lazy-node.ts";
-import { encodeProfile } from "../../wire/generated/messages/profile.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 
 const ROOT = "/debug/pprof/";
@@ -163,7 +163,7 @@ class Profiler {
   }
 }
 
-function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Uint8Array {
+function cpuProfile(profile: V8Profiler.Profile, wallMs: number): Promise<Uint8Array> {
   const { nodes, samples = [], timeDeltas = [], startTime, endTime } = profile;
   const measured = new Map<number, { count: number; us: number }>();
   for (const [at, id] of samples.entries()) {
@@ -202,7 +202,7 @@ function heapProfile(
   { head }: HeapProfiler.SamplingHeapProfile,
   bufferBytes: number,
   wallMs: number,
-): Uint8Array {
+): Promise<Uint8Array> {
   const builder = new PprofBuilder();
   const visit = (node: HeapProfiler.SamplingHeapProfileNode, above: readonly number[]): void => {
     const isRoot = node.callFrame.functionName === "(root)";
@@ -247,10 +247,10 @@ interface ProfileFacts {
 }
 
 class PprofBuilder {
-  readonly #texts = new Map<string, number>([["", 0]]);
+  readonly #strings = new StringTable();
   readonly #functionIds = new Map<string, number>();
-  readonly #functions: { id: number; name: number; filename: number; startLine: number }[] = [];
-  readonly #samples: { locationId: number[]; value: readonly number[] }[] = [];
+  readonly #functions: Required<FunctionInput>[] = [];
+  readonly #samples: SampleInput[] = [];
 
   /** Returns the location id of a function, for `add`. */
   locate({ functionName, url, lineNumber }: CallFrame): number {
@@ -260,44 +260,42 @@ class PprofBuilder {
     if (id === undefined) {
       id = this.#functionIds.size + 1;
       this.#functionIds.set(key, id);
-      const startLine = lineNumber + 1;
-      this.#functions.push({ id, name: this.#text(name), filename: this.#text(url), startLine });
+      const nameIndex = this.#strings.dedup(name);
+      this.#functions.push({
+        id,
+        name: nameIndex,
+        systemName: nameIndex,
+        filename: this.#strings.dedup(url),
+        startLine: lineNumber + 1,
+      });
     }
     return id;
   }
 
   /** Adds one sample: a stack of locations, leaf first, and one value per kind. */
   add(stack: readonly number[], values: readonly number[]): void {
-    this.#samples.push({ locationId: [...stack], value: values });
+    this.#samples.push({ locationId: [...stack], value: [...values] });
   }
 
-  build({ kinds, periodKind, period, wallMs, durationNs }: ProfileFacts): Uint8Array {
-    const kind = ({ type, unit }: ValueKind) => ({
-      type: this.#text(type),
-      unit: this.#text(unit),
+  /** Encodes the profile, yielding to the event loop between fields. */
+  build({ kinds, periodKind, period, wallMs, durationNs }: ProfileFacts): Promise<Uint8Array> {
+    const valueType = ({ type, unit }: ValueKind) => ({
+      type: this.#strings.dedup(type),
+      unit: this.#strings.dedup(unit),
     });
-    const sampleType = kinds.map(kind);
-    const periodType = kind(periodKind);
-    return encodeProfile({
-      ...{ sampleType, periodType, period },
+    return new Profile({
+      sampleType: kinds.map(valueType),
+      periodType: valueType(periodKind),
+      period,
       sample: this.#samples,
       location: this.#functions.map(({ id, startLine }) => ({
         id,
         line: [{ functionId: id, line: startLine }],
       })),
-      function: this.#functions.map((one) => ({ ...one, systemName: one.name })),
-      stringTable: [...this.#texts.keys()],
-      timeNanos: wallMs * 1e6,
+      function: this.#functions,
+      stringTable: this.#strings,
+      timeNanos: BigInt(wallMs) * 1_000_000n,
       durationNanos: durationNs,
-    });
-  }
-
-  #text(text: string): number {
-    let at = this.#texts.get(text);
-    if (at === undefined) {
-      at = this.#texts.size;
-      this.#texts.set(text, at);
-    }
-    return at;
+    }).encodeAsync();
   }
 }

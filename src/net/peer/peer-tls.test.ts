@@ -6,6 +6,7 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { revocationList } from "../../../test/support/net/authority.ts";
 import {
   introduce,
   type Node,
@@ -17,8 +18,9 @@ import { atIntervals, until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
+import { selfCertFiles } from "../tls/auto-tls.ts";
 import { RevocationList } from "../tls/certificate-checks.ts";
-import { makeSelfCert, selfCertFiles } from "../tls/self-cert.ts";
+import { makeSelfCert } from "../tls/self-cert.ts";
 import { PeerTls, type PeerTlsOptions } from "./peer-tls.ts";
 
 const A = 0xan;
@@ -137,16 +139,16 @@ test("members with certificates of the same authorities can connect", async () =
 });
 
 test("with self-made certificates, connections are encrypted but not verified", async () => {
-  const made = (name: string): PeerTlsOptions => {
+  const made = async (name: string): Promise<PeerTlsOptions> => {
     const hosts = ["127.0.0.1:2380"];
     const parts = { directory: join(directory, name), hosts, validityYears: 1 };
-    const files = selfCertFiles({ ...parts, clock: new NodeClock(), log: silentLogger });
+    const files = await selfCertFiles({ ...parts, clock: new NodeClock(), log: silentLogger });
     return options(files, { isSelfMade: true });
   };
-  const [a, b] = await pair(made("one"), made("two"));
+  const [a, b] = await pair(await made("one"), await made("two"));
   await assertTalk(a, b);
   // A later start has the same.
-  const again = made("one");
+  const again = await made("one");
   assert.deepEqual(read(again.certFile), read(join(directory, "one", "cert.pem")));
 });
 
@@ -323,20 +325,6 @@ test("a revocation list made by openssl is accepted", () => {
     assert.throws(() => new RevocationList(file), /malformed crl/);
   }
 });
-
-function der(tag: number, ...contents: Uint8Array[]): Buffer {
-  const content = Buffer.concat(contents);
-  assert.ok(content.length < 128);
-  return Buffer.concat([Buffer.from([tag, content.length]), content]);
-}
-
-function revocationList(serials: readonly string[]): Buffer {
-  const time = der(0x17, Buffer.from("260101000000Z"));
-  const entries = serials.map((serial) => der(0x30, der(2, Buffer.from(serial, "hex")), time));
-  const revoked = entries.length === 0 ? [] : [der(0x30, ...entries)];
-  const body = der(0x30, der(2, Buffer.from([1])), der(0x30), der(0x30), time, ...revoked);
-  return der(0x30, body, der(0x30), der(3, Buffer.from([0])));
-}
 
 const OPENSSL_CRL =
   "MIHYMIGAAgEBMAoGCCqGSM49BAMCMA0xCzAJBgNVBAMMAmNhFw0yNjExMjExNDMzMThaFw0yNjEyMjExNDMzMTha" +

@@ -144,9 +144,9 @@ export function isForClients(certificate: X509Certificate): boolean {
 //   CertificateList = { tbs = { version?, algorithm, issuer, this update, next update?,
 //                               { { serial number, … } … }?, extensions? }, … }
 //
-// A company's list may have a hundred thousand entries and is replaced every day. Making a set of
-// them would take a quarter of a second, so entries stay encoded, and each certificate is looked
-// for once.
+// A corporate CRL can have 100,000 entries and is reloaded on the main thread, so the entries stay
+// encoded and each lookup is cached. @peculiar/x509 is not an option: it needs about 100 ms for
+// 1,000 entries and rejects a CRL with 10,000.
 
 /** Maximum number of remembered answers. */
 const KNOWN_MAX = 10_000;

@@ -1,9 +1,10 @@
 // Creates test certificates without openssl: an authority that issues and revokes them.
 
-import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { AsnConvert } from "@peculiar/asn1-schema";
+import * as x509 from "@peculiar/asn1-x509";
 import { makeSelfCert, type PemPair, type Usage } from "../../../src/net/tls/self-cert.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -82,19 +83,21 @@ function validity(days: number): { notBeforeMs: number; notAfterMs: number } {
   return { notBeforeMs: nowMs - 10 * DAY_MS, notAfterMs: nowMs + days * DAY_MS };
 }
 
-/**
- * Returns a revocation list in DER with serial numbers in hex, and only the fields that we read.
- */
-function revocationList(serials: readonly string[]): Buffer {
-  const time = der(0x17, Buffer.from("260101000000Z"));
-  const entries = serials.map((serial) => der(0x30, der(2, Buffer.from(serial, "hex")), time));
-  const revoked = entries.length === 0 ? [] : [der(0x30, ...entries)];
-  const body = der(0x30, der(2, Buffer.from([1])), der(0x30), der(0x30), time, ...revoked);
-  return der(0x30, body, der(0x30), der(3, Buffer.from([0])));
-}
-
-function der(tag: number, ...contents: Uint8Array[]): Buffer {
-  const content = Buffer.concat(contents);
-  assert.ok(content.length < 0x100, `${content.length} bytes need a longer length`);
-  return Buffer.concat([Buffer.from([tag, 0x81, content.length]), content]);
+/** Returns an unsigned DER CRL that revokes the given hexadecimal serial numbers. */
+export function revocationList(serials: readonly string[]): Buffer {
+  const time = new x509.Time(new Date("2026-01-01"));
+  const signature = new x509.AlgorithmIdentifier({ algorithm: "1.2.840.10045.4.3.2" });
+  const tbsCertList = new x509.TBSCertList({
+    version: x509.Version.v2,
+    signature,
+    thisUpdate: time,
+  });
+  if (serials.length > 0) {
+    tbsCertList.revokedCertificates = serials.map((serial) => {
+      const userCertificate = Uint8Array.from(Buffer.from(serial, "hex")).buffer;
+      return new x509.RevokedCertificate({ userCertificate, revocationDate: time });
+    });
+  }
+  const list = new x509.CertificateList({ tbsCertList, signatureAlgorithm: signature });
+  return Buffer.from(AsnConvert.serialize(list));
 }
