@@ -136,6 +136,7 @@ export async function bundle(root) {
     copyDeclarations(dist, modules, types, extension, CLIENT_PACKAGE);
   }
   copyFileSync(join(root, "LICENSE"), join(client, "LICENSE"));
+  copyFileSync(join(root, "NOTICE"), join(client, "NOTICE"));
 }
 
 /** Makes one HTML file of the page's sources and its packages. Returns esbuild's result. */

@@ -209,6 +209,7 @@ async function release(output, bundles, packages) {
     copyFileSync(join(root, "tools/release/README.md"), join(path, "README.md"));
     copyFileSync(join(root, "CHANGELOG.md"), join(path, "CHANGELOG.md"));
     copyFileSync(join(root, "LICENSE"), join(path, "LICENSE"));
+    copyFileSync(join(root, "NOTICE"), join(path, "NOTICE"));
     for (const manual of ["docs/operate", "docs/runbooks", "docs/COMPATIBILITY.md", "deploy"]) {
       cpSync(join(root, manual), join(path, manual), { recursive: true });
     }

@@ -160,7 +160,7 @@ export function debianPackage({ run, version, etcdVersion, processor, files, out
   for (const [name, text] of Object.entries(SCRIPTS)) write(`DEBIAN/${name}`, text, 0o755);
   write("usr/lib/systemd/system/etcd.service", SERVICE);
   const documents = "usr/share/doc/etcd-server";
-  for (const name of ["README.md", "CHANGELOG.md", "LICENSES.txt"]) {
+  for (const name of ["README.md", "CHANGELOG.md", "NOTICE", "LICENSES.txt"]) {
     write(`${documents}/${name}`, readFileSync(join(files, name)));
   }
   for (const name of ["docs", "deploy"]) {

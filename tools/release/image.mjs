@@ -147,7 +147,7 @@ export class Image {
     cpSync(join(programs, "lib"), join(folder, "usr/local/lib"), { recursive: true });
     const documents = join(folder, "usr/share/doc/quorate");
     mkdirSync(documents, { recursive: true });
-    for (const name of ["LICENSE", "LICENSES.txt"]) {
+    for (const name of ["LICENSE", "NOTICE", "LICENSES.txt"]) {
       copyFileSync(join(programs, name), join(documents, name));
     }
     return folder;
