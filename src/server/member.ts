@@ -58,7 +58,6 @@ import type { ProcessStats } from "./health/resources.ts";
 import { Scrubber } from "./health/scrubber.ts";
 import { LeaseClock } from "./leases/clock.ts";
 import { LeaseForwarding } from "./leases/forwarding.ts";
-import { AutoCompactor } from "./maintenance/auto-compactor.ts";
 import { Compactor } from "./maintenance/compactor.ts";
 import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "./options.ts";
 import { AppliedWait } from "./replication/applied-wait.ts";
@@ -152,7 +151,6 @@ export class Member {
   readonly #snapshots: LogSnapshots;
   readonly #indexSaver: IndexSaver;
   readonly #publisher: Publisher;
-  readonly #autoCompactor: AutoCompactor;
   readonly #leaseIds: RequestIds;
   readonly #peers: Peers;
   readonly #spaceAlarm: SpaceAlarm;
@@ -237,7 +235,6 @@ export class Member {
       ? new Repair({ ...kit, members, snapshots: this.#snapshots, advice, restart })
       : undefined;
     this.#publisher = newPublisher(kit, parts.onReady);
-    this.#autoCompactor = newAutoCompactor(kit);
     this.watch = newWatchableStore(kit, this.header, () => this.watchScheduler.wake());
     this.watchScheduler = newWatchScheduler(kit, this.watch);
     const { program, hasher } = parts;
@@ -246,7 +243,6 @@ export class Member {
       ...kit,
       room,
       memoryRoom: this.memory,
-      autoCompactor: this.#autoCompactor,
       watch: this.watch,
       systemUser: () => this.auth.self,
       agreement: () => this.duties.agreement,
@@ -330,7 +326,6 @@ export class Member {
     this.scrubber.start();
     this.compactor.wake();
     this.#indexSaver.start();
-    this.#autoCompactor.start();
     this.duties.start();
     this.care.start();
     this.#loop.wake();
@@ -550,7 +545,6 @@ export class Member {
     this.scrubber.stop();
     this.leaseForwarding.stop();
     this.compactor.stop();
-    this.#autoCompactor.stop();
     this.care.stop();
     this.#snapshots.stop();
     this.callbacks.install.stop();
@@ -651,12 +645,6 @@ interface Kit {
   /** Tells the loop that raft has work. */
   readonly wake: () => void;
   readonly fatal: (error: Error) => void;
-}
-
-function newAutoCompactor(kit: Kit): AutoCompactor {
-  const { options, state } = kit;
-  const setting = options.autoCompaction;
-  return new AutoCompactor({ ...kit, setting, revision: () => state.mvcc.currentRevision });
 }
 
 function newPeers(

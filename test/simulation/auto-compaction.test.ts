@@ -1,18 +1,23 @@
 // Automatic compaction in virtual time: checks the tables of etcd's maintenance manual, on the
-// compactor alone and on a whole member under writes.
+// retention schedule alone and on a whole member under writes.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, type Logger, silentLogger } from "../../src/base/log.ts";
 import { autoCompaction } from "../../src/daemon/config/auto-compaction.ts";
-import { AutoCompactor } from "../../src/server/maintenance/auto-compactor.ts";
+import { AutoMaintenance } from "../../src/server/maintenance/auto-maintenance.ts";
 import { Member } from "../../src/server/member.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
 import type { Waiter } from "../../src/server/replication/proposals.ts";
 import type { Outcome } from "../../src/state/outcome.ts";
+import type { State } from "../../src/state/state.ts";
+import type { Backend } from "../../src/storage/backend.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
-import { decodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
+import {
+  decodeCompactionRequest,
+  encodeCompactionRequest,
+} from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { memberOptions } from "./member-options.ts";
@@ -22,7 +27,7 @@ import { SimWorld } from "./world.ts";
 const MINUTE_MS = 60_000;
 const HOUR_MS = 60 * MINUTE_MS;
 
-/** An auto-compactor on a fake store that only has a revision, which grows with time. */
+/** Auto-maintenance in mode "off", on a fake store whose revision grows with time. */
 class Bench {
   readonly schedule = new Schedule();
   readonly compacted: string[] = [];
@@ -30,24 +35,34 @@ class Bench {
   isLeader = true;
   /** The errors with which the next compactions fail. */
   readonly failures: RpcError[] = [];
-  readonly #compactor: AutoCompactor;
+  readonly #maintenance: AutoMaintenance;
 
   constructor(setting: AutoCompaction | undefined, revisionAt: (timeMs: number) => number) {
     const { schedule } = this;
     const tell = (message: string, fields: Fields = {}): void => {
       this.lines.push([message, fields]);
     };
-    this.#compactor = new AutoCompactor({
+    const mvcc = {
+      get currentRevision(): number {
+        return revisionAt(schedule.nowMs);
+      },
+    };
+    this.#maintenance = new AutoMaintenance({
       clock: new SimClock(schedule),
       log: { ...silentLogger, info: tell, warn: tell },
-      setting,
+      mode: "off",
+      autoCompaction: setting,
       proposals: {
         propose: (field, bytes, _start, _end, waiter) => this.#propose(field, bytes, waiter),
       },
       isLeader: () => this.isLeader,
-      revision: () => revisionAt(schedule.nowMs),
+      state: { mvcc } as State,
+      backend: {} as Backend,
+      memberId: 1n,
+      figures: () => assert.fail("retention must not depend on the size of the store"),
+      askPeers: () => assert.fail("retention must not wait for other members"),
     });
-    this.#compactor.start();
+    this.#maintenance.start();
   }
 
   runTo(timeMs: number): string[] {
@@ -57,13 +72,14 @@ class Bench {
   }
 
   stop(): void {
-    this.#compactor.stop();
+    this.#maintenance.stop();
   }
 
   #propose(field: number, bytes: Uint8Array, waiter: Waiter): void {
     assert.equal(field, RequestField.Compaction);
     const { revision, physical } = decodeCompactionRequest(bytes);
     assert.equal(physical, false);
+    assert.deepEqual(bytes, encodeCompactionRequest({ revision }), "the entry must match etcd's");
     const failure = this.failures.shift();
     const minutes = this.schedule.nowMs / MINUTE_MS;
     this.compacted.push(`${minutes}m ${revision}${failure === undefined ? "" : " failed"}`);

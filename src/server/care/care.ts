@@ -31,7 +31,6 @@ import {
 } from "../backup/backups.ts";
 import { RequestWindow } from "../health/request-window.ts";
 import type { ProcessStats } from "../health/resources.ts";
-import type { AutoCompactor } from "../maintenance/auto-compactor.ts";
 import {
   AutoMaintenance,
   answerNeeds,
@@ -78,7 +77,7 @@ interface CareParts extends BackupSourceDeps {
   readonly backend: Backend;
   readonly room: Pick<StoreRoom, "usedBytes">;
   readonly memoryRoom: Pick<MemoryRoom, "historyRecordsMax">;
-  readonly autoCompactor: Pick<AutoCompactor, "retainedRevision">;
+  readonly isLeader: () => boolean;
   readonly raft: Raft;
   readonly watch: WatchableStore;
   readonly network: Pick<Network, "ask">;
@@ -135,13 +134,17 @@ export class Care {
     const mode = parts.options.autoMaintenance ?? "off";
     const silentSinceMs = new Map<bigint, number>();
     this.self = new AutoMaintenance({
-      ...{ ...parts, mode, figures: (own) => this.#figures(own) },
+      ...parts,
+      mode,
+      autoCompaction: parts.options.autoCompaction,
+      figures: (own) => this.#figures(own),
       askPeers: (timeoutMs, done) =>
         askNeeds({ ...parts, members: parts.state.members.all(), timeoutMs, silentSinceMs }, done),
     });
   }
 
   start(): void {
+    this.self.start();
     this.#checkPeriodically();
     this.backups?.start();
   }
@@ -236,7 +239,6 @@ export class Care {
       watchedRevision: watch.oldestNeeded(),
       readRevision: this.#oldestRead(now.atMs),
       fullest: () => fullestText(mvcc.space),
-      retainedRevision: this.#parts.autoCompactor.retainedRevision,
       isLeader: raft.isLeader,
       isNoSpace: noSpace.length > 0,
       isNoSpaceMine: noSpace.some((alarm) => alarm.memberID === memberId),

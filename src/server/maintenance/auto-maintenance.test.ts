@@ -29,7 +29,6 @@ const full: Omit<Figures, keyof OwnFigures> = {
   ...{ watchedRevision: Number.POSITIVE_INFINITY, readRevision: Number.POSITIVE_INFINITY },
   fullest: () => "",
   ...{
-    retainedRevision: Number.POSITIVE_INFINITY,
     isLeader: true,
     isNoSpace: false,
     isNoSpaceMine: false,
@@ -66,6 +65,8 @@ class Bench {
     this.self = new AutoMaintenance({
       ...{ clock: this.clock, state: this.applied.state, memberId: 1n, mode },
       log: { ...silentLogger, info: tell, warn: tell },
+      autoCompaction: undefined,
+      isLeader: () => true,
       backend: this.#backend(),
       proposals: {
         propose: (field, body, _start, _end, waiter) => {

@@ -1,18 +1,26 @@
-// Carries out the policy's decisions, one action at a time (only a compaction may run beside a
-// defragmentation): proposes compactions, defragments, disarms the alarm. Each action is logged,
-// recorded as an event and counted, with its reason and its gain.
+// The only component that initiates compactions. It executes both parts of the policy:
+//
+// - retention.ts: etcd's retention flags. These compactions follow etcd's schedule and print etcd's
+//   log lines, in every --auto-maintenance mode, because the operator asked for them explicitly.
+// - policy.ts: compaction, defragmentation and disarming NOSPACE, based on space and memory. It may
+//   compact ahead of the retention schedule, but never a revision that the flags retain.
+//
+// Actions of the second kind run one at a time, except that a compaction may overlap with a
+// defragmentation. Each is logged, recorded as an event and counted.
 //
 //   check ─ decide ──► none │ warn ─ logged once an hour
-//                      observe: logged, not carried out
-//                      on: act ──► done: decide again at once (space that a compaction freed can be
-//                               │        given back, and then the alarm disarmed)
-//                               └► failed: retried later, with twice the delay each time
+//                      observe: logged, not executed
+//                      on: act ──► done: decide again immediately, because a compaction may enable
+//                               │        a defragmentation, and that may clear the alarm
+//                               └► failed: retried with exponential backoff
 
+import { durationText } from "../../base/duration-text.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family } from "../../base/metrics.ts";
-import type { Clock, Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
+import type { CompactionJob } from "../../state/mvcc/compaction.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -24,9 +32,10 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
-import type { AutoMaintenanceMode } from "../options.ts";
-import type { Proposals } from "../replication/proposals.ts";
+import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
+import type { Proposals, Waiter } from "../replication/proposals.ts";
 import { type Decision, decide, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
+import { Retention } from "./retention.ts";
 
 /** Maximum number of events to keep. */
 const EVENTS_MAX = 200;
@@ -65,7 +74,11 @@ interface Failure {
 /** The figures that auto-maintenance tracks itself. */
 export type OwnFigures = Pick<
   Figures,
-  "compactionMs" | "isCompactionBlocked" | "isUrgentCompactionBlocked" | "isDefragmentationBlocked"
+  | "compactionMs"
+  | "retainedRevision"
+  | "isCompactionBlocked"
+  | "isUrgentCompactionBlocked"
+  | "isDefragmentationBlocked"
 >;
 
 interface AutoMaintenanceParts {
@@ -76,6 +89,9 @@ interface AutoMaintenanceParts {
   readonly proposals: Pick<Proposals, "propose">;
   readonly memberId: bigint;
   readonly mode: AutoMaintenanceMode;
+  /** etcd's retention flags; undefined if they are not set. */
+  readonly autoCompaction: AutoCompaction | undefined;
+  readonly isLeader: () => boolean;
   /** Completes the figures with those of the store. */
   readonly figures: (own: OwnFigures) => Figures;
   /** Asks the other members which history their clients need. */
@@ -93,9 +109,13 @@ export class AutoMaintenance {
   /** Failed actions: when each may be retried, and the delay after the next failure. */
   readonly #blocked = new Map<string, { untilMs: number; retryMs: number }>();
   #compactionMs = 0;
+  readonly #retention: Retention | undefined;
+  #retentionTimer: Timer | undefined;
 
   constructor(parts: AutoMaintenanceParts) {
+    const { autoCompaction, clock } = parts;
     this.#parts = parts;
+    this.#retention = autoCompaction && new Retention(autoCompaction, clock.monotonicMs());
   }
 
   get mode(): AutoMaintenanceMode {
@@ -106,8 +126,15 @@ export class AutoMaintenance {
     return this.#acting.size > 0;
   }
 
+  start(): void {
+    if (this.#retention === undefined) return;
+    this.#retention.sample(this.#parts.state.mvcc.currentRevision);
+    this.#scheduleRetention(this.#retention);
+  }
+
   stop(): void {
     this.#isStopped = true;
+    this.#retentionTimer?.cancel();
   }
 
   /** Returns what auto-maintenance would do now, for status requests. */
@@ -116,7 +143,10 @@ export class AutoMaintenance {
   }
 
   figures(): Figures {
+    const { currentRevision } = this.#parts.state.mvcc;
     return this.#parts.figures({
+      retainedRevision:
+        this.#retention?.oldestRetained(currentRevision) ?? Number.POSITIVE_INFINITY,
       compactionMs: this.#compactionMs,
       isCompactionBlocked: this.#isBlocked("compact"),
       isUrgentCompactionBlocked: this.#isBlocked(URGENT),
@@ -136,6 +166,36 @@ export class AutoMaintenance {
     if (decision.action === "warn") this.#logOnce(decision, "logged");
     else if (mode === "observe") this.#logOnce(decision, "observed");
     else this.#act(decision, figures);
+  }
+
+  #scheduleRetention(retention: Retention): void {
+    const { clock, state, isLeader } = this.#parts;
+    this.#retentionTimer = clock.after(retention.intervalMs, () => {
+      retention.sample(state.mvcc.currentRevision);
+      const revision = isLeader() ? retention.due(clock.monotonicMs()) : undefined;
+      if (revision === undefined) this.#scheduleRetention(retention);
+      else this.#compactForRetention(retention, revision);
+    });
+  }
+
+  #compactForRetention(retention: Retention, revision: number): void {
+    const { clock, log } = this.#parts;
+    const beganMs = clock.monotonicMs();
+    const what = `auto ${retention.setting.mode} compaction`;
+    const fields = { revision, ...retention.logFields };
+    log.info(`starting ${what}`, fields);
+    this.#proposeCompaction({ revision }, (error) => {
+      if (this.#isStopped) return;
+      const nowMs = clock.monotonicMs();
+      if (error === null) {
+        retention.compacted(revision, nowMs);
+        log.info(`completed ${what}`, { ...fields, took: durationText(nowMs - beganMs) });
+      } else {
+        const interval = durationText(retention.intervalMs);
+        log.warn(`failed ${what}`, { ...fields, "retry-interval": interval, error: error.message });
+      }
+      this.#scheduleRetention(retention);
+    });
   }
 
   #act(decision: Exclude<Decision, { action: "none" | "warn" }>, figures: Figures): void {
@@ -181,7 +241,7 @@ export class AutoMaintenance {
     decision: Exclude<Decision, { action: "none" | "warn" }>,
     done: (failure: string | null) => void,
   ): void {
-    const { backend, memberId } = this.#parts;
+    const { backend, memberId, proposals } = this.#parts;
     const ended = (error: Failure | null): void => done(error === null ? null : error.message);
     switch (decision.action) {
       case "compact":
@@ -193,7 +253,8 @@ export class AutoMaintenance {
       case "disarm": {
         const alarm = { action: AlarmAction.DEACTIVATE, alarm: AlarmType.NOSPACE };
         const body = encodeAlarmRequest({ ...alarm, memberID: memberId });
-        this.#propose(RequestField.Alarm, body, ended);
+        const waiter: Waiter = { settle: ({ error }) => ended(error), fail: ended };
+        proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
       }
     }
   }
@@ -214,32 +275,28 @@ export class AutoMaintenance {
       const watched = needs.watched < leastRevision ? wanted : needs.watched;
       const needed = isUrgent ? watched : needs.revision;
       const revision = Math.min(wanted, needed);
-      if (revision > this.#parts.state.mvcc.compactRevision) {
-        this.#proposeCompaction(revision, done);
-      } else {
+      if (revision <= this.#parts.state.mvcc.compactRevision) {
         done(new Error(`clients of another member need history from revision ${needed} on`));
+        return;
       }
+      this.#proposeCompaction({ revision, autoMaintenance: true }, (error, job) => {
+        if (error !== null || job === null) done(error);
+        else job.whenDone(() => this.#parts.backend.commit(() => done(null)));
+      });
     });
   }
 
-  #proposeCompaction(revision: number, done: (error: Failure | null) => void): void {
-    const { proposals, backend } = this.#parts;
-    const body = encodeCompactionEntry({ revision, autoMaintenance: true });
-    proposals.propose(RequestField.Compaction, body, 0, body.length, {
-      settle: ({ error, compaction }) => {
-        // Another client has already compacted this revision, which is just as good.
-        if (error !== null && error !== Errors.Compacted) done(error);
-        else if (compaction === null) done(null);
-        else compaction.whenDone(() => backend.commit(() => done(null)));
-      },
-      fail: done,
-    });
-  }
-
-  #propose(field: number, body: Uint8Array, done: (error: Failure | null) => void): void {
-    this.#parts.proposals.propose(field, body, 0, body.length, {
-      settle: ({ error }) => done(error),
-      fail: done,
+  /** Calls `done` when the entry is applied, with the job that deletes the records, if any. */
+  #proposeCompaction(
+    entry: { revision: number; autoMaintenance?: true },
+    done: (error: Failure | null, job: CompactionJob | null) => void,
+  ): void {
+    const body = encodeCompactionEntry(entry);
+    this.#parts.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+      // A revision that a client has already compacted counts as success.
+      settle: ({ error, compaction }) =>
+        done(error === Errors.Compacted ? null : error, compaction),
+      fail: (error) => done(error, null),
     });
   }
 
