@@ -94,6 +94,25 @@ test("reclaim runs its steps in order, and touches no key", async () => {
   assert.deepEqual(writes, ["Compact", "Defragment", "LeaseGrant", "LeaseRevoke"]);
 });
 
+test("reclaim waits for every voter to finish compacting before it defragments", async () => {
+  const members = [
+    { id: 0xa1n, name: "m1", clientURLs: ["http://c:1"] },
+    { id: 0xa2n, name: "m2", clientURLs: ["http://c:2"] },
+  ];
+  const { answer } = cluster();
+  const methods: string[] = [];
+  await run(["reclaim", "--snapshot=", "--yes"], {
+    answer(call) {
+      const method = call.path.split("/").at(-1)!;
+      methods.push(method);
+      if (method === "MemberList") return encodeMemberListResponse({ header, members });
+      return answer!(call);
+    },
+  });
+  const steps = methods.filter((method) => method === "Compact" || method === "Defragment");
+  assert.deepEqual(steps, ["Compact", "Compact", "Defragment", "Defragment"]);
+});
+
 test("reclaim never overwrites a file", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "reclaim-"));
   t.after(() => rmSync(directory, { recursive: true }));

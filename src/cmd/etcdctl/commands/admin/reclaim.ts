@@ -151,6 +151,8 @@ class Reclaim {
         run: () => this.#saveSnapshot(leader, path),
       });
     }
+    // Learners reject Compact and Defragment.
+    const followers = members.filter(({ role }) => role === "follower");
     const revision = currentRevision - this.#options.keepRevisions;
     if (revision > 0) {
       const loss = path === "" ? "are lost, because no snapshot is saved" : "leave the cluster";
@@ -158,11 +160,11 @@ class Reclaim {
         description:
           `Compact all history before revision ${revision} (current: ${currentRevision}). ` +
           `Deleted keys and old values ${loss}`,
-        run: () => this.#compact(leader, revision),
+        run: () => this.#compact([leader, ...followers], revision),
       });
     }
-    // Learners reject Defragment. The leader goes last, because an etcd member blocks meanwhile.
-    const voters = [...members.filter(({ role }) => role === "follower"), leader];
+    // The leader goes last, because an etcd member blocks while it defragments.
+    const voters = [...followers, leader];
     for (const member of voters) {
       steps.push({
         description: `Defragment ${member.name} (${member.role})`,
@@ -182,13 +184,19 @@ class Reclaim {
     this.#print(`      saved ${humanSize(sizeBytes)}`);
   }
 
-  async #compact({ endpoint }: MemberInfo, revision: number): Promise<void> {
-    const kv = new Kv(await this.#session.callerOf(endpoint));
-    try {
-      await kv.compact({ revision, physical: true }, this.#session.patientOptions);
-    } catch (error) {
-      if (!(error instanceof RpcError) || error.message !== Errors.Compacted.message) throw error;
-      this.#print("      already compacted");
+  /**
+   * A physical compaction waits only for the member that receives the request. Repeating it on each
+   * other member fails with ErrCompacted, but only once that member has freed its pages too.
+   */
+  async #compact(voters: readonly MemberInfo[], revision: number): Promise<void> {
+    for (const { endpoint, role } of voters) {
+      const kv = new Kv(await this.#session.callerOf(endpoint));
+      try {
+        await kv.compact({ revision, physical: true }, this.#session.patientOptions);
+      } catch (error) {
+        if (!(error instanceof RpcError) || error.message !== Errors.Compacted.message) throw error;
+        if (role === "leader") this.#print("      already compacted");
+      }
     }
   }
 
