@@ -1,14 +1,14 @@
-// A broken invariant stops the process, in production too: a wrong response is worse than none, and
-// restarts are tested daily.
+// Invariant checks stay enabled in production. A violation crashes the process, because crash
+// recovery is well tested and a wrong response is worse than no response.
 
 export class InvariantError extends Error {
   override name = "InvariantError";
 }
 
 /**
- * Checks an invariant. `fault` describes the fault for an operator who reads a crash log; the
- * values follow it. The text is built only when the assertion fails.
- * @throws InvariantError when `condition` is false; no caller may catch it and go on
+ * Checks an invariant. `message` describes the violation for an operator reading a crash log. The
+ * two optional values are appended to it, and are formatted only on failure.
+ * @throws InvariantError if `condition` is false. Callers must not catch it and continue.
  */
 export function assert(
   condition: boolean,

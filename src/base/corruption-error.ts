@@ -5,6 +5,6 @@
  */
 export class CorruptionError extends Error {
   override name = "CorruptionError";
-  /** True once the member is quarantined, so the error need not end the process if uncaught. */
+  /** Set once the member is quarantined. From then on, the error is not fatal if uncaught. */
   isContained = false;
 }

@@ -5,7 +5,7 @@ import { crc32c } from "./crc32c.ts";
 
 const latin1 = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
-/** Computes the checksum by its definition, one bit at a time. */
+/** Bit-by-bit reference implementation. */
 function slowly(bytes: Uint8Array): number {
   let crc = 0xffffffff;
   for (const byte of bytes) {

@@ -1,17 +1,18 @@
-// CRC-32C (Castagnoli, reflected polynomial 0x82f63b78), 8 or 16 bytes per step. Table t has the
-// effect of a byte on the remainder when t more bytes follow it.
+// CRC-32C (Castagnoli, reflected polynomial 0x82f63b78), using slicing-by-8 for short inputs and
+// slicing-by-16 for long inputs. Table t holds the CRC contribution of a byte that is followed by t
+// more bytes.
 
 const POLYNOMIAL = 0x82f63b78;
 
-/** From this length on, a view that reads whole words pays for itself: 1.7 times the speed. */
+/** Input length at which a DataView is worth allocating. Reading whole words is 1.7x faster. */
 const LONG_BYTES = 512;
 
-/** Sixteen tables of 256 words, one after the other. Signed words stay small integers in V8. */
+/** 16 consecutive tables of 256 words. The words are signed so that V8 does not box them. */
 const tables = makeTables();
 
 /**
- * Returns the checksum of `bytes[start, end)`. To checksum data in several pieces, pass the result
- * for the earlier pieces as `previous`.
+ * Returns the unsigned checksum of `bytes[start, end)`. To checksum incrementally, pass the result
+ * for the preceding chunks as `previous`.
  */
 export function crc32c(
   bytes: Uint8Array,
@@ -42,7 +43,7 @@ export function crc32c(
   return ~crc >>> 0;
 }
 
-/** Returns the remainder after the bytes of `view`, whose length is a multiple of 16. */
+/** Updates the CRC with the bytes of `view`, whose length must be a multiple of 16. */
 function addWords(view: DataView, before: number): number {
   const { byteLength } = view;
   let crc = before;
@@ -56,7 +57,7 @@ function addWords(view: DataView, before: number): number {
   return crc;
 }
 
-/** Returns the effect of four bytes. The table for the last of them begins at `table`. */
+/** Returns the CRC contribution of one word. `table` is the table offset for its last byte. */
 function effectOf(word: number, table: number): number {
   const t = tables;
   return (

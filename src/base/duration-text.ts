@@ -1,6 +1,7 @@
-// Formats durations like Go, because etcd's logs and tools use that format; and for people.
+// Duration formatting: Go's format, which etcd's logs and tools use, and a short form for status
+// output.
 
-/** Formats a fraction of `digits` digits with its point and without trailing zeros; "" for zero. */
+/** Formats a fractional part of `digits` digits, such as ".25". Returns "" for zero. */
 function fraction(value: number, digits: number): string {
   const text = String(value).padStart(digits, "0").replace(/0+$/, "");
   return text === "" ? "" : `.${text}`;

@@ -1,7 +1,8 @@
-// Waiting items by owner. Owners take turns, so an owner with a thousand items does not delay
-// another one with a single item. The newest item of an owner comes first: when there are more than
-// can be served, the clients behind the old ones have given up or soon will. When there is no room,
-// the owner with the most items loses its oldest one.
+// A queue with per-owner fairness. Owners are served round-robin, so an owner with a thousand items
+// does not starve an owner with one.
+//
+// `next` serves each owner in LIFO order, because under overload the oldest requests are the most
+// likely to have timed out. To shed load, `evict` drops an item from the longest queue.
 
 export class FairQueue<Item> {
   readonly #queues = new Map<string, Set<Item>>();
@@ -35,7 +36,7 @@ export class FairQueue<Item> {
     return true;
   }
 
-  /** Removes and returns the newest item of the owner whose turn it is. */
+  /** Removes and returns the newest item of the next owner in round-robin order. */
   next(): Item | undefined {
     return this.#next((queue) => {
       let newest: Item | undefined;
@@ -44,7 +45,7 @@ export class FairQueue<Item> {
     });
   }
 
-  /** Removes and returns the oldest item of that owner, for work that nobody gives up. */
+  /** Like `next`, but FIFO within an owner. Use it for work that does not time out. */
   nextOldest(): Item | undefined {
     return this.#next((queue) => queue.values().next().value!);
   }
@@ -53,7 +54,7 @@ export class FairQueue<Item> {
     const [first] = this.#queues;
     if (first === undefined) return undefined;
     const [owner, queue] = first;
-    // Move the owner to the end, so that the others have their turn first.
+    // Move the owner to the back of the round-robin order.
     this.#queues.delete(owner);
     this.#queues.set(owner, queue);
     const item = choose(queue);
@@ -70,8 +71,8 @@ export class FairQueue<Item> {
   }
 
   /**
-   * Removes and returns the newest item of the owner with the most items. If `owner` has as many,
-   * it is the one.
+   * Removes and returns the newest item of the owner with the most items. In a tie, the item is
+   * taken from `owner`.
    */
   evictNewest(owner: string): Item | undefined {
     const [longest, queue] = this.#longest();

@@ -1,4 +1,4 @@
-// A queue whose steps take the same time at any length: `shift` of a long array moves all of it.
+// A FIFO queue with amortized O(1) operations. `Array.prototype.shift` is O(n) on long arrays.
 
 export class Fifo<Item> {
   #items: Item[] = [];

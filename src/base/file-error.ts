@@ -1,6 +1,6 @@
-// Formats file errors like Go's library, because operators know these texts from etcd and their
-// tools search for them: `write /data/member/wal/0.wal: no space left on device`. Node's errors
-// have no path if they come from a descriptor, which is most of them.
+// Formats file errors as Go does, because operators and their tools match on etcd's messages:
+// `write /data/member/wal/0.wal: no space left on device`. Node's own errors lack the path when the
+// operation used a file descriptor, as most of ours do.
 
 const REASONS: Readonly<Record<string, string>> = {
   ENOENT: "no such file or directory",

@@ -1,19 +1,19 @@
-/** The characters 7 to 13 have these names in texts that Go has quoted: `\a`, `\b`, `\t` … */
+/** The letters of Go's escape sequences for character codes 7 to 13: `\a`, `\b`, `\t`, … */
 const NAMES = "abtnvfr";
 const FIRST = 7;
 
-/** Returns the escape of a control character that has a name. */
+/** Returns Go's escape sequence for a control character, or undefined if it has no letter. */
 export function namedEscape(code: number): string | undefined {
   const name = NAMES[code - FIRST];
   return name === undefined ? undefined : `\\${name}`;
 }
 
-/** Returns the control character with a name, which must exist. */
+/** Returns the character code for an escape letter, which must be valid. */
 export function codeOfName(name: string): number {
   return FIRST + NAMES.indexOf(name);
 }
 
-/** Writes JSON like Go's encoding/json, which also escapes these five characters. */
+/** Serializes like Go's encoding/json, which also escapes <, >, &, U+2028 and U+2029. */
 export function goJson(value: unknown): string {
   return JSON.stringify(value).replace(/[<>&\u2028\u2029]/g, (character) => {
     return `\\u${character.charCodeAt(0).toString(16).padStart(4, "0")}`;

@@ -1,4 +1,4 @@
-// A binary heap. The smallest element, by the given order, comes first.
+// A binary min-heap with a custom ordering.
 
 export class Heap<Element> {
   readonly #isBefore: (left: Element, right: Element) => boolean;

@@ -1,8 +1,8 @@
-// Formats sizes for people, as etcd does.
+// Human-readable sizes in etcd's format.
 
 const units = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
 
-/** Formats a size in powers of 1000 with two digits: 2.1 GB, 10 MB, 512 B. */
+/** Formats a size with SI units (powers of 1000): 2.1 GB, 10 MB, 512 B. */
 export function humanSize(sizeBytes: number): string {
   let unit = 0;
   let value = sizeBytes;
@@ -15,7 +15,7 @@ export function humanSize(sizeBytes: number): string {
   return `${rounded < 10 ? rounded.toFixed(1) : halfToEven(rounded)} ${units[unit]}`;
 }
 
-/** Rounds halves to the even number: 20.5 becomes 20, as in Go, not 21 as in JavaScript. */
+/** Rounds half to even like Go: 20.5 becomes 20, whereas Math.round returns 21. */
 function halfToEven(value: number): number {
   const floor = Math.floor(value);
   return value - floor === 0.5 ? floor + (floor % 2) : Math.round(value);

@@ -1,10 +1,11 @@
-// Finds the ranges [from, to) that contain a key. It is an AVL tree of the ranges in the order of
-// `from`, then `to`; each node knows the largest end below it, so that whole branches are left out.
+// An interval tree: finds the half-open ranges [from, to) that contain a key. It is an AVL tree
+// ordered by (from, to). Each node stores the maximum `to` in its subtree, which lets a search
+// prune whole subtrees. A `to` of undefined means unbounded (∞).
 //
-//            [c, f) max ∞                 find("k"): left branch ends at f, is left out;
-//           /            \                right branch begins at h: [h, n) yes, [m, ∞) not yet
-//    [a, d) max e     [h, n) max ∞
-//           \                \            No end (`undefined`) is behind all ends.
+//            [c, f) max ∞                 find("k") prunes the left subtree, whose maximum is e.
+//           /            \                In the right subtree, [h, n) matches and [m, ∞) starts
+//    [a, d) max e     [h, n) max ∞        after the key.
+//           \                \
 //         [b, e)           [m, ∞)
 
 interface Node<Value> {
@@ -52,14 +53,14 @@ export class IntervalTree<Value> {
     let node = this.#root;
     while (node !== null && (key < node.from || isAtEnd(node.to, key))) {
       const { left } = node;
-      // If no range on the left contains the key, though one ends behind it, all on the right begin
-      // behind it.
+      // If a range in the left subtree ends after the key, it either contains the key or starts
+      // after it. In the second case so do all ranges on the right, so searching left is enough.
       node = left !== null && !isAtEnd(left.maxTo, key) ? left : node.right;
     }
     return node !== null;
   }
 
-  /** Yields the values of all ranges, in the order of the ranges. */
+  /** Yields all values, ordered by range. */
   *values(): Iterable<Value> {
     yield* walk(this.#root);
   }
@@ -103,7 +104,7 @@ export class IntervalTree<Value> {
   }
 }
 
-/** Removes the first node of a branch. Returns it and the remaining branch. */
+/** Detaches the minimum node of a subtree and passes it to `use` with the remaining subtree. */
 function takeFirst<Value>(
   node: Node<Value>,
   use: (first: Node<Value>, rest: Node<Value> | null) => Node<Value>,
@@ -157,7 +158,7 @@ function update<Value>(node: Node<Value>): void {
   node.maxTo = max;
 }
 
-/** Rebalances a node whose branches differ in height by at most two. Returns the new top node. */
+/** Rebalances a node whose subtrees differ in height by at most two. Returns the new root. */
 function balance<Value>(node: Node<Value>): Node<Value> {
   const lean = heightOf(node.left) - heightOf(node.right);
   if (lean > 1) {

@@ -1,15 +1,21 @@
-// Long work is a `Job`, which is done in steps so that other work can run in between: a `JobQueue`
-// (io/job-queue.ts) runs it in slices. The start of a member is one long story with a result, so
-// its parts are generators instead, in which each `yield` ends a step.
+// Cooperative scheduling of long-running work. A `Job` advances in short steps so that it does not
+// block the event loop, and a `JobQueue` (io/job-queue.ts) runs those steps in time slices. Startup
+// code is sequential and returns results, so it uses generators instead, where each `yield` ends a
+// step.
 
 export abstract class Job {
-  /** Works for about half a millisecond. Returns true when the job is done. */
+  /** Does about 0.5 ms of work. Returns true when the job is done. */
   abstract step(): boolean;
 
-  /** For a job that may wait, as for the disk: calls `task`, perhaps at once, when it can go on. */
+  /**
+   * Implemented by jobs that can block, for example on I/O. Calls `task`, possibly synchronously,
+   * when the job can take its next step.
+   */
   whenReady?(task: () => void): void;
 
-  /** Joins phases to one job. Each takes a step, and another for as long as it returns false. */
+  /**
+   * Chains phases into one job. Each step calls one phase, which repeats while it returns false.
+   */
   static of(phases: readonly (() => boolean | undefined)[]): Job {
     let at = 0;
     const step = (): boolean => {
@@ -19,7 +25,9 @@ export abstract class Job {
     return { step };
   }
 
-  /** Runs all steps without pauses: for tools and tests, where no other work is waiting. */
+  /**
+   * Runs a job to completion synchronously. For tools and tests, which can block the event loop.
+   */
   static finish(job: Job): void;
   static finish<Result>(job: Generator<unknown, Result>): Result;
   static finish(job: Job | Generator<unknown, unknown>): unknown {

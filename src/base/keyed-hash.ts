@@ -1,11 +1,11 @@
-// HalfSipHash-1-3: a hash whose collisions cannot be predicted without the key. Tables whose keys
-// are chosen by clients need it. With a weaker hash, a client can send thousands of keys that
-// collide, and every look-up then walks past all of them.
+// HalfSipHash-1-3, a keyed hash that protects hash tables with client-chosen keys against hash
+// flooding. With an unkeyed hash, a client could send thousands of colliding keys and make every
+// lookup O(n).
 //
-// It works on 32-bit words, which JavaScript supports. Hashing a key of 48 bytes takes some 50 ns
-// longer than with one multiplication per word.
+// Unlike SipHash, it needs only 32-bit arithmetic, which JavaScript supports natively. A 48-byte
+// key takes about 50 ns longer than with a simple multiplicative hash.
 
-/** Two random words that are known only to this process. */
+/** The secret key: two random 32-bit words, generated per process. */
 export interface HashKey {
   readonly low: number;
   readonly high: number;
@@ -22,7 +22,8 @@ export function keyedHash(key: HashKey, bytes: Uint8Array, start: number, end: n
     const word =
       bytes[at]! | (bytes[at + 1]! << 8) | (bytes[at + 2]! << 16) | (bytes[at + 3]! << 24);
     v3 ^= word;
-    // One round, inlined here and below: a function would have to return four words.
+    // One SipRound. It is inlined here and below because a function would have to return four
+    // words.
     v0 = (v0 + v1) | 0;
     v1 = ((v1 << 5) | (v1 >>> 27)) ^ v0;
     v0 = (v0 << 16) | (v0 >>> 16);
@@ -38,7 +39,7 @@ export function keyedHash(key: HashKey, bytes: Uint8Array, start: number, end: n
   let last = (end - start) << 24;
   for (let shift = 0; at < end; at++, shift += 8) last |= bytes[at]! << shift;
   v3 ^= last;
-  // The round of the last word, and three final ones.
+  // One compression round for the last word, then three finalization rounds.
   for (let round = 0; round < 4; round++) {
     v0 = (v0 + v1) | 0;
     v1 = ((v1 << 5) | (v1 >>> 27)) ^ v0;

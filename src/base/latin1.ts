@@ -1,5 +1,5 @@
-// Stores keys as latin1 strings with one character per byte. Their order is then the order of the
-// bytes, the engine compares them with memcmp, and a key takes one byte of memory per byte.
+// Conversions between bytes and latin1 strings (one character per byte). Keys are stored this way
+// because the strings sort in byte order, compare with memcmp, and take one byte per character.
 
 interface Latin1Methods {
   latin1Slice(this: Uint8Array, start: number, end: number): string;
@@ -18,7 +18,7 @@ export function latin1(bytes: Uint8Array, start = 0, end: number = bytes.length)
   return slice.call(bytes, start, end);
 }
 
-/** Writes one byte per character. Returns the offset after the last one. */
+/** Writes one byte per character. Returns the end offset. */
 export function writeLatin1(text: string, target: Uint8Array, at: number): number {
   const length = text.length;
   if (length > LOOP_LENGTH_MAX) {

@@ -1,12 +1,12 @@
-// Does what `list.push(...more)` and `Math.max(...numbers)` do, for lists of any length. Each
-// argument of a call takes room on the stack, which ends at about 100,000.
+// Replacements for `list.push(...more)` and `Math.max(...numbers)`, which overflow the stack at
+// about 100,000 arguments.
 
 /** Appends all of `more` to `list`. */
 export function pushAll<T>(list: T[], more: Iterable<T>): void {
   for (const one of more) list.push(one);
 }
 
-/** Returns the largest of the numbers, or `least` if all are smaller. */
+/** Returns the maximum of `numbers` and `floor`. */
 export function largest(
   numbers: Iterable<number>,
   least: number = Number.NEGATIVE_INFINITY,

@@ -1,5 +1,6 @@
-// Metrics. Each part of the server owns its counters, and `api/metrics/metrics.ts` names them. They
-// are plain fields and typed arrays: one addition per event, and no label look-up on the hot path.
+// Prometheus metric primitives. Each component owns its metrics, and `api/metrics/metrics.ts`
+// registers them by name. They are plain fields and typed arrays, so recording an event costs one
+// addition and no label lookup.
 
 export class Counter {
   value = 0;
@@ -51,13 +52,13 @@ export function exponentialBounds(start: number, factor: number, count: number):
 }
 
 /**
- * Limits the label combinations of one family. Each one stays in memory and in every scrape, and
- * some labels are chosen by clients. No cluster needs this many.
+ * Maximum label cardinality of a family. Every series stays in memory and appears in every scrape,
+ * and some label values are chosen by clients.
  */
 const CHILDREN_MAX = 1000;
-/** Limits the length of a label, which is also a key in memory. Useful names are shorter. */
+/** Maximum length of a label value, which bounds the memory used per series. */
 const LABEL_LENGTH_MAX = 256;
-/** Label that replaces all values beyond the limits. */
+/** The label value of the overflow series. */
 const OTHER = "other";
 
 /** A metric (counter, gauge or histogram) for each combination of label values. */
@@ -73,7 +74,7 @@ export class Family<Metric> {
     this.#childrenMax = childrenMax;
   }
 
-  /** Returns the metric for these label values. Beyond the limits, all share one metric. */
+  /** Returns the metric for these label values, or the overflow series if a limit is exceeded. */
   with(...values: string[]): Metric {
     const child = this.#children.get(values.join("\u0000"));
     if (child !== undefined) return child.metric;

@@ -1,5 +1,5 @@
-// Waits for AbortSignals that many calls share. Node warns of a leak when a signal has more than
-// ten listeners, so each signal gets only one, which runs all tasks.
+// Abort callbacks for signals that are shared by many calls. Node warns of a leak when a signal has
+// more than ten listeners, so we register one listener per signal and fan out from there.
 
 const waiting = new WeakMap<AbortSignal, Set<() => void>>();
 
@@ -19,7 +19,7 @@ export function onAbort(signal: AbortSignal, task: () => void): void {
   }
 }
 
-/** Forgets a task of `onAbort`. */
+/** Unregisters a task that was passed to `onAbort`. */
 export function offAbort(signal: AbortSignal, task: () => void): void {
   const tasks = waiting.get(signal);
   if (tasks?.delete(task) !== true || tasks.size > 0) return;
@@ -28,8 +28,10 @@ export function offAbort(signal: AbortSignal, task: () => void): void {
 }
 
 /**
- * Aborts with the first of several signals, until `release`. `AbortSignal.any` would leave 90 bytes
- * in each of them on Node 20, and a program may make all of its calls with the same signal.
+ * A signal that aborts when any of its source signals does. Call `release` when done.
+ *
+ * We avoid `AbortSignal.any` because on Node 20 it leaks 90 bytes per call in each source signal,
+ * and an application may pass the same signal to all of its calls.
  */
 export class JoinedAbort {
   readonly #controller = new AbortController();

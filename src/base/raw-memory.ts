@@ -1,6 +1,6 @@
 /**
- * Allocates memory without clearing it. Not a Buffer, because its `slice` is a window: code that
- * takes it for a copy would see it overwritten.
+ * Allocates uninitialized memory. Returns a plain Uint8Array because `Buffer.slice` returns a view,
+ * which would break callers that expect `slice` to copy.
  */
 export function rawMemory(length: number): Uint8Array {
   return new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);

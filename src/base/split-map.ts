@@ -1,25 +1,25 @@
-// A Map that may become large without a pause. A Map with a million entries stands still for a
-// tenth of a second when it doubles its table. This one is an ordinary Map at first. When it has
-// `SPLIT_AT` entries, they move to `PARTS` maps, each of which grows by itself. The last gets twice
-// as many entries as the first, so that no two double their tables at the same time.
+// A sharded Map that grows without long pauses. A Map with a million entries blocks the event loop
+// for about 100 ms when it rehashes. This class starts as a single Map and splits into
+// `SHARD_COUNT` shards above `SPLIT_THRESHOLD` entries. The distribution is deliberately skewed,
+// with the last shard twice as large as the first, so that shards rehash at different times.
 
 import { largest } from "./lists.ts";
 
 const SPLIT_AT = 8192;
 const PARTS = 64;
-/** The part for the highest bits of a hash. */
+/** The number of high hash bits that select the shard. */
 const SHARE_BITS = 12;
 const PART_OF: Uint8Array = Uint8Array.from({ length: 1 << SHARE_BITS }, (_, share) =>
   Math.floor(PARTS * Math.log2(1 + share / (1 << SHARE_BITS))),
 );
-/** 2^32 divided by the golden ratio: spreads numbers that follow each other. */
+/** 2^32 divided by the golden ratio, the multiplier for Fibonacci hashing. */
 const GOLDEN = 0x9e3779b1;
 
 export class SplitMap<Key extends number | bigint, Value> {
   size = 0;
   #parts: Map<Key, Value>[] = [new Map()];
 
-  /** The longest table that grows as a whole, for tests. */
+  /** The size of the largest shard, for tests. */
   get partSizeMax(): number {
     return largest(this.#parts.map((part) => part.size));
   }
@@ -52,8 +52,8 @@ export class SplitMap<Key extends number | bigint, Value> {
   }
 
   /**
-   * Visits the keys; in the order of insertion, as long as there are few. The map may change
-   * meanwhile: removed keys are left out, and added ones may be.
+   * Iterates over the keys, in insertion order until the map is sharded. The map may be modified
+   * during iteration: deleted keys are skipped, and added keys may be skipped.
    */
   *keys(): IterableIterator<Key> {
     for (const part of this.#parts) {
@@ -69,7 +69,7 @@ export class SplitMap<Key extends number | bigint, Value> {
     const parts = this.#parts;
     if (parts.length === 1) return parts[0]!;
     const low = typeof key === "bigint" ? Number(BigInt.asUintN(32, key)) : key;
-    // Ids that clients choose often end with zeros.
+    // Mix in the high bits, because client-chosen IDs often have trailing zeros.
     const hash = Math.imul(low ^ (low >>> 16), GOLDEN);
     return parts[PART_OF[hash >>> (32 - SHARE_BITS)]!]!;
   }

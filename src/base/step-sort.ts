@@ -1,19 +1,18 @@
-// Sorts the numbers 0 … n-1 by a comparison, in steps. The sort is stable.
+// A stable, incremental sort of the indexes 0 … n-1, for inputs too large to sort without blocking
+// the event loop.
 //
-// It is a bottom-up merge sort: insertion sorts short runs, then pairs of runs are merged from one
-// array into the other. Two runs that are in order already are only copied.
-//
-//   from   │ 3 run │ run │ run │ run │        merge: left ─┐
-//   to     │   3 merged  │ at …                    right ─┴► at
+// It is a bottom-up merge sort. Insertion sort builds short runs, then pairs of runs are merged
+// back and forth between two arrays. A pair that is already in order is copied without further
+// comparisons.
 
 import { assert } from "./assert.ts";
 import type { Job } from "./job.ts";
 
 const RUN = 8;
-/** Limits the comparisons and moves of a step: half a millisecond when each waits for memory. */
+/** Comparisons and moves per step: about 0.5 ms if every access is a cache miss. */
 const STEP_MOVES = 4096;
 
-/** Counts what a step may still do. A comparison of long values costs more than a move. */
+/** The work remaining in the current step. Comparators may charge extra for long values. */
 export class Effort {
   left = 0;
 
@@ -31,14 +30,14 @@ export class StepSort implements Job {
   readonly #effort: Effort;
   #from: Uint32Array;
   #to: Uint32Array;
-  /** The length of the runs that are being merged; 0 while the first runs are made. */
+  /** The length of the runs being merged, or 0 while the initial runs are being built. */
   #width = 0;
   /** The second run of the current pair begins at `#middle` and ends at `#end`. */
   #middle = 0;
   #end = 0;
   #left = 0;
   #right = 0;
-  /** Where the next number is written. */
+  /** The next output position. */
   #at = 0;
 
   constructor(count: number, compare: Compare, effort: Effort = new Effort()) {
@@ -49,7 +48,7 @@ export class StepSort implements Job {
     this.#to = new Uint32Array(count <= RUN ? 0 : count);
   }
 
-  /** Returns the numbers in order, once `step` has returned true. */
+  /** The sorted indexes. Available once `step` has returned true. */
   get order(): Uint32Array {
     assert(
       this.#width >= this.#count,

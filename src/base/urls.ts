@@ -1,10 +1,10 @@
-// Parses and prints URLs like Go's net/url. etcd stores the addresses of members in this form and
-// hashes it into their ids. The platform's WHATWG parser cannot be used: it drops default ports and
-// refuses others that Go accepts.
+// Parses and prints URLs like Go's net/url. etcd stores member URLs in this form and hashes them
+// into member IDs. The WHATWG URL parser is unsuitable because it drops default ports and rejects
+// some ports that Go accepts.
 //
 //   scheme://user@host:port/path?query#fragment        scheme:opaque
 
-/** An invalid URL. If there is a `part`, it replaces `%q` in the text, quoted as in Go. */
+/** An invalid URL. `part` is quoted and substituted for `%q` in `format`, as in Go. */
 export class UrlError extends Error {
   override name = "UrlError";
   readonly format: string;
@@ -24,7 +24,7 @@ interface GoUrl {
   readonly scheme: string;
   /** `host:port`, with brackets for IPv6, as written. */
   readonly host: string;
-  /** Also the name in an opaque URL such as `unix:name`. */
+  /** The path, or the opaque part of a URL such as `unix:name`. */
   readonly path: string;
 }
 
@@ -34,17 +34,17 @@ interface HostPort {
   readonly port: string;
 }
 
-/** Splits `host:port`, as net.SplitHostPort does; undefined where that reports an error. */
+/** Splits `host:port` like net.SplitHostPort. Returns undefined where Go returns an error. */
 function splitHostPort(host: string): HostPort | undefined {
   const match = /^(?:\[([^[\]]*)\]|([^:[\]]*)):([^:[\]]*)$/.exec(host);
   if (match === null) return undefined;
   return { hostname: match[1] ?? match[2]!, port: match[3]! };
 }
 
-/** Parses a URL. @throws UrlError for the first fault, checked in Go's order */
+/** Parses a URL. @throws UrlError for the first problem found, in the order that Go checks */
 export function parseGoUrl(text: string): GoUrl {
   const [, withoutFragment = "", fragment = ""] = /^([^#]*)#?(.*)$/s.exec(text)!;
-  // biome-ignore lint/suspicious/noControlCharactersInRegex: they are what is looked for
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: the check is for control characters
   if (/[\u0000-\u001f\u007f]/.test(withoutFragment)) {
     throw new UrlError("net/url: invalid control character in URL");
   }
@@ -100,7 +100,7 @@ function checkHost(host: string, scheme: string): void {
   }
 }
 
-/** Rejects escapes in a host name, except for bytes beyond ASCII. */
+/** Rejects percent escapes in a host name, except for non-ASCII bytes. */
 function checkName(name: string): void {
   for (const percent of name.match(/%.{0,2}/gs) ?? []) {
     if (/^%([89A-Fa-f][0-9A-Fa-f]|25)$/.test(percent)) continue;
@@ -116,9 +116,9 @@ function checkPort(colonPort: string): void {
   }
 }
 
-// --- printing: Go decodes each part and encodes it again, in its own way
+// Printing. Go decodes each component and re-encodes it with per-component rules.
 
-/** Characters that Go prints unescaped in each part of a URL. */
+/** Each pattern matches the characters that Go escapes in that URL component. */
 const HOST = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"]/g;
 const USER = /[^A-Za-z0-9\-_.~$&+,;=]/g;
 const PATH = /[^A-Za-z0-9\-_.~$&+,;=:@/]/g;
@@ -155,9 +155,9 @@ function encode(bytes: string, hidden: RegExp): string {
   });
 }
 
-// Parses the addresses that etcd accepts for members and clients: `http://127.0.0.1:2380`, and
-// `unix://` sockets. The port may be missing after its colon, or out of range: etcd accepts both
-// and fails when it connects.
+// Parses the peer and client URLs that etcd accepts, such as `http://127.0.0.1:2380` and `unix://`
+// sockets. The port may be empty or out of range, because etcd accepts both and fails only when it
+// connects.
 
 export interface EtcdUrl {
   /** The URL as Go prints it. This text is advertised, hashed into ids, and compared. */
@@ -172,8 +172,9 @@ export interface EtcdUrl {
 }
 
 /**
- * Parses a URL. Surrounding blanks are ignored. @throws UrlError when Go cannot parse it, Error
- * with etcd's text when it is not an address
+ * Parses a peer or client URL, ignoring surrounding whitespace.
+ * @throws UrlError if Go cannot parse it
+ * @throws Error with etcd's message if it is not a valid address
  */
 export function parseEtcdUrl(given: string): EtcdUrl {
   const written = given.trim();

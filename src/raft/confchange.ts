@@ -1,13 +1,13 @@
-// The cluster configuration and the rules for changing it. These are pure functions on values; what
-// a change means for replication is in `membership.ts`.
+// Cluster configurations and the rules for changing them (Raft dissertation, chapter 4). These are
+// pure functions. `membership.ts` applies the result to a running member.
 //
 //   simple:  (1 2 3)  ── add 4 ──►  (1 2 3 4)                  at most one voter differs, so any
 //                                                              two majorities overlap
 //   joint:   (1 2 3)  ── enter ──►  (2 3 4)&(1 2 3)  ── leave ──►  (2 3 4)
 //                                   both halves must agree
 //
-// A voter that is to become a learner waits in `learnersNext` while the old half still counts its
-// vote.
+// A voter that is being demoted stays in `learnersNext` until the joint configuration is left,
+// because it still votes in the outgoing half.
 
 import { assert } from "../base/assert.ts";
 import {
@@ -21,7 +21,7 @@ import type { ConfState } from "./ready.ts";
 
 export interface Configuration {
   readonly incoming: ReadonlySet<bigint>;
-  /** Voters of the old half. Empty unless the configuration is joint. */
+  /** The voters of the old configuration. Empty unless the configuration is joint. */
   readonly outgoing: ReadonlySet<bigint>;
   readonly learners: ReadonlySet<bigint>;
   readonly learnersNext: ReadonlySet<bigint>;
@@ -76,7 +76,7 @@ export function asV2(change: ConfChange | ConfChangeV2): ConfChangeV2 {
   };
 }
 
-/** Reports whether the change leaves the joint configuration: a V2 change without content does. */
+/** Reports whether the change leaves the joint configuration, which an empty V2 change does. */
 export function isLeaveJoint(change: ConfChangeV2): boolean {
   return (
     change.transition === ConfChangeTransition.ConfChangeTransitionAuto &&
@@ -85,8 +85,8 @@ export function isLeaveJoint(change: ConfChangeV2): boolean {
 }
 
 /**
- * Returns the configuration after the change. @throws InvariantError for a change that no correct
- * leader would let into the log
+ * Returns the configuration that results from the change.
+ * @throws InvariantError if the change is invalid. A correct leader never appends such a change.
  */
 export function changed(from: Configuration, change: ConfChangeV2): Configuration {
   if (isLeaveJoint(change)) return leaveJoint(from);
@@ -122,7 +122,7 @@ function leaveJoint(from: Configuration): Configuration {
 }
 
 function applySingle(draft: Draft, { type, nodeId }: ConfChangeSingle): void {
-  // etcd sets the node id to 0 when it refuses a change at apply.
+  // etcd sets the node ID to 0 when it rejects a change at apply time.
   if (nodeId === 0n) return;
   switch (type) {
     case ConfChangeType.ConfChangeAddNode:
@@ -141,7 +141,7 @@ function applySingle(draft: Draft, { type, nodeId }: ConfChangeSingle): void {
       draft.learnersNext.delete(nodeId);
       break;
     default:
-      // UpdateNode changes only the application's data about the member.
+      // UpdateNode only changes the application's metadata for the member.
       assert(type === ConfChangeType.ConfChangeUpdateNode, "conf change of unknown type", type);
   }
 }

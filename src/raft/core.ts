@@ -1,12 +1,12 @@
-// The raft state of one member. The function modules of this folder share it:
+// The mutable raft state of one member, shared by the modules in this directory:
 //
-//   raft.ts         what the server calls; the start    hand-over.ts   Ready and advance
-//   step.ts         messages, votes, ticks, roles       proposals.ts   new entries, their gates
-//   replication.ts  what is sent, the commit rule       reads.ts       ReadIndex, heartbeats
-//   membership.ts   changes of the configuration        ready.ts       what the server gets
+//   raft.ts         public API and startup              ready-cycle.ts  Ready and advance
+//   step.ts         messages, elections, ticks, roles   proposals.ts    proposal admission
+//   replication.ts  appends and the commit rule         reads.ts        ReadIndex, heartbeats
+//   membership.ts   configuration changes               ready.ts        types shared with the server
 //
-// No function here waits, reads a clock or does I/O. Effects (messages, entries to persist, entries
-// to apply) are collected in this state and leave with the next Ready.
+// Nothing here blocks, reads a clock or does I/O. Effects (messages, entries to persist, entries to
+// apply) accumulate in this state and are returned in the next Ready.
 
 import type { Logger } from "../base/log.ts";
 import { type Message, type MessageType, newMessage } from "../wire/generated/messages/raft.ts";
@@ -23,10 +23,13 @@ export interface CoreOptions {
    */
   readonly electionTicks: number;
   readonly heartbeatTicks: number;
-  /** A member first asks whether it could win an election, before it raises its term. */
+  /**
+   * Enables PreVote: a member checks that it could win an election before incrementing its term.
+   */
   readonly preVote: boolean;
   /**
-   * A leader that hears from no quorum steps down; a member that hears from a leader refuses votes.
+   * Enables CheckQuorum: a leader steps down when it loses contact with a quorum, and a follower
+   * with an active leader ignores vote requests.
    */
   readonly checkQuorum: boolean;
   /** Limits the entries in one message, and the committed entries in one Ready. */
@@ -34,7 +37,7 @@ export interface CoreOptions {
   readonly inflightCountMax: number;
   /** Limits the bytes in flight to one member; 0 means no limit. */
   readonly inflightBytesMax: number;
-  /** Limits the payload of proposals that are not applied yet; 0 means no limit. */
+  /** Limits the total payload of unapplied proposals; 0 means no limit. */
   readonly uncommittedBytesMax: number;
   /** Returns a uniform integer in [0, bound). */
   readonly randomBelow: (bound: number) => number;
@@ -42,23 +45,21 @@ export interface CoreOptions {
 }
 
 /**
- * A pending ReadIndex request: it waits for the first commit of the term, or for a quorum to
- * confirm that the leader still leads.
+ * A pending ReadIndex request, waiting for the leader's first commit in its term or for a quorum to
+ * confirm the leadership.
  */
 export interface ReadRequest {
-  /** The member that asked; 0n or the own id for a local request. */
+  /** The requesting member; 0n or this member's ID for a local request. */
   readonly from: bigint;
   readonly context: Uint8Array;
   /** The commit index when the request arrived. */
   index: number;
 }
 
-/**
- * Requests that wait for a quorum. Positions count all requests since this member became leader.
- */
+/** Requests awaiting quorum confirmation. Positions are sequence numbers within this leadership. */
 interface ReadQueue {
   confirmed: number;
-  /** The position that the last heartbeats carried. */
+  /** The position sent in the most recent heartbeats. */
   asked: number;
   readonly waiting: ReadRequest[];
   readonly acknowledged: Map<bigint, number>;
@@ -78,47 +79,47 @@ export class Core {
   role: Role = "follower";
   /** The leader; 0n means unknown. */
   lead = 0n;
-  /** The member that is to take over the leadership; 0n means no transfer is under way. */
+  /** The target of a leadership transfer; 0n means no transfer is in progress. */
   leadTransferee = 0n;
   isLearner = false;
   /** See `Raft.resign`. */
   hasResigned = false;
-  /** The leader refuses another conf change until all entries up to this index are applied. */
+  /** The leader rejects further conf changes until this index has been applied. */
   pendingConfIndex = 0;
   uncommittedBytes = 0;
   electionElapsed = 0;
   heartbeatElapsed = 0;
   randomizedElectionTicks = 0;
-  /** How often this candidate has asked again in its term. */
+  /** How many times this candidate has resent its vote requests in the current term. */
   repeats = 0;
   reads: ReadQueue = newReadQueue();
   /** Requests that arrived before this leader had committed an entry of its own term. */
   pendingReads: ReadRequest[] = [];
 
   /**
-   * The configuration that a snapshot from the leader has replaced, kept until the snapshot is
-   * handed out: entries handed out before it may still be applied, and their changes belong to this
-   * one.
+   * The configuration that was replaced by an incoming snapshot, retained until the snapshot is
+   * returned in a Ready. The server may still be applying earlier entries, and their conf changes
+   * must be applied to this configuration.
    */
   superseded: Configuration | undefined = undefined;
 
-  /** Confirmed reads; they leave with the next Ready. */
+  /** Confirmed reads for the next Ready. */
   readStates: ReadState[] = [];
   messages: Message[] = [];
   /**
-   * The last message that forwards proposals to the leader: later proposals of the turn join it.
+   * The queued MsgProp for the leader. Later proposals in the same Ready cycle are batched into it.
    */
   forwarding: { readonly message: Message; bytes: number } | undefined = undefined;
-  /** Acknowledgements: the server sends them after what they acknowledge is durable. */
+  /** Responses that the server may send only after the state they acknowledge is durable. */
   messagesAfterAppend: Message[] = [];
   /** This member's votes for itself; they count once they are durable. */
   selfVotes: Message[] = [];
-  /** True when members may have to be sent new entries or a new commit index. */
+  /** True if followers may need new entries or a new commit index. */
   appendsPending = false;
-  /** True while a commit index alone may wait for entries to travel with: see replication.ts. */
+  /** True while commit index updates may be deferred and piggybacked. See replication.ts. */
   holdsCommits = false;
   heartbeatPending = false;
-  /** The state that the last Ready carried. */
+  /** The state reported in the last Ready. */
   softState: SoftState;
   hardState: HardState;
 
@@ -142,7 +143,7 @@ export class Core {
     this.messages.push(message);
   }
 
-  /** Queues a message that may leave only after everything accepted so far is durable. */
+  /** Queues a message that may be sent only after all state accepted so far is durable. */
   sendAfterAppend(message: Message): void {
     message.from = this.id;
     this.messagesAfterAppend.push(message);

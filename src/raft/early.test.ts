@@ -1,4 +1,4 @@
-// What raft may hand out while the server still works on a Ready, and what has to wait.
+// Tests which effects raft releases while a Ready is outstanding, and which it withholds.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -64,7 +64,7 @@ function acknowledge(raft: Raft, from: bigint, index: number): void {
   raft.step(message({ type: MessageType.MsgAppResp, from, to: 1n, term: 1, index }));
 }
 
-/** Proposes two groups of entries: the first is durable here, the second is being written. */
+/** Proposes two batches. The first is durable on the leader, and the second is being written. */
 function writingTwo(raft: Raft): Ready {
   raft.propose(Uint8Array.of(2));
   raft.advance(raft.ready());

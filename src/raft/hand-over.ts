@@ -1,6 +1,6 @@
-// The beginning and the end of a Ready. `takeReady` moves the collected effects out of the core;
-// `advance` tells the core what the server has made durable and applied. Only then do a member's
-// own entries and votes count, so a quorum always means: on that many disks.
+// The Ready cycle. `takeReady` drains the accumulated effects from the core, and `advance` records
+// that the server has persisted and applied them. A member's own entries and votes count only after
+// `advance`, so every quorum is a quorum of durable copies.
 
 import { pushAll } from "../base/lists.ts";
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
@@ -19,12 +19,12 @@ import {
 import { advanceCommit, flushAppends, hasCommitToSend } from "./replication.ts";
 import { step } from "./step.ts";
 
-/** A Ready that the server is working on, with what `advance` will record. */
+/** A Ready that the server is processing, plus the state that `advance` needs. */
 export interface Outstanding {
   readonly ready: Ready;
   readonly term: number;
   readonly isLeader: boolean;
-  /** The last index of the log when the Ready was taken: everything up to here was handed out. */
+  /** The last log index when the Ready was taken. */
   readonly lastIndex: number;
   readonly lastTerm: number;
   readonly selfVotes: readonly Message[];
@@ -63,7 +63,7 @@ export function takeReady(core: Core): Outstanding {
     snapshot,
     committed: takeCommitted(core),
     messages: takeMessages(core),
-    // With a snapshot the commit index matters as well: it must not restart below the snapshot.
+    // A snapshot also needs a sync, so that the commit index is not below it after a restart.
     mustSync: hasEntriesOrVote || snapshot !== undefined,
   };
   log.handed = log.last;
@@ -90,7 +90,8 @@ export function advance(core: Core, outstanding: Outstanding): void {
     if (self?.acknowledge(lastIndex) === true) advanceCommit(core);
   }
   for (const vote of outstanding.selfVotes) step(core, vote);
-  // In a new term the tail may have been replaced and restored; then the next Ready settles it.
+  // After a term change, the tail may have been replaced and then restored (an ABA problem), so
+  // leave it to the next Ready to mark it stable.
   if (core.term === term) core.log.stableTo(lastTerm, lastIndex);
   const last = ready.committed.at(-1);
   if (last !== undefined) {
@@ -101,11 +102,9 @@ export function advance(core: Core, outstanding: Outstanding): void {
 }
 
 /**
- * Returns what may leave while the server still works on `outstanding`: a leader's messages, which
- * promise nothing about its disk; forwarded requests; responses to heartbeats; and committed
- * entries up to `durableIndex`.
- * New entries alone wait for the next Ready, because the members' disks are busy with the previous
- * ones.
+ * Returns the effects that do not depend on the outstanding write: a leader's messages, forwarded
+ * requests, heartbeat responses, and committed entries up to `durableIndex`. New entries alone do
+ * not trigger an append, because the followers are still writing the previous batch.
  */
 export function takeEarly(
   core: Core,
@@ -129,10 +128,9 @@ function hasAnyCommitToSend(core: Core): boolean {
 }
 
 /**
- * Reports whether the message promises nothing about this member's disk. That is true of requests
- * that it forwards to the leader, and of responses to heartbeats: "I follow you" stays true for the
- * leader's term if a crash makes this member forget the term, because the votes that elected the
- * leader are durable.
+ * Reports whether a message can be sent before this member's state is durable. That holds for
+ * forwarded requests and for heartbeat responses. A heartbeat response stays valid even if this
+ * member crashes and forgets the term, because the votes that elected the leader are durable.
  */
 function isNoPromise({ type }: Message): boolean {
   return (
@@ -150,7 +148,9 @@ function takeMatching(core: Core, matches: (message: Message) => boolean): Messa
   return messages.filter(matches);
 }
 
-/** Stops before a conf change: messages of the same Ready depend on when it is applied. */
+/**
+ * Stops before the first conf change, because the messages in its Ready depend on when it applies.
+ */
 function takeCommittedEarly(core: Core, durableIndex: number): Entry[] {
   const { log } = core;
   if (!log.hasCommittedToApply()) return [];

@@ -18,7 +18,7 @@ function entry(term: number, index: number, bytes = 0): Entry {
   return { term, index, type: EntryType.Normal, data: new Uint8Array(bytes) };
 }
 
-/** Returns entries from index `first` on, with these terms. */
+/** Returns entries with the given terms, starting at index `first`. */
 function entries(first: number, terms: readonly number[]): Entry[] {
   return terms.map((term, at) => entry(term, first + at));
 }
@@ -100,7 +100,7 @@ test("the last entries within a number of bytes are found", () => {
     { index: 10, term: 1, confState },
     sizes.map((size, at) => entry(1, 11 + at, size)),
   );
-  // Each entry counts 200 bytes more.
+  // Each entry has 200 bytes of overhead.
   const limits = [0, 200, 2400, 11_600, 13_000, 20_000];
   const found = limits.map((maxBytes) => log.firstWithin(0, 16, maxBytes));
   assert.deepEqual(found, [16, 15, 14, 13, 12, 10]);
@@ -251,7 +251,7 @@ test("the hint equals the result of a linear search", () => {
 test("the hints of leader and follower never skip an index at which the logs agree", () => {
   fc.assert(
     fc.property(terms, terms, fc.nat(4), (leaderTerms, followerTerms, common) => {
-      // Two logs that agree up to some index and, as raft guarantees, nowhere behind it.
+      // Two logs that share a prefix and, by the Log Matching Property, differ everywhere after it.
       const shared = leaderTerms.slice(0, common);
       const from = (shared.at(-1) ?? 0) + 1;
       const leader = logOf([...shared, ...leaderTerms.slice(common).map((t) => from + t * 2)]);

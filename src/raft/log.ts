@@ -1,22 +1,23 @@
-// The log in memory: one ring for all entries since the last compaction. What is durable, handed
-// out, committed and applied are positions in it, not separate lists:
+// The in-memory raft log. A single ring buffer holds all entries since the last compaction, and
+// cursors into it track their progress:
 //
-//        offset            applied   applying   commit      stable    handed   last
+//        offset            applied   applying   commit      stable  persisting  last
 //   ───────┼──────────────────┼──────────┼─────────┼───────────┼─────────┼───────┤
-//   compacted, but its        │          │         │           │         │
-//   term is kept              │          │         │           │         └ given to the disk
+//   compacted; only its       │          │         │           │         │
+//   term is retained          │          │         │           │         └ passed to the WAL
 //                             │          │         │           └ known to be durable
-//                             │          │         └ agreed by a quorum (may exceed `stable`)
-//                             │          └ given out to be applied
-//                             └ applied, as last reported to raft
+//                             │          │         └ stored by a quorum (may exceed `stable`)
+//                             │          └ passed to the state machine
+//                             └ reported as applied
 //
-// The entry of index i lies in slot `i & mask`, so that neither compaction nor the look-up of a
-// term moves or searches anything; the ring doubles when full and halves when mostly empty.
+// Entry i is in slot `i & mask`, so a term lookup is O(1) and compaction moves nothing. The ring
+// doubles when full and halves when mostly empty.
 //
-// A snapshot from the leader empties the log and waits in `pendingSnapshot` until it has replaced
-// the state machine; meanwhile entries are stored behind it, but not given out to be applied.
-// Independent of `offset`, `snapshot` says what this member can offer to others: normally it is far
-// ahead of `offset`, so that a slow follower can still be served with entries.
+// A snapshot from the leader clears the log and stays in `pendingSnapshot` until the server has
+// applied it. Meanwhile, later entries are appended but not applied.
+//
+// `snapshot` describes the snapshot that this member can send. It is normally well ahead of
+// `offset`, so that a slow follower can still catch up from the log.
 
 import { assert } from "../base/assert.ts";
 import type { Snapshot, SnapshotMetadata } from "../wire/generated/messages/raft.ts";
@@ -25,10 +26,10 @@ import type { ConfState, Entry } from "./ready.ts";
 /** Returned by `term` for an index that was compacted or does not exist yet. */
 export const UNKNOWN_TERM = -1;
 
-/** The ring never has fewer slots: resizing would cost more than it frees. */
+/** The minimum ring size. Shrinking further would cost more than it saves. */
 const RING_SLOTS_MIN = 64;
 
-/** The disk has lost entries that this member had acknowledged, usually all of them. */
+/** The failure message for a member that has lost acknowledged entries, usually its whole disk. */
 const LOST =
   "this member has lost a part of its log that the leader counts on; replace it " +
   '("etcdctl member remove", "etcdctl member add", a start without data): ' +
@@ -40,7 +41,7 @@ export class RaftLog {
   /** Index and term of the entry before the first one. */
   offset: number;
   #offsetTerm: number;
-  /** The memory that the entries take, roughly. */
+  /** The approximate memory usage of the entries. */
   #sizeBytes = 0;
   last: number;
   commit: number;
@@ -85,7 +86,8 @@ export class RaftLog {
   }
 
   /**
-   * Reports whether a log ending at (term, index) contains everything this log may have committed.
+   * Reports whether a log ending at (term, index) is at least as up to date (Raft paper,
+   * 5.4.1).
    */
   isUpToDate(term: number, index: number): boolean {
     const ownTerm = this.lastTerm;
@@ -102,9 +104,7 @@ export class RaftLog {
     return this.#ring[index & this.#mask]!;
   }
 
-  /**
-   * Returns the entries in [from, to], as many as fit into `maxBytes` encoded, but at least one.
-   */
+  /** Returns the entries in [from, to], up to an encoded size of `maxBytes` but at least one. */
   slice(from: number, to: number, maxBytes: number): Entry[] {
     if (from > to) return [];
     assert(
@@ -141,8 +141,8 @@ export class RaftLog {
   }
 
   /**
-   * Appends the new ones of `entries`, which follow a matching entry. The first entry that
-   * conflicts replaces the rest of the log; entries that are there already change nothing.
+   * Appends `entries`, whose predecessor must match this log. Entries that are already present are
+   * skipped, and the first conflict truncates the log.
    */
   merge(entries: readonly Entry[]): void {
     let at = 0;
@@ -172,14 +172,14 @@ export class RaftLog {
   }
 
   /**
-   * Walks down from `index` past all entries with a later term than `term`, and returns the last
-   * index at which a log with `term` at `index` could still match. Stops at an unknown term.
+   * Returns the highest index at or below `index` where this log could match another log that has
+   * `term` at `index`, by skipping entries with higher terms. Stops at the first unknown term.
+   * Equivalent to findConflictByTerm in etcd-io/raft.
    */
   agreementHint(index: number, term: number): number {
     let at = Math.min(index, this.last);
     while (at > this.offset && this.term(at) > term) at--;
-    // The term at the compaction boundary is known as well; only earlier entries cannot be
-    // compared.
+    // The term at the compaction boundary is still known, so it can be ruled out too.
     return at === this.offset && at > 0 && this.#offsetTerm > term ? at - 1 : at;
   }
 
@@ -198,7 +198,9 @@ export class RaftLog {
     return this.commit > this.applying && this.pendingSnapshot === undefined;
   }
 
-  /** Records that the snapshot has replaced the state machine. A newer one may be waiting. */
+  /**
+   * Records that the snapshot at `index` has been applied. A newer snapshot may still be pending.
+   */
   snapshotDone(index: number): void {
     this.applied = Math.max(this.applied, index);
     if (this.pendingSnapshot?.metadata?.index !== index) return;
@@ -206,7 +208,7 @@ export class RaftLog {
     this.pendingSnapshotHanded = false;
   }
 
-  /** Makes the applied state at `index` available to followers. Returns false if a newer one is. */
+  /** Offers the applied state at `index` as a snapshot. Returns false if it is out of date. */
   createSnapshot(index: number, confState: ConfState): boolean {
     if (index <= this.snapshot.index) return false;
     assert(
@@ -219,7 +221,7 @@ export class RaftLog {
     return true;
   }
 
-  /** Empties the log; it continues after the snapshot. */
+  /** Discards all entries and restarts the log after the snapshot. */
   restore(snapshot: Snapshot, metadata: SnapshotMetadata): void {
     assert(
       metadata.index > this.commit,
@@ -239,8 +241,8 @@ export class RaftLog {
   }
 
   /**
-   * Returns the lowest index in [from, to] after which the entries take no more than `maxBytes` of
-   * memory; `to` if there is none. The time depends only on the number of entries before it.
+   * Returns the lowest index in [from, to] to compact to so that the remaining entries use at most
+   * `maxBytes` of memory, or `to` if there is none. Takes time linear in the entries to discard.
    */
   firstWithin(from: number, to: number, maxBytes: number): number {
     let at = this.offset;
@@ -250,9 +252,7 @@ export class RaftLog {
     return at;
   }
 
-  /**
-   * Discards entries up to `index` but keeps its term. Returns false if they were discarded before.
-   */
+  /** Discards entries up to `index`, retaining its term. Returns false if already compacted. */
   compact(index: number): boolean {
     if (index <= this.offset) return false;
     assert(
@@ -285,7 +285,7 @@ export class RaftLog {
   }
 }
 
-/** What V8 needs for an entry beside its data. */
+/** V8's memory overhead per entry, in addition to the payload. */
 const ENTRY_OVERHEAD_BYTES = 200;
 
 function memoryBytes(entry: Entry): number {
@@ -302,7 +302,7 @@ export function payloadBytes(entries: readonly Entry[]): number {
   return bytes;
 }
 
-/** Returns the size of the entry as a protobuf message; the limits on batches count these bytes. */
+/** Returns the entry's encoded protobuf size, which is what the batch size limits count. */
 export function sizeOfEntryBytes(entry: Entry): number {
   const length = entry.data.length;
   const typeBytes = entry.type === 0 ? 0 : 2;

@@ -1,5 +1,5 @@
-// What a new configuration means for a running member. A change takes effect when it is applied,
-// not when it is appended; the configuration before it has committed it.
+// Applies configuration changes to a running member. As in etcd-io/raft, a change takes effect when
+// it is applied, not when it is appended, so it is committed under the previous configuration.
 
 import type { ConfChange, ConfChangeV2 } from "../wire/generated/messages/raft.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
@@ -10,12 +10,12 @@ import { type ConfState, EntryType } from "./ready.ts";
 import { advanceCommit } from "./replication.ts";
 
 /**
- * Applies a committed change. @throws InvariantError for a change that cannot follow the present
- * configuration
+ * Applies a committed change.
+ * @throws InvariantError if the change is invalid for the current configuration
  */
 export function applyConfChange(core: Core, change: ConfChange | ConfChangeV2): ConfState {
   if (core.superseded !== undefined) {
-    // A snapshot that is already accepted contains this change.
+    // A snapshot that was accepted in the meantime already includes this change.
     core.superseded = changed(core.superseded, asV2(change));
     return confStateOf(core.superseded);
   }
@@ -29,9 +29,9 @@ export function switchConfiguration(core: Core, configuration: Configuration): v
   core.logger.info(`${core.idHex} switched to configuration ${textOf(configuration)}`);
   const self = tracker.self;
   core.isLearner = self?.isLearner ?? false;
-  // A leader that is no longer a voter only goes on replicating until the server stops it.
+  // A leader that was removed or demoted keeps replicating until the server stops it.
   if (core.role !== "leader" || self === undefined || self.isLearner) return;
-  // The quorum may have become smaller, and new members have to be sent the log.
+  // The quorum may have shrunk, and new members need the log.
   advanceCommit(core);
   core.appendsPending = true;
   const { incoming, outgoing } = configuration;
@@ -40,13 +40,12 @@ export function switchConfiguration(core: Core, configuration: Configuration): v
 }
 
 /**
- * Proposes the second half of a joint change. The leader calls it whenever more entries are
- * applied.
+ * Proposes to leave an auto-leave joint configuration. Called whenever entries have been applied.
  */
 export function leaveJointIfDue(core: Core): void {
   const { autoLeave } = core.tracker.configuration;
   if (!autoLeave || core.role !== "leader" || core.log.applied < core.pendingConfIndex) return;
-  // The proposal is refused during a leadership transfer; the next applied entry tries again.
+  // The proposal is rejected during a leadership transfer, and retried after the next apply.
   propose(core, EntryType.ConfChangeV2, EMPTY_BYTES);
 }
 

@@ -1,21 +1,17 @@
-// What a leader knows about one member, and how fast it may send to it.
+// The leader's view of each follower, and replication flow control. The states are the same as in
+// etcd-io/raft's tracker package:
 //
-//                  became leader
-//                        │          acknowledged
-//                        ▼      ┌──────────────────►┌───────────┐
-//   snapshot arrived ┌───────┐  │                   │ Replicate │ many messages under way,
-//   or failed ┌─────►│ Probe │──┘   rejected, or    │           │ `next` runs ahead
-//             │      │       │◄─────unreachable─────└───────────┘
-//             │      └───────┘                            │
-//             │          │ one message, then wait         │
-//             │          │ for a response or a heartbeat   │
-//             │          ▼ what is needed was compacted   ▼
-//         ┌────────────────────────────────────────────────┐
-//         │ Snapshot: nothing is sent                      │
-//         └────────────────────────────────────────────────┘
-//           leaves also when an acknowledgement shows that the log of the leader reaches it
+//   probe      The initial state. The end of the follower's log is unknown, so the leader sends one
+//              append and waits for an append or heartbeat response.
+//   replicate  Appends are pipelined, up to the in-flight window, and `next` advances
+//              optimistically. Entered when an append is acknowledged. A rejection or an
+//              unreachable report returns to probe.
+//   snapshot   The entries that the follower needs were compacted, so appends are paused. Returns
+//              to probe when the transfer succeeds or fails, or to replicate when an
+//              acknowledgment shows that the follower can catch up from the log.
 //
-// The member is known to have `match`; the leader sends `next` next; match < next always holds.
+// `match` is the highest index known to be replicated, and `next` is the next index to send.
+// Invariant: match < next.
 
 import { assert } from "../base/assert.ts";
 
@@ -29,19 +25,21 @@ export class Progress {
   state: ProgressState = "probe";
   /** Index of the snapshot that is being sent; 0 means none. */
   pendingSnapshot = 0;
-  /** True when the member has answered since the last check of the quorum. */
+  /** True if the member has responded since the last quorum check. */
   recentActive = false;
-  /** How many checks of the quorum in a row have found the member silent. */
+  /** The number of consecutive quorum checks that found the member inactive. */
   silentChecks = 0;
-  /** The leader's ticks since the member has answered last. */
+  /** Leader ticks since the member's last response. */
   silentTicks = 0;
-  /** True from the start of a snapshot until the member has all entries behind it. */
+  /** True from the start of a snapshot transfer until the member has caught up with the log. */
   isRestoring = false;
-  /** Probe: a message with entries is unanswered. Replicate: the window is full. */
+  /**
+   * In probe state, an append with entries is unanswered. In replicate state, the window is full.
+   */
   paused = false;
   /** The highest commit index sent to the member; lowered when that message may have been lost. */
   sentCommit = 0;
-  /** The highest commit index that a client of the member waits for; 0 means none. */
+  /** The highest commit index that a client of this member is waiting for; 0 means none. */
   awaited = 0;
   isLearner: boolean;
 
@@ -52,7 +50,7 @@ export class Progress {
     this.isLearner = isLearner;
   }
 
-  /** Forgets everything, at the beginning of a term. */
+  /** Resets the progress at the start of a term. */
   reset(next: number, match: number): void {
     this.match = match;
     this.next = next;
@@ -66,7 +64,7 @@ export class Progress {
   }
 
   becomeProbe(): void {
-    // A snapshot that arrived covers everything up to its index, so sending goes on behind it.
+    // After a successful snapshot, resume from the snapshot's index.
     this.next = Math.max(this.match, this.state === "snapshot" ? this.pendingSnapshot : 0) + 1;
     this.#enter("probe");
     this.sentCommit = Math.min(this.sentCommit, this.next - 1);
@@ -85,13 +83,13 @@ export class Progress {
     this.sentCommit = index;
   }
 
-  /** Records that the member has answered. */
+  /** Records a response from the member. */
   heard(): void {
     this.recentActive = true;
     this.silentTicks = 0;
   }
 
-  /** Records at the end of an election timeout whether the member was heard in it. */
+  /** Closes the current quorum check interval, which lasts one election timeout. */
   endCheck(): void {
     this.silentChecks = this.recentActive ? 0 : this.silentChecks + 1;
     this.recentActive = false;
@@ -113,12 +111,12 @@ export class Progress {
     return commit > this.sentCommit && this.sentCommit < this.next - 1;
   }
 
-  /** Reports whether a client of the member waits for this commit index. */
+  /** True if a client of this member is waiting for a commit index that has not been sent yet. */
   get isAwaiting(): boolean {
     return this.awaited > this.sentCommit;
   }
 
-  /** Records that a client of the member waits for the commit index `index`. */
+  /** Records that a client of this member is waiting for `index` to commit. */
   awaitCommit(index: number): void {
     if (index > this.awaited) this.awaited = index;
   }
@@ -130,7 +128,7 @@ export class Progress {
         this.next += count;
         this.inflights.add(this.next - 1, bytes);
       }
-      // With a full window an empty message is a probe: send one, then wait.
+      // While the window is full, only one empty append is sent per heartbeat response.
       this.paused = this.inflights.isFull();
     } else {
       assert(this.state === "probe", "append sent to a member in state", this.state);
@@ -139,7 +137,9 @@ export class Progress {
     this.sentCommit = commit;
   }
 
-  /** Records that the member has everything up to `index`. Returns false if that was known. */
+  /**
+   * Records that the member's log matches up to `index`. Returns false for a stale acknowledgment.
+   */
   acknowledge(index: number): boolean {
     if (index <= this.match) return false;
     this.match = index;
@@ -149,8 +149,8 @@ export class Progress {
   }
 
   /**
-   * Records that the member rejected what follows `rejected`, and goes back to `hint`, where the
-   * logs may match. Returns false for a rejection that is older than what is known.
+   * Lowers `next` after the member rejected the append that follows index `rejected`. `hint` is the
+   * highest index at which the logs may match. Returns false for a stale rejection.
    */
   retreat(rejected: number, hint: number): boolean {
     if (this.state === "replicate") {
@@ -166,10 +166,10 @@ export class Progress {
   }
 }
 
-// Appends in flight to one member: a window limited by count and by bytes. The window stores the
-// last index of each message; acknowledging an index frees all messages up to it.
+// A sliding window of in-flight appends to one member, limited by message count and by bytes. It
+// stores the last index of each message, and acknowledging an index frees all messages up to it.
 
-/** The ring grows from this size to the limit, so that idle members cost little memory. */
+/** The initial ring size. It grows on demand, so idle members use little memory. */
 const RING_SLOTS_MIN = 16;
 
 export class Inflights {
@@ -190,10 +190,7 @@ export class Inflights {
     this.#sizes = new Float64Array(slots);
   }
 
-  /**
-   * Reports whether the window is full. One message may exceed the byte limit; the next one then
-   * waits.
-   */
+  /** Reports whether the window is full. The byte limit is soft: the last message may exceed it. */
   isFull(): boolean {
     return this.count === this.countMax || (this.bytesMax > 0 && this.bytes >= this.bytesMax);
   }

@@ -1,9 +1,9 @@
-// New entries: which member takes them, and which ones it accepts. Only a leader appends; a
-// follower forwards the proposals of one turn in one message. A forwarded proposal can be lost
-// without notice, so no member repeats one that may already have taken effect.
+// Proposal admission. Only the leader appends. A follower batches the proposals of one Ready cycle
+// into a single MsgProp and forwards it. A forwarded proposal can be lost silently, but it is never
+// retried, because it may already have taken effect.
 //
-// A conf change passes a gate, because only one may be under way. A refused change still takes its
-// place in the log as an empty entry: its proposer gets no response and times out.
+// Only one conf change may be pending at a time. As in etcd-io/raft, a rejected conf change is
+// replaced by an empty entry, so its proposer gets no response and times out.
 
 import {
   decodeConfChange,
@@ -17,10 +17,13 @@ import { type Core, messageTo } from "./core.ts";
 import { payloadBytes } from "./log.ts";
 import { type Entry, EntryType } from "./ready.ts";
 
-/** "not now": there is no leader, or it gives up its leadership. "dropped": its log is full. */
+/**
+ * - "unavailable": there is no leader, or the leader is giving up its leadership.
+ * - "dropped": the limit on uncommitted bytes has been reached.
+ */
 export type ProposeResult = "ok" | "dropped" | "not now";
 
-/** Proposes an entry. `data` belongs to the log from here on. */
+/** Proposes an entry. The log takes ownership of `data`. */
 export function propose(core: Core, type: EntryType, data: Uint8Array): ProposeResult {
   if (core.role !== "leader") {
     return forwardProposal(core, [{ term: 0, index: 0, type, data }]);
@@ -53,7 +56,7 @@ function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
     return "ok";
   }
   const message = messageTo(core.lead, MessageType.MsgProp);
-  // Forwarded proposals carry no term: they make no statement about one.
+  // As in etcd-io/raft, forwarded proposals carry no term.
   message.from = core.id;
   message.entries = [...entries];
   core.messages.push(message);
@@ -68,9 +71,9 @@ export function canPropose(core: Core): boolean {
 }
 
 /**
- * Reports whether this member seems to have a leader that can commit: it has heard from it within
- * an election timeout, or leads itself and hears from a quorum. Members take up to twice as long
- * until they give their leader up.
+ * Reports whether the cluster appears able to commit: this member has heard from the leader within
+ * an election timeout, or is the leader and has heard from a quorum. This detects a failure sooner
+ * than `lead`, which can take two election timeouts to be cleared.
  */
 export function hearsLeader(core: Core): boolean {
   if (core.role !== "leader") return hasLeader(core);
@@ -78,21 +81,21 @@ export function hearsLeader(core: Core): boolean {
 }
 
 /**
- * Reports whether a follower can forward proposals. A leader that it has not heard for an election
- * timeout gets none: they would be lost without notice.
+ * Reports whether a follower can forward proposals. It stops after an election timeout without
+ * leader contact, because the proposals would probably be lost silently.
  */
 function hasLeader({ role, lead, electionElapsed, options }: Core): boolean {
   return role === "follower" && lead !== 0n && electionElapsed < options.electionTicks;
 }
 
 function takesProposals(core: Core): boolean {
-  // A leader that was removed goes on replicating but must not append.
+  // A removed leader keeps replicating but must not append.
   return core.leadTransferee === 0n && core.tracker.self !== undefined;
 }
 
 /**
- * Reports whether the log takes `bytes` more of unapplied payload. It always takes entries without
- * payload, and any entry when none are waiting.
+ * Reports whether `bytes` more of payload fit within the uncommitted size limit. Empty entries
+ * always fit, and so does any entry when nothing is pending.
  */
 function hasRoomFor(core: Core, bytes: number): boolean {
   const limit = core.options.uncommittedBytesMax;
@@ -140,7 +143,7 @@ function leavesJoint(type: EntryType, data: Uint8Array): boolean | undefined {
   }
 }
 
-/** Appends the next entry of the leader's term. */
+/** Appends an entry in the leader's term, bypassing the admission checks. */
 export function appendOwn(core: Core, type: EntryType, data: Uint8Array): void {
   const log = core.log;
   log.append({ term: core.term, index: log.last + 1, type, data });

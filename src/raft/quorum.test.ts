@@ -7,7 +7,7 @@ import { Tracker } from "./tracker.ts";
 
 const limits = { inflightCountMax: 4, inflightBytesMax: 0 };
 
-/** Returns, by definition, the highest of the values that a quorum has reached. */
+/** Reference implementation: the highest value that a quorum has reached. */
 function reachedByDefinition(values: readonly number[]): number {
   const candidates = values.filter(
     (value) => values.filter((other) => other >= value).length >= quorumOf(values.length),
@@ -15,7 +15,7 @@ function reachedByDefinition(values: readonly number[]): number {
   return values.length === 0 ? Number.POSITIVE_INFINITY : Math.max(...candidates);
 }
 
-/** Finds the outcome by trying all ways in which the remaining voters may answer. */
+/** Reference implementation: enumerates all possible responses of the remaining voters. */
 function voteByTrying(responses: readonly (boolean | undefined)[]): VoteResult {
   const outcomes = new Set<boolean>();
   const open = responses.filter((response) => response === undefined).length;

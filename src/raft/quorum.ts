@@ -1,5 +1,5 @@
-// Majorities of a configuration. A joint configuration needs a majority in both halves; an empty
-// half agrees with everything.
+// Majority quorum arithmetic. A joint configuration needs a majority in both halves, and an empty
+// half is trivially satisfied.
 
 export type VoteResult = "won" | "lost" | "pending";
 
@@ -25,10 +25,7 @@ export function majorityReached(values: number[]): number {
   return values[count - quorumOf(count)]!;
 }
 
-/**
- * Returns the outcome of a ballot among `voterCount` members, some of which may not have answered
- * yet.
- */
+/** Returns the result of a vote among `voterCount` voters, some of which may not have voted yet. */
 export function majorityVote(voterCount: number, yes: number, no: number): VoteResult {
   if (voterCount === 0 || yes >= quorumOf(voterCount)) return "won";
   return yes + (voterCount - yes - no) >= quorumOf(voterCount) ? "pending" : "lost";

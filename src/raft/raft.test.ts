@@ -187,7 +187,7 @@ test("a single voter that leads reads without asking, once it has committed in i
   assert.equal(raftOf().isOnlyVoterAndLeader, false);
   assert.equal(leaderOf(1n, 2n).isOnlyVoterAndLeader, false);
 
-  // After the restart the commit index is older than one that clients were answered with.
+  // After a restart, the commit index may be lower than one that clients have already observed.
   const raft = raftOf({ hardState: { term: 1, vote: 0n, commit: 2 }, entries: entriesOf(1, 1, 1) });
   raft.campaign();
   while (!raft.isLeader) raft.advance(raft.ready());
@@ -229,7 +229,7 @@ test("a change that is applied after a newer snapshot keeps the snapshot's confi
   const metadata = { index: 9, term: 1, confState: confStateOf(1n, 2n, 3n) };
   const snapshot = { data: noData, metadata };
   raft.step(message({ type: MessageType.MsgSnap, from: 2n, term: 1, snapshot }));
-  // The returned configuration is the one at that entry; raft itself is already ahead of it.
+  // The returned configuration is as of that entry. Raft's own configuration is newer.
   assert.deepEqual(raft.applyConfChange(change), confStateOf(1n, 2n, 5n));
   assert.deepEqual(raft.status().confState, confStateOf(1n, 2n, 3n));
   raft.advance(ready);

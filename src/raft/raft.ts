@@ -1,7 +1,7 @@
-// Raft as the server drives it: one object per member, pure and synchronous. Time comes in as
-// `tick`, messages of other members as `step`, requests of clients as `propose` and `readIndex`.
-// The effects leave through `ready`, and `advance` reports that the server has carried them out
-// (see ready.ts).
+// The public raft API, comparable to RawNode in etcd-io/raft: a synchronous, deterministic state
+// machine with one instance per member. The inputs are `tick` (time), `step` (peer messages),
+// `propose` and `readIndex` (client requests). The outputs are batched by `ready`, and `advance`
+// reports that the server has processed them (see ready.ts).
 //
 //       tick  step  propose  readIndex
 //         └─────┴──────┬─────────┘
@@ -10,8 +10,8 @@
 //                └───────────┘ ◄─────────── └───────────────────────────────────────┘
 //                               advance(ready)
 //
-// Other members see the behaviour of etcd-io/raft 3.7. Bytes given to `step` and `propose` belong
-// to raft from then on: entries keep views of them until they are compacted.
+// Peers observe the same behavior as from etcd-io/raft 3.7. Raft takes ownership of the bytes
+// passed to `step` and `propose`, because entries reference them until they are compacted.
 
 import { assert } from "../base/assert.ts";
 import {
@@ -67,16 +67,18 @@ export class Raft {
   }
 
   /**
-   * Begins a new cluster on an empty log. Every initial member writes the same first entries, so
-   * `peers` must be the same on all of them. The application applies these entries like all others.
+   * Bootstraps a new cluster on an empty log. All initial members must pass the same `peers`,
+   * because they must write identical first entries. The application applies these entries as
+   * usual.
    */
   bootstrap(peers: readonly Peer[]): void {
     bootstrap(this.#core, peers);
   }
 
   /**
-   * Lets a tick pass. While this member works on a Ready it cannot hear of votes or give its own,
-   * so the time until it campaigns stands still: on slow disks, elections would never end.
+   * Advances the logical clock by one tick. The election timer is paused while a Ready is
+   * outstanding, because the member can neither cast nor count votes during the write. Otherwise
+   * elections would never finish on slow disks.
    */
   tick(): void {
     if (this.#core.role === "leader") tickLeader(this.#core);
@@ -88,24 +90,21 @@ export class Raft {
     startCampaign(this.#core, this.#core.options.preVote ? "pre-election" : "election");
   }
 
-  /**
-   * Handles a message from another member. Ignores local message types and messages without
-   * meaning.
-   */
+  /** Handles a message from a peer. Local message types and invalid messages are ignored. */
   step(message: Message): void {
     if (isLocal(message.type)) return;
     if (isResponse(message.type) && this.#core.tracker.get(message.from) === undefined) return;
     step(this.#core, message);
   }
 
-  /** Proposes an entry. `data` must not change any more. */
+  /** Proposes an entry. The caller must not modify `data` afterwards. */
   propose(data: Uint8Array): ProposeResult {
     return propose(this.#core, EntryType.Normal, data);
   }
 
   /**
-   * Proposes a change of one member (V1) or of several at once (V2). "ok" does not mean accepted: a
-   * leader lets one change at a time into the log and replaces others with an empty entry.
+   * Proposes a single-member (V1) or multi-member (V2) change. "ok" does not guarantee acceptance,
+   * because the leader replaces the change with an empty entry if another change is pending.
    */
   proposeConfChange(change: ConfChange | ConfChangeV2): ProposeResult {
     return isV2(change)
@@ -113,17 +112,14 @@ export class Raft {
       : propose(this.#core, EntryType.ConfChange, encodeConfChange(change));
   }
 
-  /**
-   * Applies the change of a committed entry. The server also calls it for a change that it refuses,
-   * with nodeId 0n.
-   */
+  /** Applies a committed conf change. To reject a change, the server calls this with nodeId 0n. */
   applyConfChange(change: ConfChange | ConfChangeV2): ConfState {
     return applyConfChange(this.#core, change);
   }
 
   /**
-   * Asks for a read index. The response is a ReadState with the same `context` in a later Ready; if
-   * the request is lost, there is no response.
+   * Requests a read index. The result is a ReadState with the same `context` in a later Ready. The
+   * request may be lost silently, so the caller must retry.
    */
   readIndex(context: Uint8Array): void {
     const core = this.#core;
@@ -148,9 +144,9 @@ export class Raft {
   }
 
   /**
-   * Gives up the right to lead, for the lifetime of this object. A leader accepts no more
-   * proposals, transfers its leadership to the most up-to-date voter, and steps down after an
-   * election timeout if that fails. The member still stores entries and votes.
+   * Makes this instance permanently ineligible for leadership. A leader stops accepting proposals
+   * and transfers leadership to the most up-to-date voter, or steps down after an election timeout
+   * if that fails. The member continues to store entries and to vote.
    */
   resign(): void {
     resign(this.#core);
@@ -162,7 +158,7 @@ export class Raft {
     if (this.#core.role === "leader" && member !== undefined) handleUnreachable(member);
   }
 
-  /** Reports that `id` refuses connections, so its process has ended, or that it was removed. */
+  /** Reports that `id` has exited (its connections are refused) or was removed. */
   reportGone(id: bigint): void {
     const { role, lead } = this.#core;
     if (role === "follower" && id === lead) leaderEnded(this.#core);
@@ -177,67 +173,66 @@ export class Raft {
     if (this.#core.role === "leader" && member !== undefined) handleSnapshotStatus(member, ok);
   }
 
-  /** Makes the applied state at `index` available to followers. Returns false if a newer one is. */
+  /** Offers the applied state at `index` as a snapshot. Returns false if it is out of date. */
   createSnapshot(index: number, confState: ConfState): boolean {
     return this.#core.log.createSnapshot(index, confState);
   }
 
   /**
-   * Records that the snapshot of an earlier Ready has replaced the state machine: entries behind it
-   * can be applied. Raft goes on in the meantime, but this member does not campaign.
+   * Records that the snapshot from an earlier Ready has been applied, which unblocks later entries.
+   * Until then raft keeps running, but this member does not campaign.
    */
   snapshotApplied(index: number): void {
     this.#core.log.snapshotDone(index);
   }
 
   /**
-   * Returns the lowest index after which a member that receives or has received a snapshot still
-   * needs entries from this leader; Infinity if there is none.
+   * The highest index that the leader can compact to without forcing another snapshot on a member
+   * that is catching up from one. Infinity if there is no such member.
    */
   get neededAfter(): number {
     return this.#core.role === "leader" ? neededAfter(this.#core) : Number.POSITIVE_INFINITY;
   }
 
   /**
-   * Returns the lowest index in [from, to] after which the entries take no more than `maxBytes` of
-   * memory; `to` if there is none.
+   * Returns the lowest index in [from, to] to compact to so that the remaining entries use at most
+   * `maxBytes` of memory, or `to` if there is none.
    */
   firstWithin(from: number, to: number, maxBytes: number): number {
     return this.#core.log.firstWithin(from, to, maxBytes);
   }
 
   /**
-   * Discards entries up to `index`, which a snapshot covers. Returns false if they were discarded.
+   * Discards entries up to `index`, which a snapshot must cover. Returns false if already
+   * compacted.
    */
   compact(index: number): boolean {
     return this.#core.log.compact(index);
   }
 
   /**
-   * Set while more entries are due soon: commit indexes that no client waits for travel with them.
+   * Set while more entries are expected soon. Commit index updates that no client is waiting for
+   * are then piggybacked on those entries.
    */
   set holdsCommits(value: boolean) {
     this.#core.holdsCommits = value;
   }
 
-  /** True when this member leads and some member has not been sent the commit index. */
+  /**
+   * True if this member is the leader and a follower has not been sent the current commit index.
+   */
   get owesCommits(): boolean {
     return this.#core.role === "leader" && owesCommits(this.#core);
   }
 
-  /**
-   * Sends the held commit indexes with the next messages, because no entries came to carry them.
-   */
+  /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
   sendHeldCommits(): void {
     const core = this.#core;
     for (const member of core.tracker.members) member.awaitCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
   }
 
-  /**
-   * Returns a voter that has already stored the entries of the outstanding Ready, which this leader
-   * has not; 0n if there is none.
-   */
+  /** A voter that has already persisted the entries that this leader is still writing, or 0n. */
   get quickerVoter(): bigint {
     const outstanding = this.#outstanding;
     const { role, tracker } = this.#core;
@@ -260,8 +255,9 @@ export class Raft {
   }
 
   /**
-   * Returns what may go on while a Ready is outstanding. Committed entries up to `durableIndex` may
-   * be applied now, because they are durable and all entries before them are applied; 0 means none.
+   * Returns the effects that can be processed while a Ready is outstanding. The caller guarantees
+   * that entries up to `durableIndex` are durable and that it has applied all entries returned so
+   * far. Pass 0 to receive no committed entries.
    */
   early(durableIndex: number): Early | undefined {
     assert(this.#outstanding !== undefined, "early effects taken without an outstanding Ready");
@@ -291,15 +287,12 @@ export class Raft {
     return this.#core.lead;
   }
 
-  /**
-   * False without a leader, and while this one transfers its leadership: raft drops forwarded
-   * proposals then.
-   */
+  /** False if there is no leader, or while this member is transferring its leadership. */
   get takesProposals(): boolean {
     return canPropose(this.#core);
   }
 
-  /** See `hearsLeader` in proposals.ts. */
+  /** See `hasActiveLeader` in proposals.ts. */
   get hearsLeader(): boolean {
     return hearsLeader(this.#core);
   }
@@ -316,7 +309,7 @@ export class Raft {
     return this.#core.isLearner;
   }
 
-  /** True when this member leads and is the only voter: reads may use `commit` as their index. */
+  /** True if this member is the leader and the only voter, so reads can use `commit` directly. */
   get isOnlyVoterAndLeader(): boolean {
     return isOnlyVoterAndLeader(this.#core);
   }
@@ -338,7 +331,7 @@ export class Raft {
     return this.#core.log.last;
   }
 
-  /** The size of the entries that this leader has appended and not applied. */
+  /** The payload size of the entries that this leader has appended but not yet applied. */
   get uncommittedBytes(): number {
     return this.#core.uncommittedBytes;
   }
@@ -348,7 +341,7 @@ export class Raft {
     return this.#core.log.term(index);
   }
 
-  /** Reports whether the log durably contains this committed entry, or begins after it. */
+  /** Reports whether the given committed entry is durable in the log or already compacted. */
   hasDurable(index: number, term: number): boolean {
     const { log } = this.#core;
     if (log.pendingSnapshot !== undefined) return false;
@@ -377,7 +370,7 @@ function isLocal(type: MessageType): boolean {
   }
 }
 
-/** Responses count only from members: this member sends requests to no other process. */
+/** Responses from non-members are dropped, because requests are only sent to members. */
 function isResponse(type: MessageType): boolean {
   switch (type) {
     case MessageType.MsgAppResp:
@@ -391,9 +384,9 @@ function isResponse(type: MessageType): boolean {
   }
 }
 
-// How a member begins: from what it has on disk, or as a founder of a new cluster.
+// Startup: restoring from disk and bootstrapping a new cluster.
 
-/** What a member knows when it starts. For a new member everything is zero or empty. */
+/** The durable state that a member starts from. All fields are zero or empty for a new member. */
 export interface Restored {
   readonly hardState: HardState;
   /**
@@ -403,11 +396,12 @@ export interface Restored {
   readonly confState: ConfState;
   readonly snapshotIndex: number;
   readonly snapshotTerm: number;
-  /** The entries behind the snapshot in the WAL. */
+  /** The WAL entries after the snapshot. */
   readonly entries: readonly Entry[];
   /**
-   * Raft hands out committed entries after this index (again). It may exceed the commit index,
-   * which is not synced; the entries between are handed out once they are known to be committed.
+   * Committed entries after this index are returned for applying. It may exceed the restored commit
+   * index, which is not synced. The entries in between are returned again once they are known to be
+   * committed.
    */
   readonly applied: number;
 }
@@ -422,10 +416,10 @@ interface Peer {
   readonly context: Uint8Array;
 }
 
-/** Ids with a special meaning inside etcd-io/raft; no member can have them. */
+/** IDs that etcd-io/raft reserves: None, LocalAppendThread and LocalApplyThread. */
 const RESERVED_IDS: readonly bigint[] = [0n, 2n ** 64n - 1n, 2n ** 64n - 2n];
 
-/** Returns the state of a member that continues with `options.restored`, as a follower. */
+/** Creates a follower from `options.restored`. */
 function restore(options: RaftOptions): Core {
   checkOptions(options);
   const { hardState, confState, snapshotIndex, snapshotTerm, entries } = options.restored;
@@ -464,7 +458,7 @@ function bootstrap(core: Core, peers: readonly Peer[]): void {
   becomeFollower(core, 1, 0n);
   for (const { id, context } of [...peers].sort((a, b) => ascending(a.id, b.id))) {
     const type = ConfChangeType.ConfChangeAddNode;
-    // The change has no id of its own, because no request waits for it.
+    // The change has no ID because no request is waiting for it.
     const data = encodeConfChange({ type, nodeId: id, context });
     core.log.append({ term: 1, index: core.log.last + 1, type: EntryType.ConfChange, data });
     applyConfChange(core, { id: 0n, type, nodeId: id, context });

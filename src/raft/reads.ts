@@ -1,69 +1,61 @@
-// ReadIndex: the leader tells at which index a linearizable read may look at the state. It must
-// first make sure that it still leads, so it waits until a quorum has answered a heartbeat that was
-// sent after the request arrived.
+// Linearizable reads with ReadIndex (Raft dissertation, §6.4). Before the leader returns its commit
+// index, it must confirm that it is still the leader: a quorum has to acknowledge a heartbeat that
+// was sent after the request arrived.
 //
-//   positions:   0 … confirmed │ confirmed+1 … issued │
-//                answered      │ waiting              │ next request
+// Requests are numbered by position. Each heartbeat carries the position of the newest waiting
+// request (8 bytes, little-endian), and followers echo it. When a quorum has echoed a position, all
+// requests up to it are confirmed. One round is in flight at a time, and requests that arrive
+// meanwhile are batched into the next. Periodic heartbeats retransmit a lost round. A leader that
+// steps down drops its requests silently, and the requesters retry.
 //
-// A heartbeat carries the position of the newest waiting request as 8 bytes, little-endian; members
-// return it unchanged. A position that a quorum has returned confirms all requests up to it. One
-// round runs at a time: requests that arrive meanwhile share the next one. (The heartbeats of the
-// ticks repeat a round that was lost.) A leader that loses its leadership drops its requests
-// without notice; the requester asks again.
-//
-// A follower's request is itself such a response. When the follower asked, at time t, it followed
-// this leader or an earlier one, so it had voted in no later term; neither has this leader until
-// now. If the two are a quorum (two of three voters), no other member can have been elected in a
-// later term before t, and everything committed before t is in this leader's log, below its commit
-// index. So the leader need not send heartbeats for it. Its own reads gain nothing from this: they
-// may have begun after t.
+// As an optimization, a follower's request counts as that follower's acknowledgment. When it sent
+// the request at time t, it had not voted in a later term, and the leader still has not. If the two
+// form a quorum (two of three voters), no leader of a later term existed before t, so this leader's
+// commit index covers everything committed before t and no heartbeat is needed. This does not
+// confirm the leader's own reads, which may have started after t.
 
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import { type Core, messageTo, type ReadRequest } from "./core.ts";
 import { type Entry, EntryType } from "./ready.ts";
 
 /**
- * Limits the waiting requests. Every member has one request under way and repeats it twice a
- * second, so thousands mean that no quorum confirms; further requests are dropped, like every lost
- * request.
+ * Maximum number of waiting requests. Each member has one request in flight and retries twice a
+ * second, so this is reached only without a quorum. Further requests are dropped silently.
  */
 const WAITING_READS_MAX = 4096;
 
 /** Size of a position in the context of a heartbeat. */
 const POSITION_BYTES = 8;
 
-/** Handles a read request on the leader. `from` is 0n or the own id for a local request. */
+/** Handles a read request on the leader. `from` is 0n or this member's ID for a local request. */
 export function requestRead(core: Core, from: bigint, context: Uint8Array): void {
   const request: ReadRequest = { from, context, index: core.log.commit };
   if (hasCommittedInTerm(core)) {
     confirm(core, request);
   } else if (core.pendingReads.length < WAITING_READS_MAX) {
-    // Before its first commit a leader does not know what its predecessors have committed. Even a
-    // single voter may have committed more before its restart than it remembers, as the index is
-    // not synced.
+    // Until it commits an entry in its own term, a leader's commit index may be stale. That
+    // includes a single voter after a restart, because the commit index is not synced.
     core.pendingReads.push(request);
   }
 }
 
-/**
- * Reports whether this member leads and is the only voter, so that its commit index is up to date.
- */
+/** Reports whether this member is the leader and only voter, and its commit index is current. */
 export function isOnlyVoterAndLeader(core: Core): boolean {
   if (core.role !== "leader" || !core.tracker.isSingleton || !hasCommittedInTerm(core)) {
     return false;
   }
-  // A leader that was removed must ask the remaining voter, which may already lead.
+  // A removed leader must check with the remaining voter, which may already be the new leader.
   return core.tracker.incoming[0] === core.tracker.self;
 }
 
 function confirm(core: Core, request: ReadRequest): void {
-  // The requester cannot have voted in a later term, and neither has this leader (see above). A
-  // single voter is a quorum by itself.
+  // No heartbeat is needed if the leader and the requester form a quorum (see the top of the file).
+  // A single voter is a quorum by itself.
   if (core.tracker.isQuorum(core.id, request.from)) answer(core, request);
   else enqueue(core, request);
 }
 
-/** Answers the requests that waited for the leader's first commit, when the commit index moves. */
+/** Resumes the requests that were waiting for the leader's first commit in its term. */
 export function releasePendingReads(core: Core): void {
   if (core.pendingReads.length === 0 || !hasCommittedInTerm(core)) return;
   const requests = core.pendingReads;
@@ -82,7 +74,7 @@ function enqueue(core: Core, request: ReadRequest): void {
   startRound(core);
 }
 
-/** Starts a round of heartbeats, unless one is under way or no request waits. */
+/** Starts a heartbeat round if requests are waiting and no round is in flight. */
 function startRound(core: Core): void {
   const { waiting, asked, confirmed } = core.reads;
   if (waiting.length > 0 && asked <= confirmed) core.heartbeatPending = true;
@@ -110,7 +102,7 @@ function answer(core: Core, request: ReadRequest): void {
     core.readStates.push({ index, context });
     return;
   }
-  // The requester has to wait until its member has applied up to this index.
+  // The read blocks until the follower has applied this index, so do not defer sending it.
   const asker = core.tracker.get(from);
   if (asker !== undefined && index > asker.sentCommit) {
     asker.awaitCommit(index);
@@ -132,8 +124,8 @@ function hasCommittedInTerm(core: Core): boolean {
 }
 
 /**
- * Sends a heartbeat to all members, learners too. It waits for the next Ready, so that reads share
- * one.
+ * Sends a heartbeat to all members, including learners. Called when a Ready is taken, so that
+ * concurrent reads share one heartbeat.
  */
 export function flushHeartbeat(core: Core): void {
   core.heartbeatPending = false;
@@ -142,8 +134,7 @@ export function flushHeartbeat(core: Core): void {
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     const message: Message = messageTo(member.id, MessageType.MsgHeartbeat);
-    // Never more than the member is known to have: etcd's followers panic at a commit index beyond
-    // their log.
+    // Cap it at the match index, because etcd followers panic on a commit index beyond their log.
     message.commit = Math.min(member.match, core.log.commit);
     if (context !== undefined) message.context = context;
     core.send(message);

@@ -1,27 +1,27 @@
-// What raft and the server hand to each other: entries, the hard state, and the batches ("Ready")
-// in which raft's decisions reach the disk, the other members and the state machine.
+// The types exchanged between raft and the server. A Ready is a batch of raft's output for the
+// disk, the peers and the state machine:
 //
 //   raft.ready() ──► persist snapshot, entries, hardState (fsync if mustSync)
 //                ──► send messages ──► apply committed ──► raft.advance(ready)
 //
-// A follower's messages may leave only after its state is persisted. A leader's may leave before,
-// because its own entries count towards the quorum only in `advance`. One Ready is outstanding at a
-// time; ticks, messages and proposals that arrive meanwhile go into the next one.
+// A follower may send its messages only after persisting. A leader may send them in parallel with
+// its own write, because its entries count toward the quorum only in `advance` (Raft dissertation,
+// 10.2.1). At most one Ready is outstanding. Inputs that arrive meanwhile go into the next Ready.
 
 import type { Message, Snapshot } from "../wire/generated/messages/raft.ts";
 import type { Core } from "./core.ts";
 import type { ProgressState } from "./progress.ts";
 
-/** The numbers of raftpb.EntryType. */
+/** The values of raftpb.EntryType. */
 export const EntryType = { Normal: 0, ConfChange: 1, ConfChangeV2: 2 } as const;
 export type EntryType = (typeof EntryType)[keyof typeof EntryType];
 
-/** One object from proposal to compaction, shared by the log, the WAL and the state machine. */
+/** A log entry. The log, the WAL and the state machine share the same object without copying. */
 export interface Entry {
   readonly term: number;
   readonly index: number;
   readonly type: EntryType;
-  /** Empty for the entry with which a leader begins its term, and for a refused conf change. */
+  /** Empty for a new leader's no-op entry and for a rejected conf change. */
   readonly data: Uint8Array;
 }
 
@@ -60,32 +60,30 @@ export interface Ready {
   /** Undefined when unchanged. */
   readonly hardState: HardState | undefined;
   readonly readStates: readonly ReadState[];
-  /** Entries to persist. From the first index on they replace what was persisted before. */
+  /** Entries to persist. They overwrite any persisted entries from their first index onward. */
   readonly entries: readonly Entry[];
   /**
    * A snapshot received from the leader: persist it before `entries`, and replace the state
    * machine.
    */
   readonly snapshot: Snapshot | undefined;
-  /**
-   * Entries to apply, in order. They may include entries of this very Ready: persist those first.
-   */
+  /** Entries to apply, in order. Any that are also in `entries` must be persisted first. */
   readonly committed: readonly Entry[];
-  /** Messages to send. One of type Snap has only metadata; the server adds the data. */
+  /** Messages to send. A MsgSnap contains only metadata, and the server attaches the data. */
   readonly messages: readonly Message[];
-  /** A new commit index alone needs no sync: a restarted member learns it again. */
+  /** False if only the commit index changed, because a restarted member relearns it. */
   readonly mustSync: boolean;
 }
 
-/** Effects that the server may carry out while it still works on the outstanding Ready. */
+/** Effects that the server may process while the outstanding Ready is still being persisted. */
 export interface Early {
   readonly readStates: readonly ReadState[];
   readonly messages: readonly Message[];
-  /** Entries to apply at once; raft counts them as applied. */
+  /** Entries to apply immediately. Raft already counts them as applied. */
   readonly committed: readonly Entry[];
 }
 
-// What metrics and the API show of a member's raft state.
+// Raft status, for metrics and the API.
 
 export interface ProgressStatus {
   readonly match: number;
@@ -108,7 +106,7 @@ export interface RaftStatus {
   readonly role: Role;
   readonly leadTransferee: bigint;
   readonly confState: ConfState;
-  /** Progress of all members, by ascending id; empty unless this member leads. */
+  /** The progress of all members, by ascending ID. Empty unless this member is the leader. */
   readonly progress: ReadonlyMap<bigint, ProgressStatus>;
 }
 

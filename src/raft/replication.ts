@@ -1,13 +1,14 @@
-// What a leader sends to each member. New entries and a new commit index only set `appendsPending`;
-// the messages are built once, when the next Ready is taken, so all proposals of one turn travel in
-// one message per member. (etcd-io/raft builds a message per proposal.)
+// Log replication on the leader.
 //
-// The member's Progress decides which entries it is sent, and how many messages may be in flight.
+// Appends are batched. New entries and commit index changes only set `appendsPending`, and the
+// messages are built when the next Ready is taken, so the proposals of one Ready cycle share a
+// message per follower. (etcd-io/raft builds a message per proposal.) The follower's Progress
+// determines which entries are sent and how many messages may be in flight.
 //
-// A commit index without entries costs the member a turn, and the leader another one for the
-// answer. When the server says that more entries are due soon (`holdsCommits`), members without a
-// waiting client get the index together with those entries. The server ensures that this does not
-// take long (`sendHeldCommits`).
+// Commit index updates are piggybacked. An empty append costs the follower one Ready cycle, and its
+// response costs the leader another. So while the server expects more entries (`defersCommits`),
+// followers without a waiting client receive the commit index with those entries. The server bounds
+// the delay by calling `flushDeferredCommits`.
 
 import { assert } from "../base/assert.ts";
 import { MessageType } from "../wire/generated/messages/raft.ts";
@@ -18,28 +19,30 @@ import type { Progress } from "./progress.ts";
 import { releasePendingReads } from "./reads.ts";
 
 /**
- * After this many silent election timeouts, usually half a minute, a member is taken for dead, and
- * entries are no longer kept for it.
+ * After this many election timeouts without a response (30 s by default), a member is presumed dead
+ * and no longer holds back log compaction.
  */
 const SILENT_CHECKS_MAX = 30;
 
-/** Sends every member what it has not been sent yet. Called when the next Ready is taken. */
+/**
+ * Sends pending entries and commit index updates to all followers. Called when a Ready is taken.
+ */
 export function flushAppends(core: Core): void {
   core.appendsPending = false;
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     let mayBeEmpty = hasCommitToSend(core, member);
-    // Send as many messages as there are entries for and the window allows.
+    // Keep sending until the entries run out or the window is full.
     while (sendAppend(core, member, mayBeEmpty)) mayBeEmpty = false;
   }
 }
 
-/** Reports whether the member should hear of a new commit index even without entries to send. */
+/** Reports whether the member should be sent the commit index even if there are no new entries. */
 export function hasCommitToSend(core: Core, member: Progress): boolean {
   const { commit } = core.log;
   if (member === core.tracker.self || !member.canBumpCommit(commit)) return false;
   if (!core.holdsCommits || member.isAwaiting) return true;
-  // A removed member gets no messages after this one, so it should learn of its removal now.
+  // Never defer a committed conf change. It may be the last message that a removed member gets.
   return core.pendingConfIndex > member.sentCommit && core.pendingConfIndex <= commit;
 }
 
@@ -53,8 +56,8 @@ export function owesCommits(core: Core): boolean {
 }
 
 /**
- * See `Raft.neededAfter`. A member that gives no sign of life does not count, and neither does one
- * whose next entry is already gone: it needs another snapshot.
+ * See `Raft.catchUpIndex`. Ignores unresponsive members, and members that already need another
+ * snapshot because their next entry has been compacted.
  */
 export function neededAfter(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;
@@ -67,10 +70,7 @@ export function neededAfter(core: Core): number {
   return lowest;
 }
 
-/**
- * Sends at most one message, and one without entries only if `mayBeEmpty`. Returns false if it sent
- * none.
- */
+/** Sends at most one message, which may be empty only if `sendIfEmpty`. Returns whether it did. */
 export function sendAppend(core: Core, member: Progress, mayBeEmpty: boolean): boolean {
   if (member.isPaused()) return false;
   const log = core.log;
@@ -90,12 +90,9 @@ export function sendAppend(core: Core, member: Progress, mayBeEmpty: boolean): b
   return true;
 }
 
-/**
- * Starts a snapshot, because the entries that the member needs are compacted. The server adds the
- * data.
- */
+/** Sends a MsgSnap because the entries that the member needs were compacted. */
 function sendSnapshot(core: Core, member: Progress): boolean {
-  // The member does not answer: a snapshot would be lost and block other messages until it times
+  // A snapshot for an unresponsive member would be lost, and would block appends until it times
   // out.
   if (!member.recentActive) return false;
   const metadata = core.log.snapshot;
@@ -108,10 +105,9 @@ function sendSnapshot(core: Core, member: Progress): boolean {
   return true;
 }
 
-// The commit rule: an entry is committed when a quorum stores it and it belongs to the leader's own
-// term. Entries of earlier terms are committed only together with a later one. Counting replicas of
-// an old entry is not enough, because a candidate without it could still win an election (figure 8
-// of the raft paper).
+// The commit rule: an entry is committed when it is stored on a quorum and is from the leader's
+// current term. Entries from earlier terms are committed only indirectly. Counting their replicas
+// is unsafe, because a candidate without them could still win an election (Raft paper, figure 8).
 
 /**
  * Advances the leader's commit index. Call it when a member has acknowledged more entries or the

@@ -1,4 +1,5 @@
-// Runs the text scripts of testdata/ (see test/simulation/raft/script-cluster.ts for the commands).
+// Runs the data-driven tests in testdata/. See test/simulation/raft/script-cluster.ts for the
+// commands.
 
 import { readdirSync } from "node:fs";
 import { join } from "node:path";

@@ -1,5 +1,6 @@
-// Runs the simulation of test/simulation/raft/simulation.ts on many seeds, and checks that it finds
-// planted bugs. SIM_SEEDS=2000 runs that many; SIM_FROM=42 SIM_SEEDS=1 repeats one.
+// Runs the deterministic simulation (test/simulation/raft/simulation.ts) with many seeds, and
+// checks that it detects injected bugs. SIM_SEEDS=2000 sets the number of seeds, and SIM_FROM=42
+// SIM_SEEDS=1 reproduces seed 42.
 
 import assert from "node:assert/strict";
 import test from "node:test";
@@ -10,7 +11,7 @@ const { SIM_SEEDS, SIM_FROM } = process.env;
 const FIRST_SEED = Number(SIM_FROM ?? 1);
 const SEEDS = Number(SIM_SEEDS ?? 80);
 const ROUNDS = 400;
-/** Most bugs show within a few seeds; the rarest one in about one of 60. */
+/** Most mutants are detected within a few seeds. The rarest shows up in about 1 seed in 60. */
 const MUTANT_SEEDS_MAX = 2000;
 
 function failureOf(seed: number, mutation: Mutation = {}): string | undefined {

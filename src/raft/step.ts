@@ -1,6 +1,6 @@
-// Handles an incoming message. First it compares the terms, which may change this member's role;
-// then the role decides. A message without meaning for the role is ignored: it is late, duplicated
-// or misdirected.
+// Message handling. `step` first compares terms, which may change this member's role, and then
+// dispatches on the role. Messages that do not apply to the current role are ignored, because they
+// are stale, duplicated or misdirected.
 
 import { assert } from "../base/assert.ts";
 import { type Message, MessageType, type Snapshot } from "../wire/generated/messages/raft.ts";
@@ -34,7 +34,7 @@ export function step(core: Core, message: Message): void {
   }
 }
 
-/** Reports whether messages of this type may come without a term: forwarded requests do. */
+/** Reports whether this message type may have term 0, as forwarded requests do. */
 function mayLackTerm(type: MessageType): boolean {
   return (
     type === MessageType.MsgProp ||
@@ -56,8 +56,8 @@ function admit(core: Core, message: Message): boolean {
     (checkQuorum || preVote) &&
     (type === MessageType.MsgApp || type === MessageType.MsgHeartbeat)
   ) {
-    // Otherwise the leader of an old term would never learn of the new one: a member that hears
-    // from a leader ignores votes, so the higher term could not spread.
+    // Notify the stale leader of the new term. Our vote requests cannot do that, because members
+    // with an active leader ignore them.
     answerStale(core, message, MessageType.MsgAppResp, false);
   }
   return false;
@@ -74,7 +74,7 @@ function admitNewer(core: Core, message: Message): boolean {
     );
     return false;
   }
-  // A pre-vote starts no term.
+  // Pre-votes never change the term.
   if (isPreVote || (type === MessageType.MsgPreVoteResp && !message.reject)) return true;
   const isOfLeader =
     type === MessageType.MsgApp ||
@@ -85,7 +85,8 @@ function admitNewer(core: Core, message: Message): boolean {
 }
 
 /**
- * Reports whether this member has heard from a leader recently, or leads: it then refuses to vote.
+ * Reports whether the leader lease is in effect: this member is the leader or has heard from it
+ * within an election timeout. Vote requests are ignored during the lease.
  */
 function isInLease(core: Core): boolean {
   const { checkQuorum, electionTicks } = core.options;
@@ -164,7 +165,7 @@ function stepFollower(core: Core, message: Message): void {
       }
       return;
     case MessageType.MsgTimeoutNow:
-      // The leader has checked that this log is complete, so no pre-vote is needed.
+      // Skip the pre-vote, because the leader has verified that this log is up to date.
       startCampaign(core, "transfer");
       return;
     case MessageType.MsgForgetLeader:
@@ -179,40 +180,38 @@ function hearLeader(core: Core, from: bigint): void {
 }
 
 /**
- * Forwards a message to the leader, or drops it when there is none. `from` stays the requester, or
- * the member that is to lead.
+ * Forwards a message to the leader, or drops it if there is none. Preserves `from`, which
+ * identifies the requester or the leadership transferee.
  */
 export function forward(core: Core, message: Message): void {
   if (core.lead === 0n) return;
   const copy = messageTo(core.lead, message.type);
   copy.from = message.from === 0n ? core.id : message.from;
   copy.entries = message.entries;
-  // A read makes no statement about a term; etcd's followers would panic at one.
+  // MsgReadIndex must not have a term. An etcd follower would panic when forwarding it.
   copy.term = message.type === MessageType.MsgTransferLeader ? core.term : 0;
   core.messages.push(copy);
 }
 
-// Elections: when a member campaigns, which members it asks, and how it answers vote requests.
+// Elections.
 //
-// With PreVote a campaign begins with the question "would you vote for me in the next term?", which
-// changes no state on either side. So a member that was partitioned away and comes back does not
-// disturb a healthy leader. With CheckQuorum a member that hears from its leader ignores vote
-// requests.
+// With PreVote (Raft dissertation,
+// 9.6), a campaign starts with a poll that changes no state on the voters, so a member that rejoins
+// after a partition does not disrupt a healthy leader. With CheckQuorum, a member that has an
+// active leader ignores vote requests.
 //
-// A vote must be durable before it leaves, and that may take longer than the election timeout. So a
-// candidate that nobody has refused asks again in its term. With a new term, its voters' disks
-// would have to begin again, too.
+// A vote must be durable before it is sent, which on a slow disk can take longer than the election
+// timeout. So a candidate that has received no rejections resends its requests in the same term.
+// Starting a new term would make every voter repeat its write.
 
 type Campaign = "pre-election" | "election" | "transfer";
 
-/**
- * Marks a campaign that the leader itself asked for, so its lease is no reason to refuse the vote.
- */
+/** The context of a campaign requested by the leader, which overrides the leader lease. */
 const CAMPAIGN_TRANSFER: Uint8Array = new TextEncoder().encode("CampaignTransfer");
 
 /**
- * How often a candidate asks again in the same term. Members in a later term do not answer it, so
- * it must look for another term in the end.
+ * How many times a candidate resends its vote requests in the same term. It must eventually start a
+ * new term, because members in a later term do not respond.
  */
 const REPEATS_MAX = 3;
 
@@ -227,11 +226,10 @@ export function tickElection(core: Core): void {
 }
 
 /**
- * Handles the news that the leader has gone: its address refuses connections, so its process has
- * ended, or it was removed. Its lease is void, and members need not wait for the election timeout.
- * Voters campaign one after the other, so that they do not split the vote; the first waits one
- * tick, so that the others notice as well. A message from the leader cancels all of this. With
- * PreVote a mistaken member disturbs nothing.
+ * Fast failover. If the leader has exited (its connections are refused) or was removed, its lease
+ * is void and followers need not wait for the election timeout. Voters campaign in ID order to
+ * avoid a split vote. The first waits one tick to let the others detect the failure too. Any
+ * message from the leader cancels the campaign, and PreVote makes a false positive harmless.
  */
 export function leaderEnded(core: Core): void {
   const { electionTicks, preVote } = core.options;
@@ -244,7 +242,7 @@ export function leaderEnded(core: Core): void {
   );
 }
 
-/** Starts a campaign, unless this member may not lead or still has a conf change to apply. */
+/** Starts a campaign, unless this member is ineligible or has an unapplied conf change. */
 export function startCampaign(core: Core, campaign: Campaign): void {
   if (core.role === "leader") return;
   if (!isPromotable(core)) {
@@ -266,8 +264,8 @@ function isPromotable(core: Core): boolean {
 }
 
 /**
- * Reports whether a committed conf change is not applied yet. Votes would be counted by an outdated
- * configuration.
+ * Reports whether a committed conf change is still unapplied, in which case a campaign would count
+ * votes against a stale configuration.
  */
 function hasUnappliedConfChange(core: Core): boolean {
   const log = core.log;
@@ -309,7 +307,7 @@ function voteForSelf(core: Core, term: number, isPreVote: boolean): void {
   core.selfVotes.push(message);
 }
 
-/** Answers a vote or pre-vote request. The caller has compared the terms already. */
+/** Responds to a vote or pre-vote request. The caller has already compared terms. */
 function answerVote(core: Core, request: Message): void {
   const isPreVote = request.type === MessageType.MsgPreVote;
   const canVote =
@@ -320,7 +318,7 @@ function answerVote(core: Core, request: Message): void {
   logVote(core, request, isGranted);
   const type = isPreVote ? MessageType.MsgPreVoteResp : MessageType.MsgVoteResp;
   const message = messageTo(request.from, type);
-  // A granted pre-vote carries the term asked about: the candidate would drop the own one as stale.
+  // A granted pre-vote echoes the requested term. The candidate would drop our own term as stale.
   message.term = isGranted ? request.term : core.term;
   message.reject = !isGranted;
   core.sendAfterAppend(message);
@@ -338,7 +336,7 @@ function logVote(core: Core, request: Message, isGranted: boolean): void {
   core.logger.info(`${core.idHex} ${own} ${verdict} ${kind} for ${candidate} at term ${core.term}`);
 }
 
-/** Counts a vote or pre-vote. The caller has checked that it belongs to the present campaign. */
+/** Counts a vote or pre-vote. The caller has checked that it belongs to the current campaign. */
 function countVote(core: Core, response: Message): void {
   core.tracker.recordVote(response.from, !response.reject);
   const result = core.tracker.voteResult();
@@ -351,7 +349,7 @@ function countVote(core: Core, response: Message): void {
   }
 }
 
-// The roles of a member, and what changes when one ends:
+// Role transitions:
 //
 //                       times out                     would win
 //   ┌──────────┐  ───────────────────►  ┌───────────────┐  ───────►  ┌───────────┐
@@ -360,11 +358,11 @@ function countVote(core: Core, response: Message): void {
 //     ▲      ▲      would lose, leader                                 │       │
 //     │      └───── found, higher term ────────────────────────────────┘       │ wins
 //     │                                                                        ▼
-//     │            higher term, or no quorum is heard of                  ┌────────┐
+//     │            higher term, or quorum check failed                   ┌────────┐
 //     └───────────────────────────────────────────────────────────────────│ leader │
 //                                                                         └────────┘
-// A pre-candidate has changed nothing yet: neither term, vote nor timers. Without PreVote a
-// follower becomes a candidate at once; so does one that the leader chose as its successor.
+// A pre-candidate keeps its term, vote and timers. A follower becomes a candidate directly if
+// PreVote is disabled or if it is the target of a leadership transfer.
 
 export function becomeFollower(core: Core, term: number, lead: bigint): void {
   reset(core, term);
@@ -398,14 +396,14 @@ function becomeLeader(core: Core): void {
   assert(self !== undefined, "election won by a member outside the configuration", core.id);
   self.becomeReplicate();
   self.recentActive = true;
-  // Any entry before the leader's first one may be a conf change. Waiting until all of them are
-  // applied is simpler than searching them, and always correct.
+  // Conservatively assume that any existing entry may be a conf change, instead of scanning the
+  // log.
   core.pendingConfIndex = core.log.last;
   appendOwn(core, EntryType.Normal, EMPTY_BYTES);
   core.logger.info(`${core.idHex} became leader at term ${core.term}`);
 }
 
-/** Resets everything that belongs to one role in one term. */
+/** Resets all per-term and per-role state. */
 function reset(core: Core, term: number): void {
   if (core.term !== term) {
     core.term = term;
@@ -428,8 +426,8 @@ function reset(core: Core, term: number): void {
   core.heartbeatPending = false;
 }
 
-// What a leader does on its ticks and with the members' responses. Messages may be lost, duplicated
-// and reordered; every branch below is safe for a response that comes late or twice.
+// Leader ticks and response handling. Messages may be lost, duplicated or reordered, so every
+// handler below tolerates stale and duplicate responses.
 
 export function tickLeader(core: Core): void {
   core.heartbeatElapsed++;
@@ -438,7 +436,7 @@ export function tickLeader(core: Core): void {
   if (core.electionElapsed >= core.options.electionTicks) {
     core.electionElapsed = 0;
     if (core.options.checkQuorum) checkQuorum(core);
-    // The successor did not take over in time: this leader accepts proposals again.
+    // Abort a leadership transfer that has timed out, and accept proposals again.
     core.leadTransferee = 0n;
     if (core.hasResigned && core.role === "leader") becomeFollower(core, core.term, 0n);
   }
@@ -449,8 +447,8 @@ export function tickLeader(core: Core): void {
 }
 
 /**
- * Steps down when no quorum has answered since the last check. Such a leader cannot commit, and the
- * others may have elected a new one.
+ * Steps down if no quorum has responded since the last check. Such a leader cannot commit, and the
+ * other members may already have elected a replacement.
  */
 function checkQuorum(core: Core): void {
   if (!core.tracker.isQuorumActive()) {
@@ -473,7 +471,7 @@ function handleAppendResponse(core: Core, member: Progress, message: Message): v
 
 function handleRejection(core: Core, member: Progress, message: Message): void {
   const { index, rejectHint, logTerm } = message;
-  // The member has `logTerm` at the hint, so entries of later terms in this log cannot match there.
+  // The follower has `logTerm` at the hint, so our entries with higher terms cannot match.
   const hint = logTerm > 0 ? core.log.agreementHint(rejectHint, logTerm) : rejectHint;
   if (!member.retreat(index, hint)) return;
   if (member.state === "replicate") member.becomeProbe();
@@ -488,13 +486,13 @@ function handleAcknowledgement(core: Core, member: Progress, index: number): voi
   } else if (member.state === "replicate") {
     member.inflights.freeUpTo(index);
   } else if (member.match + 1 >= core.log.first) {
-    // The member's log reaches the leader's again, so the snapshot under way is no longer needed.
+    // The follower can catch up from the log, so the pending snapshot is no longer needed.
     member.becomeProbe();
     member.becomeReplicate();
   }
   advanceCommit(core);
   if (member.match >= core.log.commit) member.isRestoring = false;
-  // The window may have room again, or there may be a commit index to send.
+  // The window may have free slots again, or there may be a commit index to send.
   core.appendsPending = true;
   if (member.id === core.leadTransferee && member.match === core.log.last) {
     sendTimeoutNow(core, member);
@@ -504,7 +502,7 @@ function handleAcknowledgement(core: Core, member: Progress, index: number): voi
 function handleHeartbeatResponse(core: Core, member: Progress, message: Message): void {
   member.heard();
   member.paused = false;
-  // The member lacks entries, or a message was lost. An append, possibly an empty one, finds out.
+  // The follower is behind or a message was lost. Probe with an append, even if it is empty.
   if (member.match < core.log.last || member.state === "probe") sendAppend(core, member, true);
   confirmReads(core, message.from, message.context);
 }
@@ -523,7 +521,7 @@ export function handleSnapshotStatus(member: Progress, isDone: boolean): void {
   member.paused = true;
 }
 
-/** Begins to hand the leadership over to `transferee`. */
+/** Starts a leadership transfer to `transferee`. */
 export function transferLeadership(core: Core, transferee: bigint): void {
   const member = core.tracker.get(transferee);
   if (member === undefined || member.isLearner || core.leadTransferee === transferee) return;
@@ -552,9 +550,9 @@ function sendTimeoutNow(core: Core, member: Progress): void {
   core.send(messageTo(member.id, MessageType.MsgTimeoutNow));
 }
 
-// How a follower handles the leader's messages. An acknowledgement names exactly what the message
-// covered, never more, because the tail behind it may differ from the leader's log.
-// Acknowledgements and rejections leave after the follower's state is durable.
+// Follower message handling. An acknowledgment covers only the entries in the message, because the
+// rest of the follower's log may differ from the leader's. Acknowledgments and rejections are sent
+// only after the follower's state is durable.
 
 function handleAppend(core: Core, message: Message): void {
   const log = core.log;
@@ -574,10 +572,7 @@ function handleAppend(core: Core, message: Message): void {
   }
 }
 
-/**
- * Reports whether the entries follow the one that `message` names, and each other, with terms that
- * never decrease.
- */
+/** Reports whether the entries are contiguous from `message.index`, with nondecreasing terms. */
 function areEntriesInOrder(message: Message): boolean {
   let term = message.logTerm;
   for (let at = 0; at < message.entries.length; at++) {
@@ -596,8 +591,8 @@ function acknowledge(core: Core, to: bigint, index: number): void {
 }
 
 /**
- * Rejects an append and hints where the logs may still agree, so that the leader need not probe
- * index by index.
+ * Rejects an append with a hint of where the logs may match, so that the leader does not have to
+ * probe one index at a time.
  */
 function reject(core: Core, message: Message): void {
   const hint = core.log.agreementHint(message.index, message.logTerm);
@@ -612,7 +607,7 @@ function reject(core: Core, message: Message): void {
 }
 
 function handleHeartbeat(core: Core, message: Message): void {
-  // Fails if the log does not reach that far: then the disk has lost acknowledged entries.
+  // A commit index beyond the log is fatal, because it means that acknowledged entries were lost.
   core.log.commitTo(message.commit);
   const response = messageTo(message.from, MessageType.MsgHeartbeatResp);
   response.context = message.context;
@@ -637,7 +632,7 @@ function install(core: Core, snapshot: Snapshot): boolean {
     return false;
   }
   if (log.matches(index, term)) {
-    // The log already has everything up to the snapshot; only the commit index was news.
+    // The log already contains the snapshot's entries, so only fast-forward the commit index.
     log.commitTo(index);
     return false;
   }

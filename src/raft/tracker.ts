@@ -1,5 +1,5 @@
-// The configuration together with the Progress of each member and the votes of an election. Every
-// question of the form "have enough members …?" is answered here.
+// Tracks the active configuration, each member's Progress and the votes in an election. All quorum
+// decisions are made here.
 
 import { ascending, type Configuration, confStateOf } from "./confchange.ts";
 import { Inflights, Progress } from "./progress.ts";
@@ -17,11 +17,11 @@ export class Tracker {
   readonly #limits: InflightLimits;
   readonly #byId = new Map<bigint, Progress>();
   readonly #votes = new Map<bigint, boolean>();
-  /** Scratch space of `committed`. */
+  /** Scratch space for `committed`. */
   readonly #matches: number[] = [];
   /** This member's own Progress; undefined while it is not in the configuration. */
   self: Progress | undefined = undefined;
-  /** All members, learners too, by ascending id. */
+  /** All members, including learners, by ascending ID. */
   members: readonly Progress[] = [];
   /** Voters of each half; `outgoing` is empty unless the configuration is joint. */
   incoming: readonly Progress[] = [];
@@ -71,7 +71,7 @@ export class Tracker {
     return this.outgoing.length > 0;
   }
 
-  /** True when there is a single voter: everything it stores is committed. */
+  /** True if there is a single voter. */
   get isSingleton(): boolean {
     return this.incoming.length === 1 && this.outgoing.length === 0;
   }
@@ -86,7 +86,7 @@ export class Tracker {
     return this.members.filter(({ id }) => incoming.has(id) || outgoing.has(id));
   }
 
-  /** Returns the highest index that a quorum of each half has. */
+  /** Returns the highest index that is replicated on a quorum of each half. */
   committed(): number {
     const incoming = this.#majorityMatch(this.incoming);
     return this.outgoing.length === 0
@@ -101,7 +101,7 @@ export class Tracker {
     return majorityReached(matches);
   }
 
-  /** Returns the same as `committed` for any other position that members acknowledge. */
+  /** Like `committed`, but for arbitrary acknowledged positions, such as ReadIndex positions. */
   reached(positions: ReadonlyMap<bigint, number>): number {
     const position = ({ id }: Progress) => positions.get(id) ?? 0;
     return Math.min(
@@ -119,7 +119,7 @@ export class Tracker {
     return this.#ballot(({ recentActive }) => recentActive) === "won";
   }
 
-  /** Reports whether a quorum has answered within the last `ticks`. */
+  /** Reports whether a quorum has responded within the last `ticks` ticks. */
   hearsQuorum(ticks: number): boolean {
     return this.#ballot(({ silentTicks }) => silentTicks < ticks) === "won";
   }
@@ -129,7 +129,7 @@ export class Tracker {
     if (!this.#votes.has(id)) this.#votes.set(id, granted);
   }
 
-  /** True when some member has refused its vote. */
+  /** True if any member has rejected the vote request. */
   get isRefused(): boolean {
     for (const granted of this.#votes.values()) if (!granted) return true;
     return false;

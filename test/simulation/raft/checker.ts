@@ -1,5 +1,5 @@
-// Invariants that must hold in every run, whatever messages are lost or members crash. Each event
-// is checked in constant time; a violation throws.
+// Checks raft's safety properties, which must hold despite message loss and crashes. Each event is
+// checked in constant time, and a violation throws.
 
 import type { Raft } from "../../../src/raft/raft.ts";
 import type { ConfState, Entry, HardState } from "../../../src/raft/ready.ts";
@@ -12,10 +12,10 @@ function expect(condition: boolean, rule: string, detail: () => string): void {
   if (!condition) throw new RaftViolation(`${rule}: ${detail()}`);
 }
 
-/** More terms than any run reaches. */
+/** An upper bound on the terms in any run. */
 const TERMS_MAX = 1 << 20;
 
-/** A new cluster has at most this many members, each with one first entry. */
+/** Bootstrapping writes one entry per initial member, and there are at most five. */
 const FIRST_ENTRIES_MAX = 5;
 
 interface Committed {
@@ -29,7 +29,7 @@ interface Committed {
 
 export class Checker {
   readonly #leaders = new Map<number, bigint>();
-  /** The content of each entry and the term of the one before it, by index and term. */
+  /** Each entry's payload and its predecessor's term, keyed by index and term. */
   readonly #entries = new Map<number, { previousTerm: number; data: Uint8Array }>();
   readonly #texts = new WeakMap<ConfState, string>();
   readonly #committed = new Map<number, Committed>();
@@ -75,7 +75,7 @@ export class Checker {
     }
   }
 
-  /** Checks that a member's hard state never goes back, and that it votes once per term. */
+  /** Checks that a member's hard state never regresses, and that it votes once per term. */
   persisted(id: bigint, before: HardState, after: HardState): void {
     expect(after.term >= before.term, "the term never falls", () => `${id}`);
     expect(after.commit >= before.commit, "the commit index never falls", () => `${id}`);

@@ -1,4 +1,4 @@
-// Formats raft's messages and entries for people: entries as term/index, ids in decimal.
+// Formats raft messages and entries for test output: entries as term/index, IDs in decimal.
 
 import type { ConfState, Entry, RaftStatus, Ready } from "../../../src/raft/ready.ts";
 import {

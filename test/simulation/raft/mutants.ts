@@ -1,6 +1,6 @@
-// Bugs planted into the simulation to test that it detects them: an undetected mutant reveals a gap
-// in the workload or in the checks. They live outside the production code: a mutant changes the
-// simulated server, or replaces a method for one run.
+// Mutation testing for the simulation. An undetected mutant reveals a gap in the workload or the
+// checks. Production code has no hooks for this: a mutant either alters the simulated server or
+// monkey-patches a method for one run.
 
 import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
 import { Tracker } from "../../../src/raft/tracker.ts";
@@ -10,7 +10,7 @@ import type { Mutation } from "./simulation.ts";
 interface Mutant {
   readonly name: string;
   readonly mutation: Mutation;
-  /** Plants the bug. Returns a function that removes it. */
+  /** Injects the bug. Returns a function that reverts it. */
   readonly plant: () => () => void;
 }
 

@@ -1,18 +1,18 @@
-// A few members, a network that delivers on command, and disks that keep what was persisted: the
-// text scripts of src/raft/testdata control them. Members persist, send and apply at once.
+// The test cluster behind the data-driven tests in src/raft/testdata. The network delivers messages
+// on command, and members persist, send and apply synchronously. Commands:
 //
 //   start 1 2 3 [voters=1,2] [learners=3] [log=1,1,2] [commit=2] [term=2] [option=…]
 //   add 4 …                                 like start, but keeps the other members
 //   bootstrap 1 2 3                         starts a new cluster from its first entries
 //   campaign 1 | tick 1 [ticks] | propose 1 a b | read 1 id | transfer 1 to
 //   change 1 +4 ~5 -6 [joint=auto|implicit|explicit]
-//   run [members…] [quiet]                  handles Readies and messages until nothing happens
-//   ready 1 | take 1 | advance 1            one Ready; or its two halves
+//   run [members…] [quiet]                  processes Readies and messages until idle
+//   ready 1 | take 1 | advance 1            processes a whole Ready, or one half of the cycle
 //   deliver [to=] [from=] [type=] | drop …  messages in flight, oldest first
-//   cut 1 2 | isolate 1 | heal              loses the messages between them
+//   cut 1 2 | isolate 1 | heal              creates or heals a network partition
 //   step 1 App from=2 term=2 …              injects a message
 //   snapshot 1 | compact 1 index | report 1 2 unreachable|refused|arrived|failed
-//   hold 1 on|off | release 1               lets commit indexes wait for entries; sends them now
+//   hold 1 on|off | release 1               defers commit index updates, or flushes them
 //   restart 1 | random 1 ticks | status 1 | log 1 | state 1
 
 import type { Fields, Logger } from "../../../src/base/log.ts";
@@ -73,7 +73,7 @@ export class ScriptCluster {
   #cuts = new Set<string>();
   #out: string[] = [];
 
-  /** Runs the first line and every further one as a command. */
+  /** Executes the directive, then each of its input lines, as commands. */
   readonly execute = (command: Command): string => {
     this.#out = [];
     for (const one of [command, ...command.input.map((line) => parseCommand(line))]) {
@@ -453,7 +453,7 @@ function messageOf({ args, options }: Command): Message {
   message.entries = (options.get("entries")?.split(",") ?? []).map((text) => {
     const [where, data] = text.split(":");
     const [term, index] = place(where!);
-    // After "!" follow the raw bytes of a conf change.
+    // A "!" prefix marks the raw bytes of a conf change.
     const isConfChange = data?.startsWith("!") === true;
     const type = isConfChange ? EntryType.ConfChange : EntryType.Normal;
     return { term, index, type, data: encoder.encode(data?.slice(isConfChange ? 1 : 0)) };

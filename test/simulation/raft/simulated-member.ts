@@ -1,8 +1,8 @@
 // One member of a simulated cluster: raft, a WAL, and a state machine with its own disk.
 //
-// A crash loses an unfinished write or keeps a part of it: entries are written in order, the hard
-// state last. A commit index alone is written but not synced, so a crash may undo it. The state
-// machine is saved from time to time, and may then be ahead of the commit index in the WAL.
+// A crash drops an in-flight write or keeps a prefix of it. Entries are written in order, followed
+// by the hard state. A commit-only update is not synced, so a crash may undo it. The state machine
+// is saved periodically and may be ahead of the commit index in the WAL.
 
 import { Raft, type RaftOptions } from "../../../src/raft/raft.ts";
 import {
@@ -29,15 +29,13 @@ interface AppliedState {
 
 export interface MemberSettings {
   readonly raft: Omit<RaftOptions, "id" | "restored">;
-  /**
-   * Only every other member uses pre-vote, as when operators change the option member by member.
-   */
+  /** Enables PreVote on alternate members only, as during a rolling configuration change. */
   readonly isPreVoteMixed: boolean;
   readonly below: (bound: number) => number;
   readonly checker: Checker;
   readonly compactEvery: number;
   readonly keepEntries: number;
-  /** A planted bug. */
+  /** Set by a mutant. */
   readonly restoreHardState: ((hardState: HardState) => HardState) | undefined;
 }
 
@@ -55,7 +53,7 @@ export class SimulatedMember {
   raft: Raft;
   isUp = true;
   upAgainAt = 0;
-  /** Since when the member has led a cluster that no longer contains it; 0 if it does not. */
+  /** The round since which this member has been a removed leader, or 0. */
   removedAt = 0;
   state: AppliedState;
   /** The current Ready: taken from raft, but not yet on disk. */
@@ -169,7 +167,7 @@ export class SimulatedMember {
 
   #apply(entry: Entry): void {
     const { index, term } = entry;
-    // After a restart raft returns entries again that the state machine already contains.
+    // After a restart, raft may return entries that the state machine has already applied.
     if (index <= this.state.index) return;
     const durableIndex = this.#logSnapshot.index + this.#entries.length;
     if (index > durableIndex) throw new RaftViolation(`applied before it is durable: ${index}`);
@@ -197,7 +195,7 @@ export class SimulatedMember {
     this.#entries = [];
   }
 
-  /** Replaces the state machine by a snapshot that has arrived, if there is one. */
+  /** Applies the pending snapshot, if any. */
   replaceState(): void {
     if (this.#arrived === undefined) return;
     this.state = this.#arrived;
@@ -205,7 +203,7 @@ export class SimulatedMember {
     this.raft.snapshotApplied(this.state.index);
   }
 
-  /** Takes a snapshot and compacts the log from time to time. */
+  /** Periodically takes a snapshot and compacts the log. */
   #trim(): void {
     const { raft, state } = this;
     const { compactEvery, keepEntries } = this.#settings;
@@ -221,9 +219,7 @@ export class SimulatedMember {
   }
 }
 
-/**
- * Sometimes rejects a configuration change when applying it, as etcd's members do, by voiding it.
- */
+/** Occasionally rejects a conf change at apply time by zeroing its node ID, as etcd does. */
 function admitted(change: ConfChange, index: number): ConfChange {
   return index % 5 === 0 && index > 10 ? { ...change, nodeId: 0n } : change;
 }

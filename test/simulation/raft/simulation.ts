@@ -1,11 +1,11 @@
-// Simulates whole clusters of raft with a trivial state machine, from one seed. Members crash and
-// restart with their durable data, messages are lost, duplicated and reordered, the configuration
-// changes, and the checker verifies every step. At the end the faults stop, and the cluster must
-// make progress.
+// Deterministic simulation of a raft cluster with a trivial state machine, driven by a seed.
+// Members crash and restart from their durable state, messages are lost, duplicated and reordered,
+// and the configuration changes. The checker verifies safety at every step. At the end the faults
+// stop, and the cluster must make progress.
 //
 //   one round:  faults ─► deliver due messages ─► each member: tick, client requests, Readies
 //
-// The seed also draws the limits: small windows, messages and logs make rare paths common.
+// The seed also selects the limits, because small windows, messages and logs exercise rare paths.
 
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Raft } from "../../../src/raft/raft.ts";
@@ -25,7 +25,7 @@ import {
   SimulatedMember,
 } from "./simulated-member.ts";
 
-/** A planted bug that the checker must detect. */
+/** An injected bug that the checker must detect. */
 export interface Mutation {
   readonly restoreHardState?: (hardState: HardState) => HardState;
   readonly sendBeforeDurable?: boolean;
@@ -79,11 +79,11 @@ export class Simulation {
   readonly #firstConfState: ConfState;
   #faults: Faults;
   #network: Envelope[] = [];
-  /** Links that lose all messages, as from × 16 + to. */
+  /** Partitioned links, encoded as from × 16 + to. */
   #cut = new Set<number>();
   #round = 0;
   #hasClients = true;
-  /** Entries that some member has and no member has applied yet. */
+  /** The number of entries that have been appended but not applied by any member. */
   #backlog = 0;
   #nextValue = 1;
   /** The highest applied index when each read was requested, by the read's number. */
@@ -124,7 +124,7 @@ export class Simulation {
     this.#finish(member);
   }
 
-  /** @throws Violation, or an InvariantError of raft itself. */
+  /** @throws RaftViolation, or an InvariantError from raft itself */
   run(rounds: number): void {
     for (let round = 0; round < rounds; round++) this.#oneRound();
     this.#recover();
@@ -209,7 +209,7 @@ export class Simulation {
     // Skip some ticks, because clocks differ a little.
     if (this.#below(10) > 0) raft.tick();
     if (this.#hasClients) this.#act(member);
-    // It takes a while to index the keys of a snapshot, and raft goes on.
+    // Applying a snapshot takes time, during which raft keeps running.
     if (this.#below(10) === 0) member.replaceState();
     if (member.ready !== undefined && this.#round >= member.writeDoneAt) this.#finish(member);
     while (member.ready === undefined && raft.hasReady()) {
@@ -241,7 +241,7 @@ export class Simulation {
     return leader ?? this.#members[this.#below(this.#members.length)]!;
   }
 
-  /** Cuts a group of members off from the rest, in one direction or in both. */
+  /** Partitions a group of members from the rest, in one direction or both. */
   #makeCut(): void {
     const group = new Set([Number(this.#victim().id)]);
     const isSplit = this.#below(2) === 0;
@@ -256,7 +256,7 @@ export class Simulation {
     }
   }
 
-  /** Sends requests of clients and operators to this member. */
+  /** Submits random client and operator requests to this member. */
   #act(member: SimulatedMember): void {
     const { raft } = member;
     const dice = this.#below(100);
@@ -281,8 +281,9 @@ export class Simulation {
   }
 
   /**
-   * Proposes one change, or two at once. At most one voter leaves at a time, and two must stay:
-   * removed members may have longer logs, and the others could not win an election without them.
+   * Proposes a single or a joint change. At most one voter is removed at a time and at least two
+   * remain, because removed members may have longer logs, and the rest could not elect a leader
+   * without them.
    */
   #change(leader: SimulatedMember): void {
     const context = new Uint8Array(0);
@@ -352,7 +353,7 @@ export class Simulation {
     }
   }
 
-  /** Reports to the sender's raft what happened to a message, as far as the transport knows. */
+  /** Reports the delivery status of a message to its sender, as the transport would. */
   #report(message: Message, isDelivered: boolean): void {
     const sender = this.#memberOf(message.from);
     if (sender === undefined || !sender.isUp) return;
@@ -387,7 +388,7 @@ export class Simulation {
   }
 }
 
-/** Sends the newest applied state, not the one that raft asked for, as etcd's servers do. */
+/** Sends the latest applied state instead of the snapshot that raft requested, as etcd does. */
 function fillSnapshot(member: SimulatedMember, message: Message): void {
   const { index, term, confState, value } = member.state;
   message.snapshot = { data: bytesOf(value), metadata: { index, term, confState } };
