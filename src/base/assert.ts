@@ -12,11 +12,11 @@ export class InvariantError extends Error {
  */
 export function assert(
   condition: boolean,
-  fault: string,
+  message: string,
   first?: unknown,
   second?: unknown,
 ): asserts condition {
   if (condition) return;
   const values = [first, second].filter((value) => value !== undefined).map(String);
-  throw new InvariantError(values.length === 0 ? fault : `${fault}: ${values.join(", ")}`);
+  throw new InvariantError(values.length === 0 ? message : `${message}: ${values.join(", ")}`);
 }

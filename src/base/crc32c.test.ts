@@ -6,7 +6,7 @@ import { crc32c } from "./crc32c.ts";
 const latin1 = (text: string): Uint8Array => Buffer.from(text, "latin1");
 
 /** Bit-by-bit reference implementation. */
-function slowly(bytes: Uint8Array): number {
+function referenceCrc(bytes: Uint8Array): number {
   let crc = 0xffffffff;
   for (const byte of bytes) {
     crc ^= byte;
@@ -16,15 +16,15 @@ function slowly(bytes: Uint8Array): number {
 }
 
 describe("crc32c", () => {
-  it("has the check values of RFC 3720 and of the catalogue", () => {
+  it("matches the RFC 3720 test vectors and the standard check value", () => {
     assert.equal(crc32c(latin1("123456789")), 0xe3069283);
     assert.equal(crc32c(new Uint8Array(32)), 0x8a9136aa);
     assert.equal(crc32c(new Uint8Array(32).fill(255)), 0x62a8ab43);
-    assert.equal(crc32c(Uint8Array.from({ length: 32 }, (_, at) => at)), 0x46dd794e);
+    assert.equal(crc32c(Uint8Array.from({ length: 32 }, (_, i) => i)), 0x46dd794e);
     assert.equal(crc32c(new Uint8Array(0)), 0);
   });
 
-  it("agrees with the definition on any range, in any pieces", () => {
+  it("matches the reference implementation on any range, whole or in chunks", () => {
     const property = fc.property(
       fc.uint8Array({ maxLength: 100 }),
       fc.nat(100),
@@ -32,7 +32,7 @@ describe("crc32c", () => {
       (bytes, from, length) => {
         const start = Math.min(from, bytes.length);
         const end = Math.min(start + length, bytes.length);
-        const expected = slowly(bytes.subarray(start, end));
+        const expected = referenceCrc(bytes.subarray(start, end));
         assert.equal(crc32c(bytes, start, end), expected);
         const middle = (start + end) >> 1;
         assert.equal(crc32c(bytes, middle, end, crc32c(bytes, start, middle)), expected);
@@ -42,8 +42,8 @@ describe("crc32c", () => {
   });
 });
 
-it("a long range has the checksum of its bytes one by one", () => {
-  const bytes = Uint8Array.from({ length: 700 }, (_, at) => (at * at + 7 * at) % 251).subarray(3);
+it("the 16-byte fast path matches byte-by-byte computation", () => {
+  const bytes = Uint8Array.from({ length: 700 }, (_, i) => (i * i + 7 * i) % 251).subarray(3);
   let expected = 99;
   for (let end = 6; end <= bytes.length; end++) {
     expected = crc32c(bytes, end - 1, end, expected);

@@ -5,7 +5,7 @@
 const POLYNOMIAL = 0x82f63b78;
 
 /** Input length at which a DataView is worth allocating. Reading whole words is 1.7x faster. */
-const LONG_BYTES = 512;
+const SLICE_16_MIN_BYTES = 512;
 
 /** 16 consecutive tables of 256 words. The words are signed so that V8 does not box them. */
 const tables = makeTables();
@@ -23,7 +23,7 @@ export function crc32c(
   const t = tables;
   let crc = ~previous;
   let at = start;
-  if (end - start >= LONG_BYTES) {
+  if (end - start >= SLICE_16_MIN_BYTES) {
     at = end - ((end - start) % 16);
     crc = addWords(new DataView(bytes.buffer, bytes.byteOffset + start, at - start), crc);
   }
@@ -49,16 +49,16 @@ function addWords(view: DataView, before: number): number {
   let crc = before;
   for (let at = 0; at < byteLength; at += 16) {
     crc =
-      effectOf(view.getInt32(at + 12, true), 0) ^
-      effectOf(view.getInt32(at + 8, true), 1024) ^
-      effectOf(view.getInt32(at + 4, true), 2048) ^
-      effectOf(view.getInt32(at, true) ^ crc, 3072);
+      wordContribution(view.getInt32(at + 12, true), 0) ^
+      wordContribution(view.getInt32(at + 8, true), 1024) ^
+      wordContribution(view.getInt32(at + 4, true), 2048) ^
+      wordContribution(view.getInt32(at, true) ^ crc, 3072);
   }
   return crc;
 }
 
 /** Returns the CRC contribution of one word. `table` is the table offset for its last byte. */
-function effectOf(word: number, table: number): number {
+function wordContribution(word: number, table: number): number {
   const t = tables;
   return (
     t[table + 768 + (word & 255)]! ^

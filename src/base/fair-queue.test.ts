@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FairQueue } from "./fair-queue.ts";
 
-test("owners take turns, and the newest item of each comes first", () => {
+test("owners are served round-robin, newest item first", () => {
   const queues = new FairQueue<number>();
   for (const item of [1, 2, 3]) queues.add("greedy", item);
   queues.add("modest", 4);
@@ -10,7 +10,7 @@ test("owners take turns, and the newest item of each comes first", () => {
   assert.deepEqual([queues.next(), queues.size], [undefined, 0]);
 });
 
-test("the owner with the most items loses its oldest one", () => {
+test("evict removes the oldest item of the owner with the most items", () => {
   const queues = new FairQueue<number>();
   queues.add("modest", 1);
   for (const item of [2, 3, 4]) queues.add("greedy", item);
@@ -20,7 +20,7 @@ test("the owner with the most items loses its oldest one", () => {
   assert.deepEqual([queues.evict(), queues.evict()], [4, undefined]);
 });
 
-test("an owner's items may also be taken in their order, and its newest one evicted", () => {
+test("nextOldest serves each owner in FIFO order, and evictNewest drops from the tail", () => {
   const queues = new FairQueue<number>();
   for (const item of [1, 2, 3]) queues.add("greedy", item);
   for (const item of [4, 5]) queues.add("modest", item);

@@ -12,7 +12,7 @@ test("a file error contains the operation, the path and the reason", () => {
   assert.equal(error.cause, full);
 });
 
-test("an error that Go does not know keeps Node's text", () => {
+test("an error code without a Go equivalent keeps Node's message", () => {
   const error = Object.assign(new Error("EXYZ: strange"), { code: "EXYZ" });
   assert.equal(fileErrorText("open", "a", error), "open a: EXYZ: strange");
   assert.equal(fileErrorText("open", "a", new Error("no code")), "open a: no code");

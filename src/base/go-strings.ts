@@ -1,16 +1,16 @@
 /** The letters of Go's escape sequences for character codes 7 to 13: `\a`, `\b`, `\t`, … */
-const NAMES = "abtnvfr";
-const FIRST = 7;
+const ESCAPE_LETTERS = "abtnvfr";
+const FIRST_ESCAPE_CODE = 7;
 
 /** Returns Go's escape sequence for a control character, or undefined if it has no letter. */
 export function namedEscape(code: number): string | undefined {
-  const name = NAMES[code - FIRST];
+  const name = ESCAPE_LETTERS[code - FIRST_ESCAPE_CODE];
   return name === undefined ? undefined : `\\${name}`;
 }
 
 /** Returns the character code for an escape letter, which must be valid. */
-export function codeOfName(name: string): number {
-  return FIRST + NAMES.indexOf(name);
+export function codeOfEscapeLetter(name: string): number {
+  return FIRST_ESCAPE_CODE + ESCAPE_LETTERS.indexOf(name);
 }
 
 /** Serializes like Go's encoding/json, which also escapes <, >, &, U+2028 and U+2029. */

@@ -19,15 +19,15 @@ export class Heap<Element> {
 
   push(element: Element): void {
     const elements = this.#elements;
-    let at = elements.length;
+    let index = elements.length;
     elements.push(element);
-    while (at > 0) {
-      const parent = (at - 1) >> 1;
+    while (index > 0) {
+      const parent = (index - 1) >> 1;
       if (!this.#isBefore(element, elements[parent]!)) break;
-      elements[at] = elements[parent]!;
-      at = parent;
+      elements[index] = elements[parent]!;
+      index = parent;
     }
-    elements[at] = element;
+    elements[index] = element;
   }
 
   /** Removes and returns the smallest element. */
@@ -36,18 +36,18 @@ export class Heap<Element> {
     const first = elements[0];
     const last = elements.pop();
     if (last === undefined || elements.length === 0) return first;
-    let at = 0;
+    let index = 0;
     for (;;) {
-      let child = 2 * at + 1;
+      let child = 2 * index + 1;
       if (child >= elements.length) break;
       if (child + 1 < elements.length && this.#isBefore(elements[child + 1]!, elements[child]!)) {
         child++;
       }
       if (!this.#isBefore(elements[child]!, last)) break;
-      elements[at] = elements[child]!;
-      at = child;
+      elements[index] = elements[child]!;
+      index = child;
     }
-    elements[at] = last;
+    elements[index] = last;
     return first;
   }
 

@@ -3,11 +3,20 @@ import { test } from "node:test";
 import { spanText } from "./duration-text.ts";
 import { humanSize } from "./human-size.ts";
 
-test("sizes are shown as etcd shows them", () => {
+test("sizes are formatted as in etcd", () => {
   const shown = [0, 9, 10, 512, 999, 1000, 20_480, 1_572_864, 2147483648, 8589934592, 1e10];
   assert.deepEqual(shown.map(humanSize), [
-    ...["0 B", "9 B", "10 B", "512 B", "999 B", "1.0 kB", "20 kB"],
-    ...["1.6 MB", "2.1 GB", "8.6 GB", "10 GB"],
+    "0 B",
+    "9 B",
+    "10 B",
+    "512 B",
+    "999 B",
+    "1.0 kB",
+    "20 kB",
+    "1.6 MB",
+    "2.1 GB",
+    "8.6 GB",
+    "10 GB",
   ]);
 });
 

@@ -7,7 +7,7 @@ const key = fc.stringMatching(/^[a-d]{0,3}$/);
 const end = fc.option(key, { nil: undefined });
 const name = (from: string, to: string | undefined): string => `${from}-${to ?? "∞"}`;
 
-test("the tree finds the same ranges as a plain list while ranges change", () => {
+test("lookups match a linear scan after random inserts and deletes", () => {
   const step = fc.record({ kind: fc.constantFrom("set", "set", "delete"), from: key, to: end });
   const property = fc.property(fc.array(step, { maxLength: 120 }), key, (steps, probe) => {
     const tree = new IntervalTree<string>();

@@ -51,11 +51,11 @@ export class IntervalTree<Value> {
   /** Reports whether a range contains `key`. */
   has(key: string): boolean {
     let node = this.#root;
-    while (node !== null && (key < node.from || isAtEnd(node.to, key))) {
+    while (node !== null && (key < node.from || endsAtOrBefore(node.to, key))) {
       const { left } = node;
       // If a range in the left subtree ends after the key, it either contains the key or starts
       // after it. In the second case so do all ranges on the right, so searching left is enough.
-      node = left !== null && !isAtEnd(left.maxTo, key) ? left : node.right;
+      node = left !== null && !endsAtOrBefore(left.maxTo, key) ? left : node.right;
     }
     return node !== null;
   }
@@ -94,7 +94,7 @@ export class IntervalTree<Value> {
       this.size--;
       if (node.left === null) return node.right;
       if (node.right === null) return node.left;
-      return takeFirst(node.right, (first, rest) => {
+      return removeMin(node.right, (first, rest) => {
         first.left = node.left;
         first.right = rest;
         return balance(first);
@@ -105,12 +105,12 @@ export class IntervalTree<Value> {
 }
 
 /** Detaches the minimum node of a subtree and passes it to `use` with the remaining subtree. */
-function takeFirst<Value>(
+function removeMin<Value>(
   node: Node<Value>,
   use: (first: Node<Value>, rest: Node<Value> | null) => Node<Value>,
 ): Node<Value> {
   if (node.left === null) return use(node, node.right);
-  return takeFirst(node.left, (first, rest) => {
+  return removeMin(node.left, (first, rest) => {
     node.left = rest;
     return use(first, balance(node));
   });
@@ -119,22 +119,22 @@ function takeFirst<Value>(
 function compare<Value>(from: string, to: string | undefined, node: Node<Value>): number {
   if (from !== node.from) return from < node.from ? -1 : 1;
   if (to === node.to) return 0;
-  return isEarlier(to, node.to) ? -1 : 1;
+  return isEndBefore(to, node.to) ? -1 : 1;
 }
 
-function isEarlier(left: string | undefined, right: string | undefined): boolean {
+function isEndBefore(left: string | undefined, right: string | undefined): boolean {
   return left !== undefined && (right === undefined || left < right);
 }
 
-function isAtEnd(to: string | undefined, key: string): boolean {
+function endsAtOrBefore(to: string | undefined, key: string): boolean {
   return to !== undefined && to <= key;
 }
 
 function collect<Value>(node: Node<Value>, key: string, found: Value[]): void {
-  if (isAtEnd(node.maxTo, key)) return;
+  if (endsAtOrBefore(node.maxTo, key)) return;
   if (node.left !== null) collect(node.left, key, found);
   if (node.from > key) return;
-  if (!isAtEnd(node.to, key)) found.push(node.value);
+  if (!endsAtOrBefore(node.to, key)) found.push(node.value);
   if (node.right !== null) collect(node.right, key, found);
 }
 
@@ -153,20 +153,20 @@ function update<Value>(node: Node<Value>): void {
   const { left, right } = node;
   node.height = 1 + Math.max(heightOf(left), heightOf(right));
   let max = node.to;
-  if (left !== null && isEarlier(max, left.maxTo)) max = left.maxTo;
-  if (right !== null && isEarlier(max, right.maxTo)) max = right.maxTo;
+  if (left !== null && isEndBefore(max, left.maxTo)) max = left.maxTo;
+  if (right !== null && isEndBefore(max, right.maxTo)) max = right.maxTo;
   node.maxTo = max;
 }
 
 /** Rebalances a node whose subtrees differ in height by at most two. Returns the new root. */
 function balance<Value>(node: Node<Value>): Node<Value> {
-  const lean = heightOf(node.left) - heightOf(node.right);
-  if (lean > 1) {
+  const balanceFactor = heightOf(node.left) - heightOf(node.right);
+  if (balanceFactor > 1) {
     const left = node.left!;
     if (heightOf(left.left) < heightOf(left.right)) node.left = rotateLeft(left);
     return rotateRight(node);
   }
-  if (lean < -1) {
+  if (balanceFactor < -1) {
     const right = node.right!;
     if (heightOf(right.right) < heightOf(right.left)) node.right = rotateRight(right);
     return rotateLeft(node);

@@ -9,8 +9,16 @@ test("hashes match HalfSipHash-1-3 for every length of the last word", () => {
   assert.deepEqual(
     hashes.map((hash) => hash.toString(16).padStart(8, "0")),
     [
-      ...["5814c896", "e7e864ca", "bc4b0e30", "01539939", "7e059ea6"],
-      ...["88e3d89b", "a0080b65", "9d38d9d6", "577999b1", "c839caed"],
+      "5814c896",
+      "e7e864ca",
+      "bc4b0e30",
+      "01539939",
+      "7e059ea6",
+      "88e3d89b",
+      "a0080b65",
+      "9d38d9d6",
+      "577999b1",
+      "c839caed",
     ],
   );
 });

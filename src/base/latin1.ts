@@ -12,21 +12,21 @@ const slice = methods.latin1Slice;
 const write = methods.latin1Write;
 
 /** Up to this length, a loop is faster than the native call. */
-const LOOP_LENGTH_MAX = 12;
+const MAX_LOOP_LENGTH = 12;
 
 export function latin1(bytes: Uint8Array, start = 0, end: number = bytes.length): string {
   return slice.call(bytes, start, end);
 }
 
 /** Writes one byte per character. Returns the end offset. */
-export function writeLatin1(text: string, target: Uint8Array, at: number): number {
+export function writeLatin1(text: string, target: Uint8Array, offset: number): number {
   const length = text.length;
-  if (length > LOOP_LENGTH_MAX) {
-    write.call(target, text, at, length);
+  if (length > MAX_LOOP_LENGTH) {
+    write.call(target, text, offset, length);
   } else {
-    for (let i = 0; i < length; i++) target[at + i] = text.charCodeAt(i);
+    for (let i = 0; i < length; i++) target[offset + i] = text.charCodeAt(i);
   }
-  return at + length;
+  return offset + length;
 }
 
 export function latin1Bytes(text: string): Uint8Array {

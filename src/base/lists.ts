@@ -3,15 +3,12 @@
 
 /** Appends all of `more` to `list`. */
 export function pushAll<T>(list: T[], more: Iterable<T>): void {
-  for (const one of more) list.push(one);
+  for (const item of more) list.push(item);
 }
 
 /** Returns the maximum of `numbers` and `floor`. */
-export function largest(
-  numbers: Iterable<number>,
-  least: number = Number.NEGATIVE_INFINITY,
-): number {
-  let found = least;
-  for (const one of numbers) if (one > found) found = one;
-  return found;
+export function maxOf(numbers: Iterable<number>, floor: number = Number.NEGATIVE_INFINITY): number {
+  let max = floor;
+  for (const item of numbers) if (item > max) max = item;
+  return max;
 }

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Counter, Family } from "./metrics.ts";
 
-test("labels chosen by clients use limited memory", () => {
+test("label cardinality is bounded, and the overflow is counted as 'other'", () => {
   const family = new Family(["type", "version"], () => new Counter(), 3);
   for (let i = 0; i < 10; i++) family.with("unary", `${i}`).add();
   family.with("unary", "1").add();

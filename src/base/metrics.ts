@@ -38,9 +38,9 @@ export class Histogram {
   /** Records the value `times` times. */
   observe(value: number, times = 1): void {
     const bounds = this.bounds;
-    let at = 0;
-    while (at < bounds.length && value > bounds[at]!) at++;
-    this.counts[at]! += times;
+    let bucket = 0;
+    while (bucket < bounds.length && value > bounds[bucket]!) bucket++;
+    this.counts[bucket]! += times;
     this.sum += value * times;
     this.count += times;
   }
@@ -55,9 +55,9 @@ export function exponentialBounds(start: number, factor: number, count: number):
  * Maximum label cardinality of a family. Every series stays in memory and appears in every scrape,
  * and some label values are chosen by clients.
  */
-const CHILDREN_MAX = 1000;
+const MAX_CHILDREN = 1000;
 /** Maximum length of a label value, which bounds the memory used per series. */
-const LABEL_LENGTH_MAX = 256;
+const MAX_LABEL_LENGTH = 256;
 /** The label value of the overflow series. */
 const OTHER = "other";
 
@@ -65,21 +65,21 @@ const OTHER = "other";
 export class Family<Metric> {
   readonly labels: readonly string[];
   readonly #make: () => Metric;
-  readonly #childrenMax: number;
+  readonly #maxChildren: number;
   readonly #children = new Map<string, { values: readonly string[]; metric: Metric }>();
 
-  constructor(labels: readonly string[], make: () => Metric, childrenMax: number = CHILDREN_MAX) {
+  constructor(labels: readonly string[], make: () => Metric, maxChildren: number = MAX_CHILDREN) {
     this.labels = labels;
     this.#make = make;
-    this.#childrenMax = childrenMax;
+    this.#maxChildren = maxChildren;
   }
 
   /** Returns the metric for these label values, or the overflow series if a limit is exceeded. */
   with(...values: string[]): Metric {
     const child = this.#children.get(values.join("\u0000"));
     if (child !== undefined) return child.metric;
-    const isTooLong = values.some((value) => value.length > LABEL_LENGTH_MAX);
-    if (!isTooLong && this.#children.size < this.#childrenMax) return this.#add(values);
+    const isTooLong = values.some((value) => value.length > MAX_LABEL_LENGTH);
+    if (!isTooLong && this.#children.size < this.#maxChildren) return this.#add(values);
     const others = values.map(() => OTHER);
     return this.#children.get(others.join("\u0000"))?.metric ?? this.#add(others);
   }

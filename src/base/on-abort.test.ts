@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { test } from "node:test";
-import { JoinedAbort, offAbort, onAbort } from "./on-abort.ts";
+import { CombinedAbort, offAbort, onAbort } from "./on-abort.ts";
 
-test("a signal has one listener for all tasks, and none when they are forgotten", () => {
+test("all tasks share one listener, which is removed with the last task", () => {
   const controller = new AbortController();
   const { signal } = controller;
   const ran: number[] = [];
@@ -21,13 +21,13 @@ test("a signal has one listener for all tasks, and none when they are forgotten"
   assert.equal(getEventListeners(signal, "abort").length, 0);
 });
 
-test("joined signals abort with the reason of the first, and leave no listeners", () => {
+test("a combined signal aborts with the first reason and leaks no listeners", () => {
   const [one, two] = [new AbortController(), new AbortController()];
   const signals = [one.signal, two.signal];
   const listeners = (): number =>
     signals.reduce((sum, signal) => sum + getEventListeners(signal, "abort").length, 0);
-  const released = new JoinedAbort(signals);
-  const joined = new JoinedAbort(signals);
+  const released = new CombinedAbort(signals);
+  const joined = new CombinedAbort(signals);
   released.release();
   assert.equal(listeners(), 2);
   const reason = new Error("enough");
@@ -36,5 +36,5 @@ test("joined signals abort with the reason of the first, and leave no listeners"
   assert.equal(joined.signal.reason, reason);
   joined.release();
   assert.equal(listeners(), 0);
-  assert.equal(new JoinedAbort(signals).signal.reason, reason);
+  assert.equal(new CombinedAbort(signals).signal.reason, reason);
 });

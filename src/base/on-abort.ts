@@ -33,7 +33,7 @@ export function offAbort(signal: AbortSignal, task: () => void): void {
  * We avoid `AbortSignal.any` because on Node 20 it leaks 90 bytes per call in each source signal,
  * and an application may pass the same signal to all of its calls.
  */
-export class JoinedAbort {
+export class CombinedAbort {
   readonly #controller = new AbortController();
   readonly #signals: readonly AbortSignal[];
   readonly #task = (): void => {

@@ -22,13 +22,13 @@ const PRINTED: Readonly<Record<string, string>> = {
 };
 
 for (const [url, expected] of Object.entries(PRINTED)) {
-  test(`${url} is printed as ${expected === "" ? "nothing: it is none" : expected}`, () => {
+  test(`${url} ${expected === "" ? "is rejected" : `is printed as ${expected}`}`, () => {
     if (expected === "") assert.throws(() => parseGoUrl(url), { name: "UrlError" });
     else assert.equal(parseGoUrl(url).text, expected);
   });
 }
 
-test("an invalid URL error has the part that Go quotes", () => {
+test("a UrlError exposes the substring that Go quotes", () => {
   assert.throws(() => parseGoUrl("http://h:x"), {
     message: 'invalid port ":x" after host',
     format: "invalid port %q after host",

@@ -53,29 +53,29 @@ export function parseGoUrl(text: string): GoUrl {
   const scheme = written.toLowerCase();
   const afterScheme = written === "" ? withoutFragment : withoutFragment.slice(written.length + 1);
   const [, rest = "", query = ""] = /^([^?]*)(.*)$/s.exec(afterScheme)!;
-  const place = parsePlace(rest, scheme);
-  const end = fragment === "" ? "" : `#${printed(fragment, FRAGMENT)}`;
+  const place = parseHierarchicalPart(rest, scheme);
+  const end = fragment === "" ? "" : `#${printComponent(fragment, FRAGMENT)}`;
   const start = scheme === "" ? "" : `${scheme}:`;
   return { ...place, scheme, text: start + place.text + query + end };
 }
 
 /** Parses the part between scheme and query: `//user@host:port/path`, a path, or an opaque name. */
-function parsePlace(rest: string, scheme: string): Omit<GoUrl, "scheme"> {
+function parseHierarchicalPart(rest: string, scheme: string): Omit<GoUrl, "scheme"> {
   if (!rest.startsWith("/")) {
     if (scheme === "" && rest.split("/", 1)[0]!.includes(":")) {
       throw new UrlError("first path segment in URL cannot contain colon");
     }
     return { text: rest, host: "", path: rest };
   }
-  if (!rest.startsWith("//")) return { text: printed(rest, PATH), host: "", path: rest };
+  if (!rest.startsWith("//")) return { text: printComponent(rest, PATH), host: "", path: rest };
   const slash = rest.indexOf("/", 2);
   const authority = slash < 0 ? rest.slice(2) : rest.slice(2, slash);
   const path = slash < 0 ? "" : rest.slice(slash);
   const at = authority.lastIndexOf("@");
   const host = authority.slice(at + 1);
   checkHost(host, scheme);
-  const user = at < 0 ? "" : `${printedUser(authority.slice(0, at))}@`;
-  const text = `//${user}${encode(decode(host), HOST)}${printed(path, PATH)}`;
+  const user = at < 0 ? "" : `${printUserinfo(authority.slice(0, at))}@`;
+  const text = `//${user}${encode(decode(host), HOST)}${printComponent(path, PATH)}`;
   return { text: text === "//" ? "" : text, host, path };
 }
 
@@ -106,8 +106,8 @@ function checkName(name: string): void {
     if (/^%([89A-Fa-f][0-9A-Fa-f]|25)$/.test(percent)) continue;
     throw new UrlError("invalid URL escape %q", percent);
   }
-  const wrong = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"%\u0080-\uffff]/.exec(name)?.[0];
-  if (wrong !== undefined) throw new UrlError("invalid character %q in host name", wrong);
+  const invalid = /[^A-Za-z0-9\-_.~!$&'()*+,;=:[\]<>"%\u0080-\uffff]/.exec(name)?.[0];
+  if (invalid !== undefined) throw new UrlError("invalid character %q in host name", invalid);
 }
 
 function checkPort(colonPort: string): void {
@@ -124,15 +124,15 @@ const USER = /[^A-Za-z0-9\-_.~$&+,;=]/g;
 const PATH = /[^A-Za-z0-9\-_.~$&+,;=:@/]/g;
 const FRAGMENT = /[^A-Za-z0-9\-_.~$&+,;=:@/!()*?]/g;
 /** A path or fragment that only contains these is printed as it was written. */
-const WRITTEN = /^[A-Za-z0-9\-_.~$&+,;=:@/!()*'[\]%]*$/;
+const PRINTED_VERBATIM = /^[A-Za-z0-9\-_.~$&+,;=:@/!()*'[\]%]*$/;
 
-function printed(part: string, shown: RegExp): string {
+function printComponent(part: string, escapes: RegExp): string {
   const decoded = decode(part);
-  const isFine = WRITTEN.test(shown === FRAGMENT ? part.replaceAll("?", "") : part);
-  return isFine ? part : encode(decoded, shown);
+  const isVerbatim = PRINTED_VERBATIM.test(escapes === FRAGMENT ? part.replaceAll("?", "") : part);
+  return isVerbatim ? part : encode(decoded, escapes);
 }
 
-function printedUser(user: string): string {
+function printUserinfo(user: string): string {
   if (!/^[\w\-.:~!$&'()*+,;=%@]*$/.test(user)) throw new UrlError("net/url: invalid userinfo");
   const [, name = "", password] = /^([^:]*)(?::(.*))?$/s.exec(user)!;
   const printedName = encode(decode(name), USER);
@@ -141,16 +141,16 @@ function printedUser(user: string): string {
 
 /** Unescapes a part. Returns one character per byte. */
 function decode(part: string): string {
-  const wrong = /%(?![0-9A-Fa-f]{2}).{0,2}/s.exec(part)?.[0];
-  if (wrong !== undefined) throw new UrlError("invalid URL escape %q", wrong);
+  const invalid = /%(?![0-9A-Fa-f]{2}).{0,2}/s.exec(part)?.[0];
+  if (invalid !== undefined) throw new UrlError("invalid URL escape %q", invalid);
   const bytes = Buffer.from(part).toString("latin1");
   return bytes.replace(/%(..)/g, (_, digits: string) =>
     String.fromCharCode(Number.parseInt(digits, 16)),
   );
 }
 
-function encode(bytes: string, hidden: RegExp): string {
-  return bytes.replace(hidden, (byte) => {
+function encode(bytes: string, escapes: RegExp): string {
+  return bytes.replace(escapes, (byte) => {
     return `%${byte.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
   });
 }

@@ -8,10 +8,10 @@ const LAST_SURROGATE = 0xdfff;
 /** Returns a negative number if `a` comes first, 0 if both are equal. */
 export function compareUtf8(a: string, b: string): number {
   const length = Math.min(a.length, b.length);
-  for (let at = 0; at < length; at++) {
-    const one = a.charCodeAt(at);
-    const other = b.charCodeAt(at);
-    if (one !== other) return rank(one) - rank(other);
+  for (let i = 0; i < length; i++) {
+    const left = a.charCodeAt(i);
+    const right = b.charCodeAt(i);
+    if (left !== right) return rank(left) - rank(right);
   }
   return a.length - b.length;
 }

@@ -1,6 +1,6 @@
 // Runs the command that a command line names, and prints usage errors.
 
-import { largest } from "../base/lists.ts";
+import { maxOf } from "../base/lists.ts";
 import {
   type Command,
   type CommandPath,
@@ -218,7 +218,7 @@ export function flagTable(flags: readonly Flag<unknown>[]): string {
     const end = flag.defaultText === "" ? "" : ` (default ${flag.defaultText})`;
     return { left: `${start}--${flag.name}${name === "" ? "" : ` ${name}`}`, right: usage + end };
   });
-  const width = largest(rows.map((row) => row.left.length));
+  const width = maxOf(rows.map((row) => row.left.length));
   return rows.map((row) => `${row.left.padEnd(width)}   ${row.right}\n`).join("");
 }
 
@@ -229,7 +229,7 @@ function commandTable<Context>(commands: readonly Command<Context>[], width: num
 function commandLists<Context>(path: CommandPath<Context>): string {
   const commands = listed(path);
   if (commands.length === 0 || path[path.length - 1]!.commands === undefined) return "";
-  const width = largest(
+  const width = maxOf(
     commands.map((one) => one.name.length),
     NAME_WIDTH_MIN,
   );

@@ -2,7 +2,7 @@
 // durations. etcd's command lines, error messages and output formats contain them, and scripts
 // compare them byte by byte.
 
-import { codeOfName, namedEscape } from "../base/go-strings.ts";
+import { codeOfEscapeLetter, namedEscape } from "../base/go-strings.ts";
 import { bytesOf, sequenceLength } from "./byte-text.ts";
 
 /** Thrown by the parsers below. `message` is the text of Go's error. */
@@ -97,7 +97,7 @@ function appendPiece(out: number[], match: RegExpExecArray): boolean {
   if (byte !== undefined) {
     out.push(Number.parseInt(byte, hex === undefined ? 8 : 16));
   } else if (simple !== undefined) {
-    out.push(/\w/.test(simple) ? codeOfName(simple) : simple.charCodeAt(0));
+    out.push(/\w/.test(simple) ? codeOfEscapeLetter(simple) : simple.charCodeAt(0));
   } else if (point !== undefined) {
     const rune = Number.parseInt(point, 16);
     if (rune > 0x10ffff || (rune >= 0xd800 && rune < 0xe000)) return false;

@@ -18,7 +18,7 @@
 import { constants, PerformanceObserver } from "node:perf_hooks";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { measureMemory } from "node:vm";
-import { SpareMemory } from "../base/spare-memory.ts";
+import { BufferPool } from "../base/buffer-pool.ts";
 import { trimMemory } from "../io/libc.ts";
 import { processMemory } from "./telemetry/process-facts.ts";
 
@@ -102,7 +102,7 @@ export function keepHeapGrowth(): void {
     const { heapUsedBytes, limitBytes, usedBytes } = processMemory.read();
     freed.check(usedBytes, cpuShare < CALM_CPU_SHARE);
     if (collection.isDue(cpuMs, cpuShare, heapUsedBytes)) {
-      SpareMemory.dropAll();
+      BufferPool.clearAll();
       // A measurement makes V8 collect within 20 seconds, in steps. `gc()` would stop the thread.
       void measureMemory().then(() => freed.expect());
     }

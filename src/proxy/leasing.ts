@@ -10,7 +10,7 @@
 // off, its lease ends, and its lease keys with it; it stops to trust them before that.
 
 import { latin1 } from "../base/latin1.ts";
-import { largest } from "../base/lists.ts";
+import { maxOf } from "../base/lists.ts";
 import type { Logger } from "../base/log.ts";
 import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
 import { prefixEnd } from "../client/rpc/key-range.ts";
@@ -235,7 +235,7 @@ export class Leasing {
         if (response.succeeded) return response;
         const found = response.responses.map(({ responseRange }) => responseRange!.kvs);
         created = found.map((kvs) =>
-          largest(
+          maxOf(
             kvs.map((kv) => kv.createRevision),
             0,
           ),

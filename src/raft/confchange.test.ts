@@ -8,7 +8,13 @@ import {
   ConfChangeType,
   type ConfChangeV2,
 } from "../wire/generated/messages/raft.ts";
-import { asV2, changed, configurationOf, confStateOf, isLeaveJoint } from "./confchange.ts";
+import {
+  asV2,
+  changeConfiguration,
+  configurationOf,
+  confStateOf,
+  isLeaveJoint,
+} from "./confchange.ts";
 import type { ConfState } from "./ready.ts";
 
 const context = new Uint8Array(0);
@@ -41,7 +47,7 @@ function stateOf(text: string): ConfState {
 }
 
 function after(from: string, change: string): ConfState {
-  return confStateOf(changed(configurationOf(stateOf(from)), changeOf(change)));
+  return confStateOf(changeConfiguration(configurationOf(stateOf(from)), changeOf(change)));
 }
 
 test("each change gives the expected configuration", () => {
@@ -70,7 +76,7 @@ test("each change gives the expected configuration", () => {
   }
 });
 
-test("a change that no correct leader proposes is fatal", () => {
+test("an invalid change is fatal", () => {
   for (const [from, change] of [
     ["1", "-1"],
     ["1", "~1"],
@@ -84,10 +90,13 @@ test("a change that no correct leader proposes is fatal", () => {
     assert.throws(() => after(from, change), InvariantError, `(${from}) ${change}`);
   }
   const strange = { ...changeOf("+1"), changes: [{ type: 9 as ConfChangeType, nodeId: 1n }] };
-  assert.throws(() => changed(configurationOf(stateOf("1 2")), strange), InvariantError);
+  assert.throws(
+    () => changeConfiguration(configurationOf(stateOf("1 2")), strange),
+    InvariantError,
+  );
 });
 
-test("an impossible configuration is refused", () => {
+test("an invalid configuration is rejected", () => {
   for (const text of ["1 | 1", "1 & 2 | 2", "1 | | 2", "1 2 & 2 | | 2", "1 | | auto"]) {
     assert.throws(() => configurationOf(stateOf(text)), InvariantError, text);
   }
@@ -109,7 +118,7 @@ const singles = fc.array(fc.record({ type: fc.constantFrom(0, 1, 2, 3), nodeId: 
 });
 const start = fc.uniqueArray(id, { minLength: 1, maxLength: 5 });
 
-test("a joint change gives the same configuration as single changes one by one", () => {
+test("a joint change gives the same configuration as the equivalent simple changes", () => {
   fc.assert(
     fc.property(start, singles, (voters, drawn) => {
       const changes = drawn as ConfChangeSingle[];
@@ -117,15 +126,15 @@ test("a joint change gives the same configuration as single changes one by one",
       let simple = from;
       try {
         for (const single of changes) {
-          simple = changed(simple, { transition: 0, changes: [single], context });
+          simple = changeConfiguration(simple, { transition: 0, changes: [single], context });
         }
       } catch (error) {
         assert.ok(error instanceof InvariantError);
         return;
       }
-      const joint = changed(from, { transition: 1, changes, context });
+      const joint = changeConfiguration(from, { transition: 1, changes, context });
       assert.deepEqual(confStateOf(joint).votersOutgoing, confStateOf(from).voters);
-      const left = changed(joint, { transition: 0, changes: [], context });
+      const left = changeConfiguration(joint, { transition: 0, changes: [], context });
       assert.deepEqual(confStateOf(left), confStateOf(simple));
       // A configuration read back from a snapshot equals the one that was written.
       assert.deepEqual(confStateOf(configurationOf(confStateOf(joint))), confStateOf(joint));

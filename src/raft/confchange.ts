@@ -28,7 +28,7 @@ export interface Configuration {
   readonly autoLeave: boolean;
 }
 
-interface Draft {
+interface MutableConfiguration {
   incoming: Set<bigint>;
   outgoing: Set<bigint>;
   learners: Set<bigint>;
@@ -44,7 +44,7 @@ export function configurationOf(state: ConfState): Configuration {
     learnersNext: new Set(state.learnersNext),
     autoLeave: state.autoLeave,
   };
-  check(configuration);
+  checkInvariants(configuration);
   return configuration;
 }
 
@@ -88,13 +88,13 @@ export function isLeaveJoint(change: ConfChangeV2): boolean {
  * Returns the configuration that results from the change.
  * @throws InvariantError if the change is invalid. A correct leader never appends such a change.
  */
-export function changed(from: Configuration, change: ConfChangeV2): Configuration {
+export function changeConfiguration(from: Configuration, change: ConfChangeV2): Configuration {
   if (isLeaveJoint(change)) return leaveJoint(from);
   const wantsJoint =
     change.transition !== ConfChangeTransition.ConfChangeTransitionAuto ||
     change.changes.length > 1;
   assert(!isJoint(from), "conf change while the configuration is joint");
-  const draft = draftOf(from);
+  const draft = mutableCopy(from);
   if (wantsJoint) {
     assert(from.incoming.size > 0, "joint conf change of a configuration without voters");
     draft.outgoing = new Set(from.incoming);
@@ -104,24 +104,24 @@ export function changed(from: Configuration, change: ConfChangeV2): Configuratio
   assert(draft.incoming.size > 0, "conf change removes the last voter");
   if (!wantsJoint) {
     const differing = differenceSize(from.incoming, draft.incoming);
-    assert(differing <= 1, "simple conf change of several voters", differing);
+    assert(differing <= 1, "simple conf change modifies more than one voter", differing);
   }
-  check(draft);
+  checkInvariants(draft);
   return draft;
 }
 
 function leaveJoint(from: Configuration): Configuration {
   assert(isJoint(from), "conf change leaves a configuration that is not joint");
-  const draft = draftOf(from);
+  const draft = mutableCopy(from);
   for (const id of draft.learnersNext) draft.learners.add(id);
   draft.learnersNext = new Set();
   draft.outgoing = new Set();
   draft.autoLeave = false;
-  check(draft);
+  checkInvariants(draft);
   return draft;
 }
 
-function applySingle(draft: Draft, { type, nodeId }: ConfChangeSingle): void {
+function applySingle(draft: MutableConfiguration, { type, nodeId }: ConfChangeSingle): void {
   // etcd sets the node ID to 0 when it rejects a change at apply time.
   if (nodeId === 0n) return;
   switch (type) {
@@ -146,7 +146,7 @@ function applySingle(draft: Draft, { type, nodeId }: ConfChangeSingle): void {
   }
 }
 
-function draftOf(from: Configuration): Draft {
+function mutableCopy(from: Configuration): MutableConfiguration {
   return {
     incoming: new Set(from.incoming),
     outgoing: new Set(from.outgoing),
@@ -156,17 +156,21 @@ function draftOf(from: Configuration): Draft {
   };
 }
 
-function check(configuration: Configuration): void {
+function checkInvariants(configuration: Configuration): void {
   const { incoming, outgoing, learners, learnersNext, autoLeave } = configuration;
   for (const id of learners) {
-    assert(!incoming.has(id) && !outgoing.has(id), "member is voter and learner", id);
+    assert(!incoming.has(id) && !outgoing.has(id), "member is both a voter and a learner", id);
   }
   for (const id of learnersNext) {
-    assert(outgoing.has(id) && !incoming.has(id), "staged learner is no voter of the old half", id);
+    assert(
+      outgoing.has(id) && !incoming.has(id),
+      "member in learnersNext is not an outgoing-only voter",
+      id,
+    );
   }
   assert(
     isJoint(configuration) || !autoLeave,
-    "automatic leave of a configuration that is not joint",
+    "autoLeave is set on a configuration that is not joint",
   );
 }
 

@@ -3,7 +3,7 @@
 //   raft.ts         public API and startup              ready-cycle.ts  Ready and advance
 //   step.ts         messages, elections, ticks, roles   proposals.ts    proposal admission
 //   replication.ts  appends and the commit rule         reads.ts        ReadIndex, heartbeats
-//   membership.ts   configuration changes               ready.ts        types shared with the server
+//   membership.ts   configuration changes               ready.ts        the server interface
 //
 // Nothing here blocks, reads a clock or does I/O. Effects (messages, entries to persist, entries to
 // apply) accumulate in this state and are returned in the next Ready.
@@ -34,11 +34,11 @@ export interface CoreOptions {
   readonly checkQuorum: boolean;
   /** Limits the entries in one message, and the committed entries in one Ready. */
   readonly maxSizePerMessageBytes: number;
-  readonly inflightCountMax: number;
+  readonly maxInflightCount: number;
   /** Limits the bytes in flight to one member; 0 means no limit. */
-  readonly inflightBytesMax: number;
+  readonly maxInflightBytes: number;
   /** Limits the total payload of unapplied proposals; 0 means no limit. */
-  readonly uncommittedBytesMax: number;
+  readonly maxUncommittedBytes: number;
   /** Returns a uniform integer in [0, bound). */
   readonly randomBelow: (bound: number) => number;
   readonly log: Logger;
@@ -60,7 +60,7 @@ export interface ReadRequest {
 interface ReadQueue {
   confirmed: number;
   /** The position sent in the most recent heartbeats. */
-  asked: number;
+  lastSent: number;
   readonly waiting: ReadRequest[];
   readonly acknowledged: Map<bigint, number>;
 }
@@ -91,7 +91,7 @@ export class Core {
   heartbeatElapsed = 0;
   randomizedElectionTicks = 0;
   /** How many times this candidate has resent its vote requests in the current term. */
-  repeats = 0;
+  voteRetries = 0;
   reads: ReadQueue = newReadQueue();
   /** Requests that arrived before this leader had committed an entry of its own term. */
   pendingReads: ReadRequest[] = [];
@@ -101,7 +101,7 @@ export class Core {
    * returned in a Ready. The server may still be applying earlier entries, and their conf changes
    * must be applied to this configuration.
    */
-  superseded: Configuration | undefined = undefined;
+  supersededConfiguration: Configuration | undefined = undefined;
 
   /** Confirmed reads for the next Ready. */
   readStates: ReadState[] = [];
@@ -117,7 +117,7 @@ export class Core {
   /** True if followers may need new entries or a new commit index. */
   appendsPending = false;
   /** True while commit index updates may be deferred and piggybacked. See replication.ts. */
-  holdsCommits = false;
+  defersCommits = false;
   heartbeatPending = false;
   /** The state reported in the last Ready. */
   softState: SoftState;
@@ -151,7 +151,7 @@ export class Core {
 }
 
 export function newReadQueue(): ReadQueue {
-  return { confirmed: 0, asked: 0, waiting: [], acknowledged: new Map() };
+  return { confirmed: 0, lastSent: 0, waiting: [], acknowledged: new Map() };
 }
 
 export function messageTo(to: bigint, type: MessageType): Message {

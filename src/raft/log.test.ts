@@ -20,7 +20,7 @@ function entry(term: number, index: number, bytes = 0): Entry {
 
 /** Returns entries with the given terms, starting at index `first`. */
 function entries(first: number, terms: readonly number[]): Entry[] {
-  return terms.map((term, at) => entry(term, first + at));
+  return terms.map((term, i) => entry(term, first + i));
 }
 
 function logOf(terms: readonly number[], index = 0, term = 0): RaftLog {
@@ -28,10 +28,10 @@ function logOf(terms: readonly number[], index = 0, term = 0): RaftLog {
 }
 
 function termsOf(log: RaftLog): number[] {
-  return log.slice(log.first, log.last, Number.POSITIVE_INFINITY).map((one) => one.term);
+  return log.slice(log.first, log.last, Number.POSITIVE_INFINITY).map((item) => item.term);
 }
 
-test("the log knows the terms from the compaction boundary to its end", () => {
+test("terms are available from the compaction boundary to the last index", () => {
   const log = logOf([2, 2, 3], 5, 1);
   assert.deepEqual(
     [4, 5, 6, 7, 8, 9].map((index) => log.term(index)),
@@ -63,16 +63,16 @@ test("a committed entry is never replaced", () => {
   assert.deepEqual(termsOf(log), [1, 1, 2]);
 });
 
-test("a commit index beyond the log means that the disk has lost entries: fatal", () => {
+test("a commit index beyond the log is fatal", () => {
   assert.throws(() => logOf([1]).commitTo(2), InvariantError);
 });
 
-test("an entry that replaced one being written is not durable yet", () => {
+test("a completed write does not mark a replaced entry as stable", () => {
   const log = logOf([1]);
   log.append(entry(2, 2));
-  log.handed = 2;
+  log.persisting = 2;
   log.merge(entries(2, [3]));
-  assert.equal(log.handed, 1);
+  assert.equal(log.persisting, 1);
   log.stableTo(2, 2);
   assert.equal(log.stable, 1);
   log.stableTo(3, 2);
@@ -94,28 +94,28 @@ test("a slice ends at the byte limit, but has at least one entry", () => {
   assert.deepEqual(log.slice(2, 1, 0), []);
 });
 
-test("the last entries within a number of bytes are found", () => {
+test("compactIndexForSize finds the longest suffix within a memory limit", () => {
   const sizes = [0, 5000, 1000, 9000, 2000, 0];
   const log = new RaftLog(
     { index: 10, term: 1, confState },
-    sizes.map((size, at) => entry(1, 11 + at, size)),
+    sizes.map((size, i) => entry(1, 11 + i, size)),
   );
   // Each entry has 200 bytes of overhead.
   const limits = [0, 200, 2400, 11_600, 13_000, 20_000];
-  const found = limits.map((maxBytes) => log.firstWithin(0, 16, maxBytes));
+  const found = limits.map((maxBytes) => log.compactIndexForSize(0, 16, maxBytes));
   assert.deepEqual(found, [16, 15, 14, 13, 12, 10]);
-  assert.equal(log.firstWithin(13, 16, 1e6), 13, "no more than asked for");
-  assert.equal(log.firstWithin(0, 14, 100), 14, "no further than asked for");
+  assert.equal(log.compactIndexForSize(13, 16, 1e6), 13, "the result is at least `from`");
+  assert.equal(log.compactIndexForSize(0, 14, 100), 14, "the result is at most `to`");
 });
 
-test("the computed size of an entry is that of its encoding", () => {
+test("the computed entry size equals the encoded size", () => {
   const place = fc.oneof(fc.nat(300), fc.maxSafeNat());
   fc.assert(
     fc.property(place, place, fc.nat(300), fc.constantFrom(0, 1, 2), (term, index, bytes, type) => {
-      const one: Entry = { term, index, type: type as EntryType, data: new Uint8Array(bytes) };
-      const given = { term, index, type: type === 0 ? undefined : one.type };
-      const data = bytes === 0 ? undefined : one.data;
-      assert.equal(sizeOfEntryBytes(one), encodeEntry({ ...given, data }).length);
+      const item: Entry = { term, index, type: type as EntryType, data: new Uint8Array(bytes) };
+      const given = { term, index, type: type === 0 ? undefined : item.type };
+      const data = bytes === 0 ? undefined : item.data;
+      assert.equal(sizeOfEntryBytes(item), encodeEntry({ ...given, data }).length);
     }),
   );
 });
@@ -138,7 +138,7 @@ test("a snapshot needs applied entries and a higher index, and compaction needs 
   assert.throws(() => log.compact(4), InvariantError);
 });
 
-test("a snapshot from the leader empties the log, and is done when the newest one is durable", () => {
+test("an incoming snapshot clears the log and stays pending until the newest is applied", () => {
   const log = logOf([1, 1, 1]);
   const received = (index: number) => {
     const metadata = { index, term: 2, confState };
@@ -150,16 +150,16 @@ test("a snapshot from the leader empties the log, and is done when the newest on
   log.commitTo(10);
   assert.equal(log.hasCommittedToApply(), false);
   received(20);
-  log.snapshotDone(9);
+  log.snapshotApplied(9);
   assert.equal(log.pendingSnapshot?.metadata?.index, 20);
-  log.snapshotDone(20);
+  log.snapshotApplied(20);
   assert.equal(log.pendingSnapshot, undefined);
   assert.equal(log.applied, 20);
   const old = { index: 20, term: 2, confState };
   assert.throws(() => log.restore({ data: new Uint8Array(0), metadata: old }, old), InvariantError);
 });
 
-interface Naive {
+interface LogModel {
   offset: number;
   offsetTerm: number;
   terms: number[];
@@ -177,52 +177,55 @@ const action = fc.oneof(
 );
 
 /** Returns entries that repeat part of the log and then differ from it or extend it. */
-function overlapping(naive: Naive, one: { back: number; same: number; count: number }): Entry[] {
-  const last = naive.offset + naive.terms.length;
-  const first = Math.max(naive.offset + 1, last + 1 - one.back);
-  const known = naive.terms.slice(first - naive.offset - 1).slice(0, one.same);
-  const newTerm = (naive.terms.at(-1) ?? naive.offsetTerm) + 1;
+function overlapping(
+  model: LogModel,
+  item: { back: number; same: number; count: number },
+): Entry[] {
+  const last = model.offset + model.terms.length;
+  const first = Math.max(model.offset + 1, last + 1 - item.back);
+  const known = model.terms.slice(first - model.offset - 1).slice(0, item.same);
+  const newTerm = (model.terms.at(-1) ?? model.offsetTerm) + 1;
   const isWhole = first + known.length > last;
-  const fresh = new Array<number>(one.count).fill(newTerm);
-  return entries(first, isWhole || one.count > 0 ? [...known, ...fresh] : known);
+  const fresh = new Array<number>(item.count).fill(newTerm);
+  return entries(first, isWhole || item.count > 0 ? [...known, ...fresh] : known);
 }
 
 test("append, merge and compact have the same effect as on an array", () => {
   fc.assert(
     fc.property(fc.array(action, { maxLength: 60 }), (actions) => {
       const log = logOf([]);
-      const naive: Naive = { offset: 0, offsetTerm: 0, terms: [] };
-      for (const one of actions) {
-        const last = naive.offset + naive.terms.length;
-        if (one.kind === "append") {
-          const term = (naive.terms.at(-1) ?? naive.offsetTerm) + one.newer;
-          for (let at = 1; at <= one.count; at++) log.append(entry(term, last + at));
-          naive.terms.push(...new Array<number>(one.count).fill(term));
-        } else if (one.kind === "merge") {
-          const incoming = overlapping(naive, one);
+      const model: LogModel = { offset: 0, offsetTerm: 0, terms: [] };
+      for (const item of actions) {
+        const last = model.offset + model.terms.length;
+        if (item.kind === "append") {
+          const term = (model.terms.at(-1) ?? model.offsetTerm) + item.newer;
+          for (let i = 1; i <= item.count; i++) log.append(entry(term, last + i));
+          model.terms.push(...new Array<number>(item.count).fill(term));
+        } else if (item.kind === "merge") {
+          const incoming = overlapping(model, item);
           log.merge(incoming);
           const differs = incoming.find(
-            (given) => naive.terms[given.index - naive.offset - 1] !== given.term,
+            (given) => model.terms[given.index - model.offset - 1] !== given.term,
           );
           if (differs !== undefined) {
-            naive.terms.length = differs.index - naive.offset - 1;
-            naive.terms.push(
+            model.terms.length = differs.index - model.offset - 1;
+            model.terms.push(
               ...incoming.filter(({ index }) => index >= differs.index).map(({ term }) => term),
             );
           }
         } else {
-          const index = naive.offset + Math.floor((naive.terms.length * one.percent) / 100);
+          const index = model.offset + Math.floor((model.terms.length * item.percent) / 100);
           log.applying = Math.max(log.applying, index);
           log.createSnapshot(index, confState);
-          assert.equal(log.compact(index), index > naive.offset);
-          naive.offsetTerm =
-            index > naive.offset ? naive.terms[index - naive.offset - 1]! : naive.offsetTerm;
-          naive.terms = naive.terms.slice(index - naive.offset);
-          naive.offset = index;
+          assert.equal(log.compact(index), index > model.offset);
+          model.offsetTerm =
+            index > model.offset ? model.terms[index - model.offset - 1]! : model.offsetTerm;
+          model.terms = model.terms.slice(index - model.offset);
+          model.offset = index;
         }
-        assert.equal(log.offset, naive.offset);
-        assert.equal(log.term(log.offset), naive.offsetTerm);
-        assert.deepEqual(termsOf(log), naive.terms);
+        assert.equal(log.offset, model.offset);
+        assert.equal(log.term(log.offset), model.offsetTerm);
+        assert.deepEqual(termsOf(log), model.terms);
       }
     }),
   );
@@ -231,7 +234,7 @@ test("append, merge and compact have the same effect as on an array", () => {
 /** Terms that never decrease, as in a real log. */
 const terms = fc
   .array(fc.nat(2), { maxLength: 12 })
-  .map((steps) => steps.map((_, at) => 1 + steps.slice(0, at + 1).reduce((a, b) => a + b, 0)));
+  .map((steps) => steps.map((_, i) => 1 + steps.slice(0, i + 1).reduce((a, b) => a + b, 0)));
 
 test("the hint equals the result of a linear search", () => {
   fc.assert(
@@ -243,7 +246,7 @@ test("the hint equals the result of a linear search", () => {
       log.compact(compacted);
       let expected = Math.min(index, list.length);
       while (expected > 0 && expected >= compacted && list[expected - 1]! > term) expected--;
-      assert.equal(log.agreementHint(index, term), expected);
+      assert.equal(log.findConflictByTerm(index, term), expected);
     }),
   );
 });
@@ -258,10 +261,10 @@ test("the hints of leader and follower never skip an index at which the logs agr
       const follower = logOf([...shared, ...followerTerms.map((t) => from + t * 2 + 1)]);
       let next = leader.last;
       for (let probes = 0; !follower.matches(next, leader.term(next)); probes++) {
-        const hint = follower.agreementHint(next, leader.term(next));
+        const hint = follower.findConflictByTerm(next, leader.term(next));
         const term = follower.term(hint);
-        const agreed = leader.agreementHint(hint, term);
-        assert.ok(agreed < next || hint < next, "every probe gets nearer");
+        const agreed = leader.findConflictByTerm(hint, term);
+        assert.ok(agreed < next || hint < next, "every probe makes progress");
         assert.ok(Math.min(agreed, next) >= Math.min(shared.length, leader.last));
         next = Math.min(agreed, next - 1);
         assert.ok(probes < 30);

@@ -27,13 +27,13 @@ import type { ConfState, Entry } from "./ready.ts";
 export const UNKNOWN_TERM = -1;
 
 /** The minimum ring size. Shrinking further would cost more than it saves. */
-const RING_SLOTS_MIN = 64;
+const MIN_RING_SLOTS = 64;
 
 /** The failure message for a member that has lost acknowledged entries, usually its whole disk. */
-const LOST =
-  "this member has lost a part of its log that the leader counts on; replace it " +
-  '("etcdctl member remove", "etcdctl member add", a start without data): ' +
-  "commit index, last index";
+const LOST_ENTRIES_MESSAGE =
+  "this member has lost log entries that it acknowledged to the leader; replace it with " +
+  '"etcdctl member remove" and "etcdctl member add", then start it with an empty data directory ' +
+  "(commit index, last index)";
 
 export class RaftLog {
   #ring: (Entry | undefined)[];
@@ -47,24 +47,24 @@ export class RaftLog {
   commit: number;
   applied: number;
   applying: number;
-  handed: number;
+  persisting: number;
   stable: number;
   /** The newest snapshot that can be sent to followers; index 0 means none. */
   snapshot: SnapshotMetadata;
   pendingSnapshot: Snapshot | undefined = undefined;
-  pendingSnapshotHanded = false;
+  pendingSnapshotInProgress = false;
 
   /** Creates a log whose `entries` (following `snapshot`) are all durable. */
   constructor(snapshot: SnapshotMetadata, entries: readonly Entry[]) {
-    this.#ring = newRing(RING_SLOTS_MIN);
-    this.#mask = RING_SLOTS_MIN - 1;
+    this.#ring = newRing(MIN_RING_SLOTS);
+    this.#mask = MIN_RING_SLOTS - 1;
     this.snapshot = snapshot;
     this.offset = this.last = this.commit = snapshot.index;
     this.#offsetTerm = snapshot.term;
     this.applied = this.applying = snapshot.index;
-    this.handed = this.stable = snapshot.index;
+    this.persisting = this.stable = snapshot.index;
     for (const entry of entries) this.append(entry);
-    this.handed = this.stable = this.last;
+    this.persisting = this.stable = this.last;
   }
 
   /** The index of the first entry in the log, or of the next one when the log is empty. */
@@ -97,7 +97,7 @@ export class RaftLog {
   entry(index: number): Entry {
     assert(
       index > this.offset && index <= this.last,
-      "entry is not in the log: index, last",
+      "entry is not in the log (index, last)",
       index,
       this.last,
     );
@@ -109,7 +109,7 @@ export class RaftLog {
     if (from > to) return [];
     assert(
       from > this.offset && to <= this.last,
-      "entries are not in the log: from, last",
+      "entries are not in the log (from, last)",
       from,
       this.last,
     );
@@ -133,7 +133,7 @@ export class RaftLog {
 
   append(entry: Entry): void {
     const index = entry.index;
-    assert(index === this.last + 1, "log gap: index, last", index, this.last);
+    assert(index === this.last + 1, "gap in the log (index, last)", index, this.last);
     if (index - this.offset > this.#mask) this.#resize((this.#mask + 1) * 2);
     this.#ring[index & this.#mask] = entry;
     this.#sizeBytes += memoryBytes(entry);
@@ -145,24 +145,24 @@ export class RaftLog {
    * skipped, and the first conflict truncates the log.
    */
   merge(entries: readonly Entry[]): void {
-    let at = 0;
-    while (at < entries.length && this.matches(entries[at]!.index, entries[at]!.term)) at++;
-    if (at === entries.length) return;
-    const from = entries[at]!.index;
+    let i = 0;
+    while (i < entries.length && this.matches(entries[i]!.index, entries[i]!.term)) i++;
+    if (i === entries.length) return;
+    const from = entries[i]!.index;
     assert(
       from > this.commit,
-      "committed entry conflicts with the leader's: index, commit",
+      "committed entry conflicts with the leader's log (index, commit)",
       from,
       this.commit,
     );
     this.#truncate(from - 1);
-    for (; at < entries.length; at++) this.append(entries[at]!);
+    for (; i < entries.length; i++) this.append(entries[i]!);
   }
 
   #truncate(last: number): void {
     for (let index = last + 1; index <= this.last; index++) this.#drop(index);
     this.last = Math.min(this.last, last);
-    this.handed = Math.min(this.handed, last);
+    this.persisting = Math.min(this.persisting, last);
     this.stable = Math.min(this.stable, last);
   }
 
@@ -176,11 +176,11 @@ export class RaftLog {
    * `term` at `index`, by skipping entries with higher terms. Stops at the first unknown term.
    * Equivalent to findConflictByTerm in etcd-io/raft.
    */
-  agreementHint(index: number, term: number): number {
-    let at = Math.min(index, this.last);
-    while (at > this.offset && this.term(at) > term) at--;
+  findConflictByTerm(index: number, term: number): number {
+    let i = Math.min(index, this.last);
+    while (i > this.offset && this.term(i) > term) i--;
     // The term at the compaction boundary is still known, so it can be ruled out too.
-    return at === this.offset && at > 0 && this.#offsetTerm > term ? at - 1 : at;
+    return i === this.offset && i > 0 && this.#offsetTerm > term ? i - 1 : i;
   }
 
   /** Records that the entries up to (term, index) are durable, unless they were replaced since. */
@@ -190,7 +190,7 @@ export class RaftLog {
 
   commitTo(index: number): void {
     if (index <= this.commit) return;
-    assert(index <= this.last, LOST, index, this.last);
+    assert(index <= this.last, LOST_ENTRIES_MESSAGE, index, this.last);
     this.commit = index;
   }
 
@@ -201,11 +201,11 @@ export class RaftLog {
   /**
    * Records that the snapshot at `index` has been applied. A newer snapshot may still be pending.
    */
-  snapshotDone(index: number): void {
+  snapshotApplied(index: number): void {
     this.applied = Math.max(this.applied, index);
     if (this.pendingSnapshot?.metadata?.index !== index) return;
     this.pendingSnapshot = undefined;
-    this.pendingSnapshotHanded = false;
+    this.pendingSnapshotInProgress = false;
   }
 
   /** Offers the applied state at `index` as a snapshot. Returns false if it is out of date. */
@@ -213,7 +213,7 @@ export class RaftLog {
     if (index <= this.snapshot.index) return false;
     assert(
       index <= this.applying,
-      "snapshot of entries that are not applied: index, applied",
+      "snapshot of unapplied entries (index, applied)",
       index,
       this.applying,
     );
@@ -229,27 +229,26 @@ export class RaftLog {
       metadata.index,
       this.commit,
     );
-    this.#ring = newRing(RING_SLOTS_MIN);
-    this.#mask = RING_SLOTS_MIN - 1;
+    this.#ring = newRing(MIN_RING_SLOTS);
+    this.#mask = MIN_RING_SLOTS - 1;
     this.#sizeBytes = 0;
     this.offset = this.last = this.commit = metadata.index;
     this.#offsetTerm = metadata.term;
-    this.handed = this.stable = this.applying = metadata.index;
+    this.persisting = this.stable = this.applying = metadata.index;
     this.snapshot = metadata;
     this.pendingSnapshot = snapshot;
-    this.pendingSnapshotHanded = false;
+    this.pendingSnapshotInProgress = false;
   }
 
   /**
    * Returns the lowest index in [from, to] to compact to so that the remaining entries use at most
    * `maxBytes` of memory, or `to` if there is none. Takes time linear in the entries to discard.
    */
-  firstWithin(from: number, to: number, maxBytes: number): number {
-    let at = this.offset;
+  compactIndexForSize(from: number, to: number, maxBytes: number): number {
+    let i = this.offset;
     let sizeBytes = this.#sizeBytes;
-    while (at < to && (at < from || sizeBytes > maxBytes))
-      sizeBytes -= memoryBytes(this.entry(++at));
-    return at;
+    while (i < to && (i < from || sizeBytes > maxBytes)) sizeBytes -= memoryBytes(this.entry(++i));
+    return i;
   }
 
   /** Discards entries up to `index`, retaining its term. Returns false if already compacted. */
@@ -257,21 +256,21 @@ export class RaftLog {
     if (index <= this.offset) return false;
     assert(
       index <= this.applying,
-      "compaction of entries that are not applied: index, applied",
+      "compaction of unapplied entries (index, applied)",
       index,
       this.applying,
     );
     assert(
       index <= this.snapshot.index,
-      "compaction beyond the newest snapshot: index, snapshot",
+      "compaction beyond the newest snapshot (index, snapshot)",
       index,
       this.snapshot.index,
     );
     this.#offsetTerm = this.term(index);
-    for (let at = this.offset + 1; at <= index; at++) this.#drop(at);
+    for (let i = this.offset + 1; i <= index; i++) this.#drop(i);
     this.offset = index;
     const slots = this.#mask + 1;
-    if (slots > RING_SLOTS_MIN && this.last - index < slots / 8) this.#resize(slots / 2);
+    if (slots > MIN_RING_SLOTS && this.last - index < slots / 8) this.#resize(slots / 2);
     return true;
   }
 
@@ -298,7 +297,7 @@ function newRing(slots: number): (Entry | undefined)[] {
 
 export function payloadBytes(entries: readonly Entry[]): number {
   let bytes = 0;
-  for (let at = 0; at < entries.length; at++) bytes += entries[at]!.data.length;
+  for (let i = 0; i < entries.length; i++) bytes += entries[i]!.data.length;
   return bytes;
 }
 

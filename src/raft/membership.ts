@@ -3,7 +3,7 @@
 
 import type { ConfChange, ConfChangeV2 } from "../wire/generated/messages/raft.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
-import { asV2, type Configuration, changed, confStateOf } from "./confchange.ts";
+import { asV2, type Configuration, changeConfiguration, confStateOf } from "./confchange.ts";
 import type { Core } from "./core.ts";
 import { propose } from "./proposals.ts";
 import { type ConfState, EntryType } from "./ready.ts";
@@ -14,19 +14,19 @@ import { advanceCommit } from "./replication.ts";
  * @throws InvariantError if the change is invalid for the current configuration
  */
 export function applyConfChange(core: Core, change: ConfChange | ConfChangeV2): ConfState {
-  if (core.superseded !== undefined) {
+  if (core.supersededConfiguration !== undefined) {
     // A snapshot that was accepted in the meantime already includes this change.
-    core.superseded = changed(core.superseded, asV2(change));
-    return confStateOf(core.superseded);
+    core.supersededConfiguration = changeConfiguration(core.supersededConfiguration, asV2(change));
+    return confStateOf(core.supersededConfiguration);
   }
-  switchConfiguration(core, changed(core.tracker.configuration, asV2(change)));
+  switchConfiguration(core, changeConfiguration(core.tracker.configuration, asV2(change)));
   return core.tracker.confState();
 }
 
 export function switchConfiguration(core: Core, configuration: Configuration): void {
   const { tracker } = core;
   tracker.switchTo(configuration, core.log.last);
-  core.logger.info(`${core.idHex} switched to configuration ${textOf(configuration)}`);
+  core.logger.info(`${core.idHex} switched to configuration ${formatConfiguration(configuration)}`);
   const self = tracker.self;
   core.isLearner = self?.isLearner ?? false;
   // A leader that was removed or demoted keeps replicating until the server stops it.
@@ -42,21 +42,29 @@ export function switchConfiguration(core: Core, configuration: Configuration): v
 /**
  * Proposes to leave an auto-leave joint configuration. Called whenever entries have been applied.
  */
-export function leaveJointIfDue(core: Core): void {
+export function maybeLeaveJoint(core: Core): void {
   const { autoLeave } = core.tracker.configuration;
   if (!autoLeave || core.role !== "leader" || core.log.applied < core.pendingConfIndex) return;
   // The proposal is rejected during a leadership transfer, and retried after the next apply.
   propose(core, EntryType.ConfChangeV2, EMPTY_BYTES);
 }
 
-function textOf({ incoming, outgoing, learners, learnersNext, autoLeave }: Configuration): string {
-  const parts = [`voters=${idsOf(incoming)}${outgoing.size > 0 ? `&&${idsOf(outgoing)}` : ""}`];
-  if (learners.size > 0) parts.push(`learners=${idsOf(learners)}`);
-  if (learnersNext.size > 0) parts.push(`learners_next=${idsOf(learnersNext)}`);
+function formatConfiguration({
+  incoming,
+  outgoing,
+  learners,
+  learnersNext,
+  autoLeave,
+}: Configuration): string {
+  const parts = [
+    `voters=${formatIds(incoming)}${outgoing.size > 0 ? `&&${formatIds(outgoing)}` : ""}`,
+  ];
+  if (learners.size > 0) parts.push(`learners=${formatIds(learners)}`);
+  if (learnersNext.size > 0) parts.push(`learners_next=${formatIds(learnersNext)}`);
   if (autoLeave) parts.push("autoleave");
   return parts.join(" ");
 }
 
-function idsOf(ids: ReadonlySet<bigint>): string {
+function formatIds(ids: ReadonlySet<bigint>): string {
   return `(${[...ids].map((id) => id.toString(16)).join(" ")})`;
 }

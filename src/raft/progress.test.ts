@@ -5,8 +5,8 @@ import { InvariantError } from "../base/assert.ts";
 import { Inflights, Progress } from "./progress.ts";
 
 function progress(fields: Partial<Progress> = {}): Progress {
-  const made = new Progress(2n, 1, new Inflights(3, 0), false);
-  return Object.assign(made, fields);
+  const created = new Progress(2n, 1, new Inflights(3, 0), false);
+  return Object.assign(created, fields);
 }
 
 function view({ match, next, state, paused, pendingSnapshot, sentCommit }: Progress) {
@@ -44,8 +44,8 @@ test("entering a state sets its fields and resets the others", () => {
   });
 });
 
-test("an acknowledgement counts only if it is higher than the known index", () => {
-  for (const [match, next, index, isNews, newMatch, newNext] of [
+test("an acknowledgment counts only if it is higher than the known index", () => {
+  for (const [match, next, index, isUpdated, newMatch, newNext] of [
     [3, 5, 2, false, 3, 5],
     [3, 5, 3, false, 3, 5],
     [3, 5, 4, true, 4, 5],
@@ -53,13 +53,13 @@ test("an acknowledgement counts only if it is higher than the known index", () =
     [3, 5, 9, true, 9, 10],
   ] as const) {
     const member = progress({ match, next, paused: true });
-    assert.equal(member.acknowledge(index), isNews);
-    assert.deepEqual([member.match, member.next, member.paused], [newMatch, newNext, !isNews]);
+    assert.equal(member.acknowledge(index), isUpdated);
+    assert.deepEqual([member.match, member.next, member.paused], [newMatch, newNext, !isUpdated]);
   }
 });
 
-test("a rejection of the last probe moves `next` back to the hint, older ones are ignored", () => {
-  for (const [state, match, next, rejected, hint, isNews, newNext] of [
+test("a rejection lowers `next` to the hint, unless it is stale", () => {
+  for (const [state, match, next, rejected, hint, isUpdated, newNext] of [
     ["replicate", 5, 10, 5, 5, false, 10],
     ["replicate", 5, 10, 4, 4, false, 10],
     ["replicate", 5, 10, 9, 9, true, 6],
@@ -71,32 +71,32 @@ test("a rejection of the last probe moves `next` back to the hint, older ones ar
     ["snapshot", 0, 10, 9, 2, true, 3],
   ] as const) {
     const member = progress({ state, match, next, sentCommit: 99, paused: true });
-    assert.equal(member.retreat(rejected, hint), isNews);
+    assert.equal(member.maybeDecrTo(rejected, hint), isUpdated);
     assert.equal(member.next, newNext);
-    assert.equal(member.sentCommit, isNews ? newNext - 1 : 99);
-    assert.equal(member.paused, !(isNews && state !== "replicate"));
+    assert.equal(member.sentCommit, isUpdated ? newNext - 1 : 99);
+    assert.equal(member.paused, !(isUpdated && state !== "replicate"));
   }
 });
 
 test("sending advances `next`, and pauses after a probe with entries or with a full window", () => {
   const probing = progress({ next: 4 });
-  probing.sent(0, 0, 2);
+  probing.recordSent(0, 0, 2);
   assert.deepEqual([probing.next, probing.isPaused(), probing.sentCommit], [4, false, 2]);
-  probing.sent(2, 20, 3);
+  probing.recordSent(2, 20, 3);
   assert.deepEqual([probing.next, probing.isPaused(), probing.sentCommit], [4, true, 3]);
 
   const streaming = progress({ next: 4, state: "replicate" });
-  streaming.sent(2, 20, 0);
-  streaming.sent(1, 10, 0);
+  streaming.recordSent(2, 20, 0);
+  streaming.recordSent(1, 10, 0);
   assert.deepEqual([streaming.next, streaming.isPaused()], [7, false]);
-  streaming.sent(1, 10, 0);
+  streaming.recordSent(1, 10, 0);
   assert.deepEqual([streaming.next, streaming.isPaused()], [8, true]);
   streaming.paused = false;
-  streaming.sent(0, 0, 0);
+  streaming.recordSent(0, 0, 0);
   assert.equal(streaming.isPaused(), true);
 });
 
-test("a commit index is worth sending only if the member may have its entries", () => {
+test("a commit index is sent only if the member may have the entries for it", () => {
   assert.equal(progress({ next: 9, sentCommit: 4 }).canBumpCommit(5), true);
   assert.equal(progress({ next: 9, sentCommit: 5 }).canBumpCommit(5), false);
   assert.equal(progress({ next: 5, sentCommit: 4 }).canBumpCommit(9), false);
@@ -114,17 +114,17 @@ test("a window behaves like a list for any sequence of operations", () => {
       const window = new Inflights(count, bytes);
       let list: { index: number; bytes: number }[] = [];
       let last = 0;
-      for (const one of actions) {
-        if (one.kind === "clear") {
+      for (const operation of actions) {
+        if (operation.kind === "clear") {
           window.clear();
           list = [];
-        } else if (one.kind === "free") {
-          window.freeUpTo(last - one.back);
-          list = list.filter(({ index }) => index > last - one.back);
+        } else if (operation.kind === "free") {
+          window.freeUpTo(last - operation.back);
+          list = list.filter(({ index }) => index > last - operation.back);
         } else if (!window.isFull()) {
-          last += one.step;
-          window.add(last, one.bytes);
-          list.push({ index: last, bytes: one.bytes });
+          last += operation.step;
+          window.add(last, operation.bytes);
+          list.push({ index: last, bytes: operation.bytes });
         }
         const sum = list.reduce((total, entry) => total + entry.bytes, 0);
         assert.equal(window.count, list.length);

@@ -28,9 +28,9 @@ export class Progress {
   /** True if the member has responded since the last quorum check. */
   recentActive = false;
   /** The number of consecutive quorum checks that found the member inactive. */
-  silentChecks = 0;
+  inactiveChecks = 0;
   /** Leader ticks since the member's last response. */
-  silentTicks = 0;
+  inactiveTicks = 0;
   /** True from the start of a snapshot transfer until the member has caught up with the log. */
   isRestoring = false;
   /**
@@ -40,7 +40,7 @@ export class Progress {
   /** The highest commit index sent to the member; lowered when that message may have been lost. */
   sentCommit = 0;
   /** The highest commit index that a client of this member is waiting for; 0 means none. */
-  awaited = 0;
+  awaitedCommit = 0;
   isLearner: boolean;
 
   constructor(id: bigint, next: number, inflights: Inflights, isLearner: boolean) {
@@ -55,11 +55,11 @@ export class Progress {
     this.match = match;
     this.next = next;
     this.recentActive = false;
-    this.silentChecks = 0;
-    this.silentTicks = 0;
+    this.inactiveChecks = 0;
+    this.inactiveTicks = 0;
     this.isRestoring = false;
     this.sentCommit = 0;
-    this.awaited = 0;
+    this.awaitedCommit = 0;
     this.#enter("probe");
   }
 
@@ -84,14 +84,14 @@ export class Progress {
   }
 
   /** Records a response from the member. */
-  heard(): void {
+  markActive(): void {
     this.recentActive = true;
-    this.silentTicks = 0;
+    this.inactiveTicks = 0;
   }
 
   /** Closes the current quorum check interval, which lasts one election timeout. */
-  endCheck(): void {
-    this.silentChecks = this.recentActive ? 0 : this.silentChecks + 1;
+  endQuorumCheck(): void {
+    this.inactiveChecks = this.recentActive ? 0 : this.inactiveChecks + 1;
     this.recentActive = false;
   }
 
@@ -112,17 +112,17 @@ export class Progress {
   }
 
   /** True if a client of this member is waiting for a commit index that has not been sent yet. */
-  get isAwaiting(): boolean {
-    return this.awaited > this.sentCommit;
+  get isAwaitingCommit(): boolean {
+    return this.awaitedCommit > this.sentCommit;
   }
 
   /** Records that a client of this member is waiting for `index` to commit. */
   awaitCommit(index: number): void {
-    if (index > this.awaited) this.awaited = index;
+    if (index > this.awaitedCommit) this.awaitedCommit = index;
   }
 
   /** Records an append with `count` entries. */
-  sent(count: number, bytes: number, commit: number): void {
+  recordSent(count: number, bytes: number, commit: number): void {
     if (this.state === "replicate") {
       if (count > 0) {
         this.next += count;
@@ -152,7 +152,7 @@ export class Progress {
    * Lowers `next` after the member rejected the append that follows index `rejected`. `hint` is the
    * highest index at which the logs may match. Returns false for a stale rejection.
    */
-  retreat(rejected: number, hint: number): boolean {
+  maybeDecrTo(rejected: number, hint: number): boolean {
     if (this.state === "replicate") {
       if (rejected <= this.match) return false;
       this.next = this.match + 1;
@@ -170,35 +170,35 @@ export class Progress {
 // stores the last index of each message, and acknowledging an index frees all messages up to it.
 
 /** The initial ring size. It grows on demand, so idle members use little memory. */
-const RING_SLOTS_MIN = 16;
+const MIN_RING_SLOTS = 16;
 
 export class Inflights {
-  readonly countMax: number;
+  readonly maxCount: number;
   /** 0 means no limit. */
-  readonly bytesMax: number;
+  readonly maxBytes: number;
   count = 0;
   bytes = 0;
   #start = 0;
   #indexes: Float64Array;
   #sizes: Float64Array;
 
-  constructor(countMax: number, bytesMax: number) {
-    this.countMax = countMax;
-    this.bytesMax = bytesMax;
-    const slots = Math.min(RING_SLOTS_MIN, countMax);
+  constructor(maxCount: number, maxBytes: number) {
+    this.maxCount = maxCount;
+    this.maxBytes = maxBytes;
+    const slots = Math.min(MIN_RING_SLOTS, maxCount);
     this.#indexes = new Float64Array(slots);
     this.#sizes = new Float64Array(slots);
   }
 
   /** Reports whether the window is full. The byte limit is soft: the last message may exceed it. */
   isFull(): boolean {
-    return this.count === this.countMax || (this.bytesMax > 0 && this.bytes >= this.bytesMax);
+    return this.count === this.maxCount || (this.maxBytes > 0 && this.bytes >= this.maxBytes);
   }
 
   add(lastIndex: number, bytes: number): void {
     assert(
       !this.isFull(),
-      "append sent through a full window: count, bytes",
+      "append sent while the in-flight window is full (count, bytes)",
       this.count,
       this.bytes,
     );
@@ -225,13 +225,13 @@ export class Inflights {
   }
 
   #grow(): void {
-    const slots = Math.min(this.#indexes.length * 2, this.countMax);
+    const slots = Math.min(this.#indexes.length * 2, this.maxCount);
     const indexes = new Float64Array(slots);
     const sizes = new Float64Array(slots);
-    for (let at = 0; at < this.count; at++) {
-      const slot = (this.#start + at) % this.#indexes.length;
-      indexes[at] = this.#indexes[slot]!;
-      sizes[at] = this.#sizes[slot]!;
+    for (let i = 0; i < this.count; i++) {
+      const slot = (this.#start + i) % this.#indexes.length;
+      indexes[i] = this.#indexes[slot]!;
+      sizes[i] = this.#sizes[slot]!;
     }
     this.#indexes = indexes;
     this.#sizes = sizes;

@@ -21,16 +21,16 @@ import { type Entry, EntryType } from "./ready.ts";
  * - "unavailable": there is no leader, or the leader is giving up its leadership.
  * - "dropped": the limit on uncommitted bytes has been reached.
  */
-export type ProposeResult = "ok" | "dropped" | "not now";
+export type ProposeResult = "ok" | "dropped" | "unavailable";
 
 /** Proposes an entry. The log takes ownership of `data`. */
 export function propose(core: Core, type: EntryType, data: Uint8Array): ProposeResult {
   if (core.role !== "leader") {
     return forwardProposal(core, [{ term: 0, index: 0, type, data }]);
   }
-  if (!takesProposals(core)) return "not now";
-  if (!hasRoomFor(core, data.length)) return "dropped";
-  appendGated(core, type, data);
+  if (!leaderAcceptsProposals(core)) return "unavailable";
+  if (!fitsUncommittedLimit(core, data.length)) return "dropped";
+  appendProposal(core, type, data);
   return "ok";
 }
 
@@ -38,15 +38,15 @@ export function propose(core: Core, type: EntryType, data: Uint8Array): ProposeR
 export function handleProposal(core: Core, message: Message): ProposeResult {
   if (core.role !== "leader") return forwardProposal(core, message.entries);
   const bytes = payloadBytes(message.entries);
-  if (!takesProposals(core)) return "not now";
-  if (!hasRoomFor(core, bytes)) return "dropped";
-  for (const entry of message.entries) appendGated(core, entry.type, entry.data);
+  if (!leaderAcceptsProposals(core)) return "unavailable";
+  if (!fitsUncommittedLimit(core, bytes)) return "dropped";
+  for (const entry of message.entries) appendProposal(core, entry.type, entry.data);
   core.tracker.get(message.from)?.awaitCommit(core.log.last);
   return "ok";
 }
 
 function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
-  if (!hasLeader(core)) return "not now";
+  if (!hasLeader(core)) return "unavailable";
   const bytes = payloadBytes(entries);
   const open = core.forwarding;
   const limit = core.options.maxSizePerMessageBytes;
@@ -66,7 +66,7 @@ function forwardProposal(core: Core, entries: Entry[]): ProposeResult {
 
 /** Reports whether this member can append or forward a proposal now. */
 export function canPropose(core: Core): boolean {
-  if (core.role === "leader") return takesProposals(core);
+  if (core.role === "leader") return leaderAcceptsProposals(core);
   return hasLeader(core);
 }
 
@@ -75,9 +75,9 @@ export function canPropose(core: Core): boolean {
  * an election timeout, or is the leader and has heard from a quorum. This detects a failure sooner
  * than `lead`, which can take two election timeouts to be cleared.
  */
-export function hearsLeader(core: Core): boolean {
+export function hasActiveLeader(core: Core): boolean {
   if (core.role !== "leader") return hasLeader(core);
-  return core.tracker.hearsQuorum(core.options.electionTicks);
+  return core.tracker.isQuorumActiveWithin(core.options.electionTicks);
 }
 
 /**
@@ -88,7 +88,7 @@ function hasLeader({ role, lead, electionElapsed, options }: Core): boolean {
   return role === "follower" && lead !== 0n && electionElapsed < options.electionTicks;
 }
 
-function takesProposals(core: Core): boolean {
+function leaderAcceptsProposals(core: Core): boolean {
   // A removed leader keeps replicating but must not append.
   return core.leadTransferee === 0n && core.tracker.self !== undefined;
 }
@@ -97,32 +97,32 @@ function takesProposals(core: Core): boolean {
  * Reports whether `bytes` more of payload fit within the uncommitted size limit. Empty entries
  * always fit, and so does any entry when nothing is pending.
  */
-function hasRoomFor(core: Core, bytes: number): boolean {
-  const limit = core.options.uncommittedBytesMax;
+function fitsUncommittedLimit(core: Core, bytes: number): boolean {
+  const limit = core.options.maxUncommittedBytes;
   const waiting = core.uncommittedBytes;
   return limit === 0 || bytes === 0 || waiting === 0 || waiting + bytes <= limit;
 }
 
-function appendGated(core: Core, type: EntryType, data: Uint8Array): void {
+function appendProposal(core: Core, type: EntryType, data: Uint8Array): void {
   if (type === EntryType.Normal) {
-    appendOwn(core, type, data);
+    appendAsLeader(core, type, data);
     return;
   }
-  const refusal = refusalOf(core, type, data);
-  if (refusal !== undefined) {
-    core.logger.info(`${core.idHex} ignores a conf change: ${refusal}`);
-    appendOwn(core, EntryType.Normal, EMPTY_BYTES);
+  const rejection = confChangeRejection(core, type, data);
+  if (rejection !== undefined) {
+    core.logger.info(`${core.idHex} ignored a conf change: ${rejection}`);
+    appendAsLeader(core, EntryType.Normal, EMPTY_BYTES);
     return;
   }
-  appendOwn(core, type, data);
+  appendAsLeader(core, type, data);
   core.pendingConfIndex = core.log.last;
 }
 
-function refusalOf(core: Core, type: EntryType, data: Uint8Array): string | undefined {
+function confChangeRejection(core: Core, type: EntryType, data: Uint8Array): string | undefined {
   const leaves = leavesJoint(type, data);
   if (leaves === undefined) return "it cannot be decoded";
   if (core.pendingConfIndex > core.log.applied) {
-    return `one at index ${core.pendingConfIndex} is not applied yet`;
+    return `the conf change at index ${core.pendingConfIndex} has not been applied yet`;
   }
   if (core.tracker.isJoint && !leaves) return "the joint configuration must be left first";
   if (!core.tracker.isJoint && leaves) return "the configuration is not joint";
@@ -144,7 +144,7 @@ function leavesJoint(type: EntryType, data: Uint8Array): boolean | undefined {
 }
 
 /** Appends an entry in the leader's term, bypassing the admission checks. */
-export function appendOwn(core: Core, type: EntryType, data: Uint8Array): void {
+export function appendAsLeader(core: Core, type: EntryType, data: Uint8Array): void {
   const log = core.log;
   log.append({ term: core.term, index: log.last + 1, type, data });
   core.uncommittedBytes += data.length;

@@ -5,10 +5,10 @@ import { configurationOf } from "./confchange.ts";
 import { jointVote, majorityReached, majorityVote, quorumOf, type VoteResult } from "./quorum.ts";
 import { Tracker } from "./tracker.ts";
 
-const limits = { inflightCountMax: 4, inflightBytesMax: 0 };
+const limits = { maxInflightCount: 4, maxInflightBytes: 0 };
 
 /** Reference implementation: the highest value that a quorum has reached. */
-function reachedByDefinition(values: readonly number[]): number {
+function referenceMajority(values: readonly number[]): number {
   const candidates = values.filter(
     (value) => values.filter((other) => other >= value).length >= quorumOf(values.length),
   );
@@ -16,7 +16,7 @@ function reachedByDefinition(values: readonly number[]): number {
 }
 
 /** Reference implementation: enumerates all possible responses of the remaining voters. */
-function voteByTrying(responses: readonly (boolean | undefined)[]): VoteResult {
+function referenceVote(responses: readonly (boolean | undefined)[]): VoteResult {
   const outcomes = new Set<boolean>();
   const open = responses.filter((response) => response === undefined).length;
   for (let ways = 0; ways < 2 ** open; ways++) {
@@ -32,27 +32,27 @@ test("a quorum is more than half", () => {
   assert.deepEqual([1, 2, 3, 4, 5, 6, 7].map(quorumOf), [1, 2, 2, 3, 3, 4, 4]);
 });
 
-test("the index that a majority has reached equals the definition", () => {
+test("the majority index matches the reference implementation", () => {
   fc.assert(
     fc.property(fc.array(fc.nat(12), { maxLength: 9 }), (values) => {
-      assert.equal(majorityReached([...values]), reachedByDefinition(values));
+      assert.equal(majorityReached([...values]), referenceMajority(values));
     }),
   );
 });
 
-test("the outcome of a vote equals the result of trying all remaining responses", () => {
+test("the vote result matches the reference implementation", () => {
   const response = fc.constantFrom(true, false, undefined);
   const responses = fc.array(response, { maxLength: 7 });
   const countOf = (list: readonly (boolean | undefined)[]) =>
     majorityVote(
       list.length,
-      list.filter((one) => one === true).length,
-      list.filter((one) => one === false).length,
+      list.filter((vote) => vote === true).length,
+      list.filter((vote) => vote === false).length,
     );
   fc.assert(
     fc.property(responses, responses, (incoming, outgoing) => {
-      assert.equal(countOf(incoming), voteByTrying(incoming));
-      const halves = [voteByTrying(incoming), voteByTrying(outgoing)];
+      assert.equal(countOf(incoming), referenceVote(incoming));
+      const halves = [referenceVote(incoming), referenceVote(outgoing)];
       const expected = halves.includes("lost")
         ? "lost"
         : halves.includes("pending")
@@ -94,11 +94,10 @@ test("a joint configuration needs a majority in both halves; learners do not cou
         // Only the first response of a member counts.
         if (answers[at] !== undefined) tracker.recordVote(member.id, !answers[at]);
       }
-      const reached = (ids: readonly number[]) =>
-        reachedByDefinition(ids.map((id) => matches[id]!));
+      const reached = (ids: readonly number[]) => referenceMajority(ids.map((id) => matches[id]!));
       assert.equal(tracker.committed(), Math.min(reached(incoming), reached(outgoing)));
-      assert.equal(tracker.reached(positions), tracker.committed());
-      const vote = (ids: readonly number[]) => voteByTrying(ids.map((id) => answers[id]));
+      assert.equal(tracker.quorumPosition(positions), tracker.committed());
+      const vote = (ids: readonly number[]) => referenceVote(ids.map((id) => answers[id]));
       assert.equal(tracker.voteResult(), jointVote(vote(incoming), vote(outgoing)));
       const active = (ids: readonly number[]) =>
         ids.length === 0 || ids.filter((id) => answers[id]).length >= quorumOf(ids.length);

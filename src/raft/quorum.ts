@@ -16,9 +16,9 @@ export function majorityReached(values: number[]): number {
   if (count === 0) return Number.POSITIVE_INFINITY;
   if (count === 1) return values[0]!;
   // Insertion sort: there are 3 to 7 values, nearly sorted by the previous call.
-  for (let at = 1; at < count; at++) {
-    const value = values[at]!;
-    let to = at;
+  for (let i = 1; i < count; i++) {
+    const value = values[i]!;
+    let to = i;
     for (; to > 0 && values[to - 1]! > value; to--) values[to] = values[to - 1]!;
     values[to] = value;
   }

@@ -10,7 +10,7 @@ import {
   MessageType,
   newMessage,
 } from "../wire/generated/messages/raft.ts";
-import { Raft, type RaftOptions, type Restored } from "./raft.ts";
+import { Raft, type RaftOptions, type RestoredState } from "./raft.ts";
 import { type ConfState, type Entry, EntryType } from "./ready.ts";
 
 const noData = new Uint8Array(0);
@@ -20,10 +20,10 @@ function confStateOf(...voters: bigint[]): ConfState {
 }
 
 function entriesOf(...terms: number[]): Entry[] {
-  return terms.map((term, at) => ({ term, index: at + 1, type: EntryType.Normal, data: noData }));
+  return terms.map((term, i) => ({ term, index: i + 1, type: EntryType.Normal, data: noData }));
 }
 
-const nothing: Restored = {
+const emptyState: RestoredState = {
   hardState: { term: 0, vote: 0n, commit: 0 },
   confState: confStateOf(1n),
   snapshotIndex: 0,
@@ -32,7 +32,7 @@ const nothing: Restored = {
   applied: 0,
 };
 
-function raftOf(restored: Partial<Restored> = {}, options: Partial<RaftOptions> = {}): Raft {
+function raftOf(restored: Partial<RestoredState> = {}, options: Partial<RaftOptions> = {}): Raft {
   return new Raft({
     id: 1n,
     electionTicks: 10,
@@ -40,12 +40,12 @@ function raftOf(restored: Partial<Restored> = {}, options: Partial<RaftOptions> 
     preVote: true,
     checkQuorum: true,
     maxSizePerMessageBytes: 1024 * 1024,
-    inflightCountMax: 512,
-    inflightBytesMax: 0,
-    uncommittedBytesMax: 0,
+    maxInflightCount: 512,
+    maxInflightBytes: 0,
+    maxUncommittedBytes: 0,
     randomBelow: () => 0,
     log: silentLogger,
-    restored: { ...nothing, ...restored },
+    restored: { ...emptyState, ...restored },
     ...options,
   });
 }
@@ -80,7 +80,7 @@ test("one Ready is outstanding at a time, and only that one can be advanced", ()
   assert.throws(() => raft.advance(ready), InvariantError);
 });
 
-test("entries are the same objects from the proposal on", () => {
+test("entries are not copied between proposal and apply", () => {
   const raft = leaderOf(1n);
   const data = new Uint8Array([1, 2, 3]);
   assert.equal(raft.propose(data), "ok");
@@ -100,7 +100,7 @@ test("a restored commit index must be in the log", () => {
   assert.equal(raftOf(snapshotted).commit, 5);
 });
 
-test("after a restart, only committed entries after the applied index are handed out", () => {
+test("after a restart, only committed entries after the applied index are returned", () => {
   const hardState = { term: 1, vote: 0n, commit: 3 };
   const entries = entriesOf(1, 1, 1, 1, 1);
   const committedAfter = (applied: number) => {
@@ -113,7 +113,7 @@ test("after a restart, only committed entries after the applied index are handed
   assert.deepEqual(committedAfter(5), []);
 });
 
-test("restored entries must follow the snapshot and each other", () => {
+test("restored entries must be contiguous with the snapshot and with each other", () => {
   assert.throws(() => raftOf({ snapshotIndex: 3, snapshotTerm: 1, entries: entriesOf(1) }));
   const [first, , third] = entriesOf(1, 1, 1);
   assert.throws(() => raftOf({ entries: [first!, third!] }), InvariantError);
@@ -125,20 +125,20 @@ test("only an empty log can be bootstrapped", () => {
   assert.throws(() => raftOf().bootstrap([]), InvariantError);
 });
 
-test("invalid options are refused", () => {
+test("invalid options are rejected", () => {
   for (const options of [
     { id: 0n },
     { id: 2n ** 64n - 1n },
     { id: 2n ** 64n - 2n },
     { heartbeatTicks: 0 },
     { electionTicks: 1 },
-    { inflightCountMax: 0 },
+    { maxInflightCount: 0 },
   ]) {
     assert.throws(() => raftOf({}, options), InvariantError);
   }
 });
 
-test("a heartbeat with a commit index beyond the log is fatal: the log was lost", () => {
+test("a heartbeat with a commit index beyond the log is fatal", () => {
   const raft = raftOf({ confState: confStateOf(1n, 2n), entries: entriesOf(1) });
   const heartbeat = { type: MessageType.MsgHeartbeat, from: 2n, term: 1, commit: 2 };
   assert.throws(() => raft.step(message(heartbeat)), InvariantError);
@@ -182,7 +182,7 @@ test("the number of unconfirmed reads is limited", () => {
   assert.equal(position, 4096n);
 });
 
-test("a single voter that leads reads without asking, once it has committed in its term", () => {
+test("a single voter serves reads locally once it has committed in its term", () => {
   assert.equal(leaderOf(1n).isOnlyVoterAndLeader, true);
   assert.equal(raftOf().isOnlyVoterAndLeader, false);
   assert.equal(leaderOf(1n, 2n).isOnlyVoterAndLeader, false);
@@ -200,7 +200,7 @@ test("a single voter that leads reads without asking, once it has committed in i
   assert.equal(raft.isOnlyVoterAndLeader, true);
 });
 
-test("a leader that was removed confirms reads with the remaining voter, which may lead already", () => {
+test("a removed leader confirms reads with the remaining voter", () => {
   const raft = leaderOf(1n, 2n);
   raft.proposeConfChange({ id: 0n, type: 1, nodeId: 1n, context: noData });
   drain(raft);
@@ -251,14 +251,14 @@ test("the log in memory is compacted only up to a snapshot of applied entries", 
   assert.deepEqual([raft.termAt(5), raft.termAt(6), raft.termAt(11)], [-1, 1, -1]);
 });
 
-test("a leader hears its quorum for one election timeout after the last response", () => {
+test("a leader considers its quorum active for one election timeout after the last response", () => {
   for (let lastTick = 0; lastTick < 10; lastTick++) {
     const raft = leaderOf(1n, 2n, 3n);
     for (let tick = 0; tick < lastTick; tick++) raft.tick();
     const type = MessageType.MsgHeartbeatResp;
     raft.step({ ...newMessage(), type, from: 2n, to: 1n, term: raft.term });
     let ticks = 0;
-    for (; raft.hearsLeader; ticks++) raft.tick();
+    for (; raft.hasActiveLeader; ticks++) raft.tick();
     assert.equal(ticks, 10, `after a response at tick ${lastTick}`);
   }
 });

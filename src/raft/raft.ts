@@ -25,15 +25,14 @@ import {
 } from "../wire/generated/messages/raft.ts";
 import { ascending, configurationOf, isV2 } from "./confchange.ts";
 import { Core, type CoreOptions, messageTo } from "./core.ts";
-import { advance, hasReady, type Outstanding, takeEarly, takeReady } from "./hand-over.ts";
 import { RaftLog } from "./log.ts";
 import { applyConfChange } from "./membership.ts";
 import type { Progress } from "./progress.ts";
-import { canPropose, hearsLeader, type ProposeResult, propose } from "./proposals.ts";
+import { canPropose, hasActiveLeader, type ProposeResult, propose } from "./proposals.ts";
 import { contextEntry, isOnlyVoterAndLeader, requestRead } from "./reads.ts";
 import {
   type ConfState,
-  type Early,
+  type EarlyReady,
   type Entry,
   EntryType,
   type HardState,
@@ -42,13 +41,20 @@ import {
   type Role,
   statusOf,
 } from "./ready.ts";
-import { neededAfter, owesCommits } from "./replication.ts";
+import {
+  advance,
+  hasReady,
+  type OutstandingReady,
+  takeEarlyReady,
+  takeReady,
+} from "./ready-cycle.ts";
+import { hasUnsentCommit, maxCompactIndex } from "./replication.ts";
 import {
   becomeFollower,
   forward,
+  handleLeaderGone,
   handleSnapshotStatus,
   handleUnreachable,
-  leaderEnded,
   resign,
   startCampaign,
   step,
@@ -60,7 +66,7 @@ import { Tracker } from "./tracker.ts";
 
 export class Raft {
   readonly #core: Core;
-  #outstanding: Outstanding | undefined;
+  #outstanding: OutstandingReady | undefined;
 
   constructor(options: RaftOptions) {
     this.#core = restore(options);
@@ -161,7 +167,7 @@ export class Raft {
   /** Reports that `id` has exited (its connections are refused) or was removed. */
   reportGone(id: bigint): void {
     const { role, lead } = this.#core;
-    if (role === "follower" && id === lead) leaderEnded(this.#core);
+    if (role === "follower" && id === lead) handleLeaderGone(this.#core);
   }
 
   /**
@@ -183,23 +189,23 @@ export class Raft {
    * Until then raft keeps running, but this member does not campaign.
    */
   snapshotApplied(index: number): void {
-    this.#core.log.snapshotDone(index);
+    this.#core.log.snapshotApplied(index);
   }
 
   /**
    * The highest index that the leader can compact to without forcing another snapshot on a member
    * that is catching up from one. Infinity if there is no such member.
    */
-  get neededAfter(): number {
-    return this.#core.role === "leader" ? neededAfter(this.#core) : Number.POSITIVE_INFINITY;
+  get maxCompactIndex(): number {
+    return this.#core.role === "leader" ? maxCompactIndex(this.#core) : Number.POSITIVE_INFINITY;
   }
 
   /**
    * Returns the lowest index in [from, to] to compact to so that the remaining entries use at most
    * `maxBytes` of memory, or `to` if there is none.
    */
-  firstWithin(from: number, to: number, maxBytes: number): number {
-    return this.#core.log.firstWithin(from, to, maxBytes);
+  compactIndexForSize(from: number, to: number, maxBytes: number): number {
+    return this.#core.log.compactIndexForSize(from, to, maxBytes);
   }
 
   /**
@@ -214,33 +220,33 @@ export class Raft {
    * Set while more entries are expected soon. Commit index updates that no client is waiting for
    * are then piggybacked on those entries.
    */
-  set holdsCommits(value: boolean) {
-    this.#core.holdsCommits = value;
+  set defersCommits(value: boolean) {
+    this.#core.defersCommits = value;
   }
 
   /**
    * True if this member is the leader and a follower has not been sent the current commit index.
    */
-  get owesCommits(): boolean {
-    return this.#core.role === "leader" && owesCommits(this.#core);
+  get hasUnsentCommit(): boolean {
+    return this.#core.role === "leader" && hasUnsentCommit(this.#core);
   }
 
   /** Sends the deferred commit index updates. Call it when the expected entries did not arrive. */
-  sendHeldCommits(): void {
+  flushDeferredCommits(): void {
     const core = this.#core;
     for (const member of core.tracker.members) member.awaitCommit(core.log.commit);
     core.appendsPending ||= core.role === "leader";
   }
 
   /** A voter that has already persisted the entries that this leader is still writing, or 0n. */
-  get quickerVoter(): bigint {
+  get fasterVoter(): bigint {
     const outstanding = this.#outstanding;
     const { role, tracker } = this.#core;
     if (role !== "leader" || outstanding === undefined) return 0n;
     if (outstanding.ready.entries.length === 0) return 0n;
-    const isQuicker = (member: Progress): boolean =>
+    const isFaster = (member: Progress): boolean =>
       member !== tracker.self && member.recentActive && member.match >= outstanding.lastIndex;
-    return tracker.incoming.find(isQuicker)?.id ?? 0n;
+    return tracker.incoming.find(isFaster)?.id ?? 0n;
   }
 
   hasReady(): boolean {
@@ -259,9 +265,9 @@ export class Raft {
    * that entries up to `durableIndex` are durable and that it has applied all entries returned so
    * far. Pass 0 to receive no committed entries.
    */
-  early(durableIndex: number): Early | undefined {
+  earlyReady(durableIndex: number): EarlyReady | undefined {
     assert(this.#outstanding !== undefined, "early effects taken without an outstanding Ready");
-    return takeEarly(this.#core, this.#outstanding, durableIndex);
+    return takeEarlyReady(this.#core, this.#outstanding, durableIndex);
   }
 
   advance(ready: Ready): void {
@@ -288,13 +294,13 @@ export class Raft {
   }
 
   /** False if there is no leader, or while this member is transferring its leadership. */
-  get takesProposals(): boolean {
+  get acceptsProposals(): boolean {
     return canPropose(this.#core);
   }
 
   /** See `hasActiveLeader` in proposals.ts. */
-  get hearsLeader(): boolean {
-    return hearsLeader(this.#core);
+  get hasActiveLeader(): boolean {
+    return hasActiveLeader(this.#core);
   }
 
   get role(): Role {
@@ -387,7 +393,7 @@ function isResponse(type: MessageType): boolean {
 // Startup: restoring from disk and bootstrapping a new cluster.
 
 /** The durable state that a member starts from. All fields are zero or empty for a new member. */
-export interface Restored {
+export interface RestoredState {
   readonly hardState: HardState;
   /**
    * The configuration of the state machine at `applied`. Earlier changes are not applied to raft
@@ -407,7 +413,7 @@ export interface Restored {
 }
 
 export interface RaftOptions extends CoreOptions {
-  readonly restored: Restored;
+  readonly restored: RestoredState;
 }
 
 /** An initial member; the application defines the meaning of `context`. */
@@ -430,7 +436,7 @@ function restore(options: RaftOptions): Core {
     const { commit } = hardState;
     assert(
       commit >= log.offset && commit <= log.last,
-      "commit index is not in the log: commit, last",
+      "commit index is outside the log (commit, last)",
       commit,
       log.last,
     );
@@ -450,11 +456,11 @@ function restore(options: RaftOptions): Core {
 function bootstrap(core: Core, peers: readonly Peer[]): void {
   assert(
     core.log.last === 0 && core.term === 0,
-    "bootstrap of a member that has a log: last index, term",
+    "cannot bootstrap a member with a non-empty log (last index, term)",
     core.log.last,
     core.term,
   );
-  assert(peers.length > 0, "bootstrap of a cluster without members");
+  assert(peers.length > 0, "cannot bootstrap a cluster without members");
   becomeFollower(core, 1, 0n);
   for (const { id, context } of [...peers].sort((a, b) => ascending(a.id, b.id))) {
     const type = ConfChangeType.ConfChangeAddNode;
@@ -474,5 +480,9 @@ function checkOptions(options: RaftOptions): void {
     "election timeout is not above the heartbeat interval",
     options.electionTicks,
   );
-  assert(options.inflightCountMax > 0, "no append may be in flight", options.inflightCountMax);
+  assert(
+    options.maxInflightCount > 0,
+    "maxInflightCount is not positive",
+    options.maxInflightCount,
+  );
 }

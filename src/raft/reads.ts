@@ -22,7 +22,7 @@ import { type Entry, EntryType } from "./ready.ts";
  * Maximum number of waiting requests. Each member has one request in flight and retries twice a
  * second, so this is reached only without a quorum. Further requests are dropped silently.
  */
-const WAITING_READS_MAX = 4096;
+const MAX_WAITING_READS = 4096;
 
 /** Size of a position in the context of a heartbeat. */
 const POSITION_BYTES = 8;
@@ -32,7 +32,7 @@ export function requestRead(core: Core, from: bigint, context: Uint8Array): void
   const request: ReadRequest = { from, context, index: core.log.commit };
   if (hasCommittedInTerm(core)) {
     confirm(core, request);
-  } else if (core.pendingReads.length < WAITING_READS_MAX) {
+  } else if (core.pendingReads.length < MAX_WAITING_READS) {
     // Until it commits an entry in its own term, a leader's commit index may be stale. That
     // includes a single voter after a restart, because the commit index is not synced.
     core.pendingReads.push(request);
@@ -51,7 +51,7 @@ export function isOnlyVoterAndLeader(core: Core): boolean {
 function confirm(core: Core, request: ReadRequest): void {
   // No heartbeat is needed if the leader and the requester form a quorum (see the top of the file).
   // A single voter is a quorum by itself.
-  if (core.tracker.isQuorum(core.id, request.from)) answer(core, request);
+  if (core.tracker.isQuorum(core.id, request.from)) respond(core, request);
   else enqueue(core, request);
 }
 
@@ -68,7 +68,7 @@ export function releasePendingReads(core: Core): void {
 
 function enqueue(core: Core, request: ReadRequest): void {
   const reads = core.reads;
-  if (reads.waiting.length >= WAITING_READS_MAX) return;
+  if (reads.waiting.length >= MAX_WAITING_READS) return;
   reads.waiting.push(request);
   reads.acknowledged.set(core.id, issuedPosition(core));
   startRound(core);
@@ -76,36 +76,36 @@ function enqueue(core: Core, request: ReadRequest): void {
 
 /** Starts a heartbeat round if requests are waiting and no round is in flight. */
 function startRound(core: Core): void {
-  const { waiting, asked, confirmed } = core.reads;
-  if (waiting.length > 0 && asked <= confirmed) core.heartbeatPending = true;
+  const { waiting, lastSent, confirmed } = core.reads;
+  if (waiting.length > 0 && lastSent <= confirmed) core.heartbeatPending = true;
 }
 
 /** Counts a member's response to a heartbeat that carried `context`. */
 export function confirmReads(core: Core, from: bigint, context: Uint8Array): void {
-  const position = positionIn(context);
+  const position = decodePosition(context);
   // This leader never sent that position, so the response confirms nothing.
   if (position <= 0 || position > issuedPosition(core)) return;
   const reads = core.reads;
   if (position <= (reads.acknowledged.get(from) ?? 0)) return;
   reads.acknowledged.set(from, position);
-  const count = core.tracker.reached(reads.acknowledged) - reads.confirmed;
+  const count = core.tracker.quorumPosition(reads.acknowledged) - reads.confirmed;
   if (count <= 0) return;
   const confirmed = reads.waiting.splice(0, count);
   reads.confirmed += confirmed.length;
-  for (const request of confirmed) answer(core, request);
+  for (const request of confirmed) respond(core, request);
   startRound(core);
 }
 
-function answer(core: Core, request: ReadRequest): void {
+function respond(core: Core, request: ReadRequest): void {
   const { from, context, index } = request;
   if (from === 0n || from === core.id) {
     core.readStates.push({ index, context });
     return;
   }
   // The read blocks until the follower has applied this index, so do not defer sending it.
-  const asker = core.tracker.get(from);
-  if (asker !== undefined && index > asker.sentCommit) {
-    asker.awaitCommit(index);
+  const requester = core.tracker.get(from);
+  if (requester !== undefined && index > requester.sentCommit) {
+    requester.awaitCommit(index);
     core.appendsPending = true;
   }
   const message = messageTo(from, MessageType.MsgReadIndexResp);
@@ -129,8 +129,8 @@ function hasCommittedInTerm(core: Core): boolean {
  */
 export function flushHeartbeat(core: Core): void {
   core.heartbeatPending = false;
-  core.reads.asked = issuedPosition(core);
-  const context = core.reads.waiting.length > 0 ? positionBytes(core.reads.asked) : undefined;
+  core.reads.lastSent = issuedPosition(core);
+  const context = core.reads.waiting.length > 0 ? encodePosition(core.reads.lastSent) : undefined;
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
     const message: Message = messageTo(member.id, MessageType.MsgHeartbeat);
@@ -145,20 +145,20 @@ function issuedPosition(core: Core): number {
   return core.reads.confirmed + core.reads.waiting.length;
 }
 
-function positionBytes(position: number): Uint8Array {
+function encodePosition(position: number): Uint8Array {
   const bytes = new Uint8Array(POSITION_BYTES);
   let rest = position;
-  for (let at = 0; at < POSITION_BYTES; at++) {
-    bytes[at] = rest % 256;
+  for (let i = 0; i < POSITION_BYTES; i++) {
+    bytes[i] = rest % 256;
     rest = Math.floor(rest / 256);
   }
   return bytes;
 }
 
 /** Returns 0 for a context that is not a position. */
-function positionIn(context: Uint8Array): number {
+function decodePosition(context: Uint8Array): number {
   if (context.length !== POSITION_BYTES) return 0;
   let position = 0;
-  for (let at = POSITION_BYTES - 1; at >= 0; at--) position = position * 256 + context[at]!;
+  for (let i = POSITION_BYTES - 1; i >= 0; i--) position = position * 256 + context[i]!;
   return position;
 }

@@ -76,7 +76,7 @@ export interface Ready {
 }
 
 /** Effects that the server may process while the outstanding Ready is still being persisted. */
-export interface Early {
+export interface EarlyReady {
   readonly readStates: readonly ReadState[];
   readonly messages: readonly Message[];
   /** Entries to apply immediately. Raft already counts them as applied. */

@@ -22,7 +22,7 @@ import { releasePendingReads } from "./reads.ts";
  * After this many election timeouts without a response (30 s by default), a member is presumed dead
  * and no longer holds back log compaction.
  */
-const SILENT_CHECKS_MAX = 30;
+const MAX_INACTIVE_CHECKS = 30;
 
 /**
  * Sends pending entries and commit index updates to all followers. Called when a Ready is taken.
@@ -31,9 +31,9 @@ export function flushAppends(core: Core): void {
   core.appendsPending = false;
   for (const member of core.tracker.members) {
     if (member === core.tracker.self) continue;
-    let mayBeEmpty = hasCommitToSend(core, member);
+    let sendIfEmpty = hasCommitToSend(core, member);
     // Keep sending until the entries run out or the window is full.
-    while (sendAppend(core, member, mayBeEmpty)) mayBeEmpty = false;
+    while (sendAppend(core, member, sendIfEmpty)) sendIfEmpty = false;
   }
 }
 
@@ -41,13 +41,13 @@ export function flushAppends(core: Core): void {
 export function hasCommitToSend(core: Core, member: Progress): boolean {
   const { commit } = core.log;
   if (member === core.tracker.self || !member.canBumpCommit(commit)) return false;
-  if (!core.holdsCommits || member.isAwaiting) return true;
+  if (!core.defersCommits || member.isAwaitingCommit) return true;
   // Never defer a committed conf change. It may be the last message that a removed member gets.
   return core.pendingConfIndex > member.sentCommit && core.pendingConfIndex <= commit;
 }
 
 /** Reports whether some member has not been sent the commit index. */
-export function owesCommits(core: Core): boolean {
+export function hasUnsentCommit(core: Core): boolean {
   const { commit } = core.log;
   for (const member of core.tracker.members) {
     if (member !== core.tracker.self && member.canBumpCommit(commit)) return true;
@@ -56,22 +56,22 @@ export function owesCommits(core: Core): boolean {
 }
 
 /**
- * See `Raft.catchUpIndex`. Ignores unresponsive members, and members that already need another
+ * See `Raft.maxCompactIndex`. Ignores unresponsive members, and members that already need another
  * snapshot because their next entry has been compacted.
  */
-export function neededAfter(core: Core): number {
+export function maxCompactIndex(core: Core): number {
   let lowest = Number.POSITIVE_INFINITY;
   for (const member of core.tracker.members) {
-    if (!member.isRestoring || member.silentChecks > SILENT_CHECKS_MAX) continue;
+    if (!member.isRestoring || member.inactiveChecks > MAX_INACTIVE_CHECKS) continue;
     const { state, pendingSnapshot, match, next } = member;
-    const has = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
-    if (has >= core.log.offset && has < lowest) lowest = has;
+    const lastIndex = state === "snapshot" ? pendingSnapshot : state === "probe" ? next - 1 : match;
+    if (lastIndex >= core.log.offset && lastIndex < lowest) lowest = lastIndex;
   }
   return lowest;
 }
 
 /** Sends at most one message, which may be empty only if `sendIfEmpty`. Returns whether it did. */
-export function sendAppend(core: Core, member: Progress, mayBeEmpty: boolean): boolean {
+export function sendAppend(core: Core, member: Progress, sendIfEmpty: boolean): boolean {
   if (member.isPaused()) return false;
   const log = core.log;
   const previousTerm = log.term(member.next - 1);
@@ -79,14 +79,14 @@ export function sendAppend(core: Core, member: Progress, mayBeEmpty: boolean): b
   const isFull = member.state === "replicate" && member.inflights.isFull();
   const limit = core.options.maxSizePerMessageBytes;
   const entries = isFull ? [] : log.slice(member.next, log.last, limit);
-  if (entries.length === 0 && !mayBeEmpty) return false;
+  if (entries.length === 0 && !sendIfEmpty) return false;
   const message = messageTo(member.id, MessageType.MsgApp);
   message.index = member.next - 1;
   message.logTerm = previousTerm;
   message.entries = entries;
   message.commit = log.commit;
   core.send(message);
-  member.sent(entries.length, payloadBytes(entries), log.commit);
+  member.recordSent(entries.length, payloadBytes(entries), log.commit);
   return true;
 }
 

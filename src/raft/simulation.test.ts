@@ -12,7 +12,7 @@ const FIRST_SEED = Number(SIM_FROM ?? 1);
 const SEEDS = Number(SIM_SEEDS ?? 80);
 const ROUNDS = 400;
 /** Most mutants are detected within a few seeds. The rarest shows up in about 1 seed in 60. */
-const MUTANT_SEEDS_MAX = 2000;
+const MAX_MUTANT_SEEDS = 2000;
 
 function failureOf(seed: number, mutation: Mutation = {}): string | undefined {
   const simulation = new Simulation(seed, mutation);
@@ -24,14 +24,14 @@ function failureOf(seed: number, mutation: Mutation = {}): string | undefined {
   }
 }
 
-test("members agree under any faults, and make progress when the faults stop", () => {
+test("safety holds under faults, and the cluster makes progress once they stop", () => {
   for (let seed = FIRST_SEED; seed < FIRST_SEED + SEEDS; seed++) {
     const failure = failureOf(seed);
     assert.equal(failure, undefined, failure);
   }
 });
 
-test("a seed repeats exactly", () => {
+test("the same seed reproduces the same run", () => {
   const runOf = (seed: number) => {
     const simulation = new Simulation(seed);
     simulation.run(ROUNDS);
@@ -40,16 +40,16 @@ test("a seed repeats exactly", () => {
   for (const seed of [3, 11]) assert.equal(runOf(seed), runOf(seed));
 });
 
-for (const { name, mutation, plant } of mutants) {
-  test(`the simulation finds: ${name}`, () => {
-    const takeOut = plant();
+for (const { name, mutation, inject } of mutants) {
+  test(`the simulation detects the mutant: ${name}`, () => {
+    const revert = inject();
     try {
-      for (let seed = 1; seed <= MUTANT_SEEDS_MAX; seed++) {
+      for (let seed = 1; seed <= MAX_MUTANT_SEEDS; seed++) {
         if (failureOf(seed, mutation) !== undefined) return;
       }
     } finally {
-      takeOut();
+      revert();
     }
-    assert.fail(`not found in ${MUTANT_SEEDS_MAX} seeds`);
+    assert.fail(`not found in ${MAX_MUTANT_SEEDS} seeds`);
   });
 }

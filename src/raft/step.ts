@@ -10,7 +10,7 @@ import { type Core, messageTo, newReadQueue } from "./core.ts";
 import { UNKNOWN_TERM } from "./log.ts";
 import { switchConfiguration } from "./membership.ts";
 import type { Progress } from "./progress.ts";
-import { appendOwn, handleProposal } from "./proposals.ts";
+import { appendAsLeader, handleProposal } from "./proposals.ts";
 import { confirmReads, requestRead } from "./reads.ts";
 import { type ConfState, EntryType } from "./ready.ts";
 import { advanceCommit, sendAppend } from "./replication.ts";
@@ -18,11 +18,11 @@ import { advanceCommit, sendAppend } from "./replication.ts";
 export function step(core: Core, message: Message): void {
   if (!Number.isSafeInteger(message.term) || !Number.isSafeInteger(message.index)) return;
   if (message.term === 0 && !mayLackTerm(message.type)) return;
-  if (message.term !== 0 && !admit(core, message)) return;
+  if (message.term !== 0 && !checkTerm(core, message)) return;
   switch (message.type) {
     case MessageType.MsgVote:
     case MessageType.MsgPreVote:
-      answerVote(core, message);
+      handleVoteRequest(core, message);
       return;
     case MessageType.MsgProp:
       handleProposal(core, message);
@@ -45,42 +45,42 @@ function mayLackTerm(type: MessageType): boolean {
 }
 
 /** Compares the terms. Returns false if the message needs no further handling. */
-function admit(core: Core, message: Message): boolean {
-  if (message.term > core.term) return admitNewer(core, message);
+function checkTerm(core: Core, message: Message): boolean {
+  if (message.term > core.term) return handleHigherTerm(core, message);
   if (message.term === core.term) return true;
   const { checkQuorum, preVote } = core.options;
   const { type } = message;
   if (type === MessageType.MsgPreVote) {
-    answerStale(core, message, MessageType.MsgPreVoteResp, true);
+    respondToStaleTerm(core, message, MessageType.MsgPreVoteResp, true);
   } else if (
     (checkQuorum || preVote) &&
     (type === MessageType.MsgApp || type === MessageType.MsgHeartbeat)
   ) {
     // Notify the stale leader of the new term. Our vote requests cannot do that, because members
     // with an active leader ignore them.
-    answerStale(core, message, MessageType.MsgAppResp, false);
+    respondToStaleTerm(core, message, MessageType.MsgAppResp, false);
   }
   return false;
 }
 
-function admitNewer(core: Core, message: Message): boolean {
+function handleHigherTerm(core: Core, message: Message): boolean {
   const { type } = message;
   const isVote = type === MessageType.MsgVote;
   const isPreVote = type === MessageType.MsgPreVote;
   if ((isVote || isPreVote) && isInLease(core) && !isTransfer(message)) {
     core.logger.info(
-      `${core.idHex} ignores the ${isVote ? "vote" : "pre-vote"} of ` +
+      `${core.idHex} ignored ${isVote ? "MsgVote" : "MsgPreVote"} from ` +
         `${message.from.toString(16)} at term ${core.term}: lease is not expired`,
     );
     return false;
   }
   // Pre-votes never change the term.
   if (isPreVote || (type === MessageType.MsgPreVoteResp && !message.reject)) return true;
-  const isOfLeader =
+  const isFromLeader =
     type === MessageType.MsgApp ||
     type === MessageType.MsgHeartbeat ||
     type === MessageType.MsgSnap;
-  becomeFollower(core, message.term, isOfLeader ? message.from : 0n);
+  becomeFollower(core, message.term, isFromLeader ? message.from : 0n);
   return true;
 }
 
@@ -95,10 +95,15 @@ function isInLease(core: Core): boolean {
 
 function isTransfer({ context }: Message): boolean {
   if (context.length !== CAMPAIGN_TRANSFER.length) return false;
-  return CAMPAIGN_TRANSFER.every((byte, at) => context[at] === byte);
+  return CAMPAIGN_TRANSFER.every((byte, i) => context[i] === byte);
 }
 
-function answerStale(core: Core, message: Message, type: MessageType, reject: boolean): void {
+function respondToStaleTerm(
+  core: Core,
+  message: Message,
+  type: MessageType,
+  reject: boolean,
+): void {
   const response = messageTo(message.from, type);
   response.term = core.term;
   response.reject = reject;
@@ -144,15 +149,15 @@ function stepCandidate(core: Core, message: Message): void {
 function stepFollower(core: Core, message: Message): void {
   switch (message.type) {
     case MessageType.MsgApp:
-      hearLeader(core, message.from);
+      recordLeaderContact(core, message.from);
       handleAppend(core, message);
       return;
     case MessageType.MsgHeartbeat:
-      hearLeader(core, message.from);
+      recordLeaderContact(core, message.from);
       handleHeartbeat(core, message);
       return;
     case MessageType.MsgSnap:
-      hearLeader(core, message.from);
+      recordLeaderContact(core, message.from);
       handleSnapshot(core, message);
       return;
     case MessageType.MsgReadIndex:
@@ -174,7 +179,7 @@ function stepFollower(core: Core, message: Message): void {
   }
 }
 
-function hearLeader(core: Core, from: bigint): void {
+function recordLeaderContact(core: Core, from: bigint): void {
   core.electionElapsed = 0;
   core.lead = from;
 }
@@ -213,14 +218,18 @@ const CAMPAIGN_TRANSFER: Uint8Array = new TextEncoder().encode("CampaignTransfer
  * How many times a candidate resends its vote requests in the same term. It must eventually start a
  * new term, because members in a later term do not respond.
  */
-const REPEATS_MAX = 3;
+const MAX_VOTE_RETRIES = 3;
 
 export function tickElection(core: Core): void {
   core.electionElapsed++;
   if (core.electionElapsed < core.randomizedElectionTicks || !isPromotable(core)) return;
   core.electionElapsed = 0;
-  if (core.role === "candidate" && !core.tracker.isRefused && core.repeats < REPEATS_MAX) {
-    core.repeats++;
+  if (
+    core.role === "candidate" &&
+    !core.tracker.hasRejection &&
+    core.voteRetries < MAX_VOTE_RETRIES
+  ) {
+    core.voteRetries++;
     requestVotes(core, false, EMPTY_BYTES);
   } else startCampaign(core, core.options.preVote ? "pre-election" : "election");
 }
@@ -231,7 +240,7 @@ export function tickElection(core: Core): void {
  * avoid a split vote. The first waits one tick to let the others detect the failure too. Any
  * message from the leader cancels the campaign, and PreVote makes a false positive harmless.
  */
-export function leaderEnded(core: Core): void {
+export function handleLeaderGone(core: Core): void {
   const { electionTicks, preVote } = core.options;
   if (!preVote || core.electionElapsed >= electionTicks || !isPromotable(core)) return;
   const rank = core.tracker.voters().filter(({ id }) => id < core.id && id !== core.lead).length;
@@ -253,7 +262,7 @@ export function startCampaign(core: Core, campaign: Campaign): void {
     );
   } else {
     core.logger.info(`${core.idHex} is starting a new election at term ${core.term}`);
-    askForVotes(core, campaign);
+    runCampaign(core, campaign);
   }
 }
 
@@ -275,11 +284,11 @@ function hasUnappliedConfChange(core: Core): boolean {
   return false;
 }
 
-function askForVotes(core: Core, campaign: Campaign): void {
+function runCampaign(core: Core, campaign: Campaign): void {
   const isPreVote = campaign === "pre-election";
   if (isPreVote) becomePreCandidate(core);
   else becomeCandidate(core);
-  core.repeats = 0;
+  core.voteRetries = 0;
   voteForSelf(core, isPreVote ? core.term + 1 : core.term, isPreVote);
   requestVotes(core, isPreVote, campaign === "transfer" ? CAMPAIGN_TRANSFER : EMPTY_BYTES);
 }
@@ -308,7 +317,7 @@ function voteForSelf(core: Core, term: number, isPreVote: boolean): void {
 }
 
 /** Responds to a vote or pre-vote request. The caller has already compared terms. */
-function answerVote(core: Core, request: Message): void {
+function handleVoteRequest(core: Core, request: Message): void {
   const isPreVote = request.type === MessageType.MsgPreVote;
   const canVote =
     core.vote === request.from ||
@@ -332,8 +341,8 @@ function logVote(core: Core, request: Message, isGranted: boolean): void {
   const kind = request.type === MessageType.MsgPreVote ? "MsgPreVote" : "MsgVote";
   const own = `[logterm: ${core.log.lastTerm}, index: ${core.log.last}, vote: ${core.vote.toString(16)}]`;
   const candidate = `${request.from.toString(16)} [logterm: ${request.logTerm}, index: ${request.index}]`;
-  const verdict = isGranted ? "cast" : "rejected";
-  core.logger.info(`${core.idHex} ${own} ${verdict} ${kind} for ${candidate} at term ${core.term}`);
+  const outcome = isGranted ? "cast" : "rejected";
+  core.logger.info(`${core.idHex} ${own} ${outcome} ${kind} for ${candidate} at term ${core.term}`);
 }
 
 /** Counts a vote or pre-vote. The caller has checked that it belongs to the current campaign. */
@@ -343,7 +352,7 @@ function countVote(core: Core, response: Message): void {
   if (result === "lost") {
     becomeFollower(core, core.term, 0n);
   } else if (result === "won" && core.role === "pre-candidate") {
-    askForVotes(core, "election");
+    runCampaign(core, "election");
   } else if (result === "won") {
     becomeLeader(core);
   }
@@ -373,7 +382,7 @@ export function becomeFollower(core: Core, term: number, lead: bigint): void {
 
 function becomePreCandidate(core: Core): void {
   assert(core.role !== "leader", "leader starts a campaign in term", core.term);
-  core.tracker.forgetVotes();
+  core.tracker.resetVotes();
   core.role = "pre-candidate";
   core.lead = 0n;
   core.logger.info(`${core.idHex} became pre-candidate at term ${core.term}`);
@@ -388,7 +397,7 @@ function becomeCandidate(core: Core): void {
 }
 
 function becomeLeader(core: Core): void {
-  assert(core.role === "candidate", "election won by a member that is", core.role);
+  assert(core.role === "candidate", "election won by a non-candidate", core.role);
   reset(core, core.term);
   core.role = "leader";
   core.lead = core.id;
@@ -399,7 +408,7 @@ function becomeLeader(core: Core): void {
   // Conservatively assume that any existing entry may be a conf change, instead of scanning the
   // log.
   core.pendingConfIndex = core.log.last;
-  appendOwn(core, EntryType.Normal, EMPTY_BYTES);
+  appendAsLeader(core, EntryType.Normal, EMPTY_BYTES);
   core.logger.info(`${core.idHex} became leader at term ${core.term}`);
 }
 
@@ -415,7 +424,7 @@ function reset(core: Core, term: number): void {
   core.heartbeatElapsed = 0;
   const { electionTicks, randomBelow } = core.options;
   core.randomizedElectionTicks = electionTicks + randomBelow(electionTicks);
-  core.tracker.forgetVotes();
+  core.tracker.resetVotes();
   for (const member of core.tracker.members) {
     member.reset(core.log.last + 1, member === core.tracker.self ? core.log.last : 0);
   }
@@ -432,7 +441,8 @@ function reset(core: Core, term: number): void {
 export function tickLeader(core: Core): void {
   core.heartbeatElapsed++;
   core.electionElapsed++;
-  for (const member of core.tracker.members) if (member !== core.tracker.self) member.silentTicks++;
+  for (const member of core.tracker.members)
+    if (member !== core.tracker.self) member.inactiveTicks++;
   if (core.electionElapsed >= core.options.electionTicks) {
     core.electionElapsed = 0;
     if (core.options.checkQuorum) checkQuorum(core);
@@ -456,31 +466,31 @@ function checkQuorum(core: Core): void {
     becomeFollower(core, core.term, 0n);
   }
   for (const member of core.tracker.members) {
-    if (member !== core.tracker.self) member.endCheck();
+    if (member !== core.tracker.self) member.endQuorumCheck();
   }
 }
 
 function handleAppendResponse(core: Core, member: Progress, message: Message): void {
-  member.heard();
+  member.markActive();
   if (message.reject) {
     handleRejection(core, member, message);
   } else if (message.index <= core.log.last) {
-    handleAcknowledgement(core, member, message.index);
+    handleAcknowledgment(core, member, message.index);
   }
 }
 
 function handleRejection(core: Core, member: Progress, message: Message): void {
   const { index, rejectHint, logTerm } = message;
   // The follower has `logTerm` at the hint, so our entries with higher terms cannot match.
-  const hint = logTerm > 0 ? core.log.agreementHint(rejectHint, logTerm) : rejectHint;
-  if (!member.retreat(index, hint)) return;
+  const hint = logTerm > 0 ? core.log.findConflictByTerm(rejectHint, logTerm) : rejectHint;
+  if (!member.maybeDecrTo(index, hint)) return;
   if (member.state === "replicate") member.becomeProbe();
   sendAppend(core, member, true);
 }
 
-function handleAcknowledgement(core: Core, member: Progress, index: number): void {
-  const isNews = member.acknowledge(index);
-  if (!isNews && !(index === member.match && member.state === "probe")) return;
+function handleAcknowledgment(core: Core, member: Progress, index: number): void {
+  const isUpdated = member.acknowledge(index);
+  if (!isUpdated && !(index === member.match && member.state === "probe")) return;
   if (member.state === "probe") {
     member.becomeReplicate();
   } else if (member.state === "replicate") {
@@ -500,7 +510,7 @@ function handleAcknowledgement(core: Core, member: Progress, index: number): voi
 }
 
 function handleHeartbeatResponse(core: Core, member: Progress, message: Message): void {
-  member.heard();
+  member.markActive();
   member.paused = false;
   // The follower is behind or a message was lost. Probe with an append, even if it is empty.
   if (member.match < core.log.last || member.state === "probe") sendAppend(core, member, true);
@@ -513,11 +523,11 @@ export function handleUnreachable(member: Progress): void {
 }
 
 /** Handles the outcome of sending a snapshot. */
-export function handleSnapshotStatus(member: Progress, isDone: boolean): void {
+export function handleSnapshotStatus(member: Progress, succeeded: boolean): void {
   if (member.state !== "snapshot") return;
-  if (!isDone) member.pendingSnapshot = 0;
+  if (!succeeded) member.pendingSnapshot = 0;
   member.becomeProbe();
-  // Wait for the acknowledgement of the snapshot, or for a heartbeat before the next attempt.
+  // Wait for the acknowledgment of the snapshot, or for a heartbeat before the next attempt.
   member.paused = true;
 }
 
@@ -541,7 +551,9 @@ export function resign(core: Core): void {
   core.hasResigned = true;
   if (core.role === "follower") return;
   const others = core.tracker.voters().filter(({ id }) => id !== core.id);
-  const successor = others.sort((a, b) => b.match - a.match || a.silentTicks - b.silentTicks)[0];
+  const successor = others.sort(
+    (a, b) => b.match - a.match || a.inactiveTicks - b.inactiveTicks,
+  )[0];
   if (core.role === "leader" && successor !== undefined) transferLeadership(core, successor.id);
   else becomeFollower(core, core.term, 0n);
 }
@@ -562,7 +574,7 @@ function handleAppend(core: Core, message: Message): void {
     reject(core, message);
   } else if (!areEntriesInOrder(message)) {
     core.logger.warn(
-      `${core.idHex} ignores entries out of order from ${message.from.toString(16)}`,
+      `${core.idHex} ignored out-of-order entries from ${message.from.toString(16)}`,
     );
   } else {
     log.merge(message.entries);
@@ -575,9 +587,9 @@ function handleAppend(core: Core, message: Message): void {
 /** Reports whether the entries are contiguous from `message.index`, with nondecreasing terms. */
 function areEntriesInOrder(message: Message): boolean {
   let term = message.logTerm;
-  for (let at = 0; at < message.entries.length; at++) {
-    const entry = message.entries[at]!;
-    if (entry.index !== message.index + 1 + at || entry.term < term) return false;
+  for (let i = 0; i < message.entries.length; i++) {
+    const entry = message.entries[i]!;
+    if (entry.index !== message.index + 1 + i || entry.term < term) return false;
     term = entry.term;
   }
   return true;
@@ -595,7 +607,7 @@ function acknowledge(core: Core, to: bigint, index: number): void {
  * probe one index at a time.
  */
 function reject(core: Core, message: Message): void {
-  const hint = core.log.agreementHint(message.index, message.logTerm);
+  const hint = core.log.findConflictByTerm(message.index, message.logTerm);
   const hintTerm = core.log.term(hint);
   const response = messageTo(message.from, MessageType.MsgAppResp);
   response.term = core.term;
@@ -621,14 +633,14 @@ function handleSnapshot(core: Core, message: Message): void {
 }
 
 function install(core: Core, snapshot: Snapshot): boolean {
-  assert(core.role === "follower", "snapshot from a leader for a member that is", core.role);
+  assert(core.role === "follower", "snapshot received by a non-follower", core.role);
   const log = core.log;
   const metadata = snapshot.metadata;
   const confState = metadata?.confState;
   if (metadata === undefined || metadata.index <= log.commit) return false;
   const { index, term } = metadata;
   if (confState === undefined || !includesSelf(core, confState)) {
-    core.logger.warn(`${core.idHex} ignores a snapshot of a configuration that it is not part of`);
+    core.logger.warn(`${core.idHex} ignored a snapshot whose configuration does not include it`);
     return false;
   }
   if (log.matches(index, term)) {
@@ -637,7 +649,7 @@ function install(core: Core, snapshot: Snapshot): boolean {
     return false;
   }
   log.restore(snapshot, metadata);
-  core.superseded ??= core.tracker.configuration;
+  core.supersededConfiguration ??= core.tracker.configuration;
   switchConfiguration(core, configurationOf(confState));
   core.tracker.self?.acknowledge(index);
   core.logger.info(`${core.idHex} restored snapshot [index: ${index}, term: ${term}]`);

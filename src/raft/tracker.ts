@@ -7,9 +7,9 @@ import { jointVote, majorityReached, majorityVote, type VoteResult } from "./quo
 import type { ConfState } from "./ready.ts";
 
 interface InflightLimits {
-  readonly inflightCountMax: number;
+  readonly maxInflightCount: number;
   /** 0 means no limit. */
-  readonly inflightBytesMax: number;
+  readonly maxInflightBytes: number;
 }
 
 export class Tracker {
@@ -55,8 +55,8 @@ export class Tracker {
   }
 
   #newProgress(id: bigint, next: number, isLearner: boolean): Progress {
-    const { inflightCountMax, inflightBytesMax } = this.#limits;
-    const inflights = new Inflights(inflightCountMax, inflightBytesMax);
+    const { maxInflightCount, maxInflightBytes } = this.#limits;
+    const inflights = new Inflights(maxInflightCount, maxInflightBytes);
     const progress = new Progress(id, Math.max(next, 1), inflights, isLearner);
     // Otherwise a leader that checks its quorum right after adding members would step down.
     progress.recentActive = true;
@@ -97,12 +97,12 @@ export class Tracker {
   #majorityMatch(voters: readonly Progress[]): number {
     const matches = this.#matches;
     matches.length = voters.length;
-    for (let at = 0; at < voters.length; at++) matches[at] = voters[at]!.match;
+    for (let i = 0; i < voters.length; i++) matches[i] = voters[i]!.match;
     return majorityReached(matches);
   }
 
   /** Like `committed`, but for arbitrary acknowledged positions, such as ReadIndex positions. */
-  reached(positions: ReadonlyMap<bigint, number>): number {
+  quorumPosition(positions: ReadonlyMap<bigint, number>): number {
     const position = ({ id }: Progress) => positions.get(id) ?? 0;
     return Math.min(
       majorityReached(this.incoming.map(position)),
@@ -111,17 +111,17 @@ export class Tracker {
   }
 
   /** Reports whether these two members alone are a quorum. */
-  isQuorum(one: bigint, other: bigint): boolean {
-    return this.#ballot(({ id }) => id === one || id === other) === "won";
+  isQuorum(a: bigint, b: bigint): boolean {
+    return this.#tally(({ id }) => id === a || id === b) === "won";
   }
 
   isQuorumActive(): boolean {
-    return this.#ballot(({ recentActive }) => recentActive) === "won";
+    return this.#tally(({ recentActive }) => recentActive) === "won";
   }
 
   /** Reports whether a quorum has responded within the last `ticks` ticks. */
-  hearsQuorum(ticks: number): boolean {
-    return this.#ballot(({ silentTicks }) => silentTicks < ticks) === "won";
+  isQuorumActiveWithin(ticks: number): boolean {
+    return this.#tally(({ inactiveTicks }) => inactiveTicks < ticks) === "won";
   }
 
   /** Records a member's vote. Only its first response counts. */
@@ -130,32 +130,32 @@ export class Tracker {
   }
 
   /** True if any member has rejected the vote request. */
-  get isRefused(): boolean {
+  get hasRejection(): boolean {
     for (const granted of this.#votes.values()) if (!granted) return true;
     return false;
   }
 
-  forgetVotes(): void {
+  resetVotes(): void {
     this.#votes.clear();
   }
 
   voteResult(): VoteResult {
-    return this.#ballot(({ id }) => this.#votes.get(id));
+    return this.#tally(({ id }) => this.#votes.get(id));
   }
 
-  #ballot(answer: (voter: Progress) => boolean | undefined): VoteResult {
-    return jointVote(ballotOf(this.incoming, answer), ballotOf(this.outgoing, answer));
+  #tally(voteOf: (voter: Progress) => boolean | undefined): VoteResult {
+    return jointVote(tally(this.incoming, voteOf), tally(this.outgoing, voteOf));
   }
 }
 
-function ballotOf(
+function tally(
   voters: readonly Progress[],
-  answer: (voter: Progress) => boolean | undefined,
+  voteOf: (voter: Progress) => boolean | undefined,
 ): VoteResult {
   let yes = 0;
   let no = 0;
   for (const voter of voters) {
-    const granted = answer(voter);
+    const granted = voteOf(voter);
     if (granted === true) yes++;
     else if (granted === false) no++;
   }

@@ -1,10 +1,10 @@
 // One member: assembles the parts, each in a file of its own, and offers what the API needs. Below
 // it are what its main loop (loop.ts) calls, and what it does for the other members.
 
+import { BufferPool } from "../base/buffer-pool.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
 import type { Logger } from "../base/log.ts";
-import { SpareMemory } from "../base/spare-memory.ts";
 import { every } from "../io/every.ts";
 import type {
   Clock,
@@ -422,7 +422,7 @@ export class Member {
 
   /** False also when the leader has been silent for an election timeout. */
   get hearsLeader(): boolean {
-    return this.#raft.hearsLeader;
+    return this.#raft.hasActiveLeader;
   }
 
   get isLearner(): boolean {
@@ -499,7 +499,7 @@ export class Member {
       this.backend.close(() => {
         this.#wal.close();
         // Release the pools, because a program that embeds the member keeps running.
-        SpareMemory.dropAll();
+        BufferPool.clearAll();
         done();
       });
     };

@@ -1,9 +1,9 @@
 // One batch of changes, which becomes one commit: new records, the few changes of other buckets
 // (the newest per key), and deletions of records that were committed before.
 
+import { allocUninitialized } from "../base/alloc.ts";
 import { assert } from "../base/assert.ts";
 import { latin1 } from "../base/latin1.ts";
-import { rawMemory } from "../base/raw-memory.ts";
 import {
   Bucket,
   MetaKey,
@@ -175,7 +175,7 @@ export class RecordChunks {
   /** Reserves `lengthBytes` and returns their offset in `bytes`. */
   reserve(lengthBytes: number): number {
     if (this.#used + lengthBytes > this.bytes.length) {
-      this.bytes = rawMemory(Math.max(CHUNK_BYTES, lengthBytes));
+      this.bytes = allocUninitialized(Math.max(CHUNK_BYTES, lengthBytes));
       this.#used = 0;
     }
     const at = this.#used;

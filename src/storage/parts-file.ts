@@ -7,7 +7,7 @@
 
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
-import { rawMemory } from "../base/raw-memory.ts";
+import { allocUninitialized } from "../base/alloc.ts";
 import type { Disk, Done, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
 
@@ -118,7 +118,7 @@ export class PartsReader {
   #take(length: number): Uint8Array {
     if (length > this.#unused.length) {
       const leftBytes = this.#sizeBytes - this.#position;
-      this.#unused = rawMemory(Math.max(length, Math.min(leftBytes, BLOCK_BYTES)));
+      this.#unused = allocUninitialized(Math.max(length, Math.min(leftBytes, BLOCK_BYTES)));
       preferHugePages(this.#unused);
     }
     const part = this.#unused.subarray(0, length);

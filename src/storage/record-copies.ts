@@ -6,8 +6,8 @@
 // It creates no object per record and reuses all memory, so reading gigabytes leaves no garbage.
 // The caller knows all sizes beforehand, from the key index.
 
+import { allocUninitialized } from "../base/alloc.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
-import { rawMemory } from "../base/raw-memory.ts";
 import type { Batch } from "./batch.ts";
 import type { View } from "./bolt/db.ts";
 import {
@@ -50,7 +50,8 @@ export class RecordCopies {
   reset(bytes: number): void {
     this.count = 0;
     const isLarge = this.bytes.length > PIECE_BYTES;
-    if (bytes > this.bytes.length || isLarge) this.bytes = rawMemory(Math.max(bytes, PIECE_BYTES));
+    if (bytes > this.bytes.length || isLarge)
+      this.bytes = allocUninitialized(Math.max(bytes, PIECE_BYTES));
   }
 
   add(main: number, sub: number, size: number, target: number): void {
@@ -117,7 +118,7 @@ class LeafRuns {
     this.#pageSize = cache.pageSize;
     const length = Math.max(PAGES_BYTES, this.#pageSize);
     if (pages.length >= length) return;
-    pages = rawMemory(length);
+    pages = allocUninitialized(length);
     pagesView = viewOf(pages);
   }
 

@@ -3,7 +3,7 @@
 // equal. For branch pages, which every search visits, the main revisions are extracted into an
 // array.
 
-import { rawMemory } from "../base/raw-memory.ts";
+import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
 import type { Page } from "./bolt/page.ts";
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "./schema.ts";
@@ -133,7 +133,7 @@ let keptUsed = 0;
 /** Copies bytes to memory that is never overwritten; returns their offset in `keptBytes`. */
 function keep(bytes: Uint8Array, start: number, length: number): number {
   if (keptUsed + length > keptBytes.length) {
-    keptBytes = rawMemory(Math.max(KEPT_CHUNK_BYTES, length));
+    keptBytes = allocUninitialized(Math.max(KEPT_CHUNK_BYTES, length));
     keptUsed = 0;
   }
   const at = keptUsed;

@@ -35,7 +35,7 @@ export class MembershipBench {
   readonly asked: (PeerRequest & { readonly url: string })[] = [];
   readonly match: Map<bigint, number> = new Map();
   responses: ((url: string) => PeerResponse | Error)[] = [];
-  answerOfRaft: "ok" | "dropped" | "not now" = "ok";
+  answerOfRaft: "ok" | "dropped" | "unavailable" = "ok";
   lead: bigint = OWN;
   commitIndex = 0;
 

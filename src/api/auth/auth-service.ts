@@ -1,7 +1,7 @@
 // etcdserverpb.Auth: users, roles and tokens. Changes go through the log. Reads are answered from
 // this member's state, once it has applied everything that was committed before the call.
 
-import { Effort, StepSort } from "../../base/step-sort.ts";
+import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { Member } from "../../server/member.ts";
 import { ROOT, refuseName } from "../../state/auth/accounts.ts";
@@ -304,13 +304,13 @@ interface ListCall {
 
 /** Sends names in the order of the database. */
 function sendSorted(to: ListCall, names: readonly string[]): void {
-  const effort = new Effort();
+  const effort = new StepBudget();
   const compare = (a: number, b: number): number => {
     const [one, other] = [names[a]!, names[b]!];
-    effort.left -= Math.min(one.length, other.length) / CHARACTERS_PER_MOVE;
+    effort.remaining -= Math.min(one.length, other.length) / CHARACTERS_PER_MOVE;
     return compareUtf8(one, other);
   };
-  const sort = new StepSort(names.length, compare, effort);
+  const sort = new IncrementalSort(names.length, compare, effort);
   runForCall(to.member, to.call, to.method, sort, () => {
     const sorted = Array.from(sort.order, (at) => names[at]!);
     sendNames(to, sorted);

@@ -1,8 +1,8 @@
 // etcdserverpb.Lease: grants and revokes go through the log; only the leader knows the remaining
 // time of a lease. See keep-alive.ts for renewals.
 
+import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
-import { StepSort } from "../../base/step-sort.ts";
 import type { Member } from "../../server/member.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
 import { LeaseKeys } from "../../state/lease/lease-keys.ts";
@@ -327,7 +327,7 @@ class LeaseList implements Job {
   readonly #ids: BigInt64Array;
   readonly #expiriesMs: Float64Array;
   #count = 0;
-  #sort: StepSort | undefined;
+  #sort: IncrementalSort | undefined;
   #sizeBytes = 0;
   #target: Uint8Array | undefined;
   #written = 0;
@@ -359,7 +359,7 @@ class LeaseList implements Job {
       const lease = this.#count < this.#ids.length ? this.#left.next().value : undefined;
       if (lease === undefined) {
         const expiriesMs = this.#expiriesMs;
-        this.#sort = new StepSort(this.#count, (a, b) => expiriesMs[a]! - expiriesMs[b]!);
+        this.#sort = new IncrementalSort(this.#count, (a, b) => expiriesMs[a]! - expiriesMs[b]!);
         return;
       }
       this.#ids[this.#count] = lease.id;

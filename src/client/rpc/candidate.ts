@@ -10,7 +10,7 @@
 // well: write to etcd in a transaction that compares `isFirst()`, or pass `revision`, which grows
 // from owner to owner, to a store that rejects smaller ones (fencing).
 
-import { JoinedAbort } from "../../base/on-abort.ts";
+import { CombinedAbort } from "../../base/on-abort.ts";
 import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import { newResponseHeader, type ResponseHeader } from "../../wire/generated/messages/rpc.ts";
@@ -97,7 +97,7 @@ export class Candidate {
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
     const { lease, signal } = this.#session;
-    const joined = new JoinedAbort(options.signal ? [signal, options.signal] : [signal]);
+    const joined = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
     const waiting = { ...options, signal: joined.signal };
     const look = [{ requestRange: { key: this.key } }, { requestRange: searchOf(this.#prefix) }];
     let created = 0;

@@ -1,7 +1,7 @@
 // The context of a store: its connection, key prefix, codec and default options. All operations of
 // a store go through `call`, which converts the server's errors.
 
-import { JoinedAbort } from "../../base/on-abort.ts";
+import { CombinedAbort } from "../../base/on-abort.ts";
 import type { Clock } from "../../io/io.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -345,11 +345,11 @@ function text(cause: unknown): string {
 function joinSignals(
   one: AbortSignal | undefined,
   other: AbortSignal | undefined,
-): JoinedAbort | undefined {
-  return one && other && one !== other ? new JoinedAbort([one, other]) : undefined;
+): CombinedAbort | undefined {
+  return one && other && one !== other ? new CombinedAbort([one, other]) : undefined;
 }
 
-/** Returns a signal for something that lives long: see `JoinedAbort`. */
+/** Returns a signal for something that lives long: see `CombinedAbort`. */
 export function anySignal(
   one: AbortSignal | undefined,
   other: AbortSignal | undefined,

@@ -2,7 +2,7 @@
 // error ("table not supported as output format"), which is reported after the command has taken
 // effect, as in etcd.
 
-import { largest } from "../../base/lists.ts";
+import { maxOf } from "../../base/lists.ts";
 import { quote } from "../../cli/go-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
 import {
@@ -212,7 +212,7 @@ export function drawTable(heads: readonly string[], rows: readonly (readonly str
   const titles = heads.map((head) => head.toUpperCase());
   const cells = rows.map((row) => row.map((cell) => cell.trim()));
   const widths = titles.map((title, i) =>
-    largest(
+    maxOf(
       cells.map((row) => displayWidth(row[i]!)),
       displayWidth(title),
     ),
@@ -236,7 +236,7 @@ export function alignedTable(
   rows: readonly (readonly string[])[],
 ): string {
   const lines = [heads.map((head) => head.toUpperCase()), ...rows];
-  const widths = heads.map((_, i) => largest(lines.map((line) => displayWidth(line[i]!))));
+  const widths = heads.map((_, i) => maxOf(lines.map((line) => displayWidth(line[i]!))));
   const pad = (cell: string, i: number): string =>
     cell + " ".repeat(widths[i]! - displayWidth(cell));
   return lines.map((line) => `${line.map(pad).join("  ").trimEnd()}\n`).join("");

@@ -580,9 +580,9 @@ function newRaft(
     preVote: options.preVote,
     checkQuorum: true,
     maxSizePerMessageBytes: MESSAGE_BYTES_MAX,
-    inflightCountMax: INFLIGHT_MESSAGES_MAX,
-    inflightBytesMax: INFLIGHT_BYTES_MAX,
-    uncommittedBytesMax: uncommittedBytesMax(options),
+    maxInflightCount: INFLIGHT_MESSAGES_MAX,
+    maxInflightBytes: INFLIGHT_BYTES_MAX,
+    maxUncommittedBytes: uncommittedBytesMax(options),
     randomBelow: (bound) => random.below(bound),
     log: log.named("raft"),
     restored: {

@@ -63,7 +63,7 @@ test("a change that all members refuse is answered with their reason", () => {
 test("without a leader a change waits for one until it times out", () => {
   const cluster = three();
   const response = newResponse();
-  cluster.answerOfRaft = "not now";
+  cluster.answerOfRaft = "unavailable";
   cluster.membership.update(TWO, ["http://2:9"], response.done);
   cluster.clock.pass(100);
   cluster.membership.expire();

@@ -200,7 +200,7 @@ export class Membership {
 
   #proposeToRaft(low: number, pending: Pending): void {
     const result = this.#parts.raft.proposeConfChange(pending.change);
-    if (result === "not now") return;
+    if (result === "unavailable") return;
     pending.isProposed = true;
     if (result === "ok") this.#parts.wake();
     else this.#fail(low, dropped);

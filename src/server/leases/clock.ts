@@ -19,7 +19,7 @@ import { Heap } from "../../base/heap.ts";
 import type { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
-import { SplitMap } from "../../base/split-map.ts";
+import { ShardedMap } from "../../base/sharded-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import { JobQueue } from "../../io/job-queue.ts";
 import type { Who } from "../../state/auth/rights.ts";
@@ -621,7 +621,7 @@ export class LeaseTimer {
 const GONE_MAX = 1000;
 
 export class LeaseTimers {
-  readonly #byId = new SplitMap<bigint, LeaseTimer>();
+  readonly #byId = new ShardedMap<bigint, LeaseTimer>();
   readonly #heap = new Heap<LeaseTimer>((a, b) => a.dueMs < b.dueMs);
   #goneCount = 0;
 

@@ -184,7 +184,7 @@ export class Loop {
     const isInOrder = this.#appliedCount === ready.committed.length;
     const canApply = isInOrder && this.#hooks.canApplyEarly && !this.#queue.isFull;
     this.#hold.begin();
-    const early = this.#raft.early(canApply ? this.#durableIndex : 0);
+    const early = this.#raft.earlyReady(canApply ? this.#durableIndex : 0);
     if (this.#isLeader) this.#hold.taken(false);
     if (early === undefined) return;
     const { readStates, messages, committed } = early;
@@ -199,7 +199,7 @@ export class Loop {
     const nowMs = this.#clock.monotonicMs();
     const { writeBeganMs } = this.#wal;
     if (nowMs - writeBeganMs <= this.#electionMs) return;
-    const quicker = this.#raft.quickerVoter;
+    const quicker = this.#raft.fasterVoter;
     if (quicker === 0n) return;
     if (this.#outpacedMs < writeBeganMs) this.#outpacedMs = nowMs;
     else if (nowMs - this.#outpacedMs > OUTPACED_TIMEOUTS * this.#electionMs) {
@@ -396,7 +396,7 @@ class CommitHold {
    * indexes.
    */
   begin(): void {
-    this.#raft.holdsCommits = this.#isLoad && this.#clock.monotonicMs() - this.#lastMs <= HOLD_MS;
+    this.#raft.defersCommits = this.#isLoad && this.#clock.monotonicMs() - this.#lastMs <= HOLD_MS;
   }
 
   /**
@@ -409,7 +409,7 @@ class CommitHold {
       this.#isLoad = nowMs - this.#lastMs <= HOLD_MS;
       this.#lastMs = nowMs;
     }
-    if (!this.#raft.owesCommits) {
+    if (!this.#raft.hasUnsentCommit) {
       this.#owedSinceMs = undefined;
       return;
     }
@@ -427,7 +427,7 @@ class CommitHold {
         this.#arm(Math.ceil(restMs));
         return;
       }
-      this.#raft.sendHeldCommits();
+      this.#raft.flushDeferredCommits();
       this.#wake();
     });
   }

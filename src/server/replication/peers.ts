@@ -350,7 +350,7 @@ interface Held {
 }
 
 export class HeldProposals {
-  readonly #raft: Pick<Raft, "takesProposals" | "step">;
+  readonly #raft: Pick<Raft, "acceptsProposals" | "step">;
   /**
    * Drop a proposal after this time: its client has got a timeout, and must not see the write
    * happen long after that.
@@ -358,7 +358,7 @@ export class HeldProposals {
   readonly #holdMs: number;
   #held: Held[] = [];
 
-  constructor(raft: Pick<Raft, "takesProposals" | "step">, holdMs: number) {
+  constructor(raft: Pick<Raft, "acceptsProposals" | "step">, holdMs: number) {
     this.#raft = raft;
     this.#holdMs = holdMs;
   }
@@ -366,7 +366,7 @@ export class HeldProposals {
   /** Passes a forwarded proposal to raft, now or later. */
   offer(message: Message, nowMs: number): void {
     this.release(nowMs);
-    if (this.#raft.takesProposals) this.#raft.step(message);
+    if (this.#raft.acceptsProposals) this.#raft.step(message);
     else if (this.#held.length < MESSAGES_MAX) this.#held.push({ message, sinceMs: nowMs });
   }
 
@@ -374,7 +374,7 @@ export class HeldProposals {
   release(nowMs: number): void {
     if (this.#held.length === 0) return;
     const held = this.#held.filter(({ sinceMs }) => nowMs - sinceMs <= this.#holdMs);
-    const isTaken = this.#raft.takesProposals;
+    const isTaken = this.#raft.acceptsProposals;
     this.#held = isTaken ? [] : held;
     if (isTaken) for (const { message } of held) this.#raft.step(message);
   }

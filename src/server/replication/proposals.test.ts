@@ -51,7 +51,7 @@ test("while the member lags behind its log, only requests that free space get in
 test("what is held while there is no leader counts as uncommitted", () => {
   const clock = new ManualClock();
   const uncommittedBytes = UNCOMMITTED_BYTES_MAX - 1000;
-  const propose = () => "not now" as const;
+  const propose = () => "unavailable" as const;
   const proposals = proposalsTo({ commit: 0, lead: 0n, term: 1, uncommittedBytes, propose }, clock);
   const refusals: string[] = [];
   const fail = ({ message }: RpcError): void => void refusals.push(message);
@@ -71,7 +71,7 @@ test("what is held while there is no leader counts as uncommitted", () => {
 test("a request that was lost with its leader fails soon after the next one has begun", () => {
   const clock = new ManualClock();
   const raft = { commit: 0, lead: 1n, term: 1, uncommittedBytes: 0, propose: () => result };
-  let result: "ok" | "not now" = "ok";
+  let result: "ok" | "unavailable" = "ok";
   const proposals = proposalsTo(raft, clock);
   const failed: string[] = [];
   const put = (name: string): void =>
@@ -91,7 +91,7 @@ test("a request that was lost with its leader fails soon after the next one has 
   proposals.leaderKnown();
   pass(2000);
   assert.deepEqual(failed, []);
-  result = "not now";
+  result = "unavailable";
   put("held");
   result = "ok";
   raft.term = 2;

@@ -303,7 +303,7 @@ export class Proposals {
     const result = this.#raft.propose(data);
     if (result === "ok") {
       this.#wake();
-    } else if (result === "not now" && this.#leaderless.length < HELD_MAX) {
+    } else if (result === "unavailable" && this.#leaderless.length < HELD_MAX) {
       this.#leaderless.push({ low, data });
       this.#leaderlessBytes += data.length;
     } else {

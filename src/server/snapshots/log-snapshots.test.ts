@@ -7,7 +7,7 @@ import { type LogSnapshotParts, LogSnapshots } from "./log-snapshots.ts";
 
 const ENTRIES = 1000;
 
-function keptEntries(dataBytes: number, neededAfter = Infinity, memoryBytes?: number): number {
+function keptEntries(dataBytes: number, maxCompactIndex = Infinity, memoryBytes?: number): number {
   const confState = {
     ...{ voters: [1n, 2n, 3n], learners: [], votersOutgoing: [], learnersNext: [] },
     autoLeave: false,
@@ -21,9 +21,9 @@ function keptEntries(dataBytes: number, neededAfter = Infinity, memoryBytes?: nu
   const raft = {
     status: () => ({ confState }),
     termAt: log.term.bind(log),
-    neededAfter,
+    maxCompactIndex,
     createSnapshot() {},
-    firstWithin: log.firstWithin.bind(log),
+    compactIndexForSize: log.compactIndexForSize.bind(log),
     compact: (index: number) => {
       compacted = index;
     },
@@ -57,9 +57,9 @@ test("a log snapshot is due after a number of entries, or of bytes", () => {
   const wal = { sizeBytes: 0, purge() {} };
   const raft = {
     termAt: () => 1,
-    neededAfter: Infinity,
+    maxCompactIndex: Infinity,
     createSnapshot() {},
-    firstWithin: () => 0,
+    compactIndexForSize: () => 0,
   };
   const options = { snapshotCount: 100, snapshotCatchupEntries: 5, maxSnapshots: 5, maxWals: 5 };
   const parts = { clock: new ManualClock(), raft, wal, options, snapshotIndex: 0 };

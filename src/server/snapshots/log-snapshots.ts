@@ -149,13 +149,15 @@ export class LogSnapshots {
     // A single member has no followers that must catch up; a member that joins later starts with a
     // snapshot.
     const hasFollowers = confState.voters.length + confState.learners.length > 1;
-    const { neededAfter } = raft;
-    const catchupIndex = Math.min(index - options.snapshotCatchupEntries, neededAfter);
-    const limitBytes = Number.isFinite(neededAfter)
+    const { maxCompactIndex } = raft;
+    const catchupIndex = Math.min(index - options.snapshotCatchupEntries, maxCompactIndex);
+    const limitBytes = Number.isFinite(maxCompactIndex)
       ? Math.min(RESTORING_SHARE * (options.memoryBytes ?? Infinity), RESTORING_BYTES_MAX)
       : fitMemory(options, CATCHUP_BYTES_MAX);
     const catchupBytes = options.catchupBytes ?? limitBytes;
-    const compactIndex = hasFollowers ? raft.firstWithin(catchupIndex, index, catchupBytes) : index;
+    const compactIndex = hasFollowers
+      ? raft.compactIndexForSize(catchupIndex, index, catchupBytes)
+      : index;
     if (compactIndex > 1) raft.compact(compactIndex);
   }
 

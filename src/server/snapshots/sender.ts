@@ -1,7 +1,7 @@
 // Sends the whole database to a follower that needs entries which were already cut from the log.
 // Raft only says that a snapshot is needed. What is sent is the current applied state: committed,
 // pinned for the duration of the transfer, with the index, term and configuration of exactly that
-// commit. Raft keeps the entries that the follower will need next (`Raft.neededAfter`).
+// commit. Raft keeps the entries that the follower will need next (`Raft.maxCompactIndex`).
 //
 // A quarantined member asks for the same transfer outside of raft (health/repair.ts).
 //

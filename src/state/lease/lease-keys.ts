@@ -1,9 +1,9 @@
 // Encodes the keys of a lease in the order of their bytes, as the field `keys` of a
 // LeaseTimeToLiveResponse: some keys per step, because a lease may have a million.
 
+import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
 import { writeLatin1 } from "../../base/latin1.ts";
-import { StepSort } from "../../base/step-sort.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { KeyIndex } from "../mvcc/key-index.ts";
 import type { Lease } from "./leases.ts";
@@ -24,7 +24,7 @@ export class LeaseKeys implements Job {
    */
   readonly #blocks: string[][] = [];
   #count = 0;
-  #sort: StepSort | undefined;
+  #sort: IncrementalSort | undefined;
   #size: number;
   #target: Uint8Array | undefined;
   #written = 0;
@@ -58,7 +58,7 @@ export class LeaseKeys implements Job {
     for (let left = KEYS_PER_STEP; left > 0; left--) {
       const { value: slot, done } = this.#attached.next();
       if (done === true) {
-        this.#sort = new StepSort(this.#count, (a, b) => {
+        this.#sort = new IncrementalSort(this.#count, (a, b) => {
           const [one, other] = [this.#keyAt(a), this.#keyAt(b)];
           return one < other ? -1 : one > other ? 1 : 0;
         });

@@ -5,9 +5,9 @@
 // attachments are not stored but read from the newest record of each key at start.
 
 import { assert } from "../../base/assert.ts";
+import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
-import { SplitMap } from "../../base/split-map.ts";
-import { StepSort } from "../../base/step-sort.ts";
+import { ShardedMap } from "../../base/sharded-map.ts";
 import { Bucket, isOurs, MetaKey, readUint64, uint64Bytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLease, encodeLease } from "../../wire/generated/messages/lease.ts";
@@ -34,7 +34,7 @@ export interface Lease {
   remainingTtl: number;
   /** The epoch in which the checkpoint counts; 0 for one that Go members have as well. */
   remainingEpoch: number;
-  readonly slots: SplitMap<number, true>;
+  readonly slots: ShardedMap<number, true>;
   /** The number of attachments so far, and the slots of the last ones, for permission checks. */
   attachedCount: number;
   readonly lastAttached: number[];
@@ -56,8 +56,8 @@ export class Leases implements LeaseAttachments {
   readonly epoch: LeaseEpoch;
   readonly #records: RecordStore;
   readonly #minTtl: number;
-  #leases = new SplitMap<bigint, Lease>();
-  #leaseOf = new SplitMap<number, Lease>();
+  #leases = new ShardedMap<bigint, Lease>();
+  #leaseOf = new ShardedMap<number, Lease>();
   #usedCount = 0;
 
   /** `minTtl` is the shortest time to live in seconds. */
@@ -221,7 +221,7 @@ function newLease(id: bigint, ttl: number): Lease {
     ttl,
     remainingTtl: 0,
     remainingEpoch: 0,
-    slots: new SplitMap(),
+    slots: new ShardedMap(),
     attachedCount: 0,
     lastAttached: [],
     writes: 0,
@@ -306,7 +306,7 @@ export class DetachJob implements Job {
   readonly #mvcc: Mvcc;
   readonly #slots: Uint32Array;
   readonly #attached: Iterator<number>;
-  readonly #sort: StepSort;
+  readonly #sort: IncrementalSort;
   #collected = 0;
   #isSorted = false;
   #deleted = 0;
@@ -317,7 +317,7 @@ export class DetachJob implements Job {
     this.#mvcc = mvcc;
     this.#slots = slots;
     this.#attached = lease.slots.keys();
-    this.#sort = new StepSort(slots.length, (a, b) =>
+    this.#sort = new IncrementalSort(slots.length, (a, b) =>
       index.keyOf(slots[a]!) < index.keyOf(slots[b]!) ? -1 : 1,
     );
   }

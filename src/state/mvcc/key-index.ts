@@ -431,7 +431,8 @@ function place(cells: Int32Array, hash: number, cell: number): void {
 //
 // This is a bottom-up merge sort: short runs by insertion, then pairs of runs between two arrays.
 // Runs that are in order already are copied, so sorted keys cost one pass per doubling. It is
-// `StepSort` (base) without a function call per comparison, because it sorts all keys of a store.
+// `IncrementalSort` (base) without a function call per comparison, because it sorts all keys of a
+// store.
 
 const RUN = 8;
 /** Moves per step: half a millisecond when each comparison waits for memory. */

@@ -4,8 +4,8 @@
 //
 // With a small limit only the first keys are sorted. The result grows in its final order.
 
+import { type Compare, IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
-import { type Compare, Effort, StepSort } from "../../base/step-sort.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
@@ -30,7 +30,7 @@ export class SortedCursor extends KeyScan {
   readonly #values: ValueColumn | null;
   readonly #one = new KeyValueList();
   #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
-  #sorter: StepSort | StepSelect | null = null;
+  #sorter: IncrementalSort | StepSelect | null = null;
   /** The next key to load in the phases "values" and "output". */
   #next = 0;
   #count = 0;
@@ -126,8 +126,8 @@ export class SortedCursor extends KeyScan {
     this.#phase = "output";
   }
 
-  #newSorter(): StepSort | StepSelect {
-    const effort = new Effort();
+  #newSorter(): IncrementalSort | StepSelect {
+    const effort = new StepBudget();
     const selection = this.#selection;
     const values = this.#values;
     const ascending: Compare =
@@ -139,7 +139,7 @@ export class SortedCursor extends KeyScan {
     const compare: Compare = isDown ? (a, b) => ascending(b, a) : ascending;
     const isFew = this.#count <= SELECT_MAX && this.#count < selection.count;
     if (isFew) return new StepSelect(selection.count, this.#count, compare, effort);
-    return new StepSort(selection.count, compare, effort);
+    return new IncrementalSort(selection.count, compare, effort);
   }
 
   /** Returns the position in the selection of the key at this place of the response. */
@@ -245,13 +245,13 @@ class StepSelect implements Job {
   readonly #count: number;
   readonly #limit: number;
   readonly #compare: Compare;
-  readonly #effort: Effort;
+  readonly #effort: StepBudget;
   /** The first `limit` numbers so far in order, followed by candidates in no order. */
   #kept: number[] = [];
   #isFull = false;
   #next = 0;
 
-  constructor(count: number, limit: number, compare: Compare, effort: Effort) {
+  constructor(count: number, limit: number, compare: Compare, effort: StepBudget) {
     this.#count = count;
     this.#limit = limit;
     this.#compare = compare;
@@ -265,9 +265,9 @@ class StepSelect implements Job {
 
   step(): boolean {
     const effort = this.#effort;
-    effort.renew();
+    effort.reset();
     for (; this.#next < this.#count; this.#next++) {
-      if (effort.left-- <= 0) return false;
+      if (effort.remaining-- <= 0) return false;
       const worst = this.#kept[this.#limit - 1];
       if (this.#isFull && this.#compare(worst!, this.#next) <= 0) continue;
       this.#kept.push(this.#next);
@@ -327,7 +327,7 @@ class ValueColumn {
     return end === this.count;
   }
 
-  compare(a: number, b: number, effort: Effort): number {
+  compare(a: number, b: number, effort: StepBudget): number {
     return this.#heads[a]! - this.#heads[b]! || this.#compareRest(a, b, effort);
   }
 
@@ -380,10 +380,10 @@ class ValueColumn {
   }
 
   /** Compares values with equal heads; one may end where the other has zeros. */
-  #compareRest(a: number, b: number, effort: Effort): number {
+  #compareRest(a: number, b: number, effort: StepBudget): number {
     const one = this.#restOf(a);
     const other = this.#restOf(b);
-    effort.left -= Math.floor(Math.min(one.length, other.length) / COST_BYTES);
+    effort.remaining -= Math.floor(Math.min(one.length, other.length) / COST_BYTES);
     return Buffer.compare(one, other);
   }
 

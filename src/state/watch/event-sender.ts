@@ -3,7 +3,7 @@
 //
 //   │ header: the same for all │ 0x10 id │ events: the same for the group │
 
-import { SpareMemory } from "../../base/spare-memory.ts";
+import { BufferPool } from "../../base/buffer-pool.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 import {
@@ -253,7 +253,7 @@ const PREV_KV_TAG = (3 << 3) | 2;
 const MOD_REVISION_TAG = 3 << 3;
 
 const ARENA_BYTES = 64 * 1024;
-const largerArenas = new SpareMemory();
+const largerArenas = new BufferPool();
 /** Up to this many references to small records may stay until the next batch overwrites them. */
 const KEPT_MAX = 64;
 
@@ -323,7 +323,7 @@ export class EventBatch {
     this.count = 0;
     this.sizeBytes = 0;
     this.#used = 0;
-    if (this.arena !== this.#usualArena) largerArenas.give(this.arena);
+    if (this.arena !== this.#usualArena) largerArenas.release(this.arena);
     this.arena = this.#usualArena;
   }
 
@@ -382,7 +382,7 @@ export class EventBatch {
   #ensure(sizeBytes: number): void {
     const needed = this.#used + sizeBytes;
     if (needed <= this.arena.length) return;
-    this.arena = largerArenas.enlarge(this.arena, this.#used, needed);
+    this.arena = largerArenas.grow(this.arena, this.#used, needed);
   }
 
   /**

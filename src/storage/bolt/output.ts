@@ -1,8 +1,8 @@
 // Collects the pages that a write transaction produces into runs: pages that are adjacent in the
 // file are adjacent in memory and go out as one write.
 
-import { rawMemory } from "../../base/raw-memory.ts";
-import { SpareMemory } from "../../base/spare-memory.ts";
+import { allocUninitialized } from "../../base/alloc.ts";
+import { BufferPool } from "../../base/buffer-pool.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import type { Freelist } from "./freelist.ts";
 import type { Meta } from "./meta.ts";
@@ -158,7 +158,7 @@ export class Output {
 
 /** Size of a block: a write of 1 MiB costs the thread as little as one of 4 KiB. */
 const BLOCK_BYTES = 1 << 20;
-const spareBlocks = new SpareMemory();
+const spareBlocks = new BufferPool();
 
 export class TxMemory implements ScanMemory {
   readonly #blocks: Uint8Array[] = [];
@@ -168,7 +168,8 @@ export class TxMemory implements ScanMemory {
 
   /** Returns a block of at least `lengthMin` bytes with arbitrary content. */
   block(lengthMin: number): Uint8Array {
-    const block = lengthMin > BLOCK_BYTES ? rawMemory(lengthMin) : spareBlocks.take(BLOCK_BYTES);
+    const block =
+      lengthMin > BLOCK_BYTES ? allocUninitialized(lengthMin) : spareBlocks.acquire(BLOCK_BYTES);
     this.#blocks.push(block);
     return block;
   }
@@ -198,7 +199,7 @@ export class TxMemory implements ScanMemory {
 
   /** Ends the transaction, after everything that it wrote is in the file. */
   release(): void {
-    for (const block of this.#blocks) if (block.length === BLOCK_BYTES) spareBlocks.give(block);
+    for (const block of this.#blocks) if (block.length === BLOCK_BYTES) spareBlocks.release(block);
     this.#blocks.length = 0;
   }
 

@@ -9,7 +9,7 @@
 // with a large key index for a long time. So a leaf enters a slab only when it is read a second
 // time; the first time it passes through a scratch page (`passingPage`).
 
-import { rawMemory } from "../../base/raw-memory.ts";
+import { allocUninitialized } from "../../base/alloc.ts";
 import {
   elementsProblem,
   headerProblem,
@@ -69,7 +69,7 @@ export class PageCache {
     this.#longLeaves = new SlabQueue(LONG_CACHE_BYTES, pageSize);
     this.#branches = new SlabQueue(BRANCH_CACHE_BYTES, pageSize);
     this.#ahead = new ReadAhead(source, pageSize);
-    this.#scratch = rawMemory(Math.max(PASSING_BYTES, pageSize));
+    this.#scratch = allocUninitialized(Math.max(PASSING_BYTES, pageSize));
     this.#scratchView = viewOf(this.#scratch);
     this.#firstPage = this.#scratch.subarray(0, pageSize);
   }
@@ -186,7 +186,7 @@ class SlabQueue {
   slabFor(length: number, pages: Map<number, Page | undefined>): Slab {
     const last = this.#slabs[this.#slabs.length - 1];
     if (last !== undefined && last.usedBytes + length <= last.bytes.length) return last;
-    const bytes = rawMemory(Math.max(this.#slabBytes, length));
+    const bytes = allocUninitialized(Math.max(this.#slabBytes, length));
     const slab: Slab = { bytes, view: viewOf(bytes), pages: [], usedBytes: 0 };
     this.#slabs.push(slab);
     this.#totalBytes += bytes.length;

@@ -1,7 +1,7 @@
 // Visits the entries of a bucket in key order. Leaves written together are adjacent in the file;
 // the longer a scan runs, the more of them it reads at once, bypassing the cache.
 
-import { rawMemory } from "../../base/raw-memory.ts";
+import { allocUninitialized } from "../../base/alloc.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import {
   elementsProblem,
@@ -39,7 +39,7 @@ export class ReusedMemory implements ScanMemory {
 }
 
 /** For visitors that keep what they see: the memory is never reused. */
-const freshMemory: ScanMemory = { take: (length) => rawMemory(length) };
+const freshMemory: ScanMemory = { take: (length) => allocUninitialized(length) };
 
 /**
  * Visits the entries from the first key not below `from` (null: all) until the visitor returns

@@ -10,8 +10,8 @@
 // crc covers the data of *all* records so far, across all files; a file begins with a record that
 // has the crc reached before it and no data.
 
+import { BufferPool } from "../../base/buffer-pool.ts";
 import { crc32c } from "../../base/crc32c.ts";
-import { SpareMemory } from "../../base/spare-memory.ts";
 import type { HardState } from "../../wire/generated/messages/raft.ts";
 import {
   type SnapshotInit,
@@ -49,7 +49,7 @@ const OVERHEAD_BYTES_MAX = 80;
 
 /** Fits the usual group of one turn; a larger group grows the buffer. */
 const BUFFER_BYTES = 256 * 1024;
-const largerBuffers = new SpareMemory();
+const largerBuffers = new BufferPool();
 
 /** Encodes a group of records for one write. `reset` makes the buffer available again. */
 export class RecordEncoder {
@@ -74,7 +74,7 @@ export class RecordEncoder {
 
   reset(): void {
     this.#length = 0;
-    if (this.#bytes !== this.#usual) largerBuffers.give(this.#bytes);
+    if (this.#bytes !== this.#usual) largerBuffers.release(this.#bytes);
     this.#bytes = this.#usual;
   }
 
@@ -156,7 +156,7 @@ export class RecordEncoder {
   #reserve(dataLength: number): void {
     const needed = this.#length + dataLength + OVERHEAD_BYTES_MAX;
     if (needed <= this.#bytes.length) return;
-    this.#bytes = largerBuffers.enlarge(this.#bytes, this.#length, needed);
+    this.#bytes = largerBuffers.grow(this.#bytes, this.#length, needed);
   }
 
   /**

@@ -3,7 +3,7 @@
 // with it. Their rules are tested elsewhere (`src/state/auth`, `test/compat`).
 
 import { Job } from "../../../src/base/job.ts";
-import { SplitMap } from "../../../src/base/split-map.ts";
+import { ShardedMap } from "../../../src/base/sharded-map.ts";
 import { Accounts } from "../../../src/state/auth/accounts.ts";
 import { Authoriser } from "../../../src/state/auth/authoriser.ts";
 import { ACCOUNT_CHANGES, isForAdmins } from "../../../src/state/auth/requests.ts";
@@ -75,7 +75,7 @@ export class AccountModel {
     const ttl = this.#model.leases.get(id);
     if (ttl === undefined) return undefined;
     this.#leaseKeys = this.#model.keysOf(id);
-    const slots = new SplitMap<number, true>();
+    const slots = new ShardedMap<number, true>();
     for (const slot of this.#leaseKeys.keys()) slots.set(slot, true);
     // A new object each time, so all its keys are checked.
     const attached = { slots, attachedCount: 0, lastAttached: [] };

@@ -49,7 +49,7 @@ export class RaftSafety {
     // Pre-votes carry a term that the sender has not entered yet; some messages carry none.
     const isPreVote =
       type === MessageType.MsgPreVote || (type === MessageType.MsgPreVoteResp && !reject);
-    // A response to a heartbeat promises nothing about the disk: see raft/hand-over.ts.
+    // A response to a heartbeat promises nothing about the disk: see raft/ready-cycle.ts.
     if (isPreVote || term === 0 || type === MessageType.MsgHeartbeatResp) return;
     // Within one process, messages that waited for the disk may leave after newer ones.
     const before = this.#termsBefore.get(from) ?? 0;

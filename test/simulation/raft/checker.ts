@@ -13,10 +13,10 @@ function expect(condition: boolean, rule: string, detail: () => string): void {
 }
 
 /** An upper bound on the terms in any run. */
-const TERMS_MAX = 1 << 20;
+const MAX_TERMS = 1 << 20;
 
 /** Bootstrapping writes one entry per initial member, and there are at most five. */
-const FIRST_ENTRIES_MAX = 5;
+const MAX_BOOTSTRAP_ENTRIES = 5;
 
 interface Committed {
   readonly entry: Entry;
@@ -41,7 +41,7 @@ export class Checker {
     if (!raft.isLeader) return;
     const known = this.#leaders.get(raft.term);
     if (known === raft.id) return;
-    expect(known === undefined, "one leader in a term", () => {
+    expect(known === undefined, "at most one leader per term", () => {
       return `term ${raft.term} has ${known} and ${raft.id}`;
     });
     this.#leaders.set(raft.term, raft.id);
@@ -57,13 +57,13 @@ export class Checker {
   appended(raft: Raft, entries: readonly Entry[]): void {
     let previousTerm = entries.length > 0 ? raft.termAt(entries[0]!.index - 1) : 0;
     for (const { index, term, data } of entries) {
-      const key = index * TERMS_MAX + term;
+      const key = index * MAX_TERMS + term;
       const known = this.#entries.get(key);
       if (known === undefined) this.#entries.set(key, { previousTerm, data });
       else {
         const isSame =
           known.data.length === data.length && known.data.every((b, i) => b === data[i]);
-        expect(isSame, "an index and a term name one entry", () => `${term}/${index}`);
+        expect(isSame, "index and term identify an entry", () => `${term}/${index}`);
         const matches = previousTerm < 0 || known.previousTerm === previousTerm;
         expect(
           matches,
@@ -77,10 +77,10 @@ export class Checker {
 
   /** Checks that a member's hard state never regresses, and that it votes once per term. */
   persisted(id: bigint, before: HardState, after: HardState): void {
-    expect(after.term >= before.term, "the term never falls", () => `${id}`);
-    expect(after.commit >= before.commit, "the commit index never falls", () => `${id}`);
+    expect(after.term >= before.term, "the term never decreases", () => `${id}`);
+    expect(after.commit >= before.commit, "the commit index never decreases", () => `${id}`);
     const keepsVote = after.term > before.term || before.vote === 0n || after.vote === before.vote;
-    expect(keepsVote, "a vote is given once in a term", () => `${id} in term ${after.term}`);
+    expect(keepsVote, "a member votes at most once per term", () => `${id} in term ${after.term}`);
   }
 
   applied(raft: Raft, entry: Entry, state: number, confState: ConfState): void {
@@ -95,7 +95,7 @@ export class Checker {
       return `${raft.id} applies ${entry.term}/${entry.index}, not term ${known.entry.term}`;
     });
     // The first entries add members that the initial configuration already contains.
-    const isFirst = entry.index <= FIRST_ENTRIES_MAX;
+    const isFirst = entry.index <= MAX_BOOTSTRAP_ENTRIES;
     const isSame = isFirst || known.configuration === configuration;
     const isEqual = known.state === state && isSame;
     expect(isEqual, "state machines and configurations are equal", () => {

@@ -11,21 +11,21 @@ interface Mutant {
   readonly name: string;
   readonly mutation: Mutation;
   /** Injects the bug. Returns a function that reverts it. */
-  readonly plant: () => () => void;
+  readonly inject: () => () => void;
 }
 
-const nothing = () => () => {};
+const noPatch = () => () => {};
 
 export const mutants: readonly Mutant[] = [
   {
     name: "a restart loses the vote",
     mutation: { restoreHardState: (hardState) => ({ ...hardState, vote: 0n }) },
-    plant: nothing,
+    inject: noPatch,
   },
   {
-    name: "acknowledgements are sent before the entries are durable",
+    name: "acknowledgments are sent before the entries are durable",
     mutation: { sendBeforeDurable: true },
-    plant: nothing,
+    inject: noPatch,
   },
   {
     name: "heartbeats have a commit index beyond the member's log",
@@ -34,17 +34,17 @@ export const mutants: readonly Mutant[] = [
         if (message.type === MessageType.MsgHeartbeat) message.commit = raft.commit;
       },
     },
-    plant: nothing,
+    inject: noPatch,
   },
   {
-    name: "a leader answers reads without confirming that it leads",
-    mutation: { readAtOnce: true },
-    plant: nothing,
+    name: "a leader serves reads without confirming its leadership",
+    mutation: { skipReadConfirmation: true },
+    inject: noPatch,
   },
   {
     name: "candidates with an incomplete log get votes",
     mutation: {},
-    plant() {
+    inject() {
       const { isUpToDate } = RaftLog.prototype;
       RaftLog.prototype.isUpToDate = () => true;
       return () => {
@@ -53,9 +53,9 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "entries of earlier terms are committed by counting members",
+    name: "entries of earlier terms are committed by counting replicas",
     mutation: {},
-    plant() {
+    inject() {
       const { committed } = Tracker.prototype;
       const { matches } = RaftLog.prototype;
       // The commit rule reads the index first, then the term at that index.
@@ -79,7 +79,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "a follower keeps later entries when the leader replaces earlier ones",
     mutation: {},
-    plant() {
+    inject() {
       const { merge } = RaftLog.prototype;
       RaftLog.prototype.merge = function (this: RaftLog, entries) {
         const isNew = entries.length > 0 && entries.at(-1)!.index > this.last;
@@ -91,9 +91,9 @@ export const mutants: readonly Mutant[] = [
     },
   },
   {
-    name: "learners count for the quorum",
+    name: "learners count toward the quorum",
     mutation: {},
-    plant() {
+    inject() {
       const { committed } = Tracker.prototype;
       Tracker.prototype.committed = function (this: Tracker) {
         const voters = this.incoming;

@@ -16,7 +16,7 @@
 //   restart 1 | random 1 ticks | status 1 | log 1 | state 1
 
 import type { Fields, Logger } from "../../../src/base/log.ts";
-import { Raft, type Restored } from "../../../src/raft/raft.ts";
+import { Raft, type RestoredState } from "../../../src/raft/raft.ts";
 import { type Entry, EntryType, type HardState, type Ready } from "../../../src/raft/ready.ts";
 import {
   type ConfChange,
@@ -76,10 +76,10 @@ export class ScriptCluster {
   /** Executes the directive, then each of its input lines, as commands. */
   readonly execute = (command: Command): string => {
     this.#out = [];
-    for (const one of [command, ...command.input.map((line) => parseCommand(line))]) {
-      const action = this.#actions[one.name];
-      if (action === undefined) throw new Error(`no command ${one.name}`);
-      action(one);
+    for (const directive of [command, ...command.input.map((line) => parseCommand(line))]) {
+      const action = this.#actions[directive.name];
+      if (action === undefined) throw new Error(`no command ${directive.name}`);
+      action(directive);
     }
     return this.#out.length === 0 ? "ok" : this.#out.join("\n");
   };
@@ -146,9 +146,9 @@ export class ScriptCluster {
     },
     heal: () => this.#cuts.clear(),
     hold: (command) => {
-      this.#of(command).raft.holdsCommits = command.args[1] === "on";
+      this.#of(command).raft.defersCommits = command.args[1] === "on";
     },
-    release: (command) => this.#of(command).raft.sendHeldCommits(),
+    release: (command) => this.#of(command).raft.flushDeferredCommits(),
     step: (command) => this.#of(command).raft.step(messageOf(command)),
     snapshot: (command) => {
       const member = this.#of(command);
@@ -256,7 +256,7 @@ export class ScriptCluster {
   #open(member: Member): void {
     const { snapshot, settings } = member;
     const number = (key: string, otherwise: number) => Number(settings.get(key) ?? otherwise);
-    const restored: Restored = {
+    const restored: RestoredState = {
       hardState: member.hardState,
       confState: snapshot.confState,
       snapshotIndex: snapshot.index,
@@ -275,9 +275,9 @@ export class ScriptCluster {
       preVote: settings.get("pre-vote") !== "off",
       checkQuorum: settings.get("check-quorum") !== "off",
       maxSizePerMessageBytes: number("max-size", 1024 * 1024),
-      inflightCountMax: number("inflights", 512),
-      inflightBytesMax: number("inflight-bytes", 0),
-      uncommittedBytesMax: number("uncommitted", 0),
+      maxInflightCount: number("inflights", 512),
+      maxInflightBytes: number("inflight-bytes", 0),
+      maxUncommittedBytes: number("uncommitted", 0),
       randomBelow: () => member.random,
       log: this.#logger(),
       restored,
@@ -327,7 +327,7 @@ export class ScriptCluster {
         return;
       }
     }
-    throw new Error("the members never come to rest");
+    throw new Error("the cluster did not become idle");
   }
 
   #process(member: Member, isQuiet: boolean): void {
@@ -345,7 +345,7 @@ export class ScriptCluster {
       if (snapshot !== undefined) {
         snapshot.data = encoder.encode(member.snapshot.state.join(" "));
       }
-      if (!this.#cuts.has(`${from}-${to}`)) this.#network.push(throughWire(message));
+      if (!this.#cuts.has(`${from}-${to}`)) this.#network.push(roundTrip(message));
     }
     apply(member, ready);
   }
@@ -393,7 +393,7 @@ function persist(member: Member, ready: Ready): void {
 
 function apply(member: Member, ready: Ready): void {
   for (const entry of ready.committed) {
-    if (entry.index !== member.applied + 1) throw new Error("entries are applied in order");
+    if (entry.index !== member.applied + 1) throw new Error("entry applied out of order");
     member.applied = entry.index;
     if (entry.type === EntryType.Normal) {
       if (entry.data.length > 0) member.state.push(bytesText(entry.data));
@@ -405,7 +405,7 @@ function apply(member: Member, ready: Ready): void {
   }
 }
 
-function throughWire(message: Message): Message {
+function roundTrip(message: Message): Message {
   return decodeMessage(encodeMessage(message));
 }
 

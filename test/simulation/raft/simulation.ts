@@ -30,7 +30,7 @@ export interface Mutation {
   readonly restoreHardState?: (hardState: HardState) => HardState;
   readonly sendBeforeDurable?: boolean;
   readonly onSend?: (raft: Raft, message: Message) => void;
-  readonly readAtOnce?: boolean;
+  readonly skipReadConfirmation?: boolean;
 }
 
 interface Envelope {
@@ -40,9 +40,9 @@ interface Envelope {
 
 interface Faults {
   readonly lossPercent: number;
-  readonly doublePercent: number;
-  readonly delayMax: number;
-  readonly writeMax: number;
+  readonly duplicatePercent: number;
+  readonly maxDelayRounds: number;
+  readonly maxWriteRounds: number;
   readonly crashPermille: number;
   readonly cutPermille: number;
   readonly changePermille: number;
@@ -50,27 +50,27 @@ interface Faults {
 
 const noFaults: Faults = {
   lossPercent: 0,
-  doublePercent: 0,
-  delayMax: 1,
-  writeMax: 0,
+  duplicatePercent: 0,
+  maxDelayRounds: 1,
+  maxWriteRounds: 0,
   crashPermille: 0,
   cutPermille: 0,
   changePermille: 0,
 };
 
 /** Enough rounds after the last fault for several failed elections. */
-const RECOVERY_ROUNDS_MAX = 1500;
-const MEMBERS_MAX = 8;
+const MAX_RECOVERY_ROUNDS = 1500;
+const MAX_MEMBERS = 8;
 /** How long a removed leader keeps running: etcd stops it after a short delay. */
-const REMOVED_ROUNDS_MAX = 20;
+const MAX_REMOVED_ROUNDS = 20;
 /**
  * Clients pause while this many entries are uncommitted; otherwise small windows never catch up.
  */
-const BACKLOG_MAX = 30;
+const MAX_BACKLOG = 30;
 
 export class Simulation {
   readonly #mutation: Mutation;
-  readonly #below: (bound: number) => number;
+  readonly #randomBelow: (bound: number) => number;
   readonly #checker = new Checker();
   readonly #settings: MemberSettings;
   readonly #members: SimulatedMember[] = [];
@@ -94,7 +94,7 @@ export class Simulation {
   constructor(seed: number, mutation: Mutation = {}) {
     this.#mutation = mutation;
     const below = randomOf(seed);
-    this.#below = below;
+    this.#randomBelow = below;
     this.#learnerPercent = below(3) === 0 ? 90 : 40;
     this.#faults = drawFaults(below);
     const count = [1, 2, 3, 3, 3, 4, 5, 5][below(8)]!;
@@ -126,7 +126,7 @@ export class Simulation {
 
   /** @throws RaftViolation, or an InvariantError from raft itself */
   run(rounds: number): void {
-    for (let round = 0; round < rounds; round++) this.#oneRound();
+    for (let round = 0; round < rounds; round++) this.#runRound();
     this.#recover();
   }
 
@@ -155,8 +155,8 @@ export class Simulation {
     this.#cut.clear();
     for (const member of this.#members) if (!member.isUp) member.restart();
     let marker = { index: 0, term: 0 };
-    for (let left = RECOVERY_ROUNDS_MAX; left > 0; left--) {
-      this.#oneRound();
+    for (let left = MAX_RECOVERY_ROUNDS; left > 0; left--) {
+      this.#runRound();
       const leader = this.#newestLeader();
       if (leader === undefined) continue;
       const { raft } = leader;
@@ -174,7 +174,7 @@ export class Simulation {
         return;
       }
     }
-    throw new RaftViolation(`progress once faults stop: none in ${RECOVERY_ROUNDS_MAX} rounds`);
+    throw new RaftViolation(`progress once faults stop: none in ${MAX_RECOVERY_ROUNDS} rounds`);
   }
 
   /** Ids are assigned in order. */
@@ -191,26 +191,26 @@ export class Simulation {
     return newest;
   }
 
-  #oneRound(): void {
+  #runRound(): void {
     this.#round++;
-    this.#makeFaults();
+    this.#injectFaults();
     this.#deliver();
     let lastIndex = 0;
     for (const { raft } of this.#members) lastIndex = Math.max(lastIndex, raft.lastIndex);
     this.#backlog = lastIndex - this.#checker.committedIndex;
     for (const member of [...this.#members]) {
-      if (member.isUp) this.#oneTurn(member);
+      if (member.isUp) this.#stepMember(member);
       else if (this.#round >= member.upAgainAt) member.restart();
     }
   }
 
-  #oneTurn(member: SimulatedMember): void {
+  #stepMember(member: SimulatedMember): void {
     const { raft } = member;
     // Skip some ticks, because clocks differ a little.
-    if (this.#below(10) > 0) raft.tick();
-    if (this.#hasClients) this.#act(member);
+    if (this.#randomBelow(10) > 0) raft.tick();
+    if (this.#hasClients) this.#submitRequests(member);
     // Applying a snapshot takes time, during which raft keeps running.
-    if (this.#below(10) === 0) member.replaceState();
+    if (this.#randomBelow(10) === 0) member.replaceState();
     if (member.ready !== undefined && this.#round >= member.writeDoneAt) this.#finish(member);
     while (member.ready === undefined && raft.hasReady()) {
       this.#take(member);
@@ -219,35 +219,36 @@ export class Simulation {
     this.#checker.afterStep(raft);
     if (member.isInConfiguration || !raft.isLeader) member.removedAt = 0;
     else if (member.removedAt === 0) member.removedAt = this.#round;
-    else if (this.#round - member.removedAt > REMOVED_ROUNDS_MAX) {
+    else if (this.#round - member.removedAt > MAX_REMOVED_ROUNDS) {
       member.crash(Number.POSITIVE_INFINITY);
     }
   }
 
-  #makeFaults(): void {
+  #injectFaults(): void {
     const { cutPermille, crashPermille } = this.#faults;
-    if (this.#below(1000) < cutPermille) this.#makeCut();
-    if (this.#cut.size > 0 && this.#below(1000) < 40) this.#cut.clear();
-    if (this.#below(1000) >= crashPermille) return;
-    const victims = this.#below(20) === 0 ? this.#members : [this.#victim()];
+    if (this.#randomBelow(1000) < cutPermille) this.#partition();
+    if (this.#cut.size > 0 && this.#randomBelow(1000) < 40) this.#cut.clear();
+    if (this.#randomBelow(1000) >= crashPermille) return;
+    const victims = this.#randomBelow(20) === 0 ? this.#members : [this.#victim()];
     for (const member of victims) {
-      if (member.isUp) member.crash(this.#round + this.#below(30));
+      if (member.isUp) member.crash(this.#round + this.#randomBelow(30));
     }
   }
 
   /** Chooses the member for a fault: usually the leader, where a fault has the most effect. */
   #victim(): SimulatedMember {
-    const leader = this.#below(2) === 0 ? this.#newestLeader() : undefined;
-    return leader ?? this.#members[this.#below(this.#members.length)]!;
+    const leader = this.#randomBelow(2) === 0 ? this.#newestLeader() : undefined;
+    return leader ?? this.#members[this.#randomBelow(this.#members.length)]!;
   }
 
   /** Partitions a group of members from the rest, in one direction or both. */
-  #makeCut(): void {
+  #partition(): void {
     const group = new Set([Number(this.#victim().id)]);
-    const isSplit = this.#below(2) === 0;
-    for (let id = 1; isSplit && id <= MEMBERS_MAX; id++) if (this.#below(2) === 0) group.add(id);
-    const kind = this.#below(4);
-    for (let outside = 1; outside <= MEMBERS_MAX; outside++) {
+    const isSplit = this.#randomBelow(2) === 0;
+    for (let id = 1; isSplit && id <= MAX_MEMBERS; id++)
+      if (this.#randomBelow(2) === 0) group.add(id);
+    const kind = this.#randomBelow(4);
+    for (let outside = 1; outside <= MAX_MEMBERS; outside++) {
       if (group.has(outside)) continue;
       for (const inside of group) {
         if (kind !== 0) this.#cut.add(inside * 16 + outside);
@@ -257,27 +258,28 @@ export class Simulation {
   }
 
   /** Submits random client and operator requests to this member. */
-  #act(member: SimulatedMember): void {
+  #submitRequests(member: SimulatedMember): void {
     const { raft } = member;
-    const dice = this.#below(100);
-    if (dice < 25 && this.#backlog < BACKLOG_MAX) {
-      for (let count = this.#below(4); count >= 0; count--) {
+    const dice = this.#randomBelow(100);
+    if (dice < 25 && this.#backlog < MAX_BACKLOG) {
+      for (let count = this.#randomBelow(4); count >= 0; count--) {
         raft.propose(bytesOf(this.#nextValue++));
       }
     } else if (dice < 32) {
       const name = this.#nextValue++;
       this.#reads.set(name, this.#checker.committedIndex);
-      const isWrong = this.#mutation.readAtOnce === true && raft.isLeader;
+      const isWrong = this.#mutation.skipReadConfirmation === true && raft.isLeader;
       if (isWrong) this.#onRead(member, name, raft.commit);
       else raft.readIndex(bytesOf(name));
-    } else if (dice === 33 && this.#below(10) === 0) {
-      raft.transferLeadership(BigInt(this.#below(this.#members.length) + 1));
+    } else if (dice === 33 && this.#randomBelow(10) === 0) {
+      raft.transferLeadership(BigInt(this.#randomBelow(this.#members.length) + 1));
     } else if (dice === 34) {
       member.saveState();
-    } else if (dice === 35 && this.#below(5) === 0) {
+    } else if (dice === 35 && this.#randomBelow(5) === 0) {
       raft.campaign();
     }
-    if (this.#below(1000) < this.#faults.changePermille && raft.isLeader) this.#change(member);
+    if (this.#randomBelow(1000) < this.#faults.changePermille && raft.isLeader)
+      this.#change(member);
   }
 
   /**
@@ -288,7 +290,7 @@ export class Simulation {
   #change(leader: SimulatedMember): void {
     const context = new Uint8Array(0);
     const first = this.#drawChange(leader.state.confState);
-    if (this.#below(3) > 0) {
+    if (this.#randomBelow(3) > 0) {
       leader.raft.proposeConfChange({ ...first, id: 0n, context });
       return;
     }
@@ -298,26 +300,26 @@ export class Simulation {
   }
 
   #drawChange({ voters, learners }: ConfState): ConfChangeSingle {
-    const isLearnerWanted = this.#below(100) < this.#learnerPercent;
+    const isLearnerWanted = this.#randomBelow(100) < this.#learnerPercent;
     const become = (isLearnerWanted ? 3 : 0) as ConfChangeType;
-    if (this.#members.length < MEMBERS_MAX && this.#below(3) === 0) {
+    if (this.#members.length < MAX_MEMBERS && this.#randomBelow(3) === 0) {
       const nodeId = BigInt(this.#members.length + 1);
       this.#add(nodeId);
       return { type: become, nodeId };
     }
     const known = [...voters, ...learners];
-    const nodeId = known[this.#below(known.length)] ?? 1n;
+    const nodeId = known[this.#randomBelow(known.length)] ?? 1n;
     if (learners.includes(nodeId)) return { type: become, nodeId };
-    const mayLeave = voters.length > 3 || (voters.length === 3 && this.#below(4) === 0);
+    const mayLeave = voters.length > 3 || (voters.length === 3 && this.#randomBelow(4) === 0);
     // Removed ids are never used again.
-    const type = mayLeave ? ([1, 3, 1] as const)[this.#below(3)]! : 0;
+    const type = mayLeave ? ([1, 3, 1] as const)[this.#randomBelow(3)]! : 0;
     return { type, nodeId };
   }
 
   /** Takes a Ready from raft: a leader sends its messages, and the disk starts to write. */
   #take(member: SimulatedMember): void {
     const mustWait = member.take();
-    const delay = mustWait ? this.#below(this.#faults.writeMax + 1) : 0;
+    const delay = mustWait ? this.#randomBelow(this.#faults.maxWriteRounds + 1) : 0;
     member.writeDoneAt = this.#round + delay;
     if (member.raft.isLeader || this.#mutation.sendBeforeDurable === true) this.#send(member);
   }
@@ -339,16 +341,16 @@ export class Simulation {
       this.#mutation.onSend?.(member.raft, message);
       if (message.type === MessageType.MsgSnap) fillSnapshot(member, message);
       this.#post(message);
-      if (this.#below(100) < this.#faults.doublePercent) this.#post(message);
+      if (this.#randomBelow(100) < this.#faults.duplicatePercent) this.#post(message);
     }
   }
 
   #post(message: Message): void {
-    const { lossPercent, delayMax } = this.#faults;
+    const { lossPercent, maxDelayRounds } = this.#faults;
     const isCut = this.#cut.has(Number(message.from) * 16 + Number(message.to));
-    if (!isCut && this.#below(100) >= lossPercent) {
-      this.#network.push({ dueAt: this.#round + 1 + this.#below(delayMax), message });
-    } else if (message.type === MessageType.MsgSnap || this.#below(4) === 0) {
+    if (!isCut && this.#randomBelow(100) >= lossPercent) {
+      this.#network.push({ dueAt: this.#round + 1 + this.#randomBelow(maxDelayRounds), message });
+    } else if (message.type === MessageType.MsgSnap || this.#randomBelow(4) === 0) {
       this.#report(message, false);
     }
   }
@@ -364,10 +366,11 @@ export class Simulation {
   #deliver(): void {
     const due: Envelope[] = [];
     const later: Envelope[] = [];
-    for (const one of this.#network) (one.dueAt <= this.#round ? due : later).push(one);
+    for (const envelope of this.#network)
+      (envelope.dueAt <= this.#round ? due : later).push(envelope);
     this.#network = later;
     for (let left = due.length; left > 0; left--) {
-      const at = this.#below(left);
+      const at = this.#randomBelow(left);
       const { message } = due[at]!;
       due[at] = due[left - 1]!;
       const target = this.#memberOf(message.to);
@@ -382,7 +385,7 @@ export class Simulation {
 
   #onRead(member: SimulatedMember, name: number, index: number): void {
     const committedBefore = this.#reads.get(name);
-    if (committedBefore === undefined) throw new RaftViolation(`no read has the name ${name}`);
+    if (committedBefore === undefined) throw new RaftViolation(`unknown read ID ${name}`);
     this.readCount++;
     this.#checker.read(member.id, index, committedBefore);
   }
@@ -398,9 +401,9 @@ function drawFaults(below: (bound: number) => number): Faults {
   const sometimes = (percent: number, bound: number) => (below(100) < percent ? below(bound) : 0);
   return {
     lossPercent: sometimes(65, 25),
-    doublePercent: below(10),
-    delayMax: 1 + below(4),
-    writeMax: below(4),
+    duplicatePercent: below(10),
+    maxDelayRounds: 1 + below(4),
+    maxWriteRounds: below(4),
     crashPermille: sometimes(50, 50),
     cutPermille: sometimes(65, 80),
     changePermille: sometimes(60, 80),
@@ -419,9 +422,9 @@ function drawSettings(
       preVote: below(4) > 0,
       checkQuorum: below(4) > 0,
       maxSizePerMessageBytes: below(3) === 0 ? 1 + below(60) : 1024 * 1024,
-      inflightCountMax: 1 + below(6),
-      inflightBytesMax: below(3) === 0 ? 1 + below(40) : 0,
-      uncommittedBytesMax: below(3) === 0 ? 20 + below(60) : 0,
+      maxInflightCount: 1 + below(6),
+      maxInflightBytes: below(3) === 0 ? 1 + below(40) : 0,
+      maxUncommittedBytes: below(3) === 0 ? 20 + below(60) : 0,
       randomBelow: below,
       log: silentLogger,
     },

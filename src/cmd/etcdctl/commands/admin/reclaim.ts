@@ -9,7 +9,7 @@
 
 import { existsSync } from "node:fs";
 import { humanSize } from "../../../../base/human-size.ts";
-import { largest } from "../../../../base/lists.ts";
+import { maxOf } from "../../../../base/lists.ts";
 import type { Body } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
@@ -253,7 +253,7 @@ function healthyLeader(members: readonly MemberInfo[]): MemberInfo {
   ) {
     throw notReady("the members do not agree on a leader");
   }
-  const highestIndex = largest(members.map(({ status }) => status.raftAppliedIndex));
+  const highestIndex = maxOf(members.map(({ status }) => status.raftAppliedIndex));
   for (const { name, status } of members) {
     const corrupt = status.errors.find((error) => error.includes("CORRUPT"));
     if (corrupt !== undefined) throw notReady(`${name} reports ${corrupt}`);

@@ -4,7 +4,7 @@
 import { spanText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
-import { largest } from "../../../../base/lists.ts";
+import { maxOf } from "../../../../base/lists.ts";
 import type { Body } from "../../../../cli/command.ts";
 import {
   encodeWritersResponse,
@@ -58,7 +58,7 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
   return {
     // Leases are replicated, so those of the first response are those of the cluster.
     ...all[0]!,
-    uptimeMs: largest(all.map(({ uptimeMs }) => uptimeMs)),
+    uptimeMs: maxOf(all.map(({ uptimeMs }) => uptimeMs)),
     writes: all.reduce((sum, { writes }) => sum + writes, 0),
     bytes: all.reduce((sum, { bytes }) => sum + bytes, 0),
     writers: limit > 0 ? busiest.slice(0, limit) : busiest,

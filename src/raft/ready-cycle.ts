@@ -6,10 +6,10 @@ import { pushAll } from "../base/lists.ts";
 import { type Message, MessageType } from "../wire/generated/messages/raft.ts";
 import type { Core } from "./core.ts";
 import { payloadBytes } from "./log.ts";
-import { leaveJointIfDue } from "./membership.ts";
+import { maybeLeaveJoint } from "./membership.ts";
 import { flushHeartbeat } from "./reads.ts";
 import {
-  type Early,
+  type EarlyReady,
   type Entry,
   EntryType,
   type HardState,
@@ -20,7 +20,7 @@ import { advanceCommit, flushAppends, hasCommitToSend } from "./replication.ts";
 import { step } from "./step.ts";
 
 /** A Ready that the server is processing, plus the state that `advance` needs. */
-export interface Outstanding {
+export interface OutstandingReady {
   readonly ready: Ready;
   readonly term: number;
   readonly isLeader: boolean;
@@ -33,7 +33,7 @@ export interface Outstanding {
 export function hasReady(core: Core): boolean {
   const log = core.log;
   return (
-    log.last > log.handed ||
+    log.last > log.persisting ||
     log.hasCommittedToApply() ||
     core.messages.length > 0 ||
     core.messagesAfterAppend.length > 0 ||
@@ -43,17 +43,17 @@ export function hasReady(core: Core): boolean {
     core.heartbeatPending ||
     hardStateChanged(core) ||
     softStateChanged(core) ||
-    (log.pendingSnapshot !== undefined && !log.pendingSnapshotHanded)
+    (log.pendingSnapshot !== undefined && !log.pendingSnapshotInProgress)
   );
 }
 
-export function takeReady(core: Core): Outstanding {
+export function takeReady(core: Core): OutstandingReady {
   if (core.heartbeatPending) flushHeartbeat(core);
   if (core.appendsPending) flushAppends(core);
   const log = core.log;
   const { term, vote } = core.hardState;
-  const entries = log.slice(log.handed + 1, log.last, Number.POSITIVE_INFINITY);
-  const snapshot = log.pendingSnapshotHanded ? undefined : log.pendingSnapshot;
+  const entries = log.slice(log.persisting + 1, log.last, Number.POSITIVE_INFINITY);
+  const snapshot = log.pendingSnapshotInProgress ? undefined : log.pendingSnapshot;
   const hasEntriesOrVote = entries.length > 0 || term !== core.term || vote !== core.vote;
   const ready: Ready = {
     softState: takeSoftState(core),
@@ -66,9 +66,9 @@ export function takeReady(core: Core): Outstanding {
     // A snapshot also needs a sync, so that the commit index is not below it after a restart.
     mustSync: hasEntriesOrVote || snapshot !== undefined,
   };
-  log.handed = log.last;
-  log.pendingSnapshotHanded = log.pendingSnapshot !== undefined;
-  core.superseded = undefined;
+  log.persisting = log.last;
+  log.pendingSnapshotInProgress = log.pendingSnapshot !== undefined;
+  core.supersededConfiguration = undefined;
   const selfVotes = core.selfVotes;
   core.selfVotes = [];
   core.readStates = [];
@@ -83,7 +83,7 @@ export function takeReady(core: Core): Outstanding {
 }
 
 /** Records that the server has persisted, sent and applied the Ready. */
-export function advance(core: Core, outstanding: Outstanding): void {
+export function advance(core: Core, outstanding: OutstandingReady): void {
   const { ready, term, lastIndex, lastTerm } = outstanding;
   if (outstanding.isLeader && core.role === "leader" && core.term === term) {
     const self = core.tracker.self;
@@ -97,7 +97,7 @@ export function advance(core: Core, outstanding: Outstanding): void {
   if (last !== undefined) {
     core.log.applied = Math.max(core.log.applied, last.index);
     core.uncommittedBytes = Math.max(0, core.uncommittedBytes - payloadBytes(ready.committed));
-    leaveJointIfDue(core);
+    maybeLeaveJoint(core);
   }
 }
 
@@ -106,18 +106,18 @@ export function advance(core: Core, outstanding: Outstanding): void {
  * requests, heartbeat responses, and committed entries up to `durableIndex`. New entries alone do
  * not trigger an append, because the followers are still writing the previous batch.
  */
-export function takeEarly(
+export function takeEarlyReady(
   core: Core,
-  outstanding: Outstanding,
+  outstanding: OutstandingReady,
   durableIndex: number,
-): Early | undefined {
+): EarlyReady | undefined {
   const isLeader = outstanding.isLeader && core.role === "leader" && core.term === outstanding.term;
   if (isLeader && core.heartbeatPending) flushHeartbeat(core);
   if (isLeader && core.appendsPending && hasAnyCommitToSend(core)) flushAppends(core);
   const committed = takeCommittedEarly(core, durableIndex);
   const { readStates } = core;
   core.readStates = [];
-  const messages = takeMatching(core, isLeader ? () => true : isNoPromise);
+  const messages = takeMatching(core, isLeader ? () => true : canSendBeforeDurable);
   if (committed.length === 0 && readStates.length === 0 && messages.length === 0) return undefined;
   return { readStates, messages, committed };
 }
@@ -132,7 +132,7 @@ function hasAnyCommitToSend(core: Core): boolean {
  * forwarded requests and for heartbeat responses. A heartbeat response stays valid even if this
  * member crashes and forgets the term, because the votes that elected the leader are durable.
  */
-function isNoPromise({ type }: Message): boolean {
+function canSendBeforeDurable({ type }: Message): boolean {
   return (
     type === MessageType.MsgProp ||
     type === MessageType.MsgReadIndex ||
@@ -154,7 +154,7 @@ function takeMatching(core: Core, matches: (message: Message) => boolean): Messa
 function takeCommittedEarly(core: Core, durableIndex: number): Entry[] {
   const { log } = core;
   if (!log.hasCommittedToApply()) return [];
-  const last = Math.min(log.commit, log.handed, durableIndex);
+  const last = Math.min(log.commit, log.persisting, durableIndex);
   const entries = log.slice(log.applying + 1, last, core.options.maxSizePerMessageBytes);
   const change = entries.findIndex(({ type }) => type !== EntryType.Normal);
   if (change >= 0) entries.length = change;

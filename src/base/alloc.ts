@@ -2,6 +2,6 @@
  * Allocates uninitialized memory. Returns a plain Uint8Array because `Buffer.slice` returns a view,
  * which would break callers that expect `slice` to copy.
  */
-export function rawMemory(length: number): Uint8Array {
+export function allocUninitialized(length: number): Uint8Array {
   return new Uint8Array(Buffer.allocUnsafeSlow(length).buffer);
 }

@@ -1,11 +1,11 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { IncrementalSort } from "./incremental-sort.ts";
 import { Job } from "./job.ts";
-import { StepSort } from "./step-sort.ts";
 
 function sorted(values: readonly number[]): number[] {
-  const sort = new StepSort(values.length, (a, b) => values[a]! - values[b]!);
+  const sort = new IncrementalSort(values.length, (a, b) => values[a]! - values[b]!);
   Job.finish(sort);
   return [...sort.order];
 }
@@ -14,7 +14,7 @@ function expected(values: readonly number[]): number[] {
   return values.map((_, at) => at).sort((a, b) => values[a]! - values[b]! || a - b);
 }
 
-test("numbers are sorted by the comparison, and equal ones keep their order", () => {
+test("the sort is correct and stable", () => {
   fc.assert(
     fc.property(fc.array(fc.nat(20), { maxLength: 200 }), (values) => {
       assert.deepEqual(sorted(values), expected(values));
@@ -22,7 +22,7 @@ test("numbers are sorted by the comparison, and equal ones keep their order", ()
   );
 });
 
-test("many numbers are sorted for any initial order, and every step moves some", () => {
+test("large inputs are sorted from any initial order, with bounded work per step", () => {
   const count = 40_001;
   const ascending = Array.from({ length: count }, (_, at) => at);
   const mixed = ascending.map((at) => (at * 7919) % 1000);
@@ -30,7 +30,7 @@ test("many numbers are sorted for any initial order, and every step moves some",
     assert.deepEqual(sorted(values), expected(values));
   }
   let compares = 0;
-  const sort = new StepSort(count, (a, b) => {
+  const sort = new IncrementalSort(count, (a, b) => {
     compares++;
     return mixed[a]! - mixed[b]!;
   });

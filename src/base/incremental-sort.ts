@@ -8,26 +8,26 @@
 import { assert } from "./assert.ts";
 import type { Job } from "./job.ts";
 
-const RUN = 8;
+const INITIAL_RUN_LENGTH = 8;
 /** Comparisons and moves per step: about 0.5 ms if every access is a cache miss. */
-const STEP_MOVES = 4096;
+const MOVES_PER_STEP = 4096;
 
 /** The work remaining in the current step. Comparators may charge extra for long values. */
-export class Effort {
-  left = 0;
+export class StepBudget {
+  remaining = 0;
 
-  renew(): void {
-    this.left = STEP_MOVES;
+  reset(): void {
+    this.remaining = MOVES_PER_STEP;
   }
 }
 
 /** Returns a negative number when `a` comes before `b`. */
 export type Compare = (a: number, b: number) => number;
 
-export class StepSort implements Job {
+export class IncrementalSort implements Job {
   readonly #count: number;
   readonly #compare: Compare;
-  readonly #effort: Effort;
+  readonly #budget: StepBudget;
   #from: Uint32Array;
   #to: Uint32Array;
   /** The length of the runs being merged, or 0 while the initial runs are being built. */
@@ -40,19 +40,19 @@ export class StepSort implements Job {
   /** The next output position. */
   #at = 0;
 
-  constructor(count: number, compare: Compare, effort: Effort = new Effort()) {
+  constructor(count: number, compare: Compare, budget: StepBudget = new StepBudget()) {
     this.#count = count;
     this.#compare = compare;
-    this.#effort = effort;
+    this.#budget = budget;
     this.#from = new Uint32Array(count);
-    this.#to = new Uint32Array(count <= RUN ? 0 : count);
+    this.#to = new Uint32Array(count <= INITIAL_RUN_LENGTH ? 0 : count);
   }
 
   /** The sorted indexes. Available once `step` has returned true. */
   get order(): Uint32Array {
     assert(
       this.#width >= this.#count,
-      "the order was read before the sort had ended: length of the runs, of the list",
+      "sort result read before the sort finished (run length, count)",
       this.#width,
       this.#count,
     );
@@ -60,18 +60,18 @@ export class StepSort implements Job {
   }
 
   step(): boolean {
-    const effort = this.#effort;
-    effort.renew();
-    while (this.#width === 0 && effort.left > 0) this.#makeRun();
-    while (this.#width > 0 && this.#width < this.#count && effort.left > 0) this.#merge();
+    const budget = this.#budget;
+    budget.reset();
+    while (this.#width === 0 && budget.remaining > 0) this.#makeRun();
+    while (this.#width > 0 && this.#width < this.#count && budget.remaining > 0) this.#merge();
     return this.#width >= this.#count && this.#width > 0;
   }
 
   #makeRun(): void {
-    this.#effort.left -= 2 * RUN;
+    this.#budget.remaining -= 2 * INITIAL_RUN_LENGTH;
     const order = this.#from;
     const start = this.#at;
-    const end = Math.min(start + RUN, this.#count);
+    const end = Math.min(start + INITIAL_RUN_LENGTH, this.#count);
     for (let i = start; i < end; i++) {
       let at = i;
       while (at > start && this.#compare(order[at - 1]!, i) > 0) {
@@ -82,7 +82,7 @@ export class StepSort implements Job {
     }
     this.#at = end;
     if (end === this.#count) {
-      this.#width = RUN;
+      this.#width = INITIAL_RUN_LENGTH;
       this.#beginPair(0);
     }
   }
@@ -94,7 +94,7 @@ export class StepSort implements Job {
   }
 
   #merge(): void {
-    const effort = this.#effort;
+    const budget = this.#budget;
     const from = this.#from;
     const to = this.#to;
     const middle = this.#middle;
@@ -104,8 +104,8 @@ export class StepSort implements Job {
     const isSorted =
       right === middle && (right === end || this.#compare(from[middle - 1]!, from[middle]!) <= 0);
     let at = this.#at;
-    for (effort.left--; at < end && effort.left > 0; at++) {
-      effort.left--;
+    for (budget.remaining--; at < end && budget.remaining > 0; at++) {
+      budget.remaining--;
       const takesLeft =
         left < middle &&
         (isSorted || right === end || this.#compare(from[left]!, from[right]!) <= 0);

@@ -27,9 +27,9 @@ function newRaft(): Raft {
     preVote: false,
     checkQuorum: true,
     maxSizePerMessageBytes: 1024 * 1024,
-    inflightCountMax: 512,
-    inflightBytesMax: 0,
-    uncommittedBytesMax: 0,
+    maxInflightCount: 512,
+    maxInflightBytes: 0,
+    maxUncommittedBytes: 0,
     randomBelow: () => 0,
     log: silentLogger,
     restored: {
@@ -65,7 +65,7 @@ function acknowledge(raft: Raft, from: bigint, index: number): void {
 }
 
 /** Proposes two batches. The first is durable on the leader, and the second is being written. */
-function writingTwo(raft: Raft): Ready {
+function proposeTwoBatches(raft: Raft): Ready {
   raft.propose(Uint8Array.of(2));
   raft.advance(raft.ready());
   raft.propose(Uint8Array.of(3));
@@ -81,12 +81,12 @@ function followerOf(lead: bigint): Raft {
   return raft;
 }
 
-test("during a write, an acknowledged group is committed, sent and applied", () => {
+test("an acknowledged batch is committed and applied while the next batch is being written", () => {
   const raft = newLeader();
-  const ready = writingTwo(raft);
-  assert.equal(raft.early(2), undefined);
+  const ready = proposeTwoBatches(raft);
+  assert.equal(raft.earlyReady(2), undefined);
   acknowledge(raft, 2n, 2);
-  const early = raft.early(2)!;
+  const early = raft.earlyReady(2)!;
   assert.deepEqual(
     early.committed.map(({ index }) => index),
     [2],
@@ -104,18 +104,18 @@ test("during a write, an acknowledged group is committed, sent and applied", () 
   assert.deepEqual(
     raft.ready().committed.map(({ index }) => index),
     [3],
-    "nothing comes twice",
+    "no entry is returned twice",
   );
 });
 
-test("under load a commit index without entries goes only to members with a waiting client", () => {
+test("under load, a commit-only append is sent only to members with a waiting client", () => {
   const raft = newLeader();
-  raft.holdsCommits = true;
-  writingTwo(raft);
+  raft.defersCommits = true;
+  proposeTwoBatches(raft);
   const entries = [{ type: EntryType.Normal, term: 0, index: 0, data: Uint8Array.of(4) }];
   raft.step(message({ type: MessageType.MsgProp, from: 3n, to: 1n, entries }));
   acknowledge(raft, 2n, 2);
-  const { committed, messages } = raft.early(2)!;
+  const { committed, messages } = raft.earlyReady(2)!;
   assert.equal(committed.length, 1);
   assert.ok(messages.every(({ commit }) => commit === 2));
   assert.deepEqual(
@@ -124,44 +124,44 @@ test("under load a commit index without entries goes only to members with a wait
       [2n, 1],
       [3n, 1],
     ],
-    "what was forwarded travels with the index",
+    "the forwarded proposal is sent with the commit index",
   );
   acknowledge(raft, 2n, 3);
   acknowledge(raft, 3n, 3);
   assert.deepEqual(
-    raft.early(2)!.messages.map(({ to, commit }) => [to, commit]),
+    raft.earlyReady(2)!.messages.map(({ to, commit }) => [to, commit]),
     [[3n, 3]],
   );
-  assert.ok(raft.owesCommits);
-  raft.sendHeldCommits();
+  assert.ok(raft.hasUnsentCommit);
+  raft.flushDeferredCommits();
   assert.deepEqual(
-    raft.early(2)!.messages.map(({ to, commit }) => [to, commit]),
+    raft.earlyReady(2)!.messages.map(({ to, commit }) => [to, commit]),
     [[2n, 3]],
   );
-  assert.ok(!raft.owesCommits);
+  assert.ok(!raft.hasUnsentCommit);
 });
 
-test("entries that are not durable on this member are not handed out, even if a quorum has them", () => {
+test("committed entries are withheld until they are locally durable", () => {
   const raft = newLeader();
-  writingTwo(raft);
+  proposeTwoBatches(raft);
   for (const from of [2n, 3n]) acknowledge(raft, from, 3);
   assert.equal(raft.commit, 3);
-  const { committed } = raft.early(2)!;
+  const { committed } = raft.earlyReady(2)!;
   assert.deepEqual(
     committed.map(({ index }) => index),
     [2],
   );
-  assert.equal(raft.early(2), undefined);
+  assert.equal(raft.earlyReady(2), undefined);
 });
 
-test("configuration changes and the entries after them wait for the end of the Ready", () => {
+test("a conf change and later entries wait for the next Ready", () => {
   const raft = newLeader();
   const type = ConfChangeType.ConfChangeUpdateNode;
   raft.proposeConfChange({ id: 1n, type, nodeId: 2n, context: new Uint8Array(0) });
   raft.advance(raft.ready());
-  const ready = writingTwo(raft);
+  const ready = proposeTwoBatches(raft);
   acknowledge(raft, 2n, 3);
-  assert.deepEqual(raft.early(3)!.committed, []);
+  assert.deepEqual(raft.earlyReady(3)!.committed, []);
   raft.advance(ready);
   assert.deepEqual(
     raft.ready().committed.map(({ index }) => index),
@@ -171,9 +171,9 @@ test("configuration changes and the entries after them wait for the end of the R
 
 test("new entries alone wait for the next Ready", () => {
   const raft = newLeader();
-  writingTwo(raft);
+  proposeTwoBatches(raft);
   raft.propose(Uint8Array.of(4));
-  assert.equal(raft.early(2), undefined);
+  assert.equal(raft.earlyReady(2), undefined);
 });
 
 test("a follower forwards requests early, but acknowledges entries only when they are durable", () => {
@@ -185,7 +185,7 @@ test("a follower forwards requests early, but acknowledges entries only when the
   raft.propose(Uint8Array.of(9));
   raft.readIndex(Uint8Array.of(1));
   raft.step(message({ ...append, index: 2, commit: 2 }));
-  const early = raft.early(1)!;
+  const early = raft.earlyReady(1)!;
   assert.deepEqual(
     early.messages.map(({ type }) => type),
     [MessageType.MsgProp, MessageType.MsgReadIndex],
@@ -208,9 +208,9 @@ test("a follower forwards requests early, but acknowledges entries only when the
 
 test("a leader that has lost its leadership sends nothing early", () => {
   const raft = newLeader();
-  writingTwo(raft);
+  proposeTwoBatches(raft);
   raft.tick();
   raft.step(message({ type: MessageType.MsgApp, from: 3n, to: 1n, term: 2, index: 2, logTerm: 1 }));
   assert.equal(raft.role, "follower");
-  assert.equal(raft.early(2), undefined);
+  assert.equal(raft.earlyReady(2), undefined);
 });

@@ -3,51 +3,51 @@
 // `SHARD_COUNT` shards above `SPLIT_THRESHOLD` entries. The distribution is deliberately skewed,
 // with the last shard twice as large as the first, so that shards rehash at different times.
 
-import { largest } from "./lists.ts";
+import { maxOf } from "./lists.ts";
 
-const SPLIT_AT = 8192;
-const PARTS = 64;
+const SPLIT_THRESHOLD = 8192;
+const SHARD_COUNT = 64;
 /** The number of high hash bits that select the shard. */
-const SHARE_BITS = 12;
-const PART_OF: Uint8Array = Uint8Array.from({ length: 1 << SHARE_BITS }, (_, share) =>
-  Math.floor(PARTS * Math.log2(1 + share / (1 << SHARE_BITS))),
+const PREFIX_BITS = 12;
+const SHARD_BY_PREFIX: Uint8Array = Uint8Array.from({ length: 1 << PREFIX_BITS }, (_, prefix) =>
+  Math.floor(SHARD_COUNT * Math.log2(1 + prefix / (1 << PREFIX_BITS))),
 );
 /** 2^32 divided by the golden ratio, the multiplier for Fibonacci hashing. */
 const GOLDEN = 0x9e3779b1;
 
-export class SplitMap<Key extends number | bigint, Value> {
+export class ShardedMap<Key extends number | bigint, Value> {
   size = 0;
-  #parts: Map<Key, Value>[] = [new Map()];
+  #shards: Map<Key, Value>[] = [new Map()];
 
   /** The size of the largest shard, for tests. */
-  get partSizeMax(): number {
-    return largest(this.#parts.map((part) => part.size));
+  get maxShardSize(): number {
+    return maxOf(this.#shards.map((shard) => shard.size));
   }
 
   get(key: Key): Value | undefined {
-    return this.#partOf(key).get(key);
+    return this.#shardOf(key).get(key);
   }
 
   has(key: Key): boolean {
-    return this.#partOf(key).has(key);
+    return this.#shardOf(key).has(key);
   }
 
   set(key: Key, value: Value): void {
-    const part = this.#partOf(key);
-    const before = part.size;
-    part.set(key, value);
-    this.size += part.size - before;
-    if (this.size > SPLIT_AT && this.#parts.length === 1) this.#split(part);
+    const shard = this.#shardOf(key);
+    const before = shard.size;
+    shard.set(key, value);
+    this.size += shard.size - before;
+    if (this.size > SPLIT_THRESHOLD && this.#shards.length === 1) this.#split(shard);
   }
 
   delete(key: Key): boolean {
-    if (!this.#partOf(key).delete(key)) return false;
+    if (!this.#shardOf(key).delete(key)) return false;
     this.size--;
     return true;
   }
 
   clear(): void {
-    this.#parts = [new Map()];
+    this.#shards = [new Map()];
     this.size = 0;
   }
 
@@ -56,26 +56,26 @@ export class SplitMap<Key extends number | bigint, Value> {
    * during iteration: deleted keys are skipped, and added keys may be skipped.
    */
   *keys(): IterableIterator<Key> {
-    for (const part of this.#parts) {
-      for (const key of part.keys()) if (this.has(key)) yield key;
+    for (const shard of this.#shards) {
+      for (const key of shard.keys()) if (this.has(key)) yield key;
     }
   }
 
   *values(): IterableIterator<Value> {
-    for (const part of this.#parts) yield* part.values();
+    for (const shard of this.#shards) yield* shard.values();
   }
 
-  #partOf(key: Key): Map<Key, Value> {
-    const parts = this.#parts;
-    if (parts.length === 1) return parts[0]!;
+  #shardOf(key: Key): Map<Key, Value> {
+    const shards = this.#shards;
+    if (shards.length === 1) return shards[0]!;
     const low = typeof key === "bigint" ? Number(BigInt.asUintN(32, key)) : key;
     // Mix in the high bits, because client-chosen IDs often have trailing zeros.
     const hash = Math.imul(low ^ (low >>> 16), GOLDEN);
-    return parts[PART_OF[hash >>> (32 - SHARE_BITS)]!]!;
+    return shards[SHARD_BY_PREFIX[hash >>> (32 - PREFIX_BITS)]!]!;
   }
 
   #split(all: Map<Key, Value>): void {
-    this.#parts = Array.from({ length: PARTS }, () => new Map());
-    for (const [key, value] of all) this.#partOf(key).set(key, value);
+    this.#shards = Array.from({ length: SHARD_COUNT }, () => new Map());
+    for (const [key, value] of all) this.#shardOf(key).set(key, value);
   }
 }
