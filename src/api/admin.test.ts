@@ -5,13 +5,13 @@ import { ServedMember } from "../../test/simulation/watch/served-member.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
 import type { MemberOptions } from "../server/options.ts";
 import {
-  decodeActionsResponse,
+  decodeMaintenanceLogResponse,
   decodeForecastResponse,
-  decodeHistoryResponse,
+  decodeTimeSeriesResponse,
   decodeQuotasResponse,
   decodeUsageResponse,
   decodeWritersResponse,
-  encodeHistoryRequest,
+  encodeTimeSeriesRequest,
   encodeUsageRequest,
 } from "../wire/generated/messages/quorate.ts";
 import {
@@ -178,7 +178,7 @@ test("writers counts the writes that the members refused while the alarm NOSPACE
   }
   const { writers } = bench.served.ask("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
   assert.deepEqual(
-    writers.map(({ refused }) => refused),
+    writers.map(({ rejected }) => rejected),
     [2],
   );
 });
@@ -191,9 +191,9 @@ test("the forecast uses the growth of the last hour", () => {
   }
   const response = bench.served.ask("/quoratepb.Admin/Forecast", NOTHING, decodeForecastResponse);
   // 100 KB a minute fill 100 MiB in about seventeen hours.
-  const hours = response.quotaInMs / 3600_000;
+  const hours = response.exhaustedInMs / 3600_000;
   assert.ok(hours > 10 && hours < 18, `${hours}`);
-  const liveHours = response.quotaOfLiveInMs / 3600_000;
+  const liveHours = response.liveExhaustedInMs / 3600_000;
   assert.ok(liveHours > 10 && liveHours < 18, `${liveHours}`);
   assert.equal(response.historyBytesPerHour, 0);
   assert.equal(response.autoMaintenance, "off");
@@ -206,8 +206,8 @@ test("the history has the requests of each step", () => {
     bench.world.runFor(10_000);
   }
   const of = (window: string) => {
-    const request = encodeHistoryRequest({ window });
-    return bench.served.ask("/quoratepb.Admin/History", request, decodeHistoryResponse);
+    const request = encodeTimeSeriesRequest({ window });
+    return bench.served.ask("/quoratepb.Admin/TimeSeries", request, decodeTimeSeriesResponse);
   };
   const { series, stepMs } = of("hour");
   const values = (name: string) => series.find((one) => one.name === name)!.values;
@@ -217,7 +217,7 @@ test("the history has the requests of each step", () => {
   assert.ok(values("live_bytes").at(-1)! > 0);
   assert.equal(of("day").series[0]!.values.length, 1);
   assert.match(
-    bench.served.refusal("/quoratepb.Admin/History", encodeHistoryRequest({ window: "week" })),
+    bench.served.refusal("/quoratepb.Admin/TimeSeries", encodeTimeSeriesRequest({ window: "week" })),
     /the window is "hour" or "day", not "week"/,
   );
 });
@@ -229,7 +229,7 @@ test("actions returns what auto-maintenance has done", () => {
     bench.world.runFor(50);
   }
   bench.world.runFor(60_000);
-  const response = bench.served.ask("/quoratepb.Admin/Actions", NOTHING, decodeActionsResponse);
+  const response = bench.served.ask("/quoratepb.Admin/MaintenanceLog", NOTHING, decodeMaintenanceLogResponse);
   assert.equal(response.autoMaintenance, "on");
   const compaction = response.actions.find(({ action }) => action === "compact");
   assert.equal(compaction?.result, "done");
@@ -250,8 +250,8 @@ test("a write over the quota of a prefix fails with the name of the prefix", () 
   bench.put("/other", "");
   const { quotas } = bench.served.ask("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
   assert.deepEqual(
-    quotas.map(({ prefix, bytesMax, keysMax, keys, problem }) => [
-      ...[text(prefix), bytesMax, keysMax, keys, problem],
+    quotas.map(({ prefix, maxBytes, maxKeys, keys, problem }) => [
+      ...[text(prefix), maxBytes, maxKeys, keys, problem],
     ]),
     [
       ["/jobs/", -1, 1, 1, ""],

@@ -19,13 +19,13 @@ import {
 import { Column } from "../state/accounting/prefix-tree.ts";
 import type { Lease } from "../state/lease/leases.ts";
 import {
-  decodeHistoryRequest,
+  decodeTimeSeriesRequest,
   decodeUsageRequest,
   decodeWritersRequest,
-  encodeActionsResponse,
+  encodeMaintenanceLogResponse,
   encodeForecastResponse,
   encodeHealthReport,
-  encodeHistoryResponse,
+  encodeTimeSeriesResponse,
   encodeQuotasResponse,
   encodeUsageResponse,
   encodeWritersResponse,
@@ -83,16 +83,16 @@ export function adminMethods(member: AdminMember, guard: Guard): [string, Method
       }),
     ],
     [Paths.Admin.Forecast, withoutFields((call) => sendForecast(member, call))],
-    [Paths.Admin.Actions, withoutFields((call) => sendActions(member, call))],
+    [Paths.Admin.MaintenanceLog, withoutFields((call) => sendMaintenanceLog(member, call))],
     [Paths.Admin.Quotas, withoutFields((call) => sendQuotas(member, call))],
     [
       Paths.Admin.Status,
       withoutFields((call) => sendStatus(member, call, guard.isJoining || member.isQuarantined)),
     ],
     [
-      Paths.Admin.History,
+      Paths.Admin.TimeSeries,
       unary((call, bytes, start, end) => {
-        sendHistory(member, call, decodeHistoryRequest(bytes, start, end).window);
+        sendTimeSeries(member, call, decodeTimeSeriesRequest(bytes, start, end).window);
       }),
     ],
   ];
@@ -150,7 +150,7 @@ function prefixUsage(row: PrefixRow): PrefixUsageInit {
     writtenBytes: of(Column.WrittenBytes),
     largestBytes: row.largestBytes,
     largestKey: latin1Bytes(row.largestKey),
-    coarse: row.isCoarse,
+    truncated: row.isCoarse,
   };
 }
 
@@ -199,8 +199,8 @@ function sendWriters(
           deletes,
           leases: leaseCount,
           bytes,
-          refused,
-          uncertain,
+          rejected: refused,
+          maxUncountedWrites: uncertain,
           idleMs,
         };
       }),
@@ -242,22 +242,22 @@ function sendForecast(member: AdminMember, call: UnaryCall): void {
       liveBytesPerHour: perHour(rates.liveBytesPerMs),
       historyBytesPerHour: perHour(rates.historyBytesPerMs),
       revisionsPerHour: perHour(rates.revisionsPerMs),
-      quotaInMs: reachedInMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
-      quotaOfLiveInMs: reachedInMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
+      exhaustedInMs: reachedInMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
+      liveExhaustedInMs: reachedInMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
       autoMaintenance: care.self.mode,
       nextAction: nextText,
     }),
   );
 }
 
-function sendActions(member: AdminMember, call: UnaryCall): void {
+function sendMaintenanceLog(member: AdminMember, call: UnaryCall): void {
   const { self } = member.care;
   sendBytes(
     call,
-    encodeActionsResponse({
+    encodeMaintenanceLogResponse({
       header: member.headerAt(),
       autoMaintenance: self.mode,
-      actions: self.events.map((event) => ({ ...event, tookMs: Math.round(event.tookMs) })),
+      actions: self.events.map((event) => ({ ...event, durationMs: Math.round(event.tookMs) })),
     }),
   );
 }
@@ -271,7 +271,7 @@ function sendQuotas(member: AdminMember, call: UnaryCall): void {
       quotas: member.care.quotas.states.map(({ prefix, quota, room }): QuotaUsageInit => {
         const used = { prefix: latin1Bytes(prefix), bytes: room.bytes(), keys: room.keys() };
         if (typeof quota === "string") return { ...used, problem: quota };
-        return { ...used, bytesMax: limit(quota.bytesMax), keysMax: limit(quota.keysMax) };
+        return { ...used, maxBytes: limit(quota.bytesMax), maxKeys: limit(quota.keysMax) };
       }),
     }),
   );
@@ -288,7 +288,7 @@ function sendStatus(member: AdminMember, call: UnaryCall, isJoining: boolean): v
   });
 }
 
-function sendHistory(member: AdminMember, call: UnaryCall, window: string): void {
+function sendTimeSeries(member: AdminMember, call: UnaryCall, window: string): void {
   const { clock, care } = member;
   if (window !== "" && window !== "hour" && window !== "day") {
     const text = `etcdserver: the window is "hour" or "day", not ${JSON.stringify(window)}`;
@@ -299,7 +299,7 @@ function sendHistory(member: AdminMember, call: UnaryCall, window: string): void
   const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - ring.lastMs));
   const { stepMs } = ring;
   const header = member.headerAt();
-  sendBytes(call, encodeHistoryResponse({ header, endUnixMs, stepMs, series: ring.series() }));
+  sendBytes(call, encodeTimeSeriesResponse({ header, endUnixMs, stepMs, series: ring.series() }));
 }
 
 // Finds the leases with the most puts, some leases per step, because there may be a million.

@@ -31,10 +31,10 @@ const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Admin.Usage,
   Paths.Admin.Writers,
   Paths.Admin.Forecast,
-  Paths.Admin.Actions,
+  Paths.Admin.MaintenanceLog,
   Paths.Admin.Quotas,
   Paths.Admin.Status,
-  Paths.Admin.History,
+  Paths.Admin.TimeSeries,
   Paths.Health.Check,
   Paths.Health.Watch,
 ]);

@@ -8,7 +8,7 @@
 //                     confState                           JSON of the ConfState
 //                     storageVersion                      text, "3.7.0"
 //                     scheduledCompactRev, finished…      revision, 17 bytes
-//                     quorateAskedCompactRev              revision, 17 bytes; ours, see Compaction
+//                     quorateClientCompactRev             revision, 17 bytes; ours, see Compaction
 //                     quorateIndex                        u64 BE; ours: consistent_index, unless
 //                                                         another program has written since
 //                     quorateLeaseEpoch                   two u64 BE; ours, see LeaseEpoch
@@ -62,7 +62,7 @@ export const MetaKey: {
   storageVersion: latin1Bytes("storageVersion"),
   scheduledCompactRev: latin1Bytes("scheduledCompactRev"),
   finishedCompactRev: latin1Bytes("finishedCompactRev"),
-  askedCompactRev: latin1Bytes("quorateAskedCompactRev"),
+  askedCompactRev: latin1Bytes("quorateClientCompactRev"),
   ownIndex: latin1Bytes("quorateIndex"),
   leaseEpoch: latin1Bytes("quorateLeaseEpoch"),
   checksums: latin1Bytes("quorateChecksums"),

@@ -72,7 +72,7 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   // The responses reveal names of keys and clients.
   [Paths.Admin.Usage, "admin"],
   [Paths.Admin.Writers, "admin"],
-  [Paths.Admin.Actions, "admin"],
+  [Paths.Admin.MaintenanceLog, "admin"],
   [Paths.Admin.Quotas, "admin"],
   [Paths.Admin.ThrottleAdd, "admin"],
   [Paths.Admin.ThrottleRemove, "admin"],
@@ -81,7 +81,7 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   // Only administrators see the names of prefixes in it. A login needs a leader, so a member
   // without one tells anybody, and leaves out the addresses.
   [Paths.Admin.Status, "user"],
-  [Paths.Admin.History, "user"],
+  [Paths.Admin.TimeSeries, "user"],
 
   [Paths.Health.Check, "anyone"],
   [Paths.Health.Watch, "anyone"],

@@ -3,19 +3,19 @@
 // Members that are not Quorate answer Unimplemented.
 
 import {
-  type ActionsResponse,
-  decodeActionsResponse,
+  type MaintenanceLogResponse,
+  decodeMaintenanceLogResponse,
   decodeForecastResponse,
   decodeHealthReport,
-  decodeHistoryResponse,
+  decodeTimeSeriesResponse,
   decodeQuotasResponse,
   decodeThrottleResponse,
   decodeUsageResponse,
   decodeWritersResponse,
-  encodeActionsRequest,
+  encodeMaintenanceLogRequest,
   encodeForecastRequest,
   encodeHealthReportRequest,
-  encodeHistoryRequest,
+  encodeTimeSeriesRequest,
   encodeQuotasRequest,
   encodeThrottleAddRequest,
   encodeThrottleListRequest,
@@ -24,8 +24,8 @@ import {
   encodeWritersRequest,
   type ForecastResponse,
   type HealthReport,
-  type HistoryRequestInit,
-  type HistoryResponse,
+  type TimeSeriesRequestInit,
+  type TimeSeriesResponse,
   type QuotasResponse,
   type ThrottleAddRequestInit,
   type ThrottleRemoveRequestInit,
@@ -56,11 +56,11 @@ const forecast: UnaryMethod<object, ForecastResponse> = {
   encode: encodeForecastRequest,
   decode: decodeForecastResponse,
 };
-const actions: UnaryMethod<object, ActionsResponse> = {
-  path: AdminPaths.Actions,
+const maintenanceLog: UnaryMethod<object, MaintenanceLogResponse> = {
+  path: AdminPaths.MaintenanceLog,
   effect: "read",
-  encode: encodeActionsRequest,
-  decode: decodeActionsResponse,
+  encode: encodeMaintenanceLogRequest,
+  decode: decodeMaintenanceLogResponse,
 };
 
 const quotas: UnaryMethod<object, QuotasResponse> = {
@@ -77,11 +77,11 @@ const status: UnaryMethod<object, HealthReport> = {
   decode: decodeHealthReport,
 };
 
-const history: UnaryMethod<HistoryRequestInit, HistoryResponse> = {
-  path: AdminPaths.History,
+const timeSeries: UnaryMethod<TimeSeriesRequestInit, TimeSeriesResponse> = {
+  path: AdminPaths.TimeSeries,
   effect: "read",
-  encode: encodeHistoryRequest,
-  decode: decodeHistoryResponse,
+  encode: encodeTimeSeriesRequest,
+  decode: decodeTimeSeriesResponse,
 };
 
 const throttleAdd: UnaryMethod<ThrottleAddRequestInit, ThrottleResponse> = {
@@ -133,8 +133,8 @@ export class Admin {
   }
 
   /** Returns figures of this member over the last hour or day. */
-  history(request: HistoryRequestInit, options?: CallOptions): Promise<HistoryResponse> {
-    return this.#caller.unary(history, request, options);
+  timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
+    return this.#caller.unary(timeSeries, request, options);
   }
 
   /** Limits the write rate of a client on all members. Returns the active throttles. */
@@ -161,7 +161,7 @@ export class Admin {
   }
 
   /** Returns the actions that auto-maintenance has taken, newest last. */
-  actions(options?: CallOptions): Promise<ActionsResponse> {
-    return this.#caller.unary(actions, {}, options);
+  maintenanceLog(options?: CallOptions): Promise<MaintenanceLogResponse> {
+    return this.#caller.unary(maintenanceLog, {}, options);
   }
 }

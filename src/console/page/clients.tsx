@@ -8,7 +8,7 @@ import { ConfirmButton, Empty, Loaded, Section, Size } from "./parts.tsx";
 interface Writers {
   readonly uptime_ms?: Int64;
   readonly writers?: readonly Writer[];
-  readonly leases?: readonly LeaseWriter[];
+  readonly leases?: readonly LeaseUsage[];
   readonly lease_count?: Int64;
   readonly empty_lease_count?: Int64;
 }
@@ -27,11 +27,11 @@ interface Writer extends Identity {
   readonly deletes?: Int64;
   readonly leases?: Int64;
   readonly bytes?: Int64;
-  readonly refused?: Int64;
+  readonly rejected?: Int64;
   readonly idle_ms?: Int64;
 }
 
-interface LeaseWriter {
+interface LeaseUsage {
   readonly lease: string;
   readonly ttl?: Int64;
   readonly keys?: Int64;
@@ -147,7 +147,7 @@ function WriterRow({
 }) {
   const [name, rest] = nameOf(writer);
   const writes = int(writer.puts) + int(writer.txns) + int(writer.deletes) + int(writer.leases);
-  const refused = int(writer.refused);
+  const rejected = int(writer.rejected);
   const selector = identityOf(writer);
   return (
     <tr>
@@ -172,8 +172,8 @@ function WriterRow({
       <td class="number">
         <Size bytes={int(writer.bytes)} />
       </td>
-      <td class={`number ${refused > 0 ? "bad" : ""}`}>
-        {refused === 0 ? "–" : countText(refused)}
+      <td class={`number ${rejected > 0 ? "bad" : ""}`}>
+        {rejected === 0 ? "–" : countText(rejected)}
       </td>
       <td class="number extra">{spanText(int(writer.idle_ms))} ago</td>
     </tr>

@@ -318,7 +318,7 @@ const span = signal<"hour" | "day">("hour");
 const HISTORY_MS = { hour: 15_000, day: 300_000 };
 
 function Activity() {
-  const history = useLive<History>("admin/history", { window: span.value }, HISTORY_MS[span.value]);
+  const history = useLive<History>("admin/timeseries", { window: span.value }, HISTORY_MS[span.value]);
   const choice = (name: "hour" | "day") => (
     <button
       type="button"
@@ -348,7 +348,7 @@ const MODES: Readonly<Record<string, string>> = {
 };
 
 function AutoMaintenance() {
-  const live = useLive<Actions>("admin/actions", {}, ACTIONS_MS);
+  const live = useLive<Actions>("admin/maintenance-log", {}, ACTIONS_MS);
   return (
     <Section title="Auto-maintenance" note={MODES[live.data?.auto_maintenance ?? ""]}>
       <Loaded live={live}>

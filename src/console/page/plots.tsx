@@ -33,7 +33,7 @@ const figure = (value: number): string =>
 const PLOTS: readonly Plot[] = [
   {
     title: "Requests per second",
-    lines: { reads: "reads", puts: "writes", refused: "refused" },
+    lines: { reads: "reads", puts: "writes", rejected: "rejected" },
     scale: rate,
     format: figure,
   },

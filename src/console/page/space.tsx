@@ -57,15 +57,15 @@ interface Forecast {
   readonly live_bytes?: Int64;
   readonly history_bytes?: Int64;
   readonly in_use_bytes_per_hour?: Int64;
-  readonly quota_in_ms?: Int64;
+  readonly exhausted_in_ms?: Int64;
   readonly next_action?: string;
 }
 
 interface Quotas {
   readonly quotas?: readonly {
     readonly prefix?: string;
-    readonly bytes_max?: Int64;
-    readonly keys_max?: Int64;
+    readonly max_bytes?: Int64;
+    readonly max_keys?: Int64;
     readonly bytes?: Int64;
     readonly keys?: Int64;
     readonly problem?: string;
@@ -134,7 +134,7 @@ function StoreBar({ forecast }: { readonly forecast: Forecast }) {
     { name: "free in the file", bytes: Math.max(0, file - inUse) },
   ];
   const perHour = int(forecast.in_use_bytes_per_hour);
-  const quotaInMs = int(forecast.quota_in_ms);
+  const exhaustedInMs = int(forecast.exhausted_in_ms);
   return (
     <>
       <div class="stack" aria-hidden="true">
@@ -164,7 +164,7 @@ function StoreBar({ forecast }: { readonly forecast: Forecast }) {
         ) : perHour > 0 ? (
           <>
             Grows by <Size bytes={perHour} /> an hour.{" "}
-            {quotaInMs >= 0 && `At this rate the quota is reached in ${spanText(quotaInMs)}. `}
+            {exhaustedInMs >= 0 && `At this rate the quota is reached in ${spanText(exhaustedInMs)}. `}
           </>
         ) : (
           "Does not grow. "
@@ -307,7 +307,7 @@ function Quotas() {
     <Section title="Quotas of prefixes">
       <ul class="limits">
         {quotas.map((quota) => {
-          const [bytesMax, keysMax] = [int(quota.bytes_max), int(quota.keys_max)];
+          const [bytesMax, keysMax] = [int(quota.max_bytes), int(quota.max_keys)];
           const byBytes = bytesMax > 0 ? int(quota.bytes) / bytesMax : 0;
           const byKeys = keysMax > 0 ? int(quota.keys) / keysMax : 0;
           return (

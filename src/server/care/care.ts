@@ -308,18 +308,18 @@ export class Care {
     this.history.note({
       atMs,
       ...{ puts: puts.value, reads: ranges.value, watch_events: watch.eventsSent },
-      ...{ refused: this.writers.refusedCount, revision, connections },
+      ...{ rejected: this.writers.refusedCount, revision, connections },
       ...{ db_size_bytes: fileBytes, db_in_use_bytes: inUseBytes },
       ...{ live_bytes: liveBytes, history_bytes: historyBytes },
       index_bytes: state.mvcc.memoryBytes,
       rss_bytes: rssBytes,
       cpu_percent: cpuMs,
       disk_used_bytes: figures?.disks[0]?.usedBytes ?? -1,
-      longest_step_us: 1000 * longestStepMs,
+      longest_stall_us: 1000 * longestStepMs,
       leader_changes: metrics.leaderChangesSeen.value,
       times: {
         put_p99_us: writes.map(({ metric }) => metric),
-        log_p99_us: [wal.metrics.syncSeconds],
+        wal_fsync_p99_us: [wal.metrics.syncSeconds],
       },
     });
   }

@@ -4,7 +4,7 @@
 //
 //   GET  /version              GET /members            POST /members/promote/<id in decimal>
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
-//   GET  /quorate/marks        ours: see health/agreement.ts
+//   GET  /quorate/checksums    ours: see health/agreement.ts
 //   POST /quorate/leases       ours: see leases/renewal-batch.ts
 //
 // What a follower fetches of a snapshot is in snapshots/fetched-pieces.ts.

@@ -2,7 +2,7 @@
 // but the log says nothing about a restore from another backup, a copied data directory or a bug.
 // The scrubber cannot see these either, because such a database is valid in itself.
 //
-//   every member ─ GET /quorate/marks?index=n ─► every peer      n: a recent checkpoint
+//   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recent checkpoint
 //                ◄─ revision and checksum now, at its newest checkpoint, and at n
 //
 // Nearly always, one of these log indexes is known to all members, and divergence.ts evaluates
@@ -25,7 +25,7 @@ import { type Digests, DivergenceDetector } from "./divergence.ts";
 import { compareMarks, FORMAT, isEqual, type Mark, Marks } from "./marks.ts";
 import type { Quarantine } from "./quarantine.ts";
 
-export const MARKS_PATH = "/quorate/marks";
+export const MARKS_PATH = "/quorate/checksums";
 /**
  * HashKV reads the whole store, some ten milliseconds per megabyte. With these pauses it takes a
  * thousandth of a processor.

@@ -141,8 +141,8 @@ export class Health {
       resources: this.#resources(stats),
       certificates: (stats?.certificates ?? []).map((one) => certificateOf(one, clock.wallMs())),
       requests: care.requests.recent(stats?.requests ?? NO_REQUESTS),
-      walFsyncP99Ms: this.#medianMs("log_p99_us"),
-      longestStallMs: this.#medianMs("longest_step_us"),
+      walFsyncP99Ms: this.#medianMs("wal_fsync_p99_us"),
+      longestStallMs: this.#medianMs("longest_stall_us"),
       backup: this.backup(),
       throttles: care.throttles.active,
       quarantined: quarantine.phase !== undefined,
@@ -291,7 +291,7 @@ export class Health {
   }
 
   /** Returns 0 if there are too few samples. */
-  #medianMs(series: "log_p99_us" | "longest_step_us"): number {
+  #medianMs(series: "wal_fsync_p99_us" | "longest_stall_us"): number {
     const values = this.#deps.care.history.recent(series, LATENCY_WINDOW_MINUTES);
     if (values.length < LATENCY_SAMPLES_MIN) return 0;
     return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);

@@ -388,7 +388,7 @@ export class WriteRate {
 // five minutes of silence its clients have gone to other members. Should it only have been paused,
 // its watchers still see all events in order, because it applies the compaction after them.
 
-export const NEEDED_REVISION_PATH = "/quorate/needed-revision";
+export const NEEDED_REVISION_PATH = "/quorate/retention";
 
 /** The oldest revisions that a member's clients need; Infinity if they need none. */
 interface Needs {

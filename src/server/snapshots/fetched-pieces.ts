@@ -39,8 +39,8 @@ import { savedIndexPath } from "./index-saver.ts";
 const INDEX_PATH = "/quorate/index";
 const DATABASE_PATH = "/quorate/database";
 /** Of the saved index, or of the transaction that made the state of the database. */
-const NUMBER = "x-quorate-number";
-const SIZE = "x-quorate-bytes";
+const NUMBER = "x-quorate-generation";
+const SIZE = "x-quorate-size";
 const SECRET = "x-quorate-secret";
 export const TRANSFER_SECRET_BYTES = 16;
 const PIECE_BYTES = 1 << 20;

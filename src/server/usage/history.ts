@@ -6,19 +6,19 @@ import type { Histogram } from "../../base/metrics.ts";
 /** How a figure is computed from what is read: a level, a difference, or a share of the time. */
 type Kind = "level" | "added" | "percent";
 
-type Percentile = "put_p99_us" | "log_p99_us";
+type Percentile = "put_p99_us" | "wal_fsync_p99_us";
 
 type Name =
-  | ("puts" | "reads" | "watch_events" | "refused" | "revision" | "put_p99_us" | "connections")
+  | ("puts" | "reads" | "watch_events" | "rejected" | "revision" | "put_p99_us" | "connections")
   | ("db_size_bytes" | "db_in_use_bytes" | "live_bytes" | "history_bytes" | "index_bytes")
   | ("rss_bytes" | "cpu_percent" | "disk_used_bytes")
-  | ("log_p99_us" | "longest_step_us" | "leader_changes");
+  | ("wal_fsync_p99_us" | "longest_stall_us" | "leader_changes");
 
 const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
   ["puts", "count", "added"],
   ["reads", "count", "added"],
   ["watch_events", "count", "added"],
-  ["refused", "count", "added"],
+  ["rejected", "count", "added"],
   ["revision", "count", "level"],
   ["put_p99_us", "us", "level"],
   ["db_size_bytes", "bytes", "level"],
@@ -30,8 +30,8 @@ const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
   ["cpu_percent", "percent", "percent"],
   ["connections", "count", "level"],
   ["disk_used_bytes", "bytes", "level"],
-  ["log_p99_us", "us", "level"],
-  ["longest_step_us", "us", "level"],
+  ["wal_fsync_p99_us", "us", "level"],
+  ["longest_stall_us", "us", "level"],
   ["leader_changes", "count", "added"],
 ];
 
@@ -83,7 +83,7 @@ export class Ring {
     const values = this.#next();
     const percentiles = {
       put_p99_us: this.#percentile("put_p99_us", sample),
-      log_p99_us: this.#percentile("log_p99_us", sample),
+      wal_fsync_p99_us: this.#percentile("wal_fsync_p99_us", sample),
     };
     const figures = { ...sample, ...percentiles };
     SERIES.forEach(([name, , kind], at) => {

@@ -130,7 +130,7 @@ before(async () => {
 
 /** Returns the names of the actions that auto-maintenance has completed. */
 async function actionsOf({ client }: MemberProcess): Promise<string[]> {
-  const { actions } = await new Admin(client.caller).actions();
+  const { actions } = await new Admin(client.caller).maintenanceLog();
   return actions.filter(({ result }) => result === "done").map(({ action }) => action);
 }
 

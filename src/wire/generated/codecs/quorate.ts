@@ -8,21 +8,21 @@ import { Reader } from "../../protobuf/reader.ts";
 import type { ResponseHeader, ResponseHeaderInit } from "./rpc.ts";
 
 export const UsageRequest_DESCRIPTOR: MessageDescriptor<UsageRequest, UsageRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.UsageRequest", "proto3", "prefix:1b depth:2n");
-export const PrefixUsage_DESCRIPTOR: MessageDescriptor<PrefixUsage, PrefixUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.PrefixUsage", "proto3", "prefix:1b depth:2n keys:3i live_bytes:4i history_bytes:5i history_records:6i tombstones:7i creates:8i updates:9i deletes:10i written_bytes:11i largest_bytes:12i largest_key:13b coarse:14t");
+export const PrefixUsage_DESCRIPTOR: MessageDescriptor<PrefixUsage, PrefixUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.PrefixUsage", "proto3", "prefix:1b depth:2n keys:3i live_bytes:4i history_bytes:5i history_records:6i tombstones:7i creates:8i updates:9i deletes:10i written_bytes:11i largest_bytes:12i largest_key:13b truncated:14t");
 export const KeyUsage_DESCRIPTOR: MessageDescriptor<KeyUsage, KeyUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.KeyUsage", "proto3", "key:1b bytes:2i version:3i create_revision:4i mod_revision:5i");
 export const Finding_DESCRIPTOR: MessageDescriptor<Finding, FindingInit> = /* @__PURE__ */ describeMessage("quoratepb.Finding", "proto3", "pattern:1s subject:2b text:3s advice:4s");
 export const UsageResponse_DESCRIPTOR: MessageDescriptor<UsageResponse, UsageResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.UsageResponse", "proto3", "header:1m uptime_ms:2i prefixes:3m* largest:4m* most_written:5m* findings:6m* db_size:7i db_size_in_use:8i db_size_quota:9i compact_revision:10i", () => [ResponseHeader_DESCRIPTOR, PrefixUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, KeyUsage_DESCRIPTOR, Finding_DESCRIPTOR]);
 export const WritersRequest_DESCRIPTOR: MessageDescriptor<WritersRequest, WritersRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersRequest", "proto3", "limit:1n");
-export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i refused:9i uncertain:10i idle_ms:11i user:12s");
-export const LeaseWriter_DESCRIPTOR: MessageDescriptor<LeaseWriter, LeaseWriterInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseWriter", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
-export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseWriter_DESCRIPTOR]);
+export const Writer_DESCRIPTOR: MessageDescriptor<Writer, WriterInit> = /* @__PURE__ */ describeMessage("quoratepb.Writer", "proto3", "certificate_name:1s address:2s agent:3s puts:4i txns:5i deletes:6i leases:7i bytes:8i rejected:9i max_uncounted_writes:10i idle_ms:11i user:12s");
+export const LeaseUsage_DESCRIPTOR: MessageDescriptor<LeaseUsage, LeaseUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.LeaseUsage", "proto3", "lease:1I ttl:2i keys:3i writes:4i bytes:5i");
+export const WritersResponse_DESCRIPTOR: MessageDescriptor<WritersResponse, WritersResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.WritersResponse", "proto3", "header:1m uptime_ms:2i writers:3m* writes:4i bytes:5i leases:6m* lease_count:7i empty_lease_count:8i", () => [ResponseHeader_DESCRIPTOR, Writer_DESCRIPTOR, LeaseUsage_DESCRIPTOR]);
 export const ForecastRequest_DESCRIPTOR: MessageDescriptor<ForecastRequest, ForecastRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastRequest", "proto3");
-export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i quota_in_ms:12i quota_of_live_in_ms:13i auto_maintenance:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
-export const ActionsRequest_DESCRIPTOR: MessageDescriptor<ActionsRequest, ActionsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsRequest", "proto3");
-export const MaintenanceAction_DESCRIPTOR: MessageDescriptor<MaintenanceAction, MaintenanceActionInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i took_ms:8i");
-export const ActionsResponse_DESCRIPTOR: MessageDescriptor<ActionsResponse, ActionsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActionsResponse", "proto3", "header:1m auto_maintenance:2s actions:3m*", () => [ResponseHeader_DESCRIPTOR, MaintenanceAction_DESCRIPTOR]);
+export const ForecastResponse_DESCRIPTOR: MessageDescriptor<ForecastResponse, ForecastResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ForecastResponse", "proto3", "header:1m window_ms:2i db_size:3i db_size_in_use:4i db_size_quota:5i live_bytes:6i history_bytes:7i in_use_bytes_per_hour:8i live_bytes_per_hour:9i history_bytes_per_hour:10i revisions_per_hour:11i exhausted_in_ms:12i live_exhausted_in_ms:13i auto_maintenance:14s next_action:15s", () => [ResponseHeader_DESCRIPTOR]);
+export const MaintenanceLogRequest_DESCRIPTOR: MessageDescriptor<MaintenanceLogRequest, MaintenanceLogRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogRequest", "proto3");
+export const MaintenanceAction_DESCRIPTOR: MessageDescriptor<MaintenanceAction, MaintenanceActionInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceAction", "proto3", "unix_ms:1i action:2s reason:3s result:4s revision:5i bytes_before:6i bytes_after:7i duration_ms:8i");
+export const MaintenanceLogResponse_DESCRIPTOR: MessageDescriptor<MaintenanceLogResponse, MaintenanceLogResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.MaintenanceLogResponse", "proto3", "header:1m auto_maintenance:2s actions:3m*", () => [ResponseHeader_DESCRIPTOR, MaintenanceAction_DESCRIPTOR]);
 export const QuotasRequest_DESCRIPTOR: MessageDescriptor<QuotasRequest, QuotasRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasRequest", "proto3");
-export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b bytes_max:2i keys_max:3i bytes:4i keys:5i problem:6s");
+export const QuotaUsage_DESCRIPTOR: MessageDescriptor<QuotaUsage, QuotaUsageInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotaUsage", "proto3", "prefix:1b max_bytes:2i max_keys:3i bytes:4i keys:5i problem:6s");
 export const QuotasResponse_DESCRIPTOR: MessageDescriptor<QuotasResponse, QuotasResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.QuotasResponse", "proto3", "header:1m quotas:2m*", () => [ResponseHeader_DESCRIPTOR, QuotaUsage_DESCRIPTOR]);
 export const HealthReportRequest_DESCRIPTOR: MessageDescriptor<HealthReportRequest, HealthReportRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReportRequest", "proto3");
 export const HealthReport_DESCRIPTOR: MessageDescriptor<HealthReport, HealthReportInit> = /* @__PURE__ */ describeMessage("quoratepb.HealthReport", "proto3", "header:1m status:2s summary:3s reporter_id:4U unix_ms:5i leader_id:6U fault_tolerance:7n members:8m* problems:9m* prefix_quotas:10m* auto_maintenance:11s endpoints:12m*", () => [ResponseHeader_DESCRIPTOR, MemberHealth_DESCRIPTOR, Problem_DESCRIPTOR, Resource_DESCRIPTOR, EndpointStatus_DESCRIPTOR]);
@@ -34,8 +34,8 @@ export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateI
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
 export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
-export const HistoryRequest_DESCRIPTOR: MessageDescriptor<HistoryRequest, HistoryRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryRequest", "proto3", "window:1s");
-export const HistoryResponse_DESCRIPTOR: MessageDescriptor<HistoryResponse, HistoryResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.HistoryResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
+export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s");
+export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
 export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
 export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
@@ -93,7 +93,7 @@ export interface PrefixUsage {
   writtenBytes: number;
   largestBytes: number;
   largestKey: Uint8Array;
-  coarse: boolean;
+  truncated: boolean;
 }
 
 export interface PrefixUsageInit {
@@ -110,7 +110,7 @@ export interface PrefixUsageInit {
   readonly writtenBytes?: number | undefined;
   readonly largestBytes?: number | undefined;
   readonly largestKey?: Uint8Array | undefined;
-  readonly coarse?: boolean | undefined;
+  readonly truncated?: boolean | undefined;
 }
 
 export function newPrefixUsage(): PrefixUsage {
@@ -306,8 +306,8 @@ export interface Writer {
   deletes: number;
   leases: number;
   bytes: number;
-  refused: number;
-  uncertain: number;
+  rejected: number;
+  maxUncountedWrites: number;
   idleMs: number;
   user: string;
 }
@@ -321,8 +321,8 @@ export interface WriterInit {
   readonly deletes?: number | undefined;
   readonly leases?: number | undefined;
   readonly bytes?: number | undefined;
-  readonly refused?: number | undefined;
-  readonly uncertain?: number | undefined;
+  readonly rejected?: number | undefined;
+  readonly maxUncountedWrites?: number | undefined;
   readonly idleMs?: number | undefined;
   readonly user?: string | undefined;
 }
@@ -351,7 +351,7 @@ export function encodeWriter(m: WriterInit): Uint8Array {
   return encodeMessage(Writer_DESCRIPTOR, m);
 }
 
-export interface LeaseWriter {
+export interface LeaseUsage {
   lease: bigint;
   ttl: number;
   keys: number;
@@ -359,7 +359,7 @@ export interface LeaseWriter {
   bytes: number;
 }
 
-export interface LeaseWriterInit {
+export interface LeaseUsageInit {
   readonly lease?: bigint | undefined;
   readonly ttl?: number | undefined;
   readonly keys?: number | undefined;
@@ -367,28 +367,28 @@ export interface LeaseWriterInit {
   readonly bytes?: number | undefined;
 }
 
-export function newLeaseWriter(): LeaseWriter {
-  return newMessage(LeaseWriter_DESCRIPTOR);
+export function newLeaseUsage(): LeaseUsage {
+  return newMessage(LeaseUsage_DESCRIPTOR);
 }
 
-export function decodeLeaseWriter(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseWriter {
-  return readLeaseWriter(new Reader(bytes, start, end), newLeaseWriter());
+export function decodeLeaseUsage(bytes: Uint8Array, start = 0, end: number = bytes.length): LeaseUsage {
+  return readLeaseUsage(new Reader(bytes, start, end), newLeaseUsage());
 }
 
-export function readLeaseWriter(r: Reader, m: LeaseWriter): LeaseWriter {
-  return readMessage(r, LeaseWriter_DESCRIPTOR, m);
+export function readLeaseUsage(r: Reader, m: LeaseUsage): LeaseUsage {
+  return readMessage(r, LeaseUsage_DESCRIPTOR, m);
 }
 
-export function sizeLeaseWriter(m: LeaseWriterInit): number {
-  return sizeMessage(LeaseWriter_DESCRIPTOR, m);
+export function sizeLeaseUsage(m: LeaseUsageInit): number {
+  return sizeMessage(LeaseUsage_DESCRIPTOR, m);
 }
 
-export function writeLeaseWriter(m: LeaseWriterInit, target: Uint8Array, at: number): number {
-  return writeMessage(LeaseWriter_DESCRIPTOR, m, target, at);
+export function writeLeaseUsage(m: LeaseUsageInit, target: Uint8Array, at: number): number {
+  return writeMessage(LeaseUsage_DESCRIPTOR, m, target, at);
 }
 
-export function encodeLeaseWriter(m: LeaseWriterInit): Uint8Array {
-  return encodeMessage(LeaseWriter_DESCRIPTOR, m);
+export function encodeLeaseUsage(m: LeaseUsageInit): Uint8Array {
+  return encodeMessage(LeaseUsage_DESCRIPTOR, m);
 }
 
 export interface WritersResponse {
@@ -397,7 +397,7 @@ export interface WritersResponse {
   writers: Writer[];
   writes: number;
   bytes: number;
-  leases: LeaseWriter[];
+  leases: LeaseUsage[];
   leaseCount: number;
   emptyLeaseCount: number;
 }
@@ -408,7 +408,7 @@ export interface WritersResponseInit {
   readonly writers?: readonly (WriterInit | Uint8Array)[] | undefined;
   readonly writes?: number | undefined;
   readonly bytes?: number | undefined;
-  readonly leases?: readonly (LeaseWriterInit | Uint8Array)[] | undefined;
+  readonly leases?: readonly (LeaseUsageInit | Uint8Array)[] | undefined;
   readonly leaseCount?: number | undefined;
   readonly emptyLeaseCount?: number | undefined;
 }
@@ -479,8 +479,8 @@ export interface ForecastResponse {
   liveBytesPerHour: number;
   historyBytesPerHour: number;
   revisionsPerHour: number;
-  quotaInMs: number;
-  quotaOfLiveInMs: number;
+  exhaustedInMs: number;
+  liveExhaustedInMs: number;
   autoMaintenance: string;
   nextAction: string;
 }
@@ -497,8 +497,8 @@ export interface ForecastResponseInit {
   readonly liveBytesPerHour?: number | undefined;
   readonly historyBytesPerHour?: number | undefined;
   readonly revisionsPerHour?: number | undefined;
-  readonly quotaInMs?: number | undefined;
-  readonly quotaOfLiveInMs?: number | undefined;
+  readonly exhaustedInMs?: number | undefined;
+  readonly liveExhaustedInMs?: number | undefined;
   readonly autoMaintenance?: string | undefined;
   readonly nextAction?: string | undefined;
 }
@@ -527,34 +527,34 @@ export function encodeForecastResponse(m: ForecastResponseInit): Uint8Array {
   return encodeMessage(ForecastResponse_DESCRIPTOR, m);
 }
 
-export interface ActionsRequest {
+export interface MaintenanceLogRequest {
 }
 
-export interface ActionsRequestInit {
+export interface MaintenanceLogRequestInit {
 }
 
-export function newActionsRequest(): ActionsRequest {
-  return newMessage(ActionsRequest_DESCRIPTOR);
+export function newMaintenanceLogRequest(): MaintenanceLogRequest {
+  return newMessage(MaintenanceLogRequest_DESCRIPTOR);
 }
 
-export function decodeActionsRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ActionsRequest {
-  return readActionsRequest(new Reader(bytes, start, end), newActionsRequest());
+export function decodeMaintenanceLogRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): MaintenanceLogRequest {
+  return readMaintenanceLogRequest(new Reader(bytes, start, end), newMaintenanceLogRequest());
 }
 
-export function readActionsRequest(r: Reader, m: ActionsRequest): ActionsRequest {
-  return readMessage(r, ActionsRequest_DESCRIPTOR, m);
+export function readMaintenanceLogRequest(r: Reader, m: MaintenanceLogRequest): MaintenanceLogRequest {
+  return readMessage(r, MaintenanceLogRequest_DESCRIPTOR, m);
 }
 
-export function sizeActionsRequest(m: ActionsRequestInit): number {
-  return sizeMessage(ActionsRequest_DESCRIPTOR, m);
+export function sizeMaintenanceLogRequest(m: MaintenanceLogRequestInit): number {
+  return sizeMessage(MaintenanceLogRequest_DESCRIPTOR, m);
 }
 
-export function writeActionsRequest(m: ActionsRequestInit, target: Uint8Array, at: number): number {
-  return writeMessage(ActionsRequest_DESCRIPTOR, m, target, at);
+export function writeMaintenanceLogRequest(m: MaintenanceLogRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(MaintenanceLogRequest_DESCRIPTOR, m, target, at);
 }
 
-export function encodeActionsRequest(m: ActionsRequestInit): Uint8Array {
-  return encodeMessage(ActionsRequest_DESCRIPTOR, m);
+export function encodeMaintenanceLogRequest(m: MaintenanceLogRequestInit): Uint8Array {
+  return encodeMessage(MaintenanceLogRequest_DESCRIPTOR, m);
 }
 
 export interface MaintenanceAction {
@@ -565,7 +565,7 @@ export interface MaintenanceAction {
   revision: number;
   bytesBefore: number;
   bytesAfter: number;
-  tookMs: number;
+  durationMs: number;
 }
 
 export interface MaintenanceActionInit {
@@ -576,7 +576,7 @@ export interface MaintenanceActionInit {
   readonly revision?: number | undefined;
   readonly bytesBefore?: number | undefined;
   readonly bytesAfter?: number | undefined;
-  readonly tookMs?: number | undefined;
+  readonly durationMs?: number | undefined;
 }
 
 export function newMaintenanceAction(): MaintenanceAction {
@@ -603,40 +603,40 @@ export function encodeMaintenanceAction(m: MaintenanceActionInit): Uint8Array {
   return encodeMessage(MaintenanceAction_DESCRIPTOR, m);
 }
 
-export interface ActionsResponse {
+export interface MaintenanceLogResponse {
   header: ResponseHeader | undefined;
   autoMaintenance: string;
   actions: MaintenanceAction[];
 }
 
-export interface ActionsResponseInit {
+export interface MaintenanceLogResponseInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
   readonly autoMaintenance?: string | undefined;
   readonly actions?: readonly (MaintenanceActionInit | Uint8Array)[] | undefined;
 }
 
-export function newActionsResponse(): ActionsResponse {
-  return newMessage(ActionsResponse_DESCRIPTOR);
+export function newMaintenanceLogResponse(): MaintenanceLogResponse {
+  return newMessage(MaintenanceLogResponse_DESCRIPTOR);
 }
 
-export function decodeActionsResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): ActionsResponse {
-  return readActionsResponse(new Reader(bytes, start, end), newActionsResponse());
+export function decodeMaintenanceLogResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): MaintenanceLogResponse {
+  return readMaintenanceLogResponse(new Reader(bytes, start, end), newMaintenanceLogResponse());
 }
 
-export function readActionsResponse(r: Reader, m: ActionsResponse): ActionsResponse {
-  return readMessage(r, ActionsResponse_DESCRIPTOR, m);
+export function readMaintenanceLogResponse(r: Reader, m: MaintenanceLogResponse): MaintenanceLogResponse {
+  return readMessage(r, MaintenanceLogResponse_DESCRIPTOR, m);
 }
 
-export function sizeActionsResponse(m: ActionsResponseInit): number {
-  return sizeMessage(ActionsResponse_DESCRIPTOR, m);
+export function sizeMaintenanceLogResponse(m: MaintenanceLogResponseInit): number {
+  return sizeMessage(MaintenanceLogResponse_DESCRIPTOR, m);
 }
 
-export function writeActionsResponse(m: ActionsResponseInit, target: Uint8Array, at: number): number {
-  return writeMessage(ActionsResponse_DESCRIPTOR, m, target, at);
+export function writeMaintenanceLogResponse(m: MaintenanceLogResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(MaintenanceLogResponse_DESCRIPTOR, m, target, at);
 }
 
-export function encodeActionsResponse(m: ActionsResponseInit): Uint8Array {
-  return encodeMessage(ActionsResponse_DESCRIPTOR, m);
+export function encodeMaintenanceLogResponse(m: MaintenanceLogResponseInit): Uint8Array {
+  return encodeMessage(MaintenanceLogResponse_DESCRIPTOR, m);
 }
 
 export interface QuotasRequest {
@@ -671,8 +671,8 @@ export function encodeQuotasRequest(m: QuotasRequestInit): Uint8Array {
 
 export interface QuotaUsage {
   prefix: Uint8Array;
-  bytesMax: number;
-  keysMax: number;
+  maxBytes: number;
+  maxKeys: number;
   bytes: number;
   keys: number;
   problem: string;
@@ -680,8 +680,8 @@ export interface QuotaUsage {
 
 export interface QuotaUsageInit {
   readonly prefix?: Uint8Array | undefined;
-  readonly bytesMax?: number | undefined;
-  readonly keysMax?: number | undefined;
+  readonly maxBytes?: number | undefined;
+  readonly maxKeys?: number | undefined;
   readonly bytes?: number | undefined;
   readonly keys?: number | undefined;
   readonly problem?: string | undefined;
@@ -1203,74 +1203,74 @@ export function encodeProblem(m: ProblemInit): Uint8Array {
   return encodeMessage(Problem_DESCRIPTOR, m);
 }
 
-export interface HistoryRequest {
+export interface TimeSeriesRequest {
   window: string;
 }
 
-export interface HistoryRequestInit {
+export interface TimeSeriesRequestInit {
   readonly window?: string | undefined;
 }
 
-export function newHistoryRequest(): HistoryRequest {
-  return newMessage(HistoryRequest_DESCRIPTOR);
+export function newTimeSeriesRequest(): TimeSeriesRequest {
+  return newMessage(TimeSeriesRequest_DESCRIPTOR);
 }
 
-export function decodeHistoryRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): HistoryRequest {
-  return readHistoryRequest(new Reader(bytes, start, end), newHistoryRequest());
+export function decodeTimeSeriesRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): TimeSeriesRequest {
+  return readTimeSeriesRequest(new Reader(bytes, start, end), newTimeSeriesRequest());
 }
 
-export function readHistoryRequest(r: Reader, m: HistoryRequest): HistoryRequest {
-  return readMessage(r, HistoryRequest_DESCRIPTOR, m);
+export function readTimeSeriesRequest(r: Reader, m: TimeSeriesRequest): TimeSeriesRequest {
+  return readMessage(r, TimeSeriesRequest_DESCRIPTOR, m);
 }
 
-export function sizeHistoryRequest(m: HistoryRequestInit): number {
-  return sizeMessage(HistoryRequest_DESCRIPTOR, m);
+export function sizeTimeSeriesRequest(m: TimeSeriesRequestInit): number {
+  return sizeMessage(TimeSeriesRequest_DESCRIPTOR, m);
 }
 
-export function writeHistoryRequest(m: HistoryRequestInit, target: Uint8Array, at: number): number {
-  return writeMessage(HistoryRequest_DESCRIPTOR, m, target, at);
+export function writeTimeSeriesRequest(m: TimeSeriesRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(TimeSeriesRequest_DESCRIPTOR, m, target, at);
 }
 
-export function encodeHistoryRequest(m: HistoryRequestInit): Uint8Array {
-  return encodeMessage(HistoryRequest_DESCRIPTOR, m);
+export function encodeTimeSeriesRequest(m: TimeSeriesRequestInit): Uint8Array {
+  return encodeMessage(TimeSeriesRequest_DESCRIPTOR, m);
 }
 
-export interface HistoryResponse {
+export interface TimeSeriesResponse {
   header: ResponseHeader | undefined;
   endUnixMs: number;
   stepMs: number;
   series: Series[];
 }
 
-export interface HistoryResponseInit {
+export interface TimeSeriesResponseInit {
   readonly header?: ResponseHeaderInit | Uint8Array | undefined;
   readonly endUnixMs?: number | undefined;
   readonly stepMs?: number | undefined;
   readonly series?: readonly (SeriesInit | Uint8Array)[] | undefined;
 }
 
-export function newHistoryResponse(): HistoryResponse {
-  return newMessage(HistoryResponse_DESCRIPTOR);
+export function newTimeSeriesResponse(): TimeSeriesResponse {
+  return newMessage(TimeSeriesResponse_DESCRIPTOR);
 }
 
-export function decodeHistoryResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): HistoryResponse {
-  return readHistoryResponse(new Reader(bytes, start, end), newHistoryResponse());
+export function decodeTimeSeriesResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): TimeSeriesResponse {
+  return readTimeSeriesResponse(new Reader(bytes, start, end), newTimeSeriesResponse());
 }
 
-export function readHistoryResponse(r: Reader, m: HistoryResponse): HistoryResponse {
-  return readMessage(r, HistoryResponse_DESCRIPTOR, m);
+export function readTimeSeriesResponse(r: Reader, m: TimeSeriesResponse): TimeSeriesResponse {
+  return readMessage(r, TimeSeriesResponse_DESCRIPTOR, m);
 }
 
-export function sizeHistoryResponse(m: HistoryResponseInit): number {
-  return sizeMessage(HistoryResponse_DESCRIPTOR, m);
+export function sizeTimeSeriesResponse(m: TimeSeriesResponseInit): number {
+  return sizeMessage(TimeSeriesResponse_DESCRIPTOR, m);
 }
 
-export function writeHistoryResponse(m: HistoryResponseInit, target: Uint8Array, at: number): number {
-  return writeMessage(HistoryResponse_DESCRIPTOR, m, target, at);
+export function writeTimeSeriesResponse(m: TimeSeriesResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(TimeSeriesResponse_DESCRIPTOR, m, target, at);
 }
 
-export function encodeHistoryResponse(m: HistoryResponseInit): Uint8Array {
-  return encodeMessage(HistoryResponse_DESCRIPTOR, m);
+export function encodeTimeSeriesResponse(m: TimeSeriesResponseInit): Uint8Array {
+  return encodeMessage(TimeSeriesResponse_DESCRIPTOR, m);
 }
 
 export interface Series {

@@ -11,7 +11,7 @@ import {
 } from "../../../../../test/support/fake-world.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
-  encodeActionsResponse,
+  encodeMaintenanceLogResponse,
   encodeForecastResponse,
   encodeUsageResponse,
   encodeWritersResponse,
@@ -43,7 +43,7 @@ const usage = byMethod({
           keys: 2,
           liveBytes: 2900,
           historyBytes: 900,
-          coarse: true,
+          truncated: true,
         },
       ],
       findings: [
@@ -64,7 +64,7 @@ const usage = byMethod({
       uptimeMs: 10_000,
       writers: [
         { user: "alice", address: "10.0.0.1", agent: "etcdctl", puts: 30, deletes: 5, bytes: 3500 },
-        { certificateName: "api", address: "10.0.0.2", txns: 10, bytes: 100, uncertain: 2 },
+        { certificateName: "api", address: "10.0.0.2", txns: 10, bytes: 100, maxUncountedWrites: 2 },
       ],
       writes: 50,
       bytes: 4000,
@@ -82,15 +82,15 @@ const usage = byMethod({
       liveBytes: 100,
       historyBytes: 50,
       inUseBytesPerHour: 2048,
-      quotaInMs: 100 * 3600_000,
-      quotaOfLiveInMs: -1,
+      exhaustedInMs: 100 * 3600_000,
+      liveExhaustedInMs: -1,
       autoMaintenance: "on",
     }),
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
   ThrottleRemove: () => new Uint8Array(0),
   Actions: () =>
-    encodeActionsResponse({
+    encodeMaintenanceLogResponse({
       header,
       autoMaintenance: "on",
       actions: [
@@ -100,7 +100,7 @@ const usage = byMethod({
             reason: "50 % of the quota is in use",
             bytesBefore: 9000,
             bytesAfter: 1000,
-            tookMs: 12,
+            durationMs: 12,
           },
         },
       ],

@@ -94,7 +94,7 @@ function duCells(row: PrefixUsage): string[] {
     String(row.tombstones),
     humanSize(row.largestBytes),
     // The tree is drawn by indentation. Cells are trimmed, so the indentation needs a visible mark.
-    `${"· ".repeat(row.depth)}${name}${row.coarse ? " …" : ""}`,
+    `${"· ".repeat(row.depth)}${name}${row.truncated ? " …" : ""}`,
   ];
 }
 

@@ -119,7 +119,7 @@ export async function writeOnce<Response>(
   request: Request<Response>,
 ): Promise<Response> {
   const { client } = await queryAny(session, await endpointClients(session), (admin) =>
-    admin.actions({ ...session.callOptions, requireLeader: true }),
+    admin.maintenanceLog({ ...session.callOptions, requireLeader: true }),
   );
   return client.call(request).catch((error: unknown) => {
     throw allFailed(new Map([[client, error]]));

@@ -8,9 +8,9 @@ import type { Body } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
-  type ActionsResponse,
-  ActionsResponse_DESCRIPTOR,
-  encodeActionsResponse,
+  type MaintenanceLogResponse,
+  MaintenanceLogResponse_DESCRIPTOR,
+  encodeMaintenanceLogResponse,
   encodeForecastResponse,
   type ForecastResponse,
   ForecastResponse_DESCRIPTOR,
@@ -65,14 +65,14 @@ function cells(event: MaintenanceAction): string[] {
     event.result,
     humanSize(event.bytesBefore),
     humanSize(event.bytesAfter),
-    `${event.tookMs}ms`,
+    `${event.durationMs}ms`,
     event.reason,
   ];
 }
 
-function actionsView(response: ActionsResponse): View {
+function actionsView(response: MaintenanceLogResponse): View {
   return {
-    ...messageView(response, ActionsResponse_DESCRIPTOR, encodeActionsResponse),
+    ...messageView(response, MaintenanceLogResponse_DESCRIPTOR, encodeMaintenanceLogResponse),
     ...tableView((table) => [
       table(HEADS, response.actions.map(cells)),
       `\nThis member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
@@ -87,7 +87,7 @@ that of the first endpoint that responds.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(
-      actionsView(await queryFirst(session, (admin) => admin.actions(session.callOptions))),
+      actionsView(await queryFirst(session, (admin) => admin.maintenanceLog(session.callOptions))),
     );
   },
 };
@@ -109,13 +109,13 @@ function forecastView(response: ForecastResponse): View {
       "in use",
       humanSize(dbSizeInUse),
       perHour(response.inUseBytesPerHour),
-      fullIn(response.quotaInMs),
+      fullIn(response.exhaustedInMs),
     ],
     [
       "live",
       humanSize(liveBytes),
       perHour(response.liveBytesPerHour),
-      fullIn(response.quotaOfLiveInMs),
+      fullIn(response.liveExhaustedInMs),
     ],
     ["history", humanSize(historyBytes), perHour(response.historyBytesPerHour), "-"],
   ];

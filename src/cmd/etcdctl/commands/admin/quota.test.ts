@@ -36,7 +36,7 @@ function cluster(isOtherGo = false): FakeSetup {
       return encodeQuotasResponse({
         header,
         quotas: [
-          { prefix: bytes("/a/"), bytesMax: 2000, keysMax: -1, bytes: 500, keys: 3 },
+          { prefix: bytes("/a/"), maxBytes: 2000, maxKeys: -1, bytes: 500, keys: 3 },
           { prefix: bytes("/b"), problem: "a prefix with a quota ends with a slash" },
         ],
       });

@@ -36,14 +36,14 @@ import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 
 const HEADS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
-function cells({ prefix, bytesMax, keysMax, bytes, keys, problem }: QuotaUsage): string[] {
+function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage): string[] {
   const isEnforced = problem === "";
   return [
     keyText(prefix),
     humanSize(bytes),
-    isEnforced && bytesMax >= 0 ? humanSize(bytesMax) : "-",
+    isEnforced && maxBytes >= 0 ? humanSize(maxBytes) : "-",
     String(keys),
-    isEnforced && keysMax >= 0 ? String(keysMax) : "-",
+    isEnforced && maxKeys >= 0 ? String(maxKeys) : "-",
     isEnforced ? "enforced" : `not enforced: ${problem}`,
   ];
 }

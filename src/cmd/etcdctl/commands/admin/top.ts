@@ -136,7 +136,7 @@ function frameView(before: Sample, after: Sample): View {
   const writerRows = writers.map(({ writer, writes, bytes }) => [
     rateText(writes),
     humanSize(bytes),
-    String(writer.refused),
+    String(writer.rejected),
     ...clientCells(writer),
   ]);
   const json = {
@@ -159,7 +159,7 @@ function frameView(before: Sample, after: Sample): View {
       agent: writer.agent,
       writes_per_second: writes,
       bytes_per_second: bytes,
-      refused: writer.refused,
+      rejected: writer.rejected,
     })),
     findings: usage.findings.map(findingJson),
   };

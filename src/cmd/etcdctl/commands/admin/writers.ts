@@ -8,7 +8,7 @@ import { maxOf } from "../../../../base/lists.ts";
 import type { Body } from "../../../../cli/command.ts";
 import {
   encodeWritersResponse,
-  type LeaseWriter,
+  type LeaseUsage,
   type Writer,
   type WritersResponse,
   WritersResponse_DESCRIPTOR,
@@ -39,7 +39,7 @@ export function writesOf({ puts, txns, deletes, leases }: Writer): number {
   return puts + txns + deletes + leases;
 }
 
-const COUNTS = ["puts", "txns", "deletes", "leases", "bytes", "refused", "uncertain"] as const;
+const COUNTS = ["puts", "txns", "deletes", "leases", "bytes", "rejected", "maxUncountedWrites"] as const;
 
 /**
  * Adds up the responses of one or more members, and keeps the `limit` busiest clients, or all if it
@@ -66,19 +66,19 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
 }
 
 function writerCells(writer: Writer, uptimeMs: number): string[] {
-  const { puts, txns, deletes, leases, bytes, refused, uncertain } = writer;
+  const { puts, txns, deletes, leases, bytes, rejected, maxUncountedWrites } = writer;
   const writes = writesOf(writer);
   return [
-    `${uncertain > 0 ? "≥" : ""}${writes}`,
+    `${maxUncountedWrites > 0 ? "≥" : ""}${writes}`,
     rateText((1000 * writes) / Math.max(1, uptimeMs)),
     ...[puts, txns, deletes, leases].map(String),
     humanSize(bytes),
-    String(refused),
+    String(rejected),
     ...clientCells(writer),
   ];
 }
 
-function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseWriter): string[] {
+function leaseCells({ lease, ttl, keys, writes, bytes }: LeaseUsage): string[] {
   return [leaseId(lease), `${ttl}s`, String(keys), String(writes), humanSize(bytes)];
 }
 
