@@ -100,7 +100,9 @@ async function measureParallelReads(bench: Bench): Promise<Row[]> {
     const { failed } = JSON.parse(await capture(bench.tools.load, args)) as { failed: number };
     const metrics = await (await fetch(`http://${server.endpoint}/metrics`)).text();
     const gauge = (name: string): number =>
-      Number(new RegExp(`^quorate_large_answer_${name}_bytes (\\S+)`, "m").exec(metrics)![1]);
+      Number(
+        new RegExp(`^quorate_streamed_response_buffer_${name}_bytes (\\S+)`, "m").exec(metrics)![1],
+      );
     const megabytes = (bytes: number): string => `${(bytes / 1e6).toFixed(0)} MB`;
     const ratio = gauge("peak") / gauge("limit");
     rows.push({

@@ -202,7 +202,7 @@ async function measure(
   other.close();
 }
 
-const BUCKET = /quorate_main_thread_step_seconds_bucket\{le="([^"]+)"\} (\d+)/g;
+const BUCKET = /quorate_event_loop_task_duration_seconds_bucket\{le="([^"]+)"\} (\d+)/g;
 
 /** Returns the histogram of a member's steps: upper bound in seconds → number of steps. */
 async function stepsOf({ kind, endpoint }: Server): Promise<Map<number, number>> {

@@ -15,7 +15,7 @@ tests:
         values: 1x120
       - series: 'quorate_follower_lag_entries{job="etcd", instance="n1", member="n2"}'
         values: 12x120
-      - series: 'quorate_main_thread_longest_step_seconds{job="etcd", instance="n1"}'
+      - series: 'quorate_event_loop_longest_task_seconds{job="etcd", instance="n1"}'
         values: 0.01x120
       - series: 'quorate_resource_usage_ratio{job="etcd", instance="n1", kind="disk", runbook="disk-space", scope="/data"}'
         values: 0.5x120
@@ -284,7 +284,7 @@ tests:
         values: 0+600x30
       - series: 'etcd_disk_wal_fsync_duration_seconds_bucket{job="etcd", instance="n1", le="+Inf"}'
         values: 0+600x30
-      - series: 'quorate_main_thread_longest_step_seconds{job="etcd", instance="n1"}'
+      - series: 'quorate_event_loop_longest_task_seconds{job="etcd", instance="n1"}'
         values: 0.5x30
       - series: 'etcd_server_leader_changes_seen_total{job="etcd", instance="n1"}'
         values: 0+1x30

@@ -225,7 +225,7 @@ groups:
           runbook_url: docs/runbooks/slow-disk.md
       - alert: EtcdEventLoopStalls
         expr: |
-          quorate_main_thread_longest_step_seconds > 0.25 # threshold: stallWarningSeconds
+          quorate_event_loop_longest_task_seconds > 0.25 # threshold: stallWarningSeconds
         for: 10m
         labels: { severity: warning }
         annotations:

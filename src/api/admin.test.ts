@@ -217,7 +217,10 @@ test("the history has the requests of each step", () => {
   assert.ok(values("live_bytes").at(-1)! > 0);
   assert.equal(of("day").series[0]!.values.length, 1);
   assert.match(
-    bench.served.refusal("/quoratepb.Admin/TimeSeries", encodeTimeSeriesRequest({ window: "week" })),
+    bench.served.refusal(
+      "/quoratepb.Admin/TimeSeries",
+      encodeTimeSeriesRequest({ window: "week" }),
+    ),
     /the window is "hour" or "day", not "week"/,
   );
 });
@@ -229,7 +232,11 @@ test("actions returns what auto-maintenance has done", () => {
     bench.world.runFor(50);
   }
   bench.world.runFor(60_000);
-  const response = bench.served.ask("/quoratepb.Admin/MaintenanceLog", NOTHING, decodeMaintenanceLogResponse);
+  const response = bench.served.ask(
+    "/quoratepb.Admin/MaintenanceLog",
+    NOTHING,
+    decodeMaintenanceLogResponse,
+  );
   assert.equal(response.autoMaintenance, "on");
   const compaction = response.actions.find(({ action }) => action === "compact");
   assert.equal(compaction?.result, "done");
@@ -269,5 +276,5 @@ test("metrics have a limited number of labels and sum up the rest", () => {
   const sum = keys.reduce((total, line) => total + Number(line.split(" ").at(-1)), 0);
   assert.equal(sum, 50);
   assert.ok(keys.includes('quorate_prefix_keys{prefix="(other)"} 30'));
-  assert.ok(lines.some((line) => /^quorate_writer_requests_total\{.*\} 50$/.test(line)));
+  assert.ok(lines.some((line) => /^quorate_client_writes_total\{.*\} 50$/.test(line)));
 });

@@ -413,19 +413,19 @@ export class GrpcProxy {
     return [
       ...gauges({
         etcd_grpc_proxy_watchers_coalescing_total: [
-          "Watchers of clients that share one at the members.",
+          "Number of client watchers coalesced into a shared upstream watcher.",
           savedWatchers,
         ],
-        etcd_grpc_proxy_cache_keys_total: ["Responses in the cache.", () => this.#cache.size],
-        etcd_grpc_proxy_cache_hits_total: ["Reads answered from the cache.", this.#cacheHits],
+        etcd_grpc_proxy_cache_keys_total: ["Number of cached responses.", () => this.#cache.size],
+        etcd_grpc_proxy_cache_hits_total: ["Total reads served from the cache.", this.#cacheHits],
         etcd_grpc_proxy_cache_misses_total: [
-          "Reads from any member that were not in the cache.",
+          "Total serializable reads that missed the cache.",
           this.#cacheMisses,
         ],
       }),
       ...counters({
         etcd_grpc_proxy_events_coalescing_total: [
-          "Responses to watchers that the members did not have to send.",
+          "Total upstream watch responses saved by coalescing.",
           savedResponses,
         ],
       }),

@@ -69,7 +69,7 @@ test("with authentication or possible DNS rebinding, the metrics name no keys an
   open.world.runFor(1000);
   const all = await metricsOf(open.member);
   assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
-  assert.match(all, /^quorate_writer_requests_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
+  assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
   const rebound = await ask("/metrics", "", "GET", open.member, true);
   assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
   const guarded = new GuardedMember();

@@ -65,7 +65,7 @@ function integrityMetrics(member: Member): Metric[] {
     }),
     ...counters({
       quorate_scrub_verified_bytes_total: [
-        "Bytes that scrubs have verified.",
+        "Total bytes verified by database scrubs.",
         scrubber.verifiedBytes,
       ],
     }),
@@ -77,21 +77,21 @@ function storeMetrics(member: Member): Metric[] {
   const m = mvcc.metrics;
   return [
     ...counters({
-      etcd_mvcc_range_total: ["Reads of keys.", m.ranges],
-      etcd_mvcc_put_total: ["Puts applied.", m.puts],
-      etcd_mvcc_delete_total: ["Deletions applied.", m.deletes],
-      etcd_mvcc_txn_total: ["Transactions with several operations.", m.txns],
+      etcd_mvcc_range_total: ["Total range reads served.", m.ranges],
+      etcd_mvcc_put_total: ["Total puts applied.", m.puts],
+      etcd_mvcc_delete_total: ["Total deletes applied.", m.deletes],
+      etcd_mvcc_txn_total: ["Total multi-operation transactions.", m.txns],
     }),
     ...histograms({
-      etcd_mvcc_hash_duration_seconds: ["Time to compute Hash.", member.metrics.hashSeconds],
+      etcd_mvcc_hash_duration_seconds: ["Latency of Hash requests.", member.metrics.hashSeconds],
       etcd_mvcc_hash_rev_duration_seconds: [
-        "Time to compute HashKV.",
+        "Latency of HashKV requests.",
         member.metrics.hashKvSeconds,
       ],
     }),
     ...gauges({
       etcd_debugging_auth_revision: [
-        "Revision of users, roles and permissions.",
+        "Current revision of the auth store.",
         () => member.state.accounts.revision,
       ],
       etcd_debugging_mvcc_keys_total: ["Number of keys.", () => mvcc.index.liveCount],
@@ -104,7 +104,7 @@ function storeMetrics(member: Member): Metric[] {
         () => mvcc.compactRevision,
       ],
       etcd_debugging_mvcc_total_put_size_in_bytes: [
-        "Bytes of all keys and values that were put.",
+        "Total key and value bytes written by puts.",
         m.putBytes,
       ],
     }),
@@ -115,19 +115,19 @@ function compactionMetrics({ compactor: { metrics: m } }: Member): Metric[] {
   return [
     ...counters({
       etcd_debugging_mvcc_db_compaction_keys_total: [
-        "Records that compactions have deleted.",
+        "Total key revisions deleted by compaction.",
         m.keys,
       ],
     }),
     ...gauges({
       etcd_debugging_mvcc_db_compaction_last: [
-        "Unix time at which the last compaction ended.",
+        "Unix time at which the last compaction finished.",
         m.lastUnixSeconds,
       ],
     }),
     ...histograms({
       etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds: [
-        "Duration of a batch of a compaction.",
+        "Duration of one compaction batch.",
         m.pauseMs,
       ],
       etcd_debugging_mvcc_db_compaction_total_duration_milliseconds: [
@@ -135,7 +135,7 @@ function compactionMetrics({ compactor: { metrics: m } }: Member): Metric[] {
         m.totalMs,
       ],
       etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds: [
-        "Duration of a slice in which a compaction scans the key index.",
+        "Duration of one time slice of key index compaction.",
         m.indexPauseMs,
       ],
     }),
@@ -157,50 +157,50 @@ function diskMetrics(member: Member): Metric[] {
         () => backend.sizeInUseBytes,
       ],
       etcd_mvcc_db_open_read_transactions: [
-        "Readers that keep old pages of the database from being reused.",
+        "Number of open backend read transactions.",
         () => backend.readTxCount,
       ],
-      etcd_disk_defrag_inflight: ["1 while the database is defragmented.", b.defragInflight],
-      etcd_disk_wal_write_bytes_total: ["Bytes written to the log.", w.writtenBytes],
+      etcd_disk_defrag_inflight: ["1 while a defragmentation is running.", b.defragInflight],
+      etcd_disk_wal_write_bytes_total: ["Total bytes written to the WAL.", w.writtenBytes],
     }),
     ...histograms({
-      etcd_disk_backend_commit_duration_seconds: [
-        "Time to commit changes to the database.",
-        b.commitSeconds,
-      ],
+      etcd_disk_backend_commit_duration_seconds: ["Latency of backend commits.", b.commitSeconds],
       etcd_disk_backend_defrag_duration_seconds: [
-        "Time to defragment the database.",
+        "Duration of backend defragmentations.",
         b.defragSeconds,
       ],
       etcd_disk_backend_snapshot_duration_seconds: [
-        "Time for which a snapshot of the database was open.",
+        "How long backend snapshots stayed open.",
         b.snapshotSeconds,
       ],
       etcd_debugging_disk_backend_commit_rebalance_duration_seconds: [
-        "Time to merge pages in a commit of the database.",
+        "Duration of the rebalance phase of a backend commit.",
         b.rebalanceSeconds,
       ],
       etcd_debugging_disk_backend_commit_spill_duration_seconds: [
-        "Time to build pages in a commit of the database.",
+        "Duration of the spill phase of a backend commit.",
         b.spillSeconds,
       ],
       etcd_debugging_disk_backend_commit_write_duration_seconds: [
-        "Time to write pages in a commit of the database.",
+        "Duration of the write phase of a backend commit.",
         b.writeSeconds,
       ],
-      etcd_disk_wal_fsync_duration_seconds: ["Time until a log write is durable.", w.syncSeconds],
-      etcd_disk_wal_write_duration_seconds: ["Time of a write to the log.", w.writeSeconds],
+      etcd_disk_wal_fsync_duration_seconds: ["WAL fsync latency.", w.syncSeconds],
+      etcd_disk_wal_write_duration_seconds: ["WAL write latency.", w.writeSeconds],
       etcd_snap_db_fsync_duration_seconds: [
-        "Time of syncing a received database.",
+        "Latency of the fsync of a received database snapshot.",
         m.snapDbFsyncSeconds,
       ],
       etcd_snap_db_save_total_duration_seconds: [
-        "Time of receiving and saving a database.",
+        "Time to receive and save a database snapshot.",
         m.snapDbSaveSeconds,
       ],
-      etcd_snap_fsync_duration_seconds: ["Time of syncing a .snap file.", m.snapFsyncSeconds],
+      etcd_snap_fsync_duration_seconds: [
+        "Latency of the fsync of a .snap file.",
+        m.snapFsyncSeconds,
+      ],
       etcd_debugging_snap_save_total_duration_seconds: [
-        "Time of saving a .snap file.",
+        "Time to save a .snap file.",
         m.snapSaveTotalSeconds,
       ],
       etcd_debugging_snap_save_marshalling_duration_seconds: [
@@ -246,20 +246,20 @@ function identityMetrics(member: Member, facts: MetricFacts): Metric[] {
   return [
     ...gauges({
       etcd_cluster_version: [
-        "The label is the version of the cluster.",
+        "Always 1. The label holds the cluster version.",
         one("cluster_version", () =>
           (member.members.clusterVersion ?? "3.0.0").replace(/\.\d+$/, ""),
         ),
       ],
       etcd_server_version: [
-        "The label is the etcd version that this member implements.",
+        "Always 1. The label holds the etcd version that this member implements.",
         one("server_version", () => ETCD_VERSION),
       ],
       etcd_server_go_version: [
-        "The label is the version of Node.js; the name is kept for dashboards.",
+        "Always 1. The label holds the JavaScript runtime's version. Named for etcd compatibility.",
         one("server_go_version", () => facts.runtimeVersion),
       ],
-      etcd_server_id: ["The label is the id of this member.", one("server_id", () => id)],
+      etcd_server_id: ["Always 1. The label holds this member's ID.", one("server_id", () => id)],
       etcd_server_feature_enabled: [
         "1 for an enabled feature gate, 0 for a disabled one.",
         () =>
@@ -272,7 +272,7 @@ function identityMetrics(member: Member, facts: MetricFacts): Metric[] {
           })),
       ],
       etcd_debugging_server_alarms: [
-        "1 for each raised alarm.",
+        "1 for each active alarm.",
         () =>
           member.alarms.map(({ memberID, alarm }) => ({
             labels: [
@@ -290,66 +290,66 @@ function agreementMetrics(member: Member): Metric[] {
   const m = member.metrics;
   return [
     ...gauges({
-      etcd_server_has_leader: ["1 while this member knows a leader.", m.hasLeader],
-      etcd_server_is_leader: ["1 while this member is the leader.", m.isLeader],
-      etcd_server_is_learner: ["1 while this member is a learner.", () => Number(member.isLearner)],
+      etcd_server_has_leader: ["1 if this member has a leader.", m.hasLeader],
+      etcd_server_is_leader: ["1 if this member is the leader.", m.isLeader],
+      etcd_server_is_learner: ["1 if this member is a learner.", () => Number(member.isLearner)],
       etcd_server_proposals_committed_total: [
-        "Index of the last committed log entry.",
+        "Index of the last committed Raft entry.",
         () => member.commitIndex,
       ],
       etcd_server_proposals_applied_total: [
-        "Index of the last applied log entry.",
+        "Index of the last applied Raft entry.",
         () => member.appliedIndex,
       ],
       etcd_server_proposals_pending: [
-        "Proposals that are not applied yet.",
+        "Number of proposals waiting to be applied.",
         () => member.pendingProposals,
       ],
       etcd_server_quota_backend_bytes: [
-        "Size at which the database is full, in bytes.",
+        "The backend quota in bytes.",
         () => member.state.quota.quotaBytes,
       ],
       etcd_server_snapshot_apply_in_progress_total: [
-        "1 while a snapshot of the leader replaces the store.",
+        "1 while a snapshot from the leader is being applied.",
         m.snapshotApplyInProgress,
       ],
     }),
     ...counters({
       etcd_server_leader_changes_seen_total: [
-        "Changes of the leader that this member has seen.",
+        "Total leader changes observed by this member.",
         m.leaderChangesSeen,
       ],
       etcd_server_learner_promote_successes: [
-        "Learners that were promoted to voters.",
+        "Total successful learner promotions.",
         member.duties.promotion.successes,
       ],
       etcd_server_learner_promote_failures: [
-        "Failed promotions of learners, by reason.",
+        "Total failed learner promotions, by reason.",
         member.duties.promotion.failures,
       ],
       etcd_server_heartbeat_send_failures_total: [
-        "Heartbeats that this member, as the leader, sent late.",
+        "Total heartbeats that this member sent late while it was the leader.",
         m.heartbeatSendFailures,
       ],
-      etcd_server_proposals_failed_total: ["Proposals that failed.", m.proposalsFailed],
+      etcd_server_proposals_failed_total: ["Total failed proposals.", m.proposalsFailed],
       etcd_server_slow_apply_total: [
-        "Log entries that took longer than --warning-apply-duration to apply.",
+        "Total Raft entries that took longer than --warning-apply-duration to apply.",
         m.slowApply,
       ],
       etcd_server_slow_read_indexes_total: [
-        "Rounds of reads that no leader confirmed in time.",
+        "Total ReadIndex requests that the leader did not confirm in time.",
         m.slowReadIndexes,
       ],
       etcd_server_read_indexes_failed_total: [
-        "Rounds of reads that failed because the leader changed.",
+        "Total ReadIndex requests that failed because the leader changed.",
         m.readIndexesFailed,
       ],
     }),
     ...histograms({
-      etcd_server_apply_duration_seconds: ["Time to apply a log entry.", m.applySeconds.family],
-      etcd_server_range_duration_seconds: ["Time to answer a Range request.", m.rangeFamily],
+      etcd_server_apply_duration_seconds: ["Time to apply a Raft entry.", m.applySeconds.family],
+      etcd_server_range_duration_seconds: ["Latency of Range requests.", m.rangeFamily],
       etcd_server_request_duration_seconds: [
-        "Time from proposing a request to its result.",
+        "Latency of write requests, from proposal to result.",
         m.requestSeconds.family,
       ],
     }),
@@ -360,25 +360,19 @@ function healthMetrics(health: MetricParts["health"], guard: MetricParts["guard"
   return [
     ...counters({
       etcd_server_client_requests_total: [
-        "Requests by kind and API version of the client.",
+        "Total client requests, by type and client API version.",
         guard.clientRequests,
       ],
-      etcd_server_health_success: [
-        "Responses of /health that reported a healthy member.",
-        health.successes,
-      ],
-      etcd_server_health_failures: [
-        "Responses of /health that reported an unhealthy member.",
-        health.failures,
-      ],
+      etcd_server_health_success: ["Total successful /health checks.", health.successes],
+      etcd_server_health_failures: ["Total failed /health checks.", health.failures],
       etcd_server_healthchecks_total: [
-        "Results of the checks behind /livez and /readyz.",
+        "Total /livez and /readyz checks, by result.",
         health.checks,
       ],
     }),
     ...gauges({
       etcd_server_healthcheck: [
-        "Last result of each check behind /livez and /readyz: 1 for success.",
+        "Last result of each /livez and /readyz check: 1 for success.",
         health.check,
       ],
     }),
@@ -397,33 +391,33 @@ function watchMetrics({ watch, watchScheduler }: Member): Metric[] {
       etcd_debugging_mvcc_watch_stream_total: ["Open watch streams.", () => watch.streams.size],
       etcd_debugging_mvcc_watcher_total: ["Number of watchers.", () => watch.watcherCount],
       etcd_debugging_mvcc_slow_watcher_total: [
-        "Watchers that lag behind the store.",
+        "Number of watchers that lag behind the current revision.",
         () => watch.lag().watchers,
       ],
       etcd_debugging_mvcc_pending_events_total: [
-        "Sum of the revisions that watchers lag behind.",
+        "Watcher lag in revisions, summed over all watchers.",
         () => watch.lag().revisions,
       ],
       quorate_watch_lag_revisions: [
-        "Revisions that the slowest watcher lags behind.",
+        "Lag of the slowest watcher, in revisions.",
         () => watch.lag().revisionsMax,
       ],
-      quorate_watch_lag_bytes: [
+      quorate_watch_queued_bytes: [
         "Bytes of watch responses that clients have not read yet.",
         () => watch.lag().queuedBytes,
       ],
     }),
     ...histograms({
       etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds: [
-        "Time to send a response with events.",
+        "Time to send a watch response.",
         m.streamSeconds,
       ],
       etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds: [
-        "Time to send a response with events, divided by their number.",
+        "Time to send a watch response, per event.",
         m.perEventSeconds,
       ],
       etcd_debugging_server_watch_send_loop_control_stream_duration_seconds: [
-        "Time to answer a request on a watch stream.",
+        "Time to handle a control request on a watch stream.",
         m.controlSeconds,
       ],
       etcd_debugging_server_watch_send_loop_progress_duration_seconds: [
@@ -440,7 +434,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
       etcd_debugging_lease_granted_total: ["Leases granted.", m.granted],
       etcd_debugging_lease_revoked_total: ["Leases revoked.", m.revoked],
       etcd_debugging_lease_renewed_total: [
-        "Leases that this member, as the leader, has renewed.",
+        "Total lease renewals handled while this member was the leader.",
         m.renewed,
       ],
       etcd_debugging_server_lease_expired_total: [
@@ -449,10 +443,7 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
       ],
     }),
     ...histograms({
-      etcd_debugging_lease_ttl_total: [
-        "Times to live of granted leases, in seconds.",
-        m.ttlSeconds,
-      ],
+      etcd_debugging_lease_ttl_total: ["TTLs of granted leases, in seconds.", m.ttlSeconds],
     }),
   ];
 }
@@ -475,34 +466,34 @@ export function careMetrics(member: Member): Metric[] {
     ...gauges({
       quorate_throttles_active: ["Number of active throttles.", () => care.throttles.active.length],
       quorate_prefix_live_bytes: [
-        "Bytes of the newest records of all keys below a prefix.",
+        "Size of the latest revisions of the keys under a prefix.",
         (readsNames) => prefixSamples(member, Column.LiveBytes, readsNames),
       ],
       quorate_prefix_history_bytes: [
-        "Bytes of older records and tombstones below a prefix.",
+        "Size of the superseded revisions and tombstones under a prefix.",
         (readsNames) => prefixSamples(member, Column.HistoryBytes, readsNames),
       ],
       quorate_prefix_keys: [
-        "Number of keys below a prefix.",
+        "Number of keys under a prefix.",
         (readsNames) => prefixSamples(member, Column.Keys, readsNames),
       ],
     }),
     ...counters({
       quorate_prefix_written_bytes_total: [
-        "Bytes of all records that were written below a prefix.",
+        "Total bytes written under a prefix.",
         (readsNames) => prefixSamples(member, Column.WrittenBytes, readsNames),
       ],
-      quorate_writer_requests_total: [
-        "Requests of a client that change the store.",
+      quorate_client_writes_total: [
+        "Total write requests, by client.",
         (readsNames) => writerSamples(member, readsNames),
       ],
       quorate_throttled_requests_total: ["Writes rejected by a throttle.", care.throttles.rejected],
       quorate_auto_maintenance_actions_total: [
-        "Actions that auto-maintenance has taken.",
+        "Total auto-maintenance actions, by action and result.",
         care.self.actions,
       ],
       quorate_auto_maintenance_reclaimed_bytes_total: [
-        "Bytes that auto-maintenance has freed.",
+        "Total bytes reclaimed by auto-maintenance.",
         care.self.bytesWon,
       ],
     }),
@@ -545,7 +536,7 @@ function statusMetrics(member: Member): Metric[] {
       () => Number(health.backup()?.failing ?? false),
     ],
     quorate_follower_lag_entries: [
-      "Log entries that another member does not have yet, as the leader knows.",
+      "Committed Raft entries not yet replicated to a follower. Reported by the leader.",
       () =>
         [...member.raftStatus().progress]
           .filter(([id]) => id !== member.id)
@@ -563,14 +554,14 @@ function jobMetrics({ clock }: Member): Metric[] {
     queues.map(([name, queue]) => ({ labels: [["queue", name]], value: read(queue) }));
   return [
     ...gauges({
-      quorate_jobs_waiting: [
-        "Long work that waits for its next slice.",
+      quorate_jobs_queued: [
+        "Number of time-sliced jobs waiting to run.",
         each((queue) => queue.waitingCount),
       ],
     }),
     ...counters({
-      quorate_jobs_seconds_total: [
-        "Time of the slices that had waited in the queue.",
+      quorate_jobs_busy_seconds_total: [
+        "Total time spent running queued jobs.",
         each((queue) => queue.busyMs / 1000),
       ],
     }),
@@ -598,7 +589,7 @@ function backupMetrics(backups: Backups): Metric[] {
       ],
     }),
     ...counters({
-      quorate_backups_total: ["Attempts to make a backup, by result.", backups.results],
+      quorate_backups_total: ["Total backup attempts, by result.", backups.results],
     }),
   ];
 }
@@ -655,7 +646,7 @@ function printable(text: string): string {
 
 // Metrics of parts that are not implemented yet.
 
-const NOT_YET = "Always 0: not counted yet.";
+const NOT_YET = "Always 0. Exported for compatibility with etcd dashboards.";
 
 /** Returns these metrics as zero, so that dashboards find them. */
 function laterMetrics(): Metric[] {

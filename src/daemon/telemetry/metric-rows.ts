@@ -22,8 +22,8 @@ import { filePagesBytes } from "./process-facts.ts";
 export function auditRows({ written, lost }: AuditFile): Metric[] {
   return counters({
     quorate_audit_lines_written_total: ["Lines written to the audit log.", written],
-    quorate_audit_lines_lost_total: [
-      "Lines missing in the audit log, because its disk was too slow or has failed.",
+    quorate_audit_lines_dropped_total: [
+      "Total audit log lines dropped because the disk was too slow or failed.",
       lost,
     ],
   });
@@ -55,14 +55,14 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
   };
   const { handlingFamily } = metrics;
   const name = "grpc_server_handling_seconds";
-  const help = "Time from the beginning of a call to its end.";
+  const help = "Latency of RPCs.";
   const times = handlingFamily && [
     { name, kind: "histogram", help, source: handlingFamily } as const,
   ];
   return [
     ...(times ?? []),
-    row("grpc_server_started_total", "Calls that have begun.", perMethod(metrics.started)),
-    row("grpc_server_handled_total", "Calls that have ended, by status code.", handled),
+    row("grpc_server_started_total", "Total RPCs started.", perMethod(metrics.started)),
+    row("grpc_server_handled_total", "Total RPCs completed, by status code.", handled),
     row(
       "grpc_server_msg_received_total",
       "Messages received.",
@@ -71,12 +71,12 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
     row("grpc_server_msg_sent_total", "Messages sent.", perMethod(metrics.messagesSent)),
     row(
       "etcd_network_client_grpc_received_bytes_total",
-      "Bytes of messages from clients.",
+      "Total gRPC message bytes received from clients.",
       metrics.receivedBytes,
     ),
     row(
       "etcd_network_client_grpc_sent_bytes_total",
-      "Bytes of messages to clients.",
+      "Total gRPC message bytes sent to clients.",
       metrics.sentBytes,
     ),
   ];
@@ -87,18 +87,18 @@ export function grpcMetricRows(metrics: GrpcMetrics): Metric[] {
 export function heldRows(held: SharedBudget): Metric[] {
   return [
     ...gauges({
-      quorate_client_held_bytes: [
-        "Memory of open streams, incomplete requests and unread responses.",
+      quorate_client_buffer_bytes: [
+        "Memory used by open streams, partially received requests and unread responses.",
         () => held.usedBytes,
       ],
-      quorate_client_held_limit_bytes: [
-        "Value of quorate_client_held_bytes above which those who hold most lose it.",
+      quorate_client_buffer_limit_bytes: [
+        "Limit for quorate_client_buffer_bytes. Above it, the largest consumers are evicted.",
         () => held.limitBytes,
       ],
     }),
     ...counters({
-      quorate_client_held_taken_back_total: [
-        "How often a connection lost requests or responses because others needed the memory.",
+      quorate_client_buffer_evictions_total: [
+        "Total evictions of a connection's requests or responses to free client buffer memory.",
         () => held.takenBackCount,
       ],
     }),
@@ -107,10 +107,13 @@ export function heldRows(held: SharedBudget): Metric[] {
 
 /** Exports where the resident memory of the process is. */
 export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedBudget): Metric[] {
-  const sample = (part: string, value: number): Sample => ({ labels: [["part", part]], value });
+  const sample = (name: string, value: number): Sample => ({
+    labels: [["component", name]],
+    value,
+  });
   return gauges({
     quorate_memory_bytes: [
-      "Resident memory by what it is for; 'pages' are those of the database and of the log.",
+      "Resident memory by component. 'pages' covers database pages and WAL buffers.",
       () => {
         const { rss, heapTotal, arrayBuffers } = process.memoryUsage();
         const index = mvcc.memoryBytes;
@@ -123,7 +126,7 @@ export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedB
           sample("pages", pages),
           sample("connections", connections),
           sample("heap", heapTotal),
-          sample("program", program),
+          sample("binary", program),
           sample("other", other),
         ];
       },
@@ -133,17 +136,20 @@ export function memoryRows(mvcc: { readonly memoryBytes: number }, held: SharedB
 
 export function largeResponseRows(responses: ResponseScheduler): Metric[] {
   return gauges({
-    quorate_large_answers: ["Large range responses that are being sent.", () => responses.count],
-    quorate_large_answer_bytes: [
-      "Memory of large range responses that the kernel has not taken yet.",
+    quorate_streamed_responses: [
+      "Number of large Range responses being streamed.",
+      () => responses.count,
+    ],
+    quorate_streamed_response_buffer_bytes: [
+      "Bytes of streamed responses that are not yet written to a socket.",
       () => responses.usedBytes,
     ],
-    quorate_large_answer_peak_bytes: [
-      "Highest value of quorate_large_answer_bytes since the start.",
+    quorate_streamed_response_buffer_peak_bytes: [
+      "Peak of quorate_streamed_response_buffer_bytes since startup.",
       () => responses.peakBytes,
     ],
-    quorate_large_answer_limit_bytes: [
-      "Value of quorate_large_answer_bytes above which less is built ahead.",
+    quorate_streamed_response_buffer_limit_bytes: [
+      "Soft limit for quorate_streamed_response_buffer_bytes. Above it, read-ahead shrinks.",
       () => responses.limitBytes,
     ],
   });
@@ -153,8 +159,8 @@ export function largeResponseRows(responses: ResponseScheduler): Metric[] {
 
 export function limitRows({ refused }: LimitedCallers): Metric[] {
   return counters({
-    quorate_requests_over_limit_total: [
-      "Requests rejected because their connection or user had reached its limit.",
+    quorate_limit_rejected_requests_total: [
+      "Total requests rejected by --connection-limits or --user-limits.",
       refused,
     ],
   });
@@ -165,60 +171,54 @@ export function limitRows({ refused }: LimitedCallers): Metric[] {
 export function peerMetricRows(m: PeerMetrics): Metric[] {
   return [
     ...gauges({
-      etcd_network_active_peers: ["1 for each other member with a working link.", m.activePeers],
+      etcd_network_active_peers: ["1 for each connected peer.", m.activePeers],
       etcd_network_known_peers: ["1 for each member of the cluster.", m.knownPeers],
       etcd_network_snapshot_send_inflights_total: [
-        "Databases that are being sent to another member.",
+        "Number of snapshots being sent.",
         m.snapshotsSending,
       ],
       etcd_network_snapshot_receive_inflights_total: [
-        "Databases that are being received from another member.",
+        "Number of snapshots being received.",
         m.snapshotsReceiving,
       ],
     }),
     ...counters({
-      etcd_network_disconnected_peers_total: [
-        "Links to other members that broke.",
-        m.disconnectedPeers,
-      ],
-      etcd_network_peer_sent_bytes_total: ["Bytes sent to another member.", m.sentBytes],
+      etcd_network_disconnected_peers_total: ["Total peer disconnections.", m.disconnectedPeers],
+      etcd_network_peer_sent_bytes_total: ["Total bytes sent to a peer.", m.sentBytes],
       etcd_network_peer_received_bytes_total: [
-        "Bytes received from another member.",
+        "Total bytes received from a peer.",
         m.receivedBytes,
       ],
       etcd_network_peer_sent_failures_total: [
-        "Messages to another member that could not be sent.",
+        "Total messages that could not be sent to a peer.",
         m.sentFailures,
       ],
       etcd_network_peer_received_failures_total: [
-        "Messages of another member that could not be read.",
+        "Total messages from a peer that could not be read.",
         m.receivedFailures,
       ],
-      etcd_network_snapshot_send_success: ["Databases that were sent completely.", m.snapshotsSent],
+      etcd_network_snapshot_send_success: ["Total snapshots sent.", m.snapshotsSent],
       etcd_network_snapshot_send_failures: [
-        "Databases that could not be sent completely.",
+        "Total failed attempts to send a snapshot.",
         m.snapshotSendFailures,
       ],
-      etcd_network_snapshot_receive_success: [
-        "Databases that were received completely.",
-        m.snapshotsReceived,
-      ],
+      etcd_network_snapshot_receive_success: ["Total snapshots received.", m.snapshotsReceived],
       etcd_network_snapshot_receive_failures: [
-        "Databases that could not be received completely.",
+        "Total failed attempts to receive a snapshot.",
         m.snapshotReceiveFailures,
       ],
     }),
     ...histograms({
       etcd_network_peer_round_trip_time_seconds: [
-        "Round-trip time of a probe to another member.",
+        "Round-trip time of peer probes.",
         m.roundTripSeconds,
       ],
       etcd_network_snapshot_send_total_duration_seconds: [
-        "Time to send a database.",
+        "Time to send a snapshot.",
         m.snapshotSendSeconds,
       ],
       etcd_network_snapshot_receive_total_duration_seconds: [
-        "Time to receive a database.",
+        "Time to receive a snapshot.",
         m.snapshotReceiveSeconds,
       ],
     }),
@@ -230,14 +230,14 @@ export function peerMetricRows(m: PeerMetrics): Metric[] {
 export function stallRows(meter: StallMeter): Metric[] {
   return [
     ...histograms({
-      quorate_main_thread_step_seconds: [
-        "Time for which the main thread served one event; all others wait meanwhile.",
+      quorate_event_loop_task_duration_seconds: [
+        "How long a single task blocked the event loop.",
         meter.seconds,
       ],
     }),
     ...gauges({
-      quorate_main_thread_longest_step_seconds: [
-        "Longest step of the main thread in the last one to two minutes.",
+      quorate_event_loop_longest_task_seconds: [
+        "Duration of the longest event loop task in the last one to two minutes.",
         () => meter.longestSeconds,
       ],
     }),
@@ -251,25 +251,25 @@ export function tlsRows(expiry: ExpiryWatch, handshakes: HandshakeQueue): Metric
   return [
     ...gauges({
       quorate_certificate_expiry_timestamp_seconds: [
-        "Unix time at which the first certificate in use from a file expires. 0 if it has none.",
+        "Earliest expiry among the certificates in use from a file. 0 if it contains none.",
         () => expiry.files().map(sampleOf),
       ],
       quorate_client_certificate_expiry_timestamp_seconds: [
-        "Unix time at which the first certificate of a connected client expires.",
+        "Earliest expiry among the certificates of connected clients.",
         () =>
           expiry
             .clients()
             .slice(0, 1)
             .map(({ expiresUnixMs }) => ({ labels: [], value: expiresUnixMs / 1000 })),
       ],
-      quorate_tls_handshakes: [
-        "Connections that wait for their TLS handshake, on all ports.",
+      quorate_tls_handshakes_pending: [
+        "Number of connections waiting for a TLS handshake, on all ports.",
         () => handshakes.size,
       ],
     }),
     ...counters({
       quorate_tls_handshakes_evicted_total: [
-        "Connections that were closed before their TLS handshake, to make room for others.",
+        "Total connections evicted because the TLS handshake queue was full.",
         handshakes.evicted,
       ],
     }),

@@ -3,6 +3,7 @@
 // with etcd's prefixes. basic.txt and extensive.txt list the stock metrics (record.ts writes them).
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -31,6 +32,8 @@ const ALERT_METRICS: Readonly<Record<string, readonly string[]>> = {
   etcd_server_quota_backend_bytes: [],
 };
 
+const noPromtool = spawnSync("promtool", ["--version"]).error && "promtool is not installed";
+
 const root = mkdtempSync(join(tmpdir(), "quorate-metrics-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
@@ -53,6 +56,22 @@ for (const mode of ["basic", "extensive"]) {
     }
   });
 }
+
+// etcd's own metric names predate Prometheus' conventions and must not change, so only ours are
+// linted.
+test("Quorate's own metrics pass `promtool check metrics`", { skip: noPromtool }, async () => {
+  const flags = [`--backup-dir=${join(root, "backups")}`, `--audit-log=${join(root, "audit.log")}`];
+  const member = await MemberProcess.start(OUR_ETCD, join(root, "lint"), await freePorts(), flags);
+  try {
+    await use(member);
+    const lines = (await scrape(member.endpoint)).match(/^(# \w+ )?quorate_.*\n/gm) ?? [];
+    assert.ok(lines.length > 100, `only ${lines.length} lines were scraped`);
+    const lint = spawnSync("promtool", ["check", "metrics"], { input: lines.join("") });
+    assert.equal(lint.status, 0, `${lint.stdout}${lint.stderr}`);
+  } finally {
+    await member.stop();
+  }
+});
 
 test("the rules of etcd's alerts find their metrics and labels", () => {
   const rows = new Map(recorded("extensive").map((row) => [row.split(" | ")[0], row.split(" | ")]));
