@@ -5,10 +5,10 @@ import { ServedMember } from "../../test/simulation/watch/served-member.ts";
 import { SimWorld } from "../../test/simulation/world.ts";
 import type { MemberOptions } from "../server/options.ts";
 import {
-  decodeMaintenanceLogResponse,
   decodeForecastResponse,
-  decodeTimeSeriesResponse,
+  decodeMaintenanceLogResponse,
   decodeQuotasResponse,
+  decodeTimeSeriesResponse,
   decodeUsageResponse,
   decodeWritersResponse,
   encodeTimeSeriesRequest,

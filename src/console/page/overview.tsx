@@ -318,7 +318,11 @@ const span = signal<"hour" | "day">("hour");
 const HISTORY_MS = { hour: 15_000, day: 300_000 };
 
 function Activity() {
-  const history = useLive<History>("admin/timeseries", { window: span.value }, HISTORY_MS[span.value]);
+  const history = useLive<History>(
+    "admin/timeseries",
+    { window: span.value },
+    HISTORY_MS[span.value],
+  );
   const choice = (name: "hour" | "day") => (
     <button
       type="button"

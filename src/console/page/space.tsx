@@ -164,7 +164,8 @@ function StoreBar({ forecast }: { readonly forecast: Forecast }) {
         ) : perHour > 0 ? (
           <>
             Grows by <Size bytes={perHour} /> an hour.{" "}
-            {exhaustedInMs >= 0 && `At this rate the quota is reached in ${spanText(exhaustedInMs)}. `}
+            {exhaustedInMs >= 0 &&
+              `At this rate the quota is reached in ${spanText(exhaustedInMs)}. `}
           </>
         ) : (
           "Does not grow. "

@@ -10,7 +10,11 @@ function sample(atMs: number, count: number, times: readonly Histogram[] = []): 
     ...{ atMs, puts: count, reads: 0, watch_events: 0, rejected: 0, revision: count },
     ...{ db_size_bytes: 0, db_in_use_bytes: 0, live_bytes: 0, history_bytes: 0, index_bytes: 0 },
     ...{ rss_bytes: 0, cpu_percent: count * 1000, connections: 0, disk_used_bytes: 0 },
-    ...{ longest_stall_us: 0, leader_changes: 0, times: { put_p99_us: times, wal_fsync_p99_us: [] } },
+    ...{
+      longest_stall_us: 0,
+      leader_changes: 0,
+      times: { put_p99_us: times, wal_fsync_p99_us: [] },
+    },
   };
 }
 

@@ -11,8 +11,8 @@ import {
 } from "../../../../../test/support/fake-world.ts";
 import { bytes } from "../../../../client/rpc/bytes.ts";
 import {
-  encodeMaintenanceLogResponse,
   encodeForecastResponse,
+  encodeMaintenanceLogResponse,
   encodeUsageResponse,
   encodeWritersResponse,
   newPrefixUsage,
@@ -64,7 +64,13 @@ const usage = byMethod({
       uptimeMs: 10_000,
       writers: [
         { user: "alice", address: "10.0.0.1", agent: "etcdctl", puts: 30, deletes: 5, bytes: 3500 },
-        { certificateName: "api", address: "10.0.0.2", txns: 10, bytes: 100, maxUncountedWrites: 2 },
+        {
+          certificateName: "api",
+          address: "10.0.0.2",
+          txns: 10,
+          bytes: 100,
+          maxUncountedWrites: 2,
+        },
       ],
       writes: 50,
       bytes: 4000,
@@ -89,7 +95,7 @@ const usage = byMethod({
   Quotas: () => new Uint8Array(0),
   ThrottleList: () => new Uint8Array(0),
   ThrottleRemove: () => new Uint8Array(0),
-  Actions: () =>
+  MaintenanceLog: () =>
     encodeMaintenanceLogResponse({
       header,
       autoMaintenance: "on",
@@ -227,7 +233,7 @@ test("an endpoint that hangs does not hold up the next one", async () => {
 
 test("a write whose outcome is unknown is not repeated on another endpoint", async () => {
   const timesOut = byMethod({
-    Actions: () => new Uint8Array(0),
+    MaintenanceLog: () => new Uint8Array(0),
     ThrottleRemove: () => {
       throw new RpcError(Code.Unavailable, "etcdserver: request timed out");
     },

@@ -8,13 +8,13 @@ import type { Body } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
-  type MaintenanceLogResponse,
-  MaintenanceLogResponse_DESCRIPTOR,
-  encodeMaintenanceLogResponse,
   encodeForecastResponse,
+  encodeMaintenanceLogResponse,
   type ForecastResponse,
   ForecastResponse_DESCRIPTOR,
   type MaintenanceAction,
+  type MaintenanceLogResponse,
+  MaintenanceLogResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Code } from "../../../../wire/status.ts";
 import type { CtlSession } from "../../ctl-session.ts";

@@ -39,7 +39,15 @@ export function writesOf({ puts, txns, deletes, leases }: Writer): number {
   return puts + txns + deletes + leases;
 }
 
-const COUNTS = ["puts", "txns", "deletes", "leases", "bytes", "rejected", "maxUncountedWrites"] as const;
+const COUNTS = [
+  "puts",
+  "txns",
+  "deletes",
+  "leases",
+  "bytes",
+  "rejected",
+  "maxUncountedWrites",
+] as const;
 
 /**
  * Adds up the responses of one or more members, and keeps the `limit` busiest clients, or all if it
