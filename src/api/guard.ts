@@ -4,7 +4,6 @@
 
 import { Counter, Family } from "../base/metrics.ts";
 import type { Timer } from "../io/io.ts";
-import { JobQueue } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { Member } from "../server/member.ts";
 import { quarantined } from "../server/replication/fault.ts";
@@ -259,7 +258,7 @@ class LeaderRequired {
       if (isLost) this.#leaderlessChecks = 0;
       const left = this.#streams.values();
       const purpose = { what: "streams that require a leader", peer: null };
-      JobQueue.of(clock).clients.run({ step: () => this.#checkSome(left, isLost) }, purpose, () => {
+      clock.jobs.clients.run({ step: () => this.#checkSome(left, isLost) }, purpose, () => {
         this.#timer = undefined;
         this.#schedule();
       });

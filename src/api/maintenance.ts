@@ -3,7 +3,7 @@
 import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
-import { JobQueue, SLICE_MS } from "../io/job-queue.ts";
+import { SLICE_MS } from "../io/job-queue.ts";
 import { minorOf } from "../server/cluster/version-monitor.ts";
 import { hashKv as hashKvOf } from "../server/health/corruption-check.ts";
 import type { Member } from "../server/member.ts";
@@ -251,7 +251,7 @@ class SnapshotStream {
     const fields = { "total-bytes": image.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
     // One commit may serve many clients.
-    JobQueue.of(this.#member.clock).clients.take(this.#pump);
+    this.#member.clock.jobs.clients.take(this.#pump);
   }
 
   cancel(): void {
@@ -285,14 +285,14 @@ class SnapshotStream {
       if (this.#sentBytes >= this.#fetchedBytes) {
         this.#fetchedBytes += PREFETCH_BYTES;
         image.prefetch(this.#sentBytes, PREFETCH_BYTES, () =>
-          JobQueue.of(this.#member.clock).clients.take(this.#pump),
+          this.#member.clock.jobs.clients.take(this.#pump),
         );
         return;
       }
       this.#sendBlob(image);
       if (this.#member.clock.monotonicMs() >= untilMs) break;
     }
-    JobQueue.of(this.#member.clock).clients.take(this.#pump);
+    this.#member.clock.jobs.clients.take(this.#pump);
   }
 
   #sendBlob(image: BackendSnapshot): void {

@@ -2,7 +2,6 @@
 // its faults, the pages that it waits for, and the memory of its response.
 
 import type { Job } from "../base/job.ts";
-import { JobQueue } from "../io/job-queue.ts";
 import type { Member } from "../server/member.ts";
 import { fitMemory } from "../server/options.ts";
 import type { Caller } from "../wire/rpc.ts";
@@ -73,7 +72,7 @@ export function runForCall(
   };
   const purpose = { what: method, peer: call.origin };
   // The first step may need the request's bytes, which are gone later.
-  JobQueue.of(member.clock).clients.run({ step, whenReady }, purpose, end, true);
+  member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
 }
 
 function isHolder(job: ClosableJob): job is Holder & ClosableJob {

@@ -1,4 +1,5 @@
 import type { Message } from "../wire/generated/messages/raft.ts";
+import type { JobQueues } from "./job-queue.ts";
 
 // The four interfaces to the outside world. Everything nondeterministic (time, randomness, files,
 // peers) goes through them, so that a whole cluster can run inside one process from one seed.
@@ -15,6 +16,8 @@ export interface Clock {
   after(delayMs: number, task: () => void): Timer;
   /** Runs `task` once, after all input that has already arrived is handled (setImmediate). */
   endOfTurn(task: () => void): void;
+  /** Schedules long-running work in slices. Everything that shares a clock shares these queues. */
+  readonly jobs: JobQueues;
 }
 
 export interface Timer {

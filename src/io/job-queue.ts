@@ -6,11 +6,10 @@
 //   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, the log ─► 4 ms ─► …
 //
 // Priorities are queues: a member has one for its own work and one for that of clients
-// (`JobQueue.of`), so no number of clients delays its own. Each port has one for what it receives.
+// (`Clock.jobs`), so no number of clients delays its own. Each port has one for what it receives.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";
-import type { Clock } from "./io.ts";
 import { type Peer, stallMeter } from "./stall-meter.ts";
 
 /** Longest slice. Other requests wait this long; heartbeats have a hundred milliseconds. */
@@ -32,15 +31,22 @@ export interface Purpose {
 /** A part of long work, which should end when the clock says `untilMs`. */
 type Slice = (untilMs: number) => void;
 
-type TurnClock = Pick<Clock, "monotonicMs" | "endOfTurn">;
+/** The part of `Clock` that a queue needs. */
+interface TurnClock {
+  monotonicMs(): number;
+  endOfTurn(task: () => void): void;
+}
 
-interface MemberJobs {
-  /** What the member does for itself and for other members. */
+/** The queues of one event loop, by priority. See `Clock.jobs`. */
+export interface JobQueues {
+  /** Work for the member itself and for its peers. */
   readonly own: JobQueue;
   readonly clients: JobQueue;
 }
 
-const queuesOfMembers = new WeakMap<object, MemberJobs>();
+export function createJobQueues(clock: TurnClock): JobQueues {
+  return { own: new JobQueue(clock), clients: new JobQueue(clock) };
+}
 
 export class JobQueue {
   /** The time of all turns so far. */
@@ -57,16 +63,6 @@ export class JobQueue {
 
   constructor(clock: TurnClock) {
     this.#clock = clock;
-  }
-
-  /** Returns the queues of the member that has this clock. */
-  static of(clock: TurnClock): MemberJobs {
-    let known = queuesOfMembers.get(clock);
-    if (known === undefined) {
-      known = { own: new JobQueue(clock), clients: new JobQueue(clock) };
-      queuesOfMembers.set(clock, known);
-    }
-    return known;
   }
 
   /**

@@ -1,4 +1,5 @@
 import type { Clock, Timer } from "./io.ts";
+import { createJobQueues, type JobQueues } from "./job-queue.ts";
 
 /** setTimeout overflows (and fires at once) above this, so longer delays are split. */
 const TIMEOUT_MAX_MS = 0x7fff_ffff;
@@ -8,6 +9,7 @@ type Run = (task: () => void) => void;
 
 /** The time of the operating system, for programs that do not measure the steps of their thread. */
 export class SystemClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   readonly #run: Run;
 
   constructor(run: Run = (task) => task()) {

@@ -137,7 +137,7 @@ export class ClientServer {
       goAwayCounts: this.goAwayCounts,
       open: (stream, head) => this.#open(stream, head),
     };
-    const { own, clients } = JobQueue.of(clock);
+    const { own, clients } = clock.jobs;
     this.#queues = [this.#context.input, this.#http1.input, own, clients];
     this.#tls =
       tls === undefined

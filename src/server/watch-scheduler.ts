@@ -10,7 +10,7 @@
 
 import { exponentialBounds, Histogram } from "../base/metrics.ts";
 import type { Clock, Random, Timer } from "../io/io.ts";
-import { JobQueue, type Purpose } from "../io/job-queue.ts";
+import type { Purpose } from "../io/job-queue.ts";
 import { stallMeter } from "../io/stall-meter.ts";
 import type { WatchableStore } from "../state/watch/watchable-store.ts";
 import type { Backend } from "../storage/backend.ts";
@@ -152,7 +152,7 @@ export class WatchScheduler {
     if (store.areListenersBehind && !this.#isCalling) {
       this.#isCalling = true;
       const job = { step: () => this.#isStopped || store.callListeners() };
-      JobQueue.of(this.#clock).clients.add(job, LISTENING, () => {
+      this.#clock.jobs.clients.add(job, LISTENING, () => {
         this.#isCalling = false;
         this.wake();
       });

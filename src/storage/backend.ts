@@ -14,7 +14,6 @@ import { crc32c } from "../base/crc32c.ts";
 import { durationText } from "../base/duration-text.ts";
 import { Job } from "../base/job.ts";
 import { latin1 } from "../base/latin1.ts";
-import { JobQueue } from "../io/job-queue.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import { BackendSnapshot } from "./backend-snapshot.ts";
 import type { View } from "./bolt/db.ts";
@@ -342,7 +341,7 @@ export class Backend {
         step: () => isCanceled() || job.step(),
         whenReady: (task: () => void) => job.whenReady(task),
       };
-      JobQueue.of(clock).own.run(cancelable, { what: "snapshot verification", peer: null }, () => {
+      clock.jobs.own.run(cancelable, { what: "snapshot verification", peer: null }, () => {
         const error = finish();
         if (isCanceled()) snapshot.close();
         else if (error === null) ready(snapshot);

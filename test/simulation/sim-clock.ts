@@ -2,6 +2,7 @@
 // insertion). A `SimClock` is the clock of one process.
 
 import type { Clock, Timer } from "../../src/io/io.ts";
+import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
 
 interface SimEvent {
   readonly atMs: number;
@@ -93,6 +94,7 @@ function isBefore(left: SimEvent, right: SimEvent): boolean {
 const WALL_START_MS = 1_767_225_600_000;
 
 export class SimClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   readonly #schedule: Schedule;
   /** The error of this machine's wall clock. */
   skewMs = 0;

@@ -1,6 +1,7 @@
 // A clock for unit tests: time advances only when the test says so.
 
 import type { Clock, Timer } from "../../src/io/io.ts";
+import { createJobQueues, type JobQueues } from "../../src/io/job-queue.ts";
 
 interface Due {
   readonly atMs: number;
@@ -8,6 +9,7 @@ interface Due {
 }
 
 export class ManualClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   readonly #wallAheadMs: number;
   #nowMs: number;
   #due: Due[] = [];

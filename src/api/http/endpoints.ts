@@ -3,7 +3,6 @@
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { RaftStatus } from "../../raft/ready.ts";
 import type { Member } from "../../server/member.ts";
 import { idText } from "../../state/members.ts";
@@ -201,14 +200,10 @@ class MetricsPage {
         return true;
       }
     };
-    JobQueue.of(this.#clock).clients.run(
-      { step: contained },
-      { what: "/metrics", peer: null },
-      () => {
-        this.#isBusy = false;
-        this.#render();
-      },
-    );
+    this.#clock.jobs.clients.run({ step: contained }, { what: "/metrics", peer: null }, () => {
+      this.#isBusy = false;
+      this.#render();
+    });
   }
 }
 

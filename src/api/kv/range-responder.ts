@@ -2,7 +2,6 @@
 // response is encoded in place. A large one in key order is sent while it is read
 // (`RangeFlow`). Any other is read in slices, and encoded into pieces meanwhile.
 
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
@@ -151,7 +150,7 @@ class RangeFlow implements ResponseSource {
   measureLater(): void {
     const { clock } = this.#member;
     const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
-    JobQueue.of(clock).clients.add(job, { what: METHOD, peer: this.#call.origin }, () => {});
+    clock.jobs.clients.add(job, { what: METHOD, peer: this.#call.origin }, () => {});
   }
 
   whenReady(task: () => void): void {

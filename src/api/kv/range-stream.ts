@@ -3,7 +3,6 @@
 // Backpressure from the client limits how far the member reads ahead.
 
 import { writeLatin1 } from "../../base/latin1.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
@@ -174,7 +173,7 @@ class RangeStream {
 
   #pumpLater(): void {
     const { clock, mvcc } = this.#member;
-    mvcc.records.afterPrefetch(() => JobQueue.of(clock).clients.take(this.#pump));
+    mvcc.records.afterPrefetch(() => clock.jobs.clients.take(this.#pump));
   }
 
   /** Continues after the client has read enough. */

@@ -5,7 +5,6 @@
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
@@ -190,7 +189,7 @@ export class LockQueue {
     this.#timer = clock.after(GONE_CHECK_MS, () => {
       const left = this.#waiting.values();
       const purpose = { what: "waiting for a lock", peer: null };
-      JobQueue.of(clock).clients.run({ step: () => this.#checkSome(left) }, purpose, () => {
+      clock.jobs.clients.run({ step: () => this.#checkSome(left) }, purpose, () => {
         this.#timer = undefined;
         if (this.#waiting.size > 0) this.#watchCalls();
       });

@@ -4,7 +4,7 @@
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, Gauge } from "../../base/metrics.ts";
-import { JobQueue } from "../../io/job-queue.ts";
+import type { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
 import type { Member } from "../../server/member.ts";
@@ -549,7 +549,7 @@ function statusMetrics(member: Member): Metric[] {
 }
 
 function jobMetrics({ clock }: Member): Metric[] {
-  const queues: [string, JobQueue][] = Object.entries(JobQueue.of(clock));
+  const queues: [string, JobQueue][] = Object.entries(clock.jobs);
   const each = (read: (queue: JobQueue) => number) => (): Sample[] =>
     queues.map(([name, queue]) => ({ labels: [["queue", name]], value: read(queue) }));
   return [

@@ -8,6 +8,7 @@ import { after, before, test } from "node:test";
 import { atIntervals, until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
+import { createJobQueues, type JobQueues } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
@@ -53,6 +54,7 @@ function streamBytes(call: StreamCall, bytes: Uint8Array): void {
 }
 
 class TestClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   readonly tasks: { delayMs: number; task: () => void; isCancelled: boolean }[] = [];
 
   monotonicMs(): number {

@@ -10,7 +10,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import { METHODS, Paths, type ServiceMethod } from "../../wire/generated/services.ts";
 import { type MethodTable, Origin } from "../../wire/rpc.ts";
@@ -105,7 +104,7 @@ export class JsonGateway {
 
   /** Serves a WebSocket on a path of the gateway: a frame of text is a message. */
   handleWebSocket(exchange: Http1Exchange): void {
-    acceptWebSocket(exchange, JobQueue.of(this.#clock).clients, (webSocket) =>
+    acceptWebSocket(exchange, this.#clock.jobs.clients, (webSocket) =>
       this.#talk(exchange, webSocket),
     );
   }
@@ -131,7 +130,7 @@ export class JsonGateway {
       onText: (bytes: Uint8Array): void => incoming.push(bytes),
       onClose: (): void => call.drop(),
     };
-    webSocket.listen(sink, call.account, JobQueue.of(this.#clock).clients, peer.origin);
+    webSocket.listen(sink, call.account, this.#clock.jobs.clients, peer.origin);
   }
 
   /** Returns undefined if the call has failed already. */

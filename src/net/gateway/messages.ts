@@ -4,7 +4,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Account, SharedBudget } from "../../io/shared-budget.ts";
 import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
@@ -211,7 +210,7 @@ export class LargeMessage implements ResponseStream {
     }
   }
 
-  readonly #takeTurn = (): void => JobQueue.of(this.#responses.clock).clients.take(this.#print);
+  readonly #takeTurn = (): void => this.#responses.clock.jobs.clients.take(this.#print);
 
   /**
    * Aborts the response if the client stops reading, because it keeps a revision from compaction.

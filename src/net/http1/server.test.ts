@@ -9,7 +9,7 @@ import { OpenDoor, Stranger } from "../../../test/support/net/stranger.ts";
 import { TextClient } from "../../../test/support/net/text-client.ts";
 import { until } from "../../../test/support/until.ts";
 import { silentLogger } from "../../base/log.ts";
-import { SLICE_MS } from "../../io/job-queue.ts";
+import { createJobQueues, SLICE_MS } from "../../io/job-queue.ts";
 import { SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import type { HttpExchange } from "./exchange.ts";
@@ -416,8 +416,10 @@ test("pipelined requests are handled in order, one in each turn of the event loo
 test("a thousand requests of one network do not delay one of another", async () => {
   let nowMs = 0;
   const order: string[] = [];
+  const endOfTurn = (task: () => void): void => void setImmediate(task);
+  const turns = { monotonicMs: () => nowMs++, endOfTurn };
   const requests = new WebRequests({
-    clock: { monotonicMs: () => nowMs++, endOfTurn: (task) => void setImmediate(task) },
+    clock: { ...turns, jobs: createJobQueues(turns) },
     ...{ log: silentLogger, gateway: undefined, access: { cors: null, hostWhitelist: [] } },
     handler: () => ({ status: 200, headers: [], body: "" }),
   });

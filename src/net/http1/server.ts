@@ -21,7 +21,7 @@ const TIMEOUTS: Http1Timeouts = {
 };
 
 export class Http1Server implements Http1Owner {
-  readonly clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
+  readonly clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">;
   readonly input: JobQueue;
   readonly timeouts: Http1Timeouts;
   readonly held: SharedBudget;
@@ -29,7 +29,7 @@ export class Http1Server implements Http1Owner {
   readonly connections: Set<Http1Connection> = new Set();
 
   constructor(
-    clock: Pick<Clock, "monotonicMs" | "endOfTurn">,
+    clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">,
     held: SharedBudget,
     serve: (exchange: Http1Exchange) => void,
     timeouts: Partial<Http1Timeouts> = {},

@@ -8,7 +8,6 @@ import { isIP } from "node:net";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import { Http1Exchange } from "./connection.ts";
@@ -27,7 +26,7 @@ export interface Gateway {
 }
 
 interface WebOptions {
-  readonly clock: Pick<Clock, "monotonicMs" | "endOfTurn">;
+  readonly clock: Pick<Clock, "endOfTurn" | "jobs" | "monotonicMs">;
   readonly log: Logger;
   readonly handler: HttpHandler;
   readonly gateway: Gateway | undefined;
@@ -79,9 +78,7 @@ export class WebRequests {
   #arm(): void {
     if (this.#isArmed || this.#waiting.size === 0) return;
     this.#isArmed = true;
-    JobQueue.of(this.#options.clock).clients.take((untilMs) =>
-      stallMeter.run(() => this.#serve(untilMs)),
-    );
+    this.#options.clock.jobs.clients.take((untilMs) => stallMeter.run(() => this.#serve(untilMs)));
   }
 
   #serve(untilMs: number): void {

@@ -2,7 +2,7 @@
 // mean is decided in receiver.ts.
 
 import type { Clock } from "../../io/io.ts";
-import { JobQueue, SLICE_MS } from "../../io/job-queue.ts";
+import { SLICE_MS } from "../../io/job-queue.ts";
 import type { Account } from "../../io/shared-budget.ts";
 import type { Origin } from "../../wire/rpc.ts";
 import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
@@ -193,7 +193,7 @@ export class OpenStreams implements StreamOwner {
         if (!stream.isClosed) visit(stream);
         if (this.#clock.monotonicMs() >= untilMs) break;
       }
-      if (next < streams.length) JobQueue.of(this.#clock).clients.take(slice);
+      if (next < streams.length) this.#clock.jobs.clients.take(slice);
     };
     slice();
   }

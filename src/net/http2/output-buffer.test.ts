@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import type { Clock } from "../../io/io.ts";
+import { createJobQueues } from "../../io/job-queue.ts";
 import { BufferPool, OUTPUT_BUFFER_BYTES } from "../buffer-pool.ts";
 import { Outbox } from "./outbox.ts";
 import { OutputBuffer, SOCKET_BACKLOG_BYTES_MAX } from "./output-buffer.ts";
@@ -83,14 +85,14 @@ test("a socket above the limit is backlogged until it drains", () => {
   assert.equal(output.isBacklogged, false);
 });
 
+function outboxWith(turns: Pick<Clock, "endOfTurn" | "monotonicMs">): Outbox {
+  const jobs = createJobQueues(turns);
+  return new Outbox({ ...turns, jobs, wallMs: () => 0, after: () => ({ cancel() {} }) });
+}
+
 test("the outbox flushes each connection once, at the end of the turn at the latest", () => {
   const tasks: (() => void)[] = [];
-  const outbox = new Outbox({
-    monotonicMs: () => 0,
-    wallMs: () => 0,
-    after: () => ({ cancel() {} }),
-    endOfTurn: (task) => tasks.push(task),
-  });
+  const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: (task) => tasks.push(task) });
   let flushes = 0;
   const connection = { isListed: false, isDelayed: false, flush: () => flushes++ };
   outbox.add(connection);
@@ -107,12 +109,7 @@ test("the outbox flushes each connection once, at the end of the turn at the lat
 });
 
 test("watch events leave before the response to the change that caused them", () => {
-  const outbox = new Outbox({
-    monotonicMs: () => 0,
-    wallMs: () => 0,
-    after: () => ({ cancel() {} }),
-    endOfTurn: () => {},
-  });
+  const outbox = outboxWith({ monotonicMs: () => 0, endOfTurn: () => {} });
   const order: string[] = [];
   const connection = (name: string) => ({
     isListed: false,
@@ -130,12 +127,7 @@ test("watch events leave before the response to the change that caused them", ()
 test("the outbox flushes thousands of connections in several turns", () => {
   const tasks: (() => void)[] = [];
   let nowMs = 0;
-  const outbox = new Outbox({
-    monotonicMs: () => nowMs,
-    wallMs: () => 0,
-    after: () => ({ cancel() {} }),
-    endOfTurn: (task) => tasks.push(task),
-  });
+  const outbox = outboxWith({ monotonicMs: () => nowMs, endOfTurn: (task) => tasks.push(task) });
   const flushed: number[] = [];
   for (let id = 0; id < 2000; id++) {
     const flush = (): void => {

@@ -9,7 +9,7 @@
 // Header blocks are encoded when written, as HPACK requires.
 
 import { assert } from "../../base/assert.ts";
-import { JobQueue, SLICE_MS } from "../../io/job-queue.ts";
+import { SLICE_MS } from "../../io/job-queue.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
 import {
@@ -678,7 +678,7 @@ class SendQueue {
       untilMs ||= clock.monotonicMs() + SLICE_MS;
       this.#sendSome(backlog.stream, backlog);
       if (clock.monotonicMs() >= untilMs) {
-        JobQueue.of(clock).clients.take(this.#goOn);
+        clock.jobs.clients.take(this.#goOn);
         return;
       }
     }
@@ -752,7 +752,7 @@ class SendQueue {
   /** The tasks take turns, because one frame of a client can drain thousands of streams. */
   #checkDrained(backlog: Backlog): void {
     if (!isDrained(backlog)) return;
-    JobQueue.of(this.#outbox.clock).clients.take(() => {
+    this.#outbox.clock.jobs.clients.take(() => {
       const task = backlog.drainedTask;
       if (!isDrained(backlog)) return;
       backlog.drainedTask = null;

@@ -14,7 +14,6 @@ import type { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
@@ -194,11 +193,7 @@ export class Admission implements Waiter {
       for (const { room, key } of held.splice(-RELEASED_PER_STEP)) room.release(key, isApplied);
       return held.length === 0;
     };
-    JobQueue.of(this.#clock).own.run(
-      { step },
-      { what: "quotas of a transaction", peer: null },
-      () => {},
-    );
+    this.#clock.jobs.own.run({ step }, { what: "quotas of a transaction", peer: null }, () => {});
   }
 }
 
@@ -350,7 +345,7 @@ export class QuotaRoom {
     this.#isScanning = true;
     const scan = new PrefixScan(this.#mvcc, this.#prefix);
     const purpose = { what: "size of a prefix with a quota", peer: null };
-    JobQueue.of(this.#clock).own.run(scan, purpose, () => {
+    this.#clock.jobs.own.run(scan, purpose, () => {
       this.#isScanning = false;
       this.#sumBytes = scan.bytes;
     });

@@ -47,6 +47,7 @@ class Harness {
       wallMs: () => member.clock.wallMs() + this.clockAheadMs,
       after: (delayMs, task) => member.clock.after(delayMs, task),
       endOfTurn: (task) => member.clock.endOfTurn(task),
+      jobs: member.clock.jobs,
     };
     const backups = new Backups({
       clock,

@@ -9,7 +9,6 @@
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { COLUMNS, Column, PREFIX_NODES_MAX } from "../../state/accounting/prefix-tree.ts";
 import type { Who } from "../../state/auth/rights.ts";
@@ -264,15 +263,11 @@ export class Care {
     const survey = new KeySurvey(this.#parts.state.mvcc);
     const { clock } = this.#parts;
     const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
-    JobQueue.of(clock).own.run(job, { what: "survey of all keys", peer: null }, () => {
+    clock.jobs.own.run(job, { what: "survey of all keys", peer: null }, () => {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
       const responses = Job.of(this.#surveyed.splice(0).map((task) => () => void task(survey)));
-      JobQueue.of(clock).own.run(
-        responses,
-        { what: "responses with a survey", peer: null },
-        () => {},
-      );
+      clock.jobs.own.run(responses, { what: "responses with a survey", peer: null }, () => {});
     });
   }
 

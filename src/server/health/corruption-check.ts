@@ -18,7 +18,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type MemberRecord } from "../../state/members.ts";
 import { type KeyValueHash, KeyValueHashJob } from "../../state/mvcc/hash.ts";
@@ -648,7 +647,7 @@ export function hashKv(
     }
   };
   const whenReady = (task: () => void): void => state.records.afterPrefetch(task);
-  JobQueue.of(clock).clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
+  clock.jobs.clients.run({ step, whenReady }, { what: "HashKV", peer: null }, () => {
     job.close();
     if (isCancelled()) return;
     metrics.hashKvSeconds.observe((clock.monotonicMs() - beganMs) / 1000);

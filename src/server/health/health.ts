@@ -17,7 +17,6 @@ import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -121,7 +120,7 @@ export class Health {
     agreement().askOthers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
-        JobQueue.of(clock).own.run(job, { what: "health reports", peer: null }, () => {});
+        clock.jobs.own.run(job, { what: "health reports", peer: null }, () => {});
       });
     });
   }

@@ -21,7 +21,6 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Who } from "../../state/auth/rights.ts";
 import {
   hasSharedCheckpoint,
@@ -125,7 +124,7 @@ export class LeaseClock implements LeaseListener {
     const start = new TimerStart(this.#leases, this.#timers, firstMs, (timer) => this.#add(timer));
     this.#start = start;
     const job = { step: () => this.#start !== start || start.step() };
-    JobQueue.of(this.#clock).own.run(job, { what: "timers of leases", peer: null }, () => {
+    this.#clock.jobs.own.run(job, { what: "timers of leases", peer: null }, () => {
       if (this.#start !== start) return;
       this.#start = undefined;
       this.#arm();

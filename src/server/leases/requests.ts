@@ -3,7 +3,6 @@
 // through another member.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import { LeaseKeys } from "../../state/lease/lease-keys.ts";
 import type { State } from "../../state/state.ts";
 import { decodeLeaseInternalRequest } from "../../wire/generated/messages/lease.ts";
@@ -143,7 +142,7 @@ function timeToLive(
     return;
   }
   const keys = new LeaseKeys(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
-  JobQueue.of(clock).clients.run(keys, { what: "keys of a lease for a member", peer: null }, () => {
+  clock.jobs.clients.run(keys, { what: "keys of a lease for a member", peer: null }, () => {
     respond(protobuf(internalResponse(head, keys.bytes)));
   });
 }

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
+import { createJobQueues } from "../../io/job-queue.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { IndexSaver } from "../snapshots/index-saver.ts";
 import { Compactor } from "./compactor.ts";
@@ -17,7 +18,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   const tasks: (() => void)[] = [];
   const pausesMs: number[] = [];
   let nowMs = 0;
-  const clock: Clock = {
+  const timers: Omit<Clock, "jobs"> = {
     monotonicMs: () => nowMs++,
     wallMs: () => 0,
     endOfTurn: (task) => void tasks.push(task),
@@ -27,6 +28,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
       return { cancel() {} };
     },
   };
+  const clock = { ...timers, jobs: createJobQueues(timers) };
   const now = (task?: () => void): void => task?.();
   const sizes = { sizeBytes: quotaBytes, sizeInUseBytes: shares.used * quotaBytes };
   const backend = { ...sizes, writtenBytes: 0, commit: now, afterPrefetch: now } as Backend;

@@ -1,11 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Clock, Timer } from "../../io/io.ts";
+import { createJobQueues, type JobQueues } from "../../io/job-queue.ts";
 import { type Entry, EntryType } from "../../raft/ready.ts";
 import { ApplyQueue } from "./apply-queue.ts";
 
 /** A clock that advances when the bench applies a slice, and ends turns when the test says so. */
 class TurnClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   nowMs = 0;
   #tasks: (() => void)[] = [];
 

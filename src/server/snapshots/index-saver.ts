@@ -16,7 +16,6 @@ import { dirname } from "node:path/posix";
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import { type CompactionJob, type Counted, hasCounted } from "../../state/mvcc/compaction.ts";
 import type { IndexSaving } from "../../state/mvcc/saved-index.ts";
 import type { Opening, State } from "../../state/state.ts";
@@ -100,7 +99,7 @@ export class IndexSaver {
     const { clock, state } = this.#parts;
     const { index } = state.mvcc;
     const step = (): boolean => index.hashMore();
-    JobQueue.of(clock).own.run({ step }, { what: "table of keys", peer: null }, () => {});
+    clock.jobs.own.run({ step }, { what: "table of keys", peer: null }, () => {});
   }
 
   #schedule(): void {

@@ -20,7 +20,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { KeySpace, State } from "../../state/state.ts";
@@ -121,7 +120,7 @@ export class SnapshotInstall {
         return true;
       }
     };
-    JobQueue.of(clock).own.run({ step }, PURPOSE, () => {}, true);
+    clock.jobs.own.run({ step }, PURPOSE, () => {}, true);
   }
 
   /** Called when a database has arrived or never will. Raft may have no use for it. */
@@ -235,7 +234,7 @@ export class SnapshotInstall {
         return true;
       }
     };
-    JobQueue.of(clock).own.run({ step }, PURPOSE, () => {
+    clock.jobs.own.run({ step }, PURPOSE, () => {
       reading?.close();
       if (failure === undefined) {
         done({ store: store!, keys: reading!.keys, isSaved: reading!.savedIndex !== 0 });

@@ -7,7 +7,6 @@
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -234,7 +233,7 @@ export class LogSnapshots {
       const job = dataDir.purgeSnapshots(options.maxSnapshots);
       // A newer database may have come while an older one, which the log needs, is put in place.
       const step = (): boolean => this.#isStopped || this.#isReplacing || job.step();
-      JobQueue.of(clock).own.run({ step }, { what: "purge of snapshots", peer: null }, () => {
+      clock.jobs.own.run({ step }, { what: "purge of snapshots", peer: null }, () => {
         if (!this.#isStopped) this.#schedulePurge();
       });
     });

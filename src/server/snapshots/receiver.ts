@@ -11,7 +11,6 @@
 import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
-import { JobQueue } from "../../io/job-queue.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
 import { contentsOf, openWithoutFree, type Store } from "../../storage/store.ts";
@@ -296,7 +295,7 @@ class FileSink implements SnapshotSink {
       step: () => this.#isStopped() || verification.step(),
       whenReady: (task: () => void) => verification.whenReady(task),
     };
-    JobQueue.of(clock).own.run(job, { what: "snapshot verification", peer: null }, () => {
+    clock.jobs.own.run(job, { what: "snapshot verification", peer: null }, () => {
       const { result = new Error("the member is stopping") } = verification;
       const error = result instanceof Error ? result : this.#indexError(store);
       store.retire();

@@ -8,6 +8,7 @@ import { utf8 } from "../../../src/client/store/codec.ts";
 import { Scope } from "../../../src/client/store/scope.ts";
 import { Store } from "../../../src/client/store/store.ts";
 import type { Clock, Timer } from "../../../src/io/io.ts";
+import { createJobQueues, type JobQueues } from "../../../src/io/job-queue.ts";
 import { NodeRandom } from "../../../src/io/node-random.ts";
 import type { ChannelState, Connection, Peer } from "../../../src/net/grpc/client.ts";
 import type { CallOptions, ClientStream, OpenCall } from "../../../src/net/grpc/client-call.ts";
@@ -307,6 +308,7 @@ function isIn(key: string, from: Uint8Array, to: Uint8Array): boolean {
 
 /** Jumps to the next timer whenever the event loop is idle. */
 export class SkippingClock implements Clock {
+  readonly jobs: JobQueues = createJobQueues(this);
   #nowMs = 1000;
   #timers: { atMs: number; task: () => void }[] = [];
   #isScheduled = false;
