@@ -7,7 +7,7 @@ import { Agent, request } from "node:https";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { findRoot } from "../test/tidy/source-file.ts";
+import { findRoot } from "../test/support/repository.ts";
 
 const VERSION = "1.34";
 const TOKEN = "bench";

@@ -58,7 +58,7 @@ export function confStateOf(configuration: Configuration): ConfState {
   };
 }
 
-export function isJoint(configuration: Configuration): boolean {
+function isJoint(configuration: Configuration): boolean {
   return configuration.outgoing.size > 0;
 }
 

@@ -11,8 +11,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { ETCD_VERSION } from "../../src/base/etcd-version.ts";
 import { memberFlags } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
+import { findRoot } from "../support/repository.ts";
 import { within } from "../support/until.ts";
-import { findRoot } from "../tidy/source-file.ts";
 
 /** Includes installing and compiling. */
 const START_TIMEOUT_MS = 300_000;

@@ -2,7 +2,7 @@
 
 import { spawnSync } from "node:child_process";
 import { join } from "node:path";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "../support/repository.ts";
 
 type StockSet =
   | "3.7"

@@ -14,7 +14,7 @@ import { tmpdir } from "node:os";
 import { dirname, join, resolve } from "node:path";
 import { stockBinaries } from "../compat/stock-binaries.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "../support/repository.ts";
 
 const SUITES = ["common", "e2e"] as const;
 const AT_ONCE = 2;

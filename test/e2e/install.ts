@@ -22,8 +22,8 @@ import {
 } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
-import { findRoot } from "../tidy/source-file.ts";
 
 const suite = process.argv[3] ?? "trixie";
 const processor = process.arch === "x64" ? "amd64" : "arm64";

@@ -12,7 +12,7 @@ import { tmpdir } from "node:os";
 import { join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "../support/repository.ts";
 
 const PACKAGES = ["etcd3", "cacher", "storagebackend/factory"];
 

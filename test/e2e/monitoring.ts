@@ -20,8 +20,8 @@ import { endWithTest } from "../support/end-with-test.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Authority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
+import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
-import { findRoot } from "../tidy/source-file.ts";
 
 const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */

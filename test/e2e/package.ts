@@ -8,7 +8,7 @@ import { execFileSync, spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "../support/repository.ts";
 
 const TOOLS = [
   ...["vitest@3", "vite@7", "jest@30", "publint@0", "@arethetypeswrong/cli@0"],

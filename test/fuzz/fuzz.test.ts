@@ -4,7 +4,7 @@
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "../support/repository.ts";
 import { TARGETS } from "./targets.ts";
 
 for (const [name, target] of Object.entries(TARGETS)) {

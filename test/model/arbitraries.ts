@@ -47,10 +47,7 @@ const lease = fc.oneof(
 const rarely = fc.nat(5).map((n) => n === 0);
 
 /** How many revisions to go back from the current one; -1 is a future revision. */
-export const back: fc.Arbitrary<number> = fc.oneof(
-  fc.constant(0),
-  fc.integer({ min: -1, max: 30 }),
-);
+const back: fc.Arbitrary<number> = fc.oneof(fc.constant(0), fc.integer({ min: -1, max: 30 }));
 
 export const put: fc.Arbitrary<PutRequestInit> = fc.record({
   key,

@@ -2,7 +2,7 @@
 // that QUORATE_PROGRAMS names (tools/release.mjs makes them).
 
 import { join } from "node:path";
-import { findRoot } from "../tidy/source-file.ts";
+import { findRoot } from "./repository.ts";
 
 export type ProgramName = "etcd" | "etcdctl" | "etcdutl";
 

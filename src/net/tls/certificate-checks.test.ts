@@ -4,7 +4,7 @@ import { X509Certificate } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { findRoot } from "../../../test/tidy/source-file.ts";
+import { findRoot } from "../../../test/support/repository.ts";
 import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import {
   allowedFault,

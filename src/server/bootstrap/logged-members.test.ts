@@ -6,7 +6,7 @@ import { test } from "node:test";
 import { unpackFolder } from "../../../test/integration/old-data/packed-folder.ts";
 import { memberOptions } from "../../../test/simulation/member-options.ts";
 import { SmallCluster } from "../../../test/simulation/small-cluster.ts";
-import { findRoot } from "../../../test/tidy/source-file.ts";
+import { findRoot } from "../../../test/support/repository.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { runEtcdutl } from "../../cmd/etcdutl/root.ts";

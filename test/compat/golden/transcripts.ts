@@ -2,7 +2,7 @@
 
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { perform } from "./perform.ts";
 import type { Programs } from "./run-program.ts";
 import { type Item, parseTranscript, showTranscript } from "./transcript.ts";

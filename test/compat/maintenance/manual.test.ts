@@ -10,7 +10,7 @@ import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 
 const QUOTA = ["--quota-backend-bytes", String(16 * 1024 * 1024)];

@@ -11,8 +11,8 @@ import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { findRoot } from "../../support/repository.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { findRoot } from "../../tidy/source-file.ts";
 import { metricRows, scrape, use } from "./use.ts";
 
 /**

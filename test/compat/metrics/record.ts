@@ -6,7 +6,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { stockPrograms } from "../stock-etcd.ts";
 import { metricRows, scrape, use } from "./use.ts";
 

@@ -5,7 +5,7 @@
 
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { perform } from "../golden/perform.ts";
 import { ourPrograms, stockPrograms } from "../golden/programs.ts";
 import { type Item, parseTranscript, showTranscript } from "../golden/transcript.ts";

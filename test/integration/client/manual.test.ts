@@ -11,7 +11,7 @@ import { promisify } from "node:util";
 import type { EmbeddedCluster } from "../../../src/embed/embedded.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 
 interface Program {
   readonly title: string;

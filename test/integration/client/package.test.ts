@@ -18,7 +18,7 @@ import { after, before, test } from "node:test";
 import WebSocket from "ws";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 
 interface Packed {
   readonly filename: string;

@@ -19,7 +19,7 @@ import { type TestContext, test } from "node:test";
 import { ETCD_VERSION } from "../../../src/base/etcd-version.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 
 interface Copy {
   readonly folder: string;

@@ -10,7 +10,7 @@ import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { programPath } from "../../support/programs.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { unpackFolder } from "./packed-folder.ts";
 
 const LAST_REVISION = 17;

@@ -12,7 +12,7 @@ import {
   READ_METHODS,
   WRITE_METHODS,
 } from "../../../src/daemon/telemetry/request-counts.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 
 const PATH = join(findRoot(), "deploy/alerts.yml");
 const text = readFileSync(PATH, "utf8");

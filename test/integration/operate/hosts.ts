@@ -18,8 +18,8 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { TestContext } from "node:test";
 import { type ProgramName, programPath } from "../../support/programs.ts";
+import { findRoot } from "../../support/repository.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { findRoot } from "../../tidy/source-file.ts";
 
 export const HOST_NAMES = ["n1", "n2", "n3"] as const;
 export type MemberHost = (typeof HOST_NAMES)[number];

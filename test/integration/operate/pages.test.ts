@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { test } from "node:test";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { HOST_NAMES, hostsFor } from "./hosts.ts";
 
 test("cluster setup, then certificate renewal and CA rotation without a restart", async (t) => {

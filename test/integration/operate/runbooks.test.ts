@@ -8,7 +8,7 @@ import { join, resolve } from "node:path";
 import { test } from "node:test";
 import { readRunbookFiles } from "../../../src/cmd/etcdctl/commands/runbook.ts";
 import { programPath } from "../../support/programs.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 import { hostsFor, readDocument } from "./hosts.ts";
 
 const DOCS = join(findRoot(), "docs");

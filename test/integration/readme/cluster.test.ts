@@ -10,8 +10,8 @@ import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
 import { portsInARow } from "../../support/ports.ts";
+import { findRoot } from "../../support/repository.ts";
 import { until } from "../../support/until.ts";
-import { findRoot } from "../../tidy/source-file.ts";
 
 /** The ports of the README's members. */
 const FIRST_PORT = 2379;

@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { findRoot } from "../../tidy/source-file.ts";
+import { findRoot } from "../../support/repository.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-readme-"));
 let member: MemberProcess;

@@ -175,7 +175,7 @@ const names: Readonly<Record<DowngradeAction, string>> = {
   [DowngradeAction.CANCEL]: "cancel",
 };
 
-export async function downgrade(
+async function downgrade(
   session: CtlSession,
   action: DowngradeAction,
   version: string,

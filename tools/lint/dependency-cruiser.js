@@ -1,0 +1,108 @@
+// Import rules for src/, checked by `npm run lint`.
+
+/** From lowest to highest. A layer may import itself and the layers before it. */
+const LAYERS = [
+  "base",
+  "wire",
+  "io",
+  "net",
+  "raft",
+  "storage",
+  "state",
+  "server",
+  "api",
+  "client",
+  "cli",
+  "console",
+  "daemon",
+  "proxy",
+  "embed",
+  "cmd",
+];
+
+/**
+ * Folders that may import only themselves and the listed layers. raft and state must run in the
+ * simulator, the storage engine is independent of etcd, and the API is independent of the transport.
+ */
+const RESTRICTED = {
+  raft: ["base", "wire"],
+  "storage/bolt": ["base"],
+  state: ["base", "wire", "storage"],
+  api: ["base", "wire", "io", "raft", "storage", "state", "server"],
+};
+
+/** The npm packages that production code may import, and from where. See docs/DEPENDENCIES.md. */
+const PACKAGES = {
+  "@opentelemetry": "daemon/telemetry/tracing.ts",
+  "@peculiar": "net/tls/self-cert.ts",
+  "@preact": "console/page/",
+  bcryptjs: "daemon/passwords/",
+  diff: "console/",
+  koffi: "io/",
+  "pprof-format": "daemon/telemetry/pprof.ts",
+  preact: "console/page/",
+  uplot: "console/page/",
+  ws: "net/gateway/",
+  yaml: "(daemon|console)/",
+};
+
+const TESTS = "\\.test\\.ts$|/testing/";
+const inFolders = (folders) => `^src/(${folders.join("|")})/`;
+const production = (path, ...except) => ({ path, pathNot: [TESTS, ...except] });
+const forbid = (name, from, to) => ({ name, severity: "error", from, to });
+
+export default {
+  forbidden: [
+    ...LAYERS.map((layer, index) =>
+      forbid(`layer-${layer}`, production(inFolders([layer])), {
+        path: "^src/",
+        pathNot: inFolders(LAYERS.slice(0, index + 1)),
+      }),
+    ),
+    ...Object.entries(RESTRICTED).map(([folder, allowed]) =>
+      forbid(`restricted-${folder}`, production(inFolders([folder])), {
+        path: "^src/",
+        pathNot: inFolders([folder, ...allowed]),
+      }),
+    ),
+    ...Object.entries(PACKAGES).map(([name, path]) =>
+      forbid(`package-${name}`, production("^src/", `^src/${path}`), {
+        path: `node_modules/${name}/`,
+      }),
+    ),
+    forbid("unlisted-package", production("^src/"), {
+      path: "node_modules/",
+      pathNot: `node_modules/(${Object.keys(PACKAGES).join("|")})/`,
+    }),
+    forbid("test-code-in-production", production("^src/"), {
+      path: ["^(test|tools|bench)/", TESTS],
+    }),
+    forbid("unresolvable", production("^src/"), { couldNotResolve: true }),
+    forbid(
+      "runtime-cycle",
+      { path: "^src/" },
+      {
+        circular: true,
+        viaOnly: { dependencyTypesNot: ["type-only", "type-import"] },
+      },
+    ),
+    // Files in the same folder may import each other's types.
+    forbid("type-cycle", { path: "^(src/.+)/[^/]+$" }, { circular: true, pathNot: "^$1/[^/]+$" }),
+    {
+      name: "folder-cycle",
+      severity: "warn",
+      scope: "folder",
+      from: { path: "^src/", pathNot: "^src/wire/generated/" },
+      to: { circular: true },
+    },
+  ],
+  options: {
+    // Tests may import anything, so they are not followed.
+    doNotFollow: { path: ["node_modules", "^(test|tools|bench)/", TESTS] },
+    tsPreCompilationDeps: true,
+    enhancedResolveOptions: {
+      exportsFields: ["exports"],
+      conditionNames: ["import", "node", "default"],
+    },
+  },
+};

@@ -1,0 +1,169 @@
+// Verifies that each custom lint rule rejects a planted violation and accepts similar valid code. A
+// rule whose pattern or glob stops matching would otherwise pass silently.
+
+import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
+import { cpSync, mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join } from "node:path";
+import { type TestContext, test } from "node:test";
+import { ROOT } from "../paths.ts";
+
+/** Creates a temporary project that contains `files`, keyed by path. */
+function createProject(t: TestContext, files: Record<string, string>): string {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-lint-"));
+  t.after(() => rmSync(directory, { recursive: true }));
+  for (const [path, text] of Object.entries(files)) {
+    mkdirSync(dirname(join(directory, path)), { recursive: true });
+    writeFileSync(join(directory, path), text);
+  }
+  symlinkSync(join(ROOT, "node_modules"), join(directory, "node_modules"));
+  return directory;
+}
+
+function runJson(cwd: string, command: string, args: string[]) {
+  const { stdout, stderr } = spawnSync(join(ROOT, command), args, { cwd, encoding: "utf8" });
+  assert.ok(stdout.startsWith("{"), stdout + stderr);
+  return JSON.parse(stdout);
+}
+
+const SYSTEM_ACCESS = [
+  ["Date.now();", "noRestrictedGlobals"],
+  ["new Date();", "noRestrictedGlobals"],
+  ["performance.now();", "noRestrictedGlobals"],
+  ["setTimeout(f, 1);", "noRestrictedGlobals"],
+  ["setImmediate(f);", "noRestrictedGlobals"],
+  ["queueMicrotask(f);", "noRestrictedGlobals"],
+  ["Math.random();", "plugin"],
+  ["crypto.randomBytes(8);", "plugin"],
+  ['import { randomUUID } from "node:crypto"; randomUUID();', "noRestrictedImports"],
+  ['import "node:fs";', "noRestrictedImports"],
+  ['import "node:fs/promises";', "noRestrictedImports"],
+  ['import "node:child_process";', "noRestrictedImports"],
+  ['import("node:tls");', "noRestrictedImports"],
+] as const;
+
+const ASYNCHRONOUS = [
+  ["export async function f() {}", "plugin"],
+  ["f(async () => 1);", "plugin"],
+  ["export class A { async f() {} }", "plugin"],
+  ["await g();", "plugin"],
+  ["Promise.resolve();", "noRestrictedGlobals"],
+  ["export const p: Promise<void> = h();", "noRestrictedGlobals"],
+] as const;
+
+/** `*` in the path is replaced by a unique name. Without a rule, the code must pass. */
+type BiomeCase = readonly [path: string, code: string, rule?: string];
+
+const BIOME_CASES: readonly BiomeCase[] = [
+  ...SYSTEM_ACCESS.flatMap(([code, rule]): BiomeCase[] => [
+    ["src/api/*.ts", code, rule],
+    ["src/state/*.ts", code, rule],
+    ["src/io/*.ts", code],
+    ["src/net/*.ts", code],
+    ["src/api/*.test.ts", code],
+  ]),
+  ...ASYNCHRONOUS.flatMap(([code, rule]): BiomeCase[] => [
+    ["src/raft/*.ts", code, rule],
+    ["src/state/b/*.ts", code, rule],
+    ["src/storage/bolt/*.ts", code, rule],
+    ["src/storage/wal/*.ts", code],
+  ]),
+  ["src/api/*.ts", 'clock.setTimeout(f, { Date: "new Date()" }); // Date.now()'],
+  ["src/api/*.ts", 'import "net";', "useNodejsImportProtocol"],
+  ["src/base/*.ts", "export default 1;", "noDefaultExport"],
+  ["src/base/*.ts", 'export * from "./b.ts";', "noBarrelFile"],
+  ["src/base/*.ts", 'export { a } from "./b.ts";', "noBarrelFile"],
+  ["src/net/*.ts", "new WeakRef(x);", "noRestrictedGlobals"],
+  ["src/base/*.ts", "f(a as any);", "noExplicitAny"],
+  ["src/base/*camelCase.ts", "f();", "useFilenamingConvention"],
+  ["src/net/*.ts", "Math.max(0, ...a);", "plugin"],
+  ["src/state/*.ts", "b\n.push(...a.map((x) => f(x)));", "plugin"],
+  ["src/base/*.ts", "String.fromCharCode(...a);", "plugin"],
+  ["src/base/*.ts", "f(...a); b.push([...a], { ...a }, f(...a));"],
+  ["src/base/*.test.ts", "Math.max(0, ...a);"],
+  ["test/*.test.ts", 'test.only("a", () => {});', "noFocusedTests"],
+  ["test/*.test.ts", 'test.skip("a", () => {});', "noSkippedTests"],
+  ["test/*.test.ts", 'test.todo("a");', "plugin"],
+  ["test/*.test.ts", 'test("a", { only: true }, () => {});', "plugin"],
+  ["test/*.test.ts", 'test("a", { skip: "later" }, () => {});', "plugin"],
+  ["test/*.test.ts", 'test("a", { skip }, () => list.skip(3));'],
+];
+
+test("Biome rules", (t) => {
+  const cases = BIOME_CASES.map(([path, code, rule], index) => {
+    return { path: path.replace("*", `case${index}`), code, rule };
+  });
+  const directory = createProject(t, Object.fromEntries(cases.map((c) => [c.path, c.code])));
+  for (const path of ["biome.json", ".gitignore", "tools/lint"]) {
+    const filter = (source: string) => !source.endsWith("node_modules");
+    cpSync(join(ROOT, path), join(directory, path), { recursive: true, filter });
+  }
+  const args = ["lint", "--reporter=json", "--max-diagnostics=none", "src", "test"];
+  const diagnostics: { category: string; severity: string; location: { path: string } }[] = runJson(
+    directory,
+    "node_modules/.bin/biome",
+    args,
+  ).diagnostics;
+  const failures = cases.flatMap(({ path, code, rule = "" }) => {
+    const found = diagnostics
+      .filter(({ severity, location }) => severity === "error" && location.path === path)
+      .map(({ category }) => category.split("/").at(-1))
+      .join();
+    return found === rule ? [] : [`${path}: ${code}: expected [${rule}], got [${found}]`];
+  });
+  assert.deepEqual(failures, []);
+});
+
+/** An import in a file under src/. Without a rule, it must pass. */
+const IMPORT_CASES: readonly (readonly [from: string, specifier: string, rule?: string])[] = [
+  ["wire/ok.ts", "../base/b.ts"],
+  ["raft/ok.test.ts", "../../test/b.ts"],
+  ["daemon/ok.ts", "yaml"],
+  ["base/up.ts", "../cmd/b.ts", "layer-base"],
+  ["wire/other.ts", "../other/b.ts", "layer-wire"],
+  ["raft/io.ts", "../io/b.ts", "restricted-raft"],
+  ["storage/bolt/io.ts", "../../io/b.ts", "restricted-storage/bolt"],
+  ["state/io.ts", "../io/b.ts", "restricted-state"],
+  ["api/net.ts", "../net/b.ts", "restricted-api"],
+  ["wire/yaml.ts", "yaml", "package-yaml"],
+  ["cmd/package.ts", "fast-check", "unlisted-package"],
+  ["wire/test.ts", "../../test/b.ts", "test-code-in-production"],
+  ["wire/unit.ts", "./b.test.ts", "test-code-in-production"],
+  ["wire/missing.ts", "./gone.ts", "unresolvable"],
+];
+
+const CYCLES = {
+  "src/cli/a.ts": 'import "./b.ts";',
+  "src/cli/b.ts": 'import "./a.ts";',
+  // Allowed: a cycle of types within one folder.
+  "src/client/a.ts": 'import "./b.ts";',
+  "src/client/b.ts": 'import type { A } from "./a.ts";',
+  "src/proxy/a.ts": 'import "./x/b.ts";',
+  "src/proxy/x/b.ts": 'import type { A } from "../a.ts";',
+  "src/server/x/a.ts": 'import "../y/b.ts";',
+  "src/server/x/b.ts": "",
+  "src/server/y/a.ts": 'import "../x/b.ts";',
+  "src/server/y/b.ts": "",
+};
+
+test("dependency-cruiser rules", (t) => {
+  const files: Record<string, string> = { ...CYCLES, "test/b.ts": "", "src/wire/b.test.ts": "" };
+  for (const layer of ["base", "io", "net", "cmd", "other"]) files[`src/${layer}/b.ts`] = "";
+  for (const [from, specifier] of IMPORT_CASES) files[`src/${from}`] = `import("${specifier}");`;
+  const args = ["--config", join(ROOT, "tools/lint/dependency-cruiser.js"), "-T", "json", "src"];
+  const violations: { from: string; rule: { name: string } }[] = runJson(
+    createProject(t, files),
+    "tools/lint/node_modules/.bin/depcruise",
+    args,
+  ).summary.violations;
+  const expected = [
+    ...IMPORT_CASES.flatMap(([from, , rule]) => (rule === undefined ? [] : `src/${from} ${rule}`)),
+    "src/cli/a.ts runtime-cycle",
+    "src/proxy/a.ts type-cycle",
+    "src/server/x folder-cycle",
+    "src/server/y folder-cycle",
+  ];
+  const found = violations.map(({ from, rule }) => `${from} ${rule.name}`);
+  assert.deepEqual(found.sort(), expected.sort());
+});
