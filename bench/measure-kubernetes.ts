@@ -7,7 +7,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
-import { stockBinaries } from "../test/compat/stock-binaries.ts";
+import { stockBinaries } from "../tools/stock.ts";
 import { ControlPlane, kubernetesPrograms, kwokStages } from "./control-plane.ts";
 import { type Bench, type Row, ratioRow } from "./rows.ts";
 import { cpuSeconds, type Kind, startServer } from "./servers.ts";

@@ -14,7 +14,7 @@ import { execFileSync } from "node:child_process";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { stockBinaries } from "../test/compat/stock-binaries.ts";
+import { stockBinaries } from "../tools/stock.ts";
 import { median, type Result, runLoad } from "./loads.ts";
 import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
 import { measureCalm } from "./measure-calm.ts";

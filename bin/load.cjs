@@ -1,141 +1,130 @@
 "use strict";
-// Starts one of the programs from its bundle, with the code that V8 compiled in earlier runs.
+// Runs a bundle from dist/programs with a persistent V8 code cache.
 //
-// V8 compiles a function when it is first called. The compiled code is saved beside the bundle,
-// together with the names of the commands that have run; a new command adds its functions. The
-// server saves all functions at its first start. If the folder is not writable, nothing is saved,
-// and the program starts a little slower.
+// V8 compiles a function on its first call. We save the compiled code next to the bundle, along with
+// the names of the subcommands that it covers, and save it again when a new subcommand has run. The
+// server compiles and saves everything on its first startup. A read-only folder only costs time.
 //
-// Scripts call etcdctl hundreds of times, so every millisecond counts: this file loads a module only
-// when it needs it.
+// Scripts call etcdctl hundreds of times, so this file loads modules only when it needs them.
 const fs = require("node:fs");
 
-// Signals that a Go program ignores. Without a handler Node opens its debugger on the first, in which
-// any user of the machine could run code; the others would end the process. The shell part of
-// bin/etcd covers the time before this line.
+// Go binaries ignore these signals. By default, SIGUSR1 opens Node's debugger, in which any local
+// user could run code, and the others kill the process. The shell prologue covers the time until now.
 for (const name of ["USR1", "USR2", "ALRM", "VTALRM", "PROF", "XCPU", "IO", "PWR"]) {
   process.on(`SIG${name}`, () => {});
 }
 
-// nohup(1): see bin/etcd.
+// Honor nohup(1); see README.md.
 if (process.env.QUORATE_SIGHUP === "ignored") process.on("SIGHUP", () => {});
 delete process.env.QUORATE_SIGHUP;
 
-// Ignore this variable, which may be meant for other programs. Ours have the same flags as etcd's.
+// This variable is meant for other applications. Only etcd's flags may disable TLS verification.
 delete process.env.NODE_TLS_REJECT_UNAUTHORIZED;
 
-// Use enough threads, so that writes of the WAL and the backend, syncs and name look-ups do not wait
-// for each other. This must be set before the first asynchronous access to a file.
+// Enough threads that WAL writes, backend writes, fsyncs and DNS lookups do not queue behind each
+// other. This must be set before the first asynchronous file operation.
 process.env.UV_THREADPOOL_SIZE ??= "8";
 
-/** Size of the first line of the cache file: the program's digest and the names of the commands. */
-const NAMES_BYTES = 2048;
-/** Length of the digest that tools/bundle.mjs appends to the program. */
+/** Size of the cache file's header, which holds the bundle's digest and the subcommand names. */
+const HEADER_BYTES = 2048;
+/** Length of the digest that tools/bundle.ts appends to each bundle. */
 const DIGEST_LENGTH = 16;
 
-/** Runs `program`. */
-exports.load = (program) => {
-  if (process.getBuiltinModule === undefined) return tooOld(program);
-  holdSignals(program);
-  const file = `${__dirname}/../dist/programs/${program}.cjs`;
-  const source = readSource(file);
-  if (source === undefined) return notBuilt(program);
+/** Runs "etcd", "etcdctl" or "etcdutl". */
+exports.load = (binary) => {
+  if (process.getBuiltinModule === undefined) {
+    fail(`${binary}: requires Node.js 20.19 or later, but found ${process.version}`);
+  }
+  handleEarlySignals(binary);
+  const file = `${__dirname}/../dist/programs/${binary}.cjs`;
+  const source = readBundle(binary, file);
   const cache = readCache(file, source.slice(-DIGEST_LENGTH));
-  if (program === "etcd") startServer(source, cache);
-  else startCommand(program, source, cache);
+  if (binary === "etcd") startServer(source, cache);
+  else startCommand(binary, source, cache);
 };
 
-/** Handles signals that arrive while the program is loaded. */
-function holdSignals(program) {
+/** Handles signals that arrive while the bundle is loading. */
+function handleEarlySignals(binary) {
   for (const signal of ["SIGTERM", "SIGINT"]) {
-    // etcdctl and etcdutl replace these handlers (src/cmd/etcdctl/interrupts.ts) before this thread
-    // is idle for the first time; only then Node delivers a signal.
-    if (program !== "etcd") process.on(signal, () => {});
-    // The kernel delivers signals to process 1 of a container only if they have a handler. The
-    // server replaces these when it is loaded (src/daemon/process/stop-signals.ts).
+    // etcdctl and etcdutl replace these handlers before the event loop first runs, which is when
+    // Node.js delivers a pending signal.
+    if (binary !== "etcd") process.on(signal, () => {});
+    // The kernel delivers a signal to PID 1 of a container only if it has a handler. The server
+    // replaces these once it has loaded.
     else if (process.pid === 1) process.on(signal, () => process.exit(0));
   }
 }
 
 /**
- * Starts the server. Saving code takes a tenth of a second, during which a running server would not
- * answer. So the first start compiles and saves all functions before it does anything else.
+ * Saving the cache takes 100 ms, which would stall a running server. So the first startup compiles
+ * all functions eagerly and saves them before it serves anything.
  */
 function startServer(source, cache) {
-  const isNew = cache.data === undefined && isWritable(cache.path);
+  const isCold = cache.data === undefined && isWritable(cache.path);
   const { setFlagsFromString } = require("node:v8");
-  if (isNew) setFlagsFromString("--no-lazy");
+  if (isCold) setFlagsFromString("--no-lazy");
   const script = compile(source, cache);
-  // V8 only accepts saved code under the flags that it was saved with.
-  if (isNew) setFlagsFromString("--lazy");
-  if (isNew) writeCache(cache, [], script);
+  // V8 accepts cached code only under the flags that it was created with.
+  if (isCold) setFlagsFromString("--lazy");
+  if (isCold) writeCache(cache, [], script);
   if (script.cachedDataRejected) fs.rmSync(cache.path, { force: true });
-  const { hideSecrets, main } = run(script, cache.program);
-  setName("etcd", hideSecrets(process.argv.slice(2)));
+  const { hideSecrets, main } = run(script, cache.bundle);
+  setTitle("etcd", hideSecrets(process.argv.slice(2)));
   main();
 }
 
 /** Starts etcdctl or etcdutl. */
-function startCommand(program, source, cache) {
+function startCommand(binary, source, cache) {
   const script = compile(source, cache);
-  const { commandOf, hideSecrets, main, restoreArguments } = run(script, cache.program);
-  // etcdutl takes no keys.
+  const { commandOf, hideSecrets, main, restoreArguments } = run(script, cache.bundle);
+  // Only etcdctl needs this, because its keys and values may be arbitrary bytes.
   restoreArguments?.();
-  const words = process.argv.slice(2);
-  const command = commandOf(words);
-  setName(program, hideSecrets(words));
+  const args = process.argv.slice(2);
+  const command = commandOf(args);
+  setTitle(binary, hideSecrets(args));
   const names = script.cachedDataRejected === false ? cache.names : [];
   if (!names.includes(command)) {
     process.once("exit", (code) => {
-      // A command that failed has not called all the functions that it needs.
+      // A failed command has not compiled all the functions that it normally needs.
       if (code === 0) writeCache(cache, [...names, command], script);
     });
   }
   main();
 }
 
-function compile(source, { program, data }) {
+function compile(source, { bundle, data }) {
   const { Script } = require("node:vm");
-  return new Script(wrapped(source), { filename: program, cachedData: data });
+  return new Script(withModuleWrapper(source), { filename: bundle, cachedData: data });
 }
 
-/** Returns what the program exports. */
+/** Returns the bundle's exports. */
 function run(script, file) {
   const module = { exports: {} };
   const folder = `${__dirname}/../dist/programs`;
-  const requireBeside = (id) => require(id.startsWith("./") ? `${folder}/${id}` : id);
-  script.runInThisContext()(module.exports, requireBeside, module, file, folder);
+  const requireSibling = (id) => require(id.startsWith("./") ? `${folder}/${id}` : id);
+  script.runInThisContext()(module.exports, requireSibling, module, file, folder);
   return module.exports;
 }
 
-const FUNCTION_HEAD = "(function (exports, require, module, __filename, __dirname) {";
+const MODULE_WRAPPER = "(function (exports, require, module, __filename, __dirname) {";
 
-/** Adds the function wrapper to the server; the commands already have it (tools/bundle.mjs). */
-function wrapped(source) {
-  return source.startsWith(FUNCTION_HEAD) ? source : `${FUNCTION_HEAD}${source}\n})`;
+/** The bundles of etcdctl and etcdutl already include the wrapper (tools/bundle.ts). */
+function withModuleWrapper(source) {
+  return source.startsWith(MODULE_WRAPPER) ? source : `${MODULE_WRAPPER}${source}\n})`;
 }
 
 /**
- * Sets the process title to the program and its flags, for ps, pgrep and pidof. Every user of the
- * machine can read it, so `words` must not contain passwords.
+ * Sets the process title for ps, pgrep and pidof. All local users can read it, so `args` must not
+ * contain passargs.
  */
-function setName(program, words) {
-  process.title = [program, ...words].join(" ");
+function setTitle(binary, args) {
+  process.title = [binary, ...args].join(" ");
   try {
-    // Linux also has a short name, which now is the beginning of the title.
-    fs.writeFileSync("/proc/self/comm", program);
+    // On Linux, setting the title has also overwritten the short name with its first 15 bytes.
+    fs.writeFileSync("/proc/self/comm", binary);
   } catch {
     // Other systems have only the title.
   }
-}
-
-function tooOld(program) {
-  fail(`${program}: this needs Node.js 20.19 or newer, and runs on ${process.version}`);
-}
-
-function notBuilt(program) {
-  const folder = require("node:path").dirname(__dirname);
-  fail(`${program}: not built yet: run "npm run build" in ${folder}`);
 }
 
 function fail(text) {
@@ -143,21 +132,22 @@ function fail(text) {
   process.exit(1);
 }
 
-function readSource(file) {
+function readBundle(binary, file) {
   try {
     return fs.readFileSync(file, "latin1");
   } catch {
-    return undefined;
+    const folder = require("node:path").dirname(__dirname);
+    fail(`${binary}: not built yet: run "npm run build" in ${folder}`);
   }
 }
 
-/** Returns the saved code of a program, without `data` if there is none for this version of it. */
-function readCache(program, digest) {
-  const cache = { path: `${program}.${process.version}-${process.arch}`, program, digest };
+/** Reads a bundle's code cache. `data` is absent if there is none for this digest. */
+function readCache(bundle, digest) {
+  const cache = { path: `${bundle}.${process.version}-${process.arch}`, bundle, digest };
   try {
     const all = fs.readFileSync(cache.path);
-    const [found, ...names] = all.latin1Slice(0, NAMES_BYTES).trimEnd().split(",");
-    return found === digest ? { ...cache, names, data: all.subarray(NAMES_BYTES) } : cache;
+    const [found, ...names] = all.latin1Slice(0, HEADER_BYTES).trimEnd().split(",");
+    return found === digest ? { ...cache, names, data: all.subarray(HEADER_BYTES) } : cache;
   } catch {
     return cache;
   }
@@ -174,11 +164,11 @@ function isWritable(path) {
 
 function writeCache({ path, digest }, names, script) {
   const line = [digest, ...names].join(",");
-  if (line.length >= NAMES_BYTES) return;
+  if (line.length >= HEADER_BYTES) return;
   const partial = `${path}.${process.pid}`;
   try {
     const target = fs.openSync(partial, "wx");
-    fs.writeSync(target, line.padEnd(NAMES_BYTES), null, "latin1");
+    fs.writeSync(target, line.padEnd(HEADER_BYTES), null, "latin1");
     fs.writeSync(target, script.createCachedData());
     fs.closeSync(target);
     fs.renameSync(partial, path);

@@ -2,6 +2,7 @@
 // the top of each test lists its prerequisites and arguments.
 
 import { existsSync } from "node:fs";
+import { build } from "./build.ts";
 
 const name = process.argv[2];
 const test = new URL(`../test/e2e/${name}.ts`, import.meta.url);
@@ -9,4 +10,5 @@ if (name === undefined || !existsSync(test)) {
   console.error("usage: npm run test:e2e -- NAME, where test/e2e/NAME.ts exists");
   process.exit(1);
 }
+await build();
 await import(test.href);

@@ -3,7 +3,8 @@
 import { join } from "node:path";
 import { pathToFileURL } from "node:url";
 import { build } from "esbuild";
-import { root } from "./build.mjs";
+
+const root = process.cwd();
 
 const outfile = join(root, "dist", "gen-messages.mjs");
 await build({

@@ -6,7 +6,7 @@
 //     npm test -- PATH... [-t PATTERN]  test files whose path starts with PATH, in any tier
 //     npm run test:watch -- PATH...     the same, again after every change
 
-import { type ChildProcess, spawn, spawnSync } from "node:child_process";
+import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
 import { readdirSync, watch } from "node:fs";
 import { availableParallelism } from "node:os";
@@ -14,6 +14,7 @@ import { join, relative, resolve } from "node:path";
 import { run } from "node:test";
 import { spec } from "node:test/reporters";
 import { parseArgs } from "node:util";
+import { build } from "./build.ts";
 import { ROOT } from "./paths.ts";
 
 type Tier = "unit" | "integration" | "compat";
@@ -37,7 +38,7 @@ const { values: options, positionals: paths } = parseArgs({
 });
 
 if (options.watch) watchTests();
-else runTests(selectFiles());
+else await runTests(selectFiles());
 
 function tierOf(file: string): Tier {
   if (file.startsWith("test/integration/")) return "integration";
@@ -72,14 +73,9 @@ function listEntries(folder: string): string[] {
   return [`${folder}/`, ...children];
 }
 
-function runTests(files: string[]): void {
+async function runTests(files: string[]): Promise<void> {
   // Only the integration and compatibility tiers start the binaries.
-  if (files.some((file) => tierOf(file) !== "unit")) {
-    const build = spawnSync(process.execPath, [join(ROOT, "tools/build.mjs")], {
-      stdio: "inherit",
-    });
-    if (build.status !== 0) process.exit(1);
-  }
+  if (files.some((file) => tierOf(file) !== "unit")) await build();
   files.sort().sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
   // Multi-member tests mostly wait for their servers, so one more of them fits.
   const mostlyWaits = files.every((file) => /^test\/(compat|integration\/cluster)\//.test(file));

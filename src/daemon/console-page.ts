@@ -11,7 +11,7 @@ import { gzip } from "node:zlib";
 import { embeddedFile } from "../io/embedded-files.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../wire/rpc.ts";
 
-/** tools/bundle.mjs puts the page next to the programs. */
+/** tools/bundle.ts puts the page next to the programs. */
 const PAGE: URL = new URL(
   import.meta.url.endsWith(".cjs") ? "./console.html" : "../../dist/programs/console.html",
   import.meta.url,

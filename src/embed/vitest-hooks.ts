@@ -1,5 +1,5 @@
 // Vitest exports its hooks from an ES module that cannot be required, so we import it before any
-// test is collected. The CommonJS build of the package leaves this out: see tools/bundle.mjs.
+// test is collected. The CommonJS build of the package leaves this out: see tools/bundle.ts.
 
 export type Hook = (run: () => Promise<void> | void) => void;
 

@@ -1,4 +1,4 @@
-// Files inside a released program, which is one file with its runtime (tools/release.mjs).
+// Files inside a released program, which is one file with its runtime (tools/release.ts).
 
 import { closeSync, openSync, readFileSync, unlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";

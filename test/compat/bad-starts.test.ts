@@ -19,6 +19,7 @@ import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import {
   failedStart,
   logLines,
@@ -29,7 +30,6 @@ import {
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
 import { atIntervals, until } from "../support/until.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const PAGE_BYTES = 4096;
 const root = mkdtempSync(join(tmpdir(), "quorate-bad-"));

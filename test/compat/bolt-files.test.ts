@@ -19,8 +19,8 @@ import { scanBucket } from "../../src/storage/bolt/scan.ts";
 import { CommitJob, type Filler } from "../../src/storage/commit-queue.ts";
 import { MetaKey } from "../../src/storage/schema.ts";
 import { openStore, type Store } from "../../src/storage/store.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const { bbolt, etcdutl } = stockBinaries("3.7") as { bbolt: string; etcdutl: string };
 const directory = mkdtempSync(join(tmpdir(), "quorate-bolt-"));

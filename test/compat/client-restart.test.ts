@@ -10,9 +10,9 @@ import { bytes, text } from "../../src/client/rpc/bytes.ts";
 import { Candidate } from "../../src/client/rpc/candidate.ts";
 import { Client } from "../../src/client/rpc/client.ts";
 import { Session } from "../../src/client/rpc/session.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const servers = { ours: OUR_ETCD, stock: stockBinaries("3.7")["etcd"]! };
 for (const [name, etcd] of Object.entries(servers)) {

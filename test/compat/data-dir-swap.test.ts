@@ -8,12 +8,12 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import type { Client } from "../../src/client/rpc/client.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { runMixedLoad } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
 import { amount } from "../support/scale.ts";
 import { atIntervals, until } from "../support/until.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const OPERATIONS = amount(3000, 10_000);
 const root = mkdtempSync(join(tmpdir(), "quorate-swap-"));

@@ -7,10 +7,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import type { Client } from "../../src/client/rpc/client.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { amount } from "../support/scale.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const RATIO_MAX = 1.05;
 const TXN_PUTS_MAX = 128;

@@ -7,10 +7,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
+import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { FLAG_CASES, type FlagCase } from "./flags/table.ts";
 import { type Fate, tryFlags } from "./flags/try-flags.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-flags-"));
 let stock: string;

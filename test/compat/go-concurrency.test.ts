@@ -11,11 +11,11 @@ import { Candidate, firstInQueue, observeElection } from "../../src/client/rpc/c
 import type { Client } from "../../src/client/rpc/client.ts";
 import { Session } from "../../src/client/rpc/session.ts";
 import { transact } from "../../src/client/rpc/stm.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
 import { atIntervals, until } from "../support/until.ts";
 import { GoProgram, goProgram } from "./go-program.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const TTL_SECONDS = 30;
 const TIMES = 20;

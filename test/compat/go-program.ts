@@ -2,8 +2,8 @@
 
 import { type ChildProcessWithoutNullStreams, spawn } from "node:child_process";
 import { createInterface } from "node:readline";
+import { stockBinaries } from "../../tools/stock.ts";
 import { within } from "../support/until.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 /** Returns the path of the program. @throws Error without a Go toolchain */
 export function goProgram(): string {

@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
 import { ClientServer } from "../../src/net/server.ts";
-import { stockBinaries } from "./stock-binaries.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 
 const TESTS = 146;
 /** h2spec opens one stream more than allowed; a low limit makes that quick. */

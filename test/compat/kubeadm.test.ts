@@ -17,10 +17,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { stockBinaries } from "../../tools/stock.ts";
 import { BARE_ENVIRONMENT, OUR_ETCD } from "../support/member-process.ts";
 import { freePort } from "../support/ports.ts";
 import { programPath } from "../support/programs.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const OUR_ETCDCTL = programPath("etcdctl");
 const READY_WITHIN_MS = 120_000;

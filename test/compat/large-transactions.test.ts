@@ -7,10 +7,10 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
 import { connect } from "../../src/client/index.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { checkLargeTransactions } from "../integration/client/large-transactions.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 const START_MS = 120_000;
 

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { type ChildProcess, spawn, spawnSync } from "node:child_process";
 import { mkdtempSync } from "node:fs";
 import { join } from "node:path";
+import { stockBinaries } from "../../tools/stock.ts";
 import { freePorts, type Ports } from "../support/ports.ts";
-import { stockBinaries } from "./stock-binaries.ts";
 
 interface StockPrograms {
   readonly etcd: string;

@@ -11,7 +11,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../src/client/rpc/client.ts";
-import { stockBinaries } from "../compat/stock-binaries.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";

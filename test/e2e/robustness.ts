@@ -19,7 +19,7 @@ import {
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
-import { stockBinaries } from "../compat/stock-binaries.ts";
+import { stockBinaries } from "../../tools/stock.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { Authority } from "../support/net/authority.ts";
 import { failpointScript, serveFailpoints } from "./failpoints.ts";

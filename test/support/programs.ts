@@ -1,5 +1,5 @@
 // Finds the programs that tests run: those of this checkout, or the released ones in the folder
-// that QUORATE_PROGRAMS names (tools/release.mjs makes them).
+// that QUORATE_PROGRAMS names (tools/release.ts makes them).
 
 import { join } from "node:path";
 import { findRoot } from "./repository.ts";

@@ -3,7 +3,7 @@
 
 import { readFileSync } from "node:fs";
 import { isatty } from "node:tty";
-import { prepareRuntime, setTitle } from "./runtime.ts";
+import { crash, prepareRuntime, setTitle } from "./runtime.ts";
 
 const ETCDUTL = "etcdutl";
 
@@ -17,6 +17,7 @@ async function start(): Promise<void> {
   if (isWord) {
     const { hideSecrets, main } = await import("../etcdutl/main.ts");
     setTitle(ETCDUTL, hideSecrets(words));
+    process.on("uncaughtException", crash);
     return main();
   }
   if (isNohup()) process.on("SIGHUP", () => {});

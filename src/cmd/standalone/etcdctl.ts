@@ -2,7 +2,7 @@
 
 import { basename } from "node:path";
 import { restoreArguments } from "../../cli/byte-text.ts";
-import { prepareRuntime, setTitle } from "./runtime.ts";
+import { crash, prepareRuntime, setTitle } from "./runtime.ts";
 
 async function start(): Promise<void> {
   prepareRuntime();
@@ -15,4 +15,5 @@ async function start(): Promise<void> {
   return main();
 }
 
-void start();
+process.on("uncaughtException", crash);
+start().catch(crash);

@@ -1,7 +1,8 @@
 // What bin/load.cjs does for programs that run on an installed Node, for those that contain their
-// runtime (tools/release.mjs).
+// runtime (tools/release.ts).
 
 import { writeFileSync } from "node:fs";
+import { mapStackTrace } from "../../base/source-lines.ts";
 
 /** Go programs ignore these signals; the default of some is to end the process. */
 const IGNORED = "USR1 USR2 ALRM VTALRM PROF XCPU IO PWR".split(" ");
@@ -24,4 +25,10 @@ export function setTitle(program: string, words: readonly string[]): void {
   } catch {
     // Other systems have only the title.
   }
+}
+
+/** Prints an unexpected error of etcdctl or etcdutl with TypeScript source lines, and exits. */
+export function crash(error: unknown): never {
+  console.error(error instanceof Error ? mapStackTrace(error.stack ?? error.message) : error);
+  process.exit(1);
 }

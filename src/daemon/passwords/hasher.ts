@@ -8,7 +8,7 @@ import type { PasswordHasher } from "../../server/auth/passwords.ts";
 import type { PasswordQuestion, PasswordReply } from "./worker.ts";
 
 /**
- * Returns the program of the thread. In a bundle it is a file of its own (tools/bundle.mjs), read
+ * Returns the program of the thread. In a bundle it is a file of its own (tools/bundle.ts), read
  * at the start, because the next release may replace it while this one runs.
  */
 function threadProgram(): string | URL {

@@ -3,6 +3,7 @@
 import { closeSync, constants, existsSync, fstatSync, openSync, writeSync } from "node:fs";
 import { fileErrorText } from "../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
+import { mapStackTrace } from "../../base/source-lines.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
 import { hasUnixDatagrams, sendUnixDatagram } from "../../io/unix-datagram.ts";
 import { RotatingFile, type RotationConfig } from "./rotating-file.ts";
@@ -166,60 +167,45 @@ class ZapLogger implements ProcessLogger {
 
   #write(level: Level, message: string, fields: Fields | undefined, entry: Entry): void {
     if (level !== "fatal" && !this.#core.sampler.accepts(message)) return;
+    const stack = fields?.["stacktrace"];
     const line = this.#core.encode({
       level,
       wallMs: Date.now(),
       logger: this.#name,
       caller: callerOf(entry),
       message,
-      fields,
+      fields: typeof stack === "string" ? { ...fields, stacktrace: mapStackTrace(stack) } : fields,
     });
     for (const sink of this.#core.sinks) sink.write(line);
   }
 }
 
-/**
- * The source location of the line being logged. A stack trace is useless in a bundle, so there each
- * logger call passes its location through this function, see tools/bundle.mjs.
- */
-const callSite = Object.assign(
-  (place: string, name: string): string => {
-    callSite.place = place;
-    return name;
-  },
-  { place: "" },
-);
-Object.assign(globalThis, { callSite });
-
 type Entry = (message: string, fields?: Fields) => unknown;
 
 /**
- * Returns `folder/file.js:line` of the code that called `entry`. Capturing one stack frame takes
+ * Returns `folder/file.ts:line` of the code that called `entry`. Capturing one stack frame takes
  * some microseconds, which is fine: no line is logged per request unless something is wrong.
  */
 function callerOf(entry: Entry): string {
-  if (callSite.place !== "") {
-    const { place } = callSite;
-    callSite.place = "";
-    return place;
-  }
   const limit = Error.stackTraceLimit;
   Error.stackTraceLimit = 1;
   const holder: { stack?: string } = {};
   Error.captureStackTrace(holder, entry);
   Error.stackTraceLimit = limit;
-  const place = /([^/\\(\s]+[/\\][^/\\]+:\d+):\d+\)?$/.exec(holder.stack ?? "");
+  const place = /([^/\\(\s]+[/\\][^/\\:]+:\d+)(?::\d+)?\)?$/.exec(
+    mapStackTrace(holder.stack ?? ""),
+  );
   return place === null ? "" : place[1]!.replace("\\", "/");
 }
 
 // Encodes log lines as zap does, because operators' tools parse that format:
 //
-//     {"level":"info","ts":"2026-01-31T12:00:00.000000Z","logger":"raft","caller":"raft/step.js:7",
+//     {"level":"info","ts":"2026-01-31T12:00:00.000000Z","logger":"raft","caller":"raft/step.ts:7",
 //      "msg":"became leader","term":2}
 //
 // or, for people, the same fields separated by tabs:
 //
-//     2026-…Z  info  raft  raft/step.js:7  became leader  {"term": 2}
+//     2026-…Z  info  raft  raft/step.ts:7  became leader  {"term": 2}
 
 export interface Line {
   readonly level: Level;

@@ -15,6 +15,7 @@ import { forEachEntry } from "../../../src/storage/overlay.ts";
 import { Bucket } from "../../../src/storage/schema.ts";
 import { openStore } from "../../../src/storage/store.ts";
 import { Errors } from "../../../src/wire/errors.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { amount, extent } from "../../support/scale.ts";
@@ -22,7 +23,6 @@ import { atIntervals, until } from "../../support/until.ts";
 import { accountCalls, USERS } from "../differential/account-requests.ts";
 import { wellFormed } from "../differential/requests.ts";
 import { ask, hex } from "../differential/responses.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 import { type Make, type MixedCluster, type MixedMember, withCluster } from "./mixed-cluster.ts";
 
 const CALLS = amount(300, 1500);

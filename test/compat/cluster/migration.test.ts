@@ -8,6 +8,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { compareMembers } from "../../integration/cluster/compare-members.ts";
 import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { Workload } from "../../integration/cluster/workload.ts";
@@ -17,7 +18,6 @@ import { findRevisionFault } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const KEYS = 24;

@@ -7,10 +7,10 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../src/client/rpc/client.ts";
 import type { StatusResponse } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 export type Make = "ours" | "3.7" | "3.6";
 

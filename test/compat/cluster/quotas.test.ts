@@ -10,10 +10,10 @@ import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { compareMembers } from "../../integration/cluster/compare-members.ts";
 import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const FULL = /^etcdserver: quota of prefix "\/jobs\/" exceeded: /;

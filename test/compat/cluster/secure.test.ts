@@ -6,12 +6,12 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { SecureCluster, type SecureMember } from "../../integration/cluster/secure-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { runMixedLoad } from "../../support/mixed-load.ts";
 import { isAdmitted } from "../../support/net/admission.ts";
 import { Authority, type Identity } from "../../support/net/authority.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 import { eventually } from "./mixed-cluster.ts";
 
 const OPERATIONS = 200;

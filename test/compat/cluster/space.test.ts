@@ -9,10 +9,10 @@ import { after, test } from "node:test";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
 import { AlarmAction, AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { type ClusterMember, ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 const HEALTHY_WITHIN_MS = 60_000;
 const QUOTA_FLAG = `--quota-backend-bytes=${8 * 1024 * 1024}`;

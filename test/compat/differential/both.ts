@@ -7,10 +7,10 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { amount } from "../../support/scale.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 interface Both {
   readonly stock: MemberProcess;

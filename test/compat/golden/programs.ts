@@ -1,8 +1,8 @@
 // Chooses the programs that run a transcript: ours from bin/, or the reference programs that
-// tools/stock.mjs builds.
+// tools/stock.ts builds.
 
+import { stockBinaries } from "../../../tools/stock.ts";
 import { programWords } from "../../support/programs.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 import type { Programs } from "./run-program.ts";
 
 export type ProgramName = keyof Programs;

@@ -11,12 +11,12 @@ import { dirname, join } from "node:path";
 import { after, before, test } from "node:test";
 import { setTimeout as pause } from "node:timers/promises";
 import { Admin } from "../../../src/client/rpc/admin.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import type { Ports } from "../../support/ports.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? 4);
 const MORE_KILLS = 8;

@@ -47,11 +47,12 @@ test("NODE_OPTIONS and similar variables neither open a debugger nor disable che
 });
 
 test("where V8 may not compile, the member says what to do", async () => {
-  // Stands for perl in a unit with MemoryDenyWriteExecute=yes.
-  scripted(join(root, "perl"), "exit 77");
+  // Simulates a unit with MemoryDenyWriteExecute=yes, in which V8 aborts unless it is jitless.
+  const abort = '[ "$NODE_OPTIONS" = --jitless ] || kill -KILL $$';
+  scripted(join(root, "node"), abort, `'${process.execPath}'`);
   const run = (options: string): ReturnType<typeof spawnSync> => {
     const PATH = `${root}:${process.env["PATH"]}`;
-    const env = { ...process.env, PATH, NODE_OPTIONS: options };
+    const env = { ...process.env, PATH, INVOCATION_ID: "1", NODE_OPTIONS: options };
     return spawnSync(OUR_ETCD, ["--version"], { env, encoding: "utf8" });
   };
   const refused = run("");
@@ -69,6 +70,6 @@ test("on a Node.js that is too old, a sentence says so", () => {
   for (const name of ["etcd", "etcdctl", "etcdutl"] as const) {
     const { status, stderr } = spawnSync(programPath(name), ["version"], { env, encoding: "utf8" });
     assert.equal(status, 1);
-    assert.match(stderr, new RegExp(`^${name}: this needs Node\\.js 20\\.19 or newer.*\\n$`));
+    assert.match(stderr, new RegExp(`^${name}: requires Node\\.js 20\\.19 or later.*\\n$`));
   }
 });

@@ -16,7 +16,7 @@ import { NodeDisk } from "../../../src/io/node-disk.ts";
 import { encodeMember } from "../../../src/state/members.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import { Bucket } from "../../../src/storage/schema.ts";
-import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";

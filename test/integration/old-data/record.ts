@@ -10,7 +10,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import type { Client } from "../../../src/client/rpc/client.ts";
-import { stockBinaries } from "../../compat/stock-binaries.ts";
+import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { packFolder } from "./packed-folder.ts";

@@ -9,6 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
 import { promisify } from "node:util";
+import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { portsInARow } from "../../support/ports.ts";
 import { findRoot } from "../../support/repository.ts";
 import { until } from "../../support/until.ts";
@@ -32,7 +33,11 @@ after(async () => {
 test("the README's commands add a fourth member to its cluster", async () => {
   const port = await portsInARow(LAST_PORT - FIRST_PORT + 1);
   const options = ["--port", `${port}`, "--data-dir", join(root, "cluster")];
-  start(process.execPath, [join(repository, "tools", "cluster.mjs"), ...options]);
+  start(process.execPath, [
+    ...TYPESCRIPT_ARGS,
+    join(repository, "tools", "cluster.ts"),
+    ...options,
+  ]);
   const [add, run, promote] = readCommands(port);
   // A command that changes the members must not give up before the response: it cannot be repeated.
   const patience = { ETCDCTL_COMMAND_TIMEOUT: "60s" };

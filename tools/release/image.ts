@@ -1,11 +1,9 @@
-// Makes a container image without a container engine: an archive in OCI's format, whose layers are
-// tar files. Programs and paths are those of etcd's official image, so kubeadm can use it in its
-// place.
+// Builds a container image as an OCI archive, without a container engine. The binaries have the
+// same paths as in etcd's official image, so kubeadm can use it as a replacement.
 //
-// Below the programs are the C and C++ libraries of Debian, which they need. The digests pin them.
-// When Debian has corrected one, the old file vanishes sooner or later: `apt-cache show` has the
-// new names and digests.
-import { createHash } from "node:crypto";
+// The base layer contains only Debian's C and C++ runtime libraries, pinned by digest. Debian
+// eventually deletes superseded packages; `apt-cache show` prints the current names and digests.
+
 import {
   chmodSync,
   copyFileSync,
@@ -19,6 +17,9 @@ import {
 } from "node:fs";
 import { basename, join } from "node:path";
 import { gzipSync } from "node:zlib";
+import { ETCD_VERSION, PRODUCT_VERSION } from "../../src/base/etcd-version.ts";
+import { run } from "../run.ts";
+import { type Architecture, BINARIES, createArchive, sha256 } from "./common.ts";
 
 const DEBIAN = "https://deb.debian.org";
 const GLIBC = "debian-security/pool/updates/main/g/glibc/libc6_2.41-12+deb13u6";
@@ -44,39 +45,51 @@ const FILES = {
   "etc/passwd":
     "root:x:0:0:root:/root:/sbin/nologin\nnobody:x:65534:65534:nobody:/:/sbin/nologin\n",
   "etc/group": "root:x:0:\nnobody:x:65534:\n",
-  // Without this file, glibc asks the DNS before it reads /etc/hosts.
+  // Without this file, glibc queries DNS before it reads /etc/hosts.
   "etc/nsswitch.conf": "hosts: files dns\n",
 };
 
 const MEDIA = "application/vnd.oci.image";
-const sha256 = (content) => createHash("sha256").update(content).digest("hex");
 
-export class Image {
-  #parts;
-  #folder;
-  #manifests = [];
+/** An OCI content descriptor. */
+interface Descriptor {
+  readonly mediaType: string;
+  readonly digest: string;
+  readonly size: number;
+  readonly platform?: { readonly architecture: Architecture; readonly os: string };
+}
 
-  constructor(parts) {
-    this.#parts = parts;
-    this.#folder = join(parts.output, "image");
+interface Layer {
+  readonly blob: Descriptor;
+  /** The digest of the uncompressed layer. */
+  readonly diffId: string;
+}
+
+/** Returns the Debian packages in the base layer. */
+export function baseLibraries(): { name: string; version: string }[] {
+  return Object.keys(LIBRARIES.amd64).map((path) => {
+    const [name = "", version = ""] = basename(path).split("_");
+    return { name, version };
+  });
+}
+
+export class ImageBuilder {
+  readonly #folder: string;
+  readonly #manifests: Descriptor[] = [];
+
+  /** `folder` is a scratch directory, which `write` removes. */
+  constructor(folder: string) {
+    this.#folder = folder;
   }
 
-  /** The packages of Debian inside. */
-  get libraries() {
-    return Object.keys(LIBRARIES.amd64).map((path) => {
-      const [name, version] = basename(path).split("_");
-      return { name, version };
-    });
-  }
-
-  /** Adds the image for a processor. `programs` is the folder with the three programs. */
-  async add(processor, programs) {
+  /** Adds the image for one architecture. `staging` holds the content of the release archive. */
+  async add(arch: Architecture, staging: string): Promise<void> {
     const layers = [
-      this.#layer(await this.#base(processor)),
-      this.#layer(this.#programs(programs)),
+      this.#addLayer(await this.#stageBase(arch)),
+      this.#addLayer(this.#stageBinaries(staging)),
     ];
-    const config = this.#blob(`${MEDIA}.config.v1+json`, {
-      architecture: processor,
+    const config = this.#addBlob(`${MEDIA}.config.v1+json`, {
+      architecture: arch,
       os: "linux",
       config: {
         Env: ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
@@ -84,7 +97,7 @@ export class Image {
         WorkingDir: "/var/lib/etcd/",
         ExposedPorts: { "2379/tcp": {}, "2380/tcp": {} },
       },
-      rootfs: { type: "layers", diff_ids: layers.map(({ content }) => content) },
+      rootfs: { type: "layers", diff_ids: layers.map(({ diffId }) => diffId) },
     });
     const manifest = {
       schemaVersion: 2,
@@ -92,29 +105,27 @@ export class Image {
       config,
       layers: layers.map(({ blob }) => blob),
     };
-    const platform = { architecture: processor, os: "linux" };
-    this.#manifests.push({ ...this.#blob(manifest.mediaType, manifest), platform });
+    const platform = { architecture: arch, os: "linux" };
+    this.#manifests.push({ ...this.#addBlob(manifest.mediaType, manifest), platform });
   }
 
-  /** Writes the archive. */
-  write(name) {
-    const { archive, version, etcdVersion, output } = this.#parts;
+  /** Writes the multi-architecture archive. */
+  write(file: string): void {
     const index = { schemaVersion: 2, mediaType: `${MEDIA}.index.v1+json` };
-    const both = this.#blob(index.mediaType, { ...index, manifests: this.#manifests });
-    // kubeadm compares the tag as a version with that of the running etcd.
+    const images = this.#addBlob(index.mediaType, { ...index, manifests: this.#manifests });
+    // kubeadm compares the tag with the version of the running etcd.
     const annotations = {
-      "org.opencontainers.image.ref.name": `${etcdVersion}-quorate${version}`,
+      "org.opencontainers.image.ref.name": `${ETCD_VERSION}-quorate${PRODUCT_VERSION}`,
     };
-    const top = { ...index, manifests: [{ ...both, annotations }] };
+    const top = { ...index, manifests: [{ ...images, annotations }] };
     writeFileSync(join(this.#folder, "index.json"), JSON.stringify(top));
     writeFileSync(join(this.#folder, "oci-layout"), '{"imageLayoutVersion":"1.0.0"}');
-    archive(join(output, name), this.#folder);
+    createArchive(file, this.#folder);
     rmSync(this.#folder, { recursive: true });
   }
 
-  /** Returns a folder with the libraries of Debian. */
-  async #base(processor) {
-    const { run } = this.#parts;
+  /** Returns a folder with the content of the base layer. */
+  async #stageBase(arch: Architecture): Promise<string> {
     const folder = join(this.#folder, "layer");
     for (const path of ["usr/lib", "usr/lib64", "tmp", "var/etcd", "etc"]) {
       mkdirSync(join(folder, path), { recursive: true });
@@ -122,12 +133,11 @@ export class Image {
     chmodSync(join(folder, "tmp"), 0o1777);
     for (const name of ["lib", "lib64"]) symlinkSync(`usr/${name}`, join(folder, name));
     for (const [path, text] of Object.entries(FILES)) writeFileSync(join(folder, path), text);
-    for (const [path, digest] of Object.entries(LIBRARIES[processor])) {
-      const response = await fetch(`${DEBIAN}/${path}_${processor}.deb`);
+    for (const [path, digest] of Object.entries(LIBRARIES[arch])) {
+      const response = await fetch(`${DEBIAN}/${path}_${arch}.deb`);
       const content = Buffer.from(await response.arrayBuffer());
-      if (!response.ok || sha256(content) !== digest) {
-        throw new Error(`${response.url}: status ${response.status}, or another digest`);
-      }
+      if (!response.ok) throw new Error(`failed to download ${response.url}: ${response.status}`);
+      if (sha256(content) !== digest) throw new Error(`${response.url}: checksum mismatch`);
       const file = join(this.#folder, "library.deb");
       writeFileSync(file, content);
       run("dpkg-deb", ["--extract", file, folder]);
@@ -136,36 +146,36 @@ export class Image {
     return folder;
   }
 
-  #programs(programs) {
+  #stageBinaries(staging: string): string {
     const folder = join(this.#folder, "layer");
     const bin = join(folder, "usr/local/bin");
     mkdirSync(bin, { recursive: true });
     mkdirSync(join(folder, "var/lib/etcd"), { recursive: true });
-    for (const name of ["etcd", "etcdctl", "etcdutl"]) {
-      linkSync(join(programs, name), join(bin, name));
+    for (const name of BINARIES) {
+      linkSync(join(staging, name), join(bin, name));
     }
-    cpSync(join(programs, "lib"), join(folder, "usr/local/lib"), { recursive: true });
+    cpSync(join(staging, "lib"), join(folder, "usr/local/lib"), { recursive: true });
     const documents = join(folder, "usr/share/doc/quorate");
     mkdirSync(documents, { recursive: true });
     for (const name of ["LICENSE", "NOTICE", "LICENSES.txt"]) {
-      copyFileSync(join(programs, name), join(documents, name));
+      copyFileSync(join(staging, name), join(documents, name));
     }
     return folder;
   }
 
-  /** Makes a layer of a folder, which is removed. */
-  #layer(folder) {
+  /** Turns a folder into a layer and removes the folder. */
+  #addLayer(folder: string): Layer {
     const file = `${folder}.tar`;
-    this.#parts.archive(file, folder);
+    createArchive(file, folder);
     const content = readFileSync(file);
     rmSync(file);
     rmSync(folder, { recursive: true });
-    const blob = this.#blob(`${MEDIA}.layer.v1.tar+gzip`, gzipSync(content));
-    return { blob, content: `sha256:${sha256(content)}` };
+    const blob = this.#addBlob(`${MEDIA}.layer.v1.tar+gzip`, gzipSync(content));
+    return { blob, diffId: `sha256:${sha256(content)}` };
   }
 
-  /** Stores bytes or an object under its digest, and returns what refers to it. */
-  #blob(mediaType, content) {
+  /** Stores bytes, or an object as JSON, under its digest. */
+  #addBlob(mediaType: string, content: Buffer | object): Descriptor {
     const bytes = Buffer.isBuffer(content) ? content : Buffer.from(JSON.stringify(content));
     const digest = sha256(bytes);
     const folder = join(this.#folder, "blobs/sha256");

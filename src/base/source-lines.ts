@@ -1,0 +1,55 @@
+// Maps positions in our bundles back to lines of the TypeScript sources.
+//
+// Node's `--enable-source-maps` decodes a bundle's entire map before the first lookup, and the
+// logger needs a lookup for every line, starting at startup. It is also unavailable in an embedded
+// server. So the bundles end with a line table (tools/bundle/line-table.ts): a source map reduced
+// to lines, in which every row can be decoded on its own.
+
+interface LineTable {
+  /** Source paths, relative to the repository. */
+  readonly files: readonly string[];
+  /**
+   * One row per bundle line, separated by semicolons. A row is a space-separated list of
+   * `columnDelta[,lineDelta[,file]]` in base 36. Deltas start from 0 in each row. `lineDelta`
+   * defaults to 1, and `file`, an index into `files`, to the previous entry's. Line 0 is unknown.
+   */
+  readonly rows: string;
+}
+
+/** Key on `globalThis` of the line tables by bundle name. A stack can span several bundles. */
+export const LINE_TABLES: unique symbol = Symbol.for("quorate.lineTables");
+
+type Registry = { [LINE_TABLES]?: Record<string, () => LineTable> };
+
+const loaded = new Map<string, { files: readonly string[]; rows: readonly string[] }>();
+
+/** Replaces each `DIR/NAME.cjs:LINE:COLUMN` of our bundles in a stack trace with `FILE.ts:LINE`. */
+export function mapStackTrace(stack: string): string {
+  return stack.replace(
+    /(?<=\(|\bat (?:async )?)(?:[^()\n]*[/\\])?([\w-]+\.cjs):(\d+):(\d+)/g,
+    (position, bundle, line, column) => lookUp(bundle, Number(line), Number(column)) ?? position,
+  );
+}
+
+function lookUp(bundle: string, line: number, column: number): string | undefined {
+  let table = loaded.get(bundle);
+  if (table === undefined) {
+    const encoded = (globalThis as Registry)[LINE_TABLES]?.[bundle]?.();
+    if (encoded === undefined) return undefined;
+    table = { files: encoded.files, rows: encoded.rows.split(";") };
+    loaded.set(bundle, table);
+  }
+  const row = table.rows[line - 1];
+  if (!row) return undefined;
+  let position: string | undefined;
+  let [start, sourceLine, file] = [0, 0, 0];
+  for (const entry of row.split(" ")) {
+    const fields = entry.split(",").map((digits) => Number.parseInt(digits, 36));
+    start += fields[0]!;
+    if (start > column) break;
+    sourceLine += fields[1] ?? 1;
+    file = fields[2] ?? file;
+    position = sourceLine === 0 ? table.files[file] : `${table.files[file]}:${sourceLine}`;
+  }
+  return position;
+}

@@ -1,0 +1,231 @@
+// Bundles the TypeScript sources with esbuild.
+//
+//   dist/programs/NAME.cjs      One file per binary, because loading 300 modules takes Node.js as
+//                               long as a whole etcdctl command. CommonJS, because Node.js 20 has a
+//                               code cache only for classic scripts (see bin/load.cjs).
+//   dist/programs/console.html  The web console, with its script and style inlined
+//   dist/programs/LICENSES.txt  The licenses of the bundled packages
+//   dist/package/               The entry points of the `quorate` package, as ESM and CommonJS
+//   packages/client/dist/       The same for `quorate-client`
+
+import { createHash } from "node:crypto";
+import { copyFileSync, mkdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { basename, join } from "node:path";
+import { type BuildOptions, build, type Metafile, type Plugin } from "esbuild";
+import { copyDeclarations, emitDeclarations } from "./bundle/declarations.ts";
+import { bundledPackages, formatLicenses, type PackageInfo } from "./bundle/licenses.ts";
+import { lineTableStatement } from "./bundle/line-table.ts";
+import { ROOT } from "./paths.ts";
+
+/** Source files by output name. */
+type EntryPoints = Readonly<Record<string, string>>;
+
+/** The server loads these on demand, because they have large dependencies. */
+const LAZY_SERVER_MODULES: EntryPoints = {
+  "self-cert": "src/net/tls/self-cert.ts",
+  tracing: "src/daemon/telemetry/tracing.ts",
+};
+
+/** A worker thread of the server, which looks for passwords.cjs next to its own bundle. */
+const PASSWORD_WORKER: EntryPoints = { passwords: "src/daemon/passwords/worker.ts" };
+
+const SERVER: EntryPoints = {
+  etcd: "src/cmd/etcd/bundle.ts",
+  ...PASSWORD_WORKER,
+  ...LAZY_SERVER_MODULES,
+};
+
+const COMMAND_LINE_TOOLS: EntryPoints = {
+  etcdctl: "src/cmd/etcdctl/main.ts",
+  etcdutl: "src/cmd/etcdutl/main.ts",
+};
+
+const STANDALONE: EntryPoints = {
+  etcd: "src/cmd/standalone/etcd.ts",
+  etcdctl: "src/cmd/standalone/etcdctl.ts",
+  ...PASSWORD_WORKER,
+};
+
+const SERVER_PACKAGE: EntryPoints = {
+  index: "src/embed/client.ts",
+  embed: "src/embed/index.ts",
+  testing: "src/embed/testing.ts",
+};
+
+const CLIENT_INDEX = "src/client/index.ts";
+
+const ESM: BuildOptions = {
+  absWorkingDir: ROOT,
+  bundle: true,
+  platform: "node",
+  target: "node20",
+  format: "esm",
+  // All other dependencies are bundled, so a running member never loads a file from node_modules
+  // that an upgrade has replaced.
+  external: ["koffi", "vitest"],
+  minifySyntax: true,
+  minifyWhitespace: true,
+  // Node.js prints the entire source line of an uncaught error.
+  lineLimit: 120,
+  logLevel: "warning",
+};
+
+/** CommonJS has no `import.meta`. `path` is an expression for the bundle's location. */
+const declareModuleUrl = (path: string): string =>
+  `const importMetaUrl = require("node:url").pathToFileURL(${path}).href;`;
+
+const COMMON_JS: BuildOptions = {
+  ...ESM,
+  format: "cjs",
+  outExtension: { ".js": ".cjs" },
+  // Compile `import()` to `require()`, which still evaluates a module only when it is needed.
+  supported: { "dynamic-import": false },
+  define: { "import.meta.url": "importMetaUrl" },
+  banner: { js: declareModuleUrl("__filename") },
+};
+
+const REAL_TIMERS = ["./tools/bundle/real-timers.ts"];
+
+/** Builds everything that bin/ and the two npm packages need. */
+export async function bundleAll(): Promise<void> {
+  await Promise.all([bundleBinaries(join(ROOT, "dist", "programs")), bundlePackages()]);
+}
+
+/** Builds the inputs of the release binaries in `outdir`. Returns the bundled packages. */
+export async function bundleStandalone(outdir: string): Promise<PackageInfo[]> {
+  const binaries = bundleScripts({
+    ...COMMON_JS,
+    outdir,
+    entryPoints: STANDALONE,
+    // Bun would replace `__filename` with the path on the build machine.
+    banner: { js: declareModuleUrl("process.execPath") },
+  });
+  return bundledPackages(await Promise.all([binaries, bundleConsole(outdir)]));
+}
+
+async function bundleBinaries(outdir: string): Promise<void> {
+  const lazyModules = Object.entries(LAZY_SERVER_MODULES);
+  const server = bundleScripts({
+    ...COMMON_JS,
+    outdir,
+    entryPoints: SERVER,
+    inject: REAL_TIMERS,
+    plugins: [
+      externalize(Object.fromEntries(lazyModules.map(([name, file]) => [file, `./${name}.cjs`]))),
+    ],
+  });
+  // Scripts call these hundreds of times, so they are tuned for startup time.
+  const commandLineTools = bundleScripts({
+    ...COMMON_JS,
+    outdir,
+    entryPoints: COMMAND_LINE_TOOLS,
+    minifyIdentifiers: true,
+    sourcemap: false,
+    // `createRequire` also accepts a path, and building a URL takes as long as loading a module.
+    define: { "import.meta.url": "__filename" },
+    // With the module wrapper in place, bin/load.cjs does not have to copy the source to add it.
+    banner: { js: "(function (exports, require, module, __filename, __dirname) {" },
+    footer: { js: "})" },
+  });
+  const metafiles = await Promise.all([server, commandLineTools, bundleConsole(outdir)]);
+  writeFileSync(join(outdir, "LICENSES.txt"), formatLicenses(bundledPackages(metafiles)));
+}
+
+/**
+ * Writes each bundle followed by its line table, unless `sourcemap` is false, and a digest.
+ * bin/load.cjs compares the digest, because V8 accepts cached code for any source of equal length.
+ */
+async function bundleScripts(options: BuildOptions): Promise<Metafile> {
+  const { outputFiles, metafile } = await build({
+    sourcemap: "external",
+    ...options,
+    sourcesContent: false,
+    metafile: true,
+    write: false,
+  });
+  mkdirSync(options.outdir!, { recursive: true });
+  for (const { path, text } of outputFiles.filter((file) => file.path.endsWith(".cjs"))) {
+    const sourceMap = outputFiles.find((file) => file.path === `${path}.map`)?.text;
+    const script = sourceMap === undefined ? text : text + lineTableStatement(path, sourceMap);
+    const digest = createHash("sha256").update(script).digest("hex").slice(0, 16);
+    writeFileSync(path, `${script}\n//${digest}`);
+  }
+  return metafile;
+}
+
+async function bundleConsole(outdir: string): Promise<Metafile> {
+  const folder = join(ROOT, "src", "console", "page");
+  const { outputFiles, metafile } = await build({
+    absWorkingDir: ROOT,
+    entryPoints: [join(folder, "main.tsx"), join(folder, "style.css")],
+    outdir,
+    write: false,
+    bundle: true,
+    minify: true,
+    format: "iife",
+    target: ["chrome120", "firefox125", "safari17.4"],
+    logLevel: "warning",
+    metafile: true,
+  });
+  const output = (name: string): string =>
+    outputFiles.find(({ path }) => basename(path) === name)!.text.trim();
+  const page = readFileSync(join(folder, "index.html"), "utf8")
+    .replace("<style></style>", () => `<style>${output("style.css")}</style>`)
+    .replace("<script></script>", () => `<script>${output("main.js")}</script>`);
+  mkdirSync(outdir, { recursive: true });
+  writeFileSync(join(outdir, "console.html"), page);
+  return metafile;
+}
+
+async function bundlePackages(): Promise<void> {
+  const serverDir = join(ROOT, "dist", "package");
+  const clientDir = join(ROOT, "packages", "client", "dist");
+  for (const folder of [serverDir, clientDir]) rmSync(folder, { recursive: true, force: true });
+  // `quorate` shares the client with `quorate-client` and the server with bin/etcd.
+  const clientPackage = { [CLIENT_INDEX]: "quorate-client" };
+  const shared = externalize({
+    ...clientPackage,
+    "src/embed/start-etcd.ts": "../programs/etcd.cjs",
+  });
+  for (const format of [
+    { ...ESM, inject: REAL_TIMERS, plugins: [shared] },
+    { ...COMMON_JS, inject: REAL_TIMERS, plugins: [shared, omitVitest] },
+  ]) {
+    await build({ ...format, entryPoints: { index: CLIENT_INDEX }, outdir: clientDir });
+    await build({ ...format, entryPoints: SERVER_PACKAGE, outdir: serverDir });
+  }
+  emitDeclarations([CLIENT_INDEX, ...Object.values(SERVER_PACKAGE)]);
+  copyDeclarations([CLIENT_INDEX], join(clientDir, "types"));
+  copyDeclarations(Object.values(SERVER_PACKAGE), join(serverDir, "types"), clientPackage);
+  for (const name of ["LICENSE", "NOTICE"]) copyFileSync(join(ROOT, name), join(clientDir, name));
+}
+
+/** Leaves source files out of a bundle. `specifiers` maps each to what is imported instead. */
+function externalize(specifiers: Readonly<Record<string, string>>): Plugin {
+  const byPath = new Map(Object.entries(specifiers).map(([file, to]) => [join(ROOT, file), to]));
+  // Every match is a round trip from esbuild to this process, so the filter is narrow.
+  const filter = new RegExp(
+    Object.keys(specifiers)
+      .map((file) => `/${basename(file)}$`)
+      .join("|"),
+  );
+  return {
+    name: "externalize",
+    setup({ onResolve }) {
+      onResolve({ filter }, ({ path, resolveDir, kind }) => {
+        const specifier = kind === "entry-point" ? undefined : byPath.get(join(resolveDir, path));
+        return specifier === undefined ? undefined : { path: specifier, external: true };
+      });
+    },
+  };
+}
+
+/** Vitest can only be imported with a top-level `await`, which CommonJS lacks. */
+const omitVitest: Plugin = {
+  name: "omit-vitest",
+  setup({ onLoad }) {
+    onLoad({ filter: /vitest-hooks\.ts$/ }, () => ({
+      contents: "export const vitest = undefined;",
+    }));
+  },
+};
