@@ -5,6 +5,7 @@
 //
 // `expires` is Unix time in milliseconds. It is absent if the throttle never expires.
 
+import { printable } from "../../base/printable.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 
 export const THROTTLE_PREFIX = "quorate.io/throttles/";
@@ -53,7 +54,7 @@ export function selectorText(selector: ClientSelector): string {
   const quote = (value: string): string =>
     /^[\w.:/@+-]+$/.test(value)
       ? value
-      : `'${value.replace(/\p{Cc}/gu, "?").replaceAll("'", "'\\''")}'`;
+      : `'${printable(value).replaceAll("'", "'\\''")}'`;
   return pairsOf(selector)
     .map(([name, value]) => `${name}=${quote(value)}`)
     .join(" ");

@@ -12,6 +12,7 @@
 // on demand. The reports are encoded as protobuf so that a member of another version, with more or
 // fewer fields, can still be decoded during a rolling upgrade.
 
+import { printable } from "../../base/printable.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
@@ -40,7 +41,7 @@ import { copyBytesOf } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Agreement, Heard } from "./agreement.ts";
 import { compareMarks, type Mark } from "./marks.ts";
-import { evaluateCluster, printable } from "./problems.ts";
+import { evaluateCluster } from "./problems.ts";
 import type { Quarantine } from "./quarantine.ts";
 import type { Repair } from "./repair.ts";
 import { NO_REQUESTS } from "./request-window.ts";

@@ -9,6 +9,7 @@
 // - Suggest a destructive command only after the evidence has ruled out a transient failure.
 // - CRITICAL means that clients are failing or soon will be. WARNING can wait for working hours.
 
+import { printable } from "../../base/printable.ts";
 import { spanText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
@@ -626,11 +627,6 @@ function latencyProblems(cluster: Cluster): Problem[] {
 
 function namesOf(members: readonly MemberHealth[]): string {
   return listOf(members.map(displayName));
-}
-
-/** Replaces control characters. Clients choose names and URLs, which end up in a terminal. */
-export function printable(text: string): string {
-  return text.replace(/\p{Cc}/gu, "?");
 }
 
 /** Quotes text as one shell word, so that a copied command cannot run anything else. */

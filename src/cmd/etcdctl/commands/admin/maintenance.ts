@@ -1,6 +1,7 @@
 // `etcdctl auto-maintenance` and `etcdctl forecast`, and helpers that the commands in this folder
 // share.
 
+import { printable } from "../../../../base/printable.ts";
 import { spanText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
@@ -47,9 +48,7 @@ export async function warnIfNotEnforced(
 
 /** Decodes a key or prefix as text for the terminal. */
 export function keyText(key: Uint8Array): string {
-  return Buffer.from(key)
-    .toString()
-    .replace(/[\p{Cc}\ufffd]/gu, "?");
+  return printable(Buffer.from(key).toString()).replaceAll("\ufffd", "?");
 }
 
 export function rateText(rate: number): string {

@@ -1,6 +1,7 @@
 // `etcdctl writers`. Each member counts only the requests that it receives, so the counts of all
 // endpoints are added up.
 
+import { printable } from "../../../../base/printable.ts";
 import { spanText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
@@ -28,7 +29,7 @@ const LEASE_HEADS = ["lease", "ttl", "keys", "writes", "bytes"];
 
 export function clientCells({ user, certificateName, address, agent }: Writer): string[] {
   // Clients choose these names, so they must not reach the terminal with control characters.
-  return [user, certificateName, address, agent].map((one) => one.replace(/\p{Cc}/gu, "?") || "-");
+  return [user, certificateName, address, agent].map((one) => printable(one) || "-");
 }
 
 export function clientKey({ user, certificateName, address, agent }: Writer): string {
