@@ -18,8 +18,8 @@ let ownLimitFiles: readonly string[] | undefined;
  * limits are read on each call, because containers can be resized in place.
  */
 export function memoryLimitBytes(): number {
-  ownLimitFiles ??= findLimitFiles(readText);
-  return Math.min(totalmem(), lowestLimitBytes(ownLimitFiles, readText));
+  ownLimitFiles ??= findLimitFiles(readOrEmpty);
+  return Math.min(totalmem(), lowestLimitBytes(ownLimitFiles, readOrEmpty));
 }
 
 /** Returns the files that hold the hard limits of this process's cgroup and its ancestors. */
@@ -63,7 +63,8 @@ function unescapeMountPath(path: string): string {
   return path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(Number.parseInt(code, 8)));
 }
 
-function readText(path: string): string {
+/** Reads a file under /proc or /sys. Returns "" if this system does not have it. */
+export function readOrEmpty(path: string): string {
   try {
     return readFileSync(path, "utf8");
   } catch {

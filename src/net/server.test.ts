@@ -1,3 +1,4 @@
+import { readUint32 } from "../base/big-endian.ts";
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request } from "node:http";
@@ -18,7 +19,7 @@ import {
 import { TestServer } from "../../test/support/net/test-server.ts";
 import { freePort } from "../../test/support/ports.ts";
 import type { HttpExchange } from "./http1/exchange.ts";
-import { ErrorCode, Flag, FrameType, PREFACE, readUint32 } from "./http2/frames.ts";
+import {ErrorCode, Flag, FrameType, PREFACE} from "./http2/frames.ts";
 import { DRAIN_PING_TIMEOUT_MS, HEADER_LIST_BYTES_MAX, TICK_MS } from "./limits.ts";
 import { bindAll } from "./listener.ts";
 import type { ClientServerOptions } from "./server.ts";

@@ -22,6 +22,7 @@
 //   members_removed   id in hex                           "removed"
 //   cluster           clusterVersion, downgrade           text, JSON
 
+import { readUint32, writeUint32 } from "../base/big-endian.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { latin1Bytes } from "../base/latin1.ts";
 
@@ -148,33 +149,20 @@ export function uint64Bytes(value: number | bigint): Uint8Array {
   if (typeof value === "number") {
     writeUint64(bytes, 0, value);
   } else {
-    writeWord(bytes, 0, Number((value >> 32n) & 0xffffffffn));
-    writeWord(bytes, 4, Number(value & 0xffffffffn));
+    writeUint32(bytes, 0, Number((value >> 32n) & 0xffffffffn));
+    writeUint32(bytes, 4, Number(value & 0xffffffffn));
   }
   return bytes;
 }
 
 /** @throws CorruptionError for a number above 2^53, which no counter ever reaches */
 export function readUint64(bytes: Uint8Array, at = 0): number {
-  const value = readWord(bytes, at) * WORD + readWord(bytes, at + 4);
+  const value = readUint32(bytes, at) * WORD + readUint32(bytes, at + 4);
   if (!Number.isSafeInteger(value)) throw new CorruptionError(`number out of range: ${value}`);
   return value;
 }
 
 function writeUint64(target: Uint8Array, at: number, value: number): void {
-  writeWord(target, at, Math.floor(value / WORD));
-  writeWord(target, at + 4, value);
-}
-
-function writeWord(target: Uint8Array, at: number, value: number): void {
-  target[at] = value >>> 24;
-  target[at + 1] = value >>> 16;
-  target[at + 2] = value >>> 8;
-  target[at + 3] = value;
-}
-
-function readWord(bytes: Uint8Array, at: number): number {
-  return (
-    ((bytes[at]! << 24) | (bytes[at + 1]! << 16) | (bytes[at + 2]! << 8) | bytes[at + 3]!) >>> 0
-  );
+  writeUint32(target, at, Math.floor(value / WORD));
+  writeUint32(target, at + 4, value);
 }

@@ -1,3 +1,4 @@
+import { goJson } from "../../base/go-strings.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
@@ -10,7 +11,6 @@ import {
   displayWidth,
   drawTable,
   headerFields,
-  jsonString,
   leaseId,
   messageJson,
   parseFormat,
@@ -107,10 +107,10 @@ test("json: empty messages are shown, strings are quoted, ids can be hexadecimal
 });
 
 test("json: strings escape the same characters as Go", () => {
-  assert.equal(jsonString('<&>\u2028"'), '"\\u003c\\u0026\\u003e\\u2028\\""');
+  assert.equal(goJson('<&>\u2028"'), '"\\u003c\\u0026\\u003e\\u2028\\""');
   fc.assert(
     fc.property(fc.string({ unit: "binary" }), (value) => {
-      assert.equal(JSON.parse(jsonString(value)), value);
+      assert.equal(JSON.parse(goJson(value)), value);
     }),
   );
 });

@@ -3,6 +3,7 @@
 // effect, as in etcd.
 
 import { maxOf } from "../../base/lists.ts";
+import { goJson } from "../../base/go-strings.ts";
 import { quote } from "../../cli/go-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
 import {
@@ -122,16 +123,6 @@ export function keyValueFields(kv: KeyValue, style: Style, prefix = ""): string 
 // as in the .proto file, zero values omitted, numbers (including 64-bit ones) and enums as numbers,
 // bytes as base64. The JSON of the gateway is different.
 
-/**
- * Quotes a string. Escapes the same characters as Go: `<`, `>`, `&` and the two line separators.
- */
-export function jsonString(text: string): string {
-  return JSON.stringify(text).replace(
-    /[<>&\u2028\u2029]/g,
-    (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, "0")}`,
-  );
-}
-
 export function base64(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
 }
@@ -143,7 +134,7 @@ const noHexFields: HexFields = new Set();
 
 function valueJson(field: FieldDescriptor, value: unknown, hexFields: HexFields): string {
   if (value instanceof Uint8Array) return `"${base64(value)}"`;
-  if (typeof value === "string") return jsonString(value);
+  if (typeof value === "string") return goJson(value);
   if (field.message !== undefined) return messageJson(field.message(), value, hexFields);
   if (typeof value === "bigint" && hexFields.has(field.name)) return `"${value.toString(16)}"`;
   return String(value);
@@ -169,7 +160,7 @@ export function messageJson(
     const text = Array.isArray(value)
       ? `[${value.map((one) => valueJson(field, one, hexFields)).join(",")}]`
       : valueJson(field, value, hexFields);
-    const member = `${jsonString(field.name)}:${text}`;
+    const member = `${goJson(field.name)}:${text}`;
     if (field.oneof === undefined) members.push(member);
     // In Go a oneof is an interface: a separate field that contains the member.
     else members.push(`"${field.oneof[0]!.toUpperCase()}${field.oneof.slice(1)}":{${member}}`);

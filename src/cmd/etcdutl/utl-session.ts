@@ -1,5 +1,6 @@
 // What a command of etcdutl works with: the console, the global flags, files and a clock.
 
+import { goJson } from "../../base/go-strings.ts";
 import { statSync } from "node:fs";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
@@ -9,7 +10,7 @@ import { openDatabase } from "../../storage/snapshot/backup.ts";
 import { DatabaseDamagedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../etcdctl/console.ts";
 import { Exit } from "../etcdctl/exit.ts";
-import { jsonString, parseFormat, render, type View } from "../etcdctl/printers.ts";
+import { parseFormat, render, type View } from "../etcdctl/printers.ts";
 
 export interface UtlWorld {
   readonly console: Console;
@@ -164,14 +165,14 @@ function timestamp(): string {
 }
 
 function fieldsText(entries: readonly [string, unknown][]): string {
-  return `{${entries.map(([key, value]) => `${jsonString(key)}: ${valueText(value)}`).join(", ")}}`;
+  return `{${entries.map(([key, value]) => `${goJson(key)}: ${valueText(value)}`).join(", ")}}`;
 }
 
 function valueText(value: unknown): string {
   if (typeof value === "bigint" || typeof value === "number") return String(value);
-  if (value instanceof Error) return jsonString(value.message);
+  if (value instanceof Error) return goJson(value.message);
   if (Array.isArray(value)) return `[${value.map(valueText).join(", ")}]`;
-  return typeof value === "string" ? jsonString(value) : (JSON.stringify(value) ?? "null");
+  return typeof value === "string" ? goJson(value) : (JSON.stringify(value) ?? "null");
 }
 
 /** Reports required flags that are missing, with cobra's text. */

@@ -1,6 +1,6 @@
 // Facts about the running process for /metrics and /debug/vars, from Node and /proc.
 
-import { readdirSync, readFileSync } from "node:fs";
+import { readdirSync } from "node:fs";
 import { stat, statfs } from "node:fs/promises";
 import { resolve } from "node:path";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
@@ -9,7 +9,7 @@ import type { ProcessFacts } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/metrics/exposition.ts";
 import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { trimMemory } from "../../io/libc.ts";
-import { memoryLimitBytes } from "../../io/memory-limit.ts";
+import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";
 import type { ProcessMemory } from "../../server/admission/memory-room.ts";
 import type { ProcessStats } from "../../server/health/resources.ts";
 
@@ -60,7 +60,7 @@ let collect: Collect | undefined;
  * --memory-mlock it cannot take back those of the database.
  */
 export function filePagesBytes(): number {
-  const status = read("/proc/self/status");
+  const status = readOrEmpty("/proc/self/status");
   const sizeOf = (name: string): number =>
     1024 * Number(new RegExp(`^${name}:\\s+(\\d+) kB`, "m").exec(status)?.[1] ?? 0);
   return Math.max(0, sizeOf("RssFile") - sizeOf("VmLck"));
@@ -86,7 +86,7 @@ export function processMetrics(): Metric[] {
       process.memoryUsage.rss(),
     ),
     row("process_virtual_memory_bytes", "gauge", "Virtual memory.", () => {
-      return Number(read("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
+      return Number(readOrEmpty("/proc/self/statm").split(" ")[0]) * PAGE_BYTES || 0;
     }),
     row("process_virtual_memory_max_bytes", "gauge", "Limit of the virtual memory.", () =>
       limitOf("Max address space"),
@@ -146,7 +146,7 @@ function openFilesLimit(): number {
 }
 
 function limitOf(name: string): number {
-  const line = new RegExp(`^${name}\\s+(\\S+)`, "m").exec(read("/proc/self/limits"));
+  const line = new RegExp(`^${name}\\s+(\\S+)`, "m").exec(readOrEmpty("/proc/self/limits"));
   const text = line?.[1] ?? "0";
   return text === "unlimited" ? 2 ** 64 : Number(text);
 }
@@ -154,7 +154,7 @@ function limitOf(name: string): number {
 /** Sums a column of /proc/net/dev: 0 is bytes received, 8 is bytes sent. */
 function networkBytes(column: number): number {
   let sum = 0;
-  for (const line of read("/proc/self/net/dev").split("\n").slice(2)) {
+  for (const line of readOrEmpty("/proc/self/net/dev").split("\n").slice(2)) {
     const fields = line.split(":")[1]?.trim().split(/\s+/);
     sum += Number(fields?.[column] ?? 0);
   }
@@ -203,12 +203,4 @@ async function fillingOf(directories: readonly string[]): Promise<ProcessStats["
     }
   }
   return [...disks.values()];
-}
-
-function read(path: string): string {
-  try {
-    return readFileSync(path, "utf8");
-  } catch {
-    return "";
-  }
 }

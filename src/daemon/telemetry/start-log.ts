@@ -3,7 +3,7 @@
 
 import { availableParallelism, cpus } from "node:os";
 import { join } from "node:path";
-import { formatDuration } from "../../base/duration-text.ts";
+import { durationText, formatDuration } from "../../base/duration-text.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
@@ -52,7 +52,7 @@ export function logStart(facts: StartFacts, log: Logger): void {
     ...addressFields(facts),
     ...limitFields(facts.config),
     ...discoveryFields(facts.config),
-    "downgrade-check-interval": shown(facts.config.downgradeCheckMs),
+    "downgrade-check-interval": durationText(facts.config.downgradeCheckMs),
     "max-learners": facts.config.maxLearners,
     "v2-deprecation": "write-only",
   });
@@ -83,8 +83,8 @@ function memberFields({ config, memberInitialized }: StartFacts) {
     "wal-dir-dedicated": config.walDir,
     "member-dir": join(config.dataDir, "member"),
     "force-new-cluster": config.forceNewCluster,
-    "heartbeat-interval": shown(config.tickMs),
-    "election-timeout": shown(config.electionMs),
+    "heartbeat-interval": durationText(config.tickMs),
+    "election-timeout": durationText(config.electionMs),
     "initial-election-tick-advance": config.initialElectionTickAdvance,
     "snapshot-count": config.snapshotCount,
     "max-wals": config.maxWals,
@@ -119,8 +119,8 @@ function limitFields(config: EtcdConfig) {
     "pre-vote": config.preVote,
     "feature-gates": showGates(config.featureGates),
     "initial-corrupt-check": false,
-    "corrupt-check-time-interval": shown(config.corruptCheckMs),
-    "compact-check-time-interval": shown(config.compactHashCheckMs),
+    "corrupt-check-time-interval": durationText(config.corruptCheckMs),
+    "compact-check-time-interval": durationText(config.compactHashCheckMs),
     "auto-compaction-mode": config.autoCompactionMode,
     "auto-compaction-retention": retention,
     "auto-compaction-interval": retention,
@@ -132,10 +132,10 @@ type Discovery = NonNullable<EtcdConfig["discovery"]>;
 const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string | boolean>> = {
   "discovery-token": ({ token }) => token,
   "discovery-endpoints": ({ endpoints }) => hideSecrets(endpoints).join(","),
-  "discovery-dial-timeout": ({ dialTimeoutMs }) => shown(dialTimeoutMs),
-  "discovery-request-timeout": ({ requestTimeoutMs }) => shown(requestTimeoutMs),
-  "discovery-keepalive-time": ({ keepaliveTimeMs }) => shown(keepaliveTimeMs),
-  "discovery-keepalive-timeout": ({ keepaliveTimeoutMs }) => shown(keepaliveTimeoutMs),
+  "discovery-dial-timeout": ({ dialTimeoutMs }) => durationText(dialTimeoutMs),
+  "discovery-request-timeout": ({ requestTimeoutMs }) => durationText(requestTimeoutMs),
+  "discovery-keepalive-time": ({ keepaliveTimeMs }) => durationText(keepaliveTimeMs),
+  "discovery-keepalive-timeout": ({ keepaliveTimeoutMs }) => durationText(keepaliveTimeoutMs),
   "discovery-insecure-transport": ({ insecureTransport }) => insecureTransport,
   "discovery-insecure-skip-tls-verify": ({ insecureSkipVerify }) => insecureSkipVerify,
   "discovery-cert": ({ certFile }) => certFile,
@@ -188,10 +188,6 @@ function warnOfSizes(config: EtcdConfig, log: Logger): void {
     "quota-size-bytes": bytes,
     "quota-size": humanSize(bytes),
   });
-}
-
-function shown(ms: number): string {
-  return formatDuration(ms * 1e6);
 }
 
 /**

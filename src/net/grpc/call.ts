@@ -4,6 +4,7 @@
 //   waiting ── request message ──► running ── send, end, fail ──► done
 //      └──────────── cancelled, deadline, connection lost ──────────▲
 
+import { readUint32, writeUint32 } from "../../base/big-endian.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
   MESSAGE_BYTES_MAX,
@@ -16,7 +17,7 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { ErrorCode, MESSAGE_PREFIX_BYTES, readUint32, writeUint32 } from "../http2/frames.ts";
+import {ErrorCode, MESSAGE_PREFIX_BYTES} from "../http2/frames.ts";
 import type { HeaderField } from "../http2/headers.ts";
 import type { PartialMessage } from "../http2/request-memory.ts";
 import { grpcOk, type HeaderFields, type Http2Stream, type StreamSink } from "../http2/stream.ts";

@@ -7,6 +7,7 @@
 // the error whether they may call again, so it matters whether the server can have seen the call:
 // `Unprocessed` says that it certainly has not.
 
+import { readUint32 } from "../../base/big-endian.ts";
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -17,7 +18,7 @@ import type {
   ResponseSink,
 } from "../http2/client/client-session.ts";
 import type { RequestHead } from "../http2/client/request-encoder.ts";
-import { ErrorCode, errorName, MESSAGE_PREFIX_BYTES, readUint32 } from "../http2/frames.ts";
+import {ErrorCode, errorName, MESSAGE_PREFIX_BYTES} from "../http2/frames.ts";
 import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
 
 export interface CallOptions {

@@ -1,3 +1,4 @@
+import { readUint32 } from "../../base/big-endian.ts";
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import {
@@ -9,7 +10,7 @@ import {
 } from "../../../test/support/net/raw-client.ts";
 import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
 import { STREAM_BYTES } from "../limits.ts";
-import { ErrorCode, FrameType, readUint32, Setting } from "./frames.ts";
+import {ErrorCode, FrameType, Setting} from "./frames.ts";
 
 const target = new TestServer();
 let address = "";

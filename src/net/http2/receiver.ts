@@ -9,6 +9,7 @@
 // A protocol violation of the connection throws ConnectionError; one of a stream resets that
 // stream. The FloodGuard counts frames that cost the peer nothing.
 
+import { readUint32 } from "../../base/big-endian.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
@@ -29,18 +30,7 @@ import {
   WINDOW_UPDATE_BYTES_FAIR,
 } from "../limits.ts";
 import { HeaderBlock } from "./frame-reader.ts";
-import {
-  ConnectionError,
-  ErrorCode,
-  Flag,
-  FRAME_PAYLOAD_BYTES,
-  FRAME_PAYLOAD_BYTES_MAX,
-  FrameType,
-  readUint32,
-  SETTING_BYTES,
-  Setting,
-  WINDOW_BYTES_MAX,
-} from "./frames.ts";
+import {ConnectionError, ErrorCode, Flag, FRAME_PAYLOAD_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameType, SETTING_BYTES, Setting, WINDOW_BYTES_MAX} from "./frames.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
 import type { Outbox } from "./outbox.ts";

@@ -8,21 +8,12 @@
 //
 // Header blocks are encoded when written, as HPACK requires.
 
+import { writeUint32 } from "../../base/big-endian.ts";
 import { assert } from "../../base/assert.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
-import {
-  Flag,
-  FRAME_HEADER_BYTES,
-  FRAME_PAYLOAD_BYTES,
-  FrameType,
-  WINDOW_BYTES_DEFAULT,
-  WINDOW_BYTES_MAX,
-  writeControlFrame,
-  writeFrameHeader,
-  writeUint32,
-} from "./frames.ts";
+import {Flag, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES, FrameType, WINDOW_BYTES_DEFAULT, WINDOW_BYTES_MAX, writeControlFrame, writeFrameHeader} from "./frames.ts";
 import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack/encoder.ts";
 import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";

@@ -1,5 +1,6 @@
 // Commands that query each endpoint separately, or with `--cluster` each member.
 
+import { goJson } from "../../../base/go-strings.ts";
 import { formatDuration } from "../../../base/duration-text.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { Body } from "../../../cli/command.ts";
@@ -24,7 +25,6 @@ import {
   drawTable,
   field,
   headerFields,
-  jsonString,
   messageJson,
   quotedField,
   type Style,
@@ -61,7 +61,7 @@ function hashRow({ endpoint, hash }: EndpointHash): string[] {
 
 function hashJson({ endpoint, hash }: EndpointHash): string {
   const message = messageJson(HashKVResponse_DESCRIPTOR, hash);
-  return `{"Endpoint":${jsonString(endpoint)},"HashKV":${message}}`;
+  return `{"Endpoint":${goJson(endpoint)},"HashKV":${message}}`;
 }
 
 function hashView(all: readonly EndpointHash[]): View {
@@ -140,9 +140,9 @@ async function check(session: CtlSession, endpoint: string): Promise<Health> {
 }
 
 function healthJson({ endpoint, took, error }: Health): string {
-  const end = error === "" ? "" : `,"error":${jsonString(error)}`;
-  const start = `{"endpoint":${jsonString(endpoint)},"health":${error === ""}`;
-  return `${start},"took":${jsonString(took)}${end}}`;
+  const end = error === "" ? "" : `,"error":${goJson(error)}`;
+  const start = `{"endpoint":${goJson(endpoint)},"health":${error === ""}`;
+  return `${start},"took":${goJson(took)}${end}}`;
 }
 
 function healthView(session: CtlSession, all: readonly Health[]): View {
@@ -256,7 +256,7 @@ function statusFields({ endpoint, status }: EndpointStatus, style: Style): strin
 
 function statusJson({ endpoint, status }: EndpointStatus): string {
   const message = messageJson(StatusResponse_DESCRIPTOR, status);
-  return `{"Endpoint":${jsonString(endpoint)},"Status":${message}}`;
+  return `{"Endpoint":${goJson(endpoint)},"Status":${message}}`;
 }
 
 function statusView(all: readonly EndpointStatus[]): View {

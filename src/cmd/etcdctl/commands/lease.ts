@@ -1,5 +1,6 @@
 // Grants, revokes, renews and lists leases.
 
+import { goJson } from "../../../base/go-strings.ts";
 import type { Body } from "../../../cli/command.ts";
 import { ParseError, parseInt64 } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
@@ -22,7 +23,6 @@ import {
   base64,
   field,
   headerFields,
-  jsonString,
   leaseField,
   leaseId,
   messageView,
@@ -90,7 +90,7 @@ function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
     ...headerProtobuf(header),
     simple: () => [`lease ${leaseId(id)} granted with TTL(${ttl}s)\n`],
     json: () => [
-      `{${headerMembers(header)}"ID":${id},"TTL":${ttl},"Error":${jsonString(error)}}\n`,
+      `{${headerMembers(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`,
     ],
     fields: (style) => [
       headerFields(header, style),
