@@ -28,7 +28,7 @@ import {
   notFound,
   parseGatewayTimeout,
 } from "./http-output.ts";
-import { GatewayResponses } from "./messages.ts";
+import type { GatewayResponses } from "./messages.ts";
 import { acceptWebSocket, bearerOf, type WebSocketOutput } from "./websocket.ts";
 
 /**
@@ -56,7 +56,7 @@ export class JsonGateway {
 
   constructor(options: JsonGatewayOptions) {
     this.#clock = options.clock;
-    this.#responses = new GatewayResponses(options.clock, options.log, options.held);
+    this.#responses = { clock: options.clock, log: options.log, held: options.held, calls: new Set() };
     this.#metrics = options.metrics;
     this.#methods = options.methods;
     this.#services = new Set([...options.methods.keys()].map((path) => path.split("/")[1]!));

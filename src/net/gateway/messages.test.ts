@@ -17,7 +17,7 @@ import { CallCount, GrpcMetrics } from "../grpc/metrics.ts";
 import { LARGE_RESPONSE_STALL_MS } from "../limits.ts";
 import { GatewayCall } from "./call.ts";
 import type { GatewayOutput } from "./http-output.ts";
-import { GatewayResponses } from "./messages.ts";
+import type { GatewayResponses } from "./messages.ts";
 
 /** Records what is written; the test sets how much the client has read. */
 class FakeOutput implements GatewayOutput {
@@ -82,7 +82,7 @@ const HELD_BYTES_MAX = 10_000_000;
 class Bench {
   readonly clock = new SteppedClock();
   readonly held = new SharedBudget(this.clock, HELD_BYTES_MAX);
-  readonly responses = new GatewayResponses(this.clock, silentLogger, this.held);
+  readonly responses: GatewayResponses = { clock: this.clock, log: silentLogger, held: this.held, calls: new Set() };
 
   call(output: GatewayOutput, isUnary = true): GatewayCall {
     return new GatewayCall({

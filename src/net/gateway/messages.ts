@@ -120,18 +120,12 @@ interface CallInProgress {
   abort(error: RpcError): void;
 }
 
-export class GatewayResponses {
+export interface GatewayResponses {
   readonly clock: Clock;
   readonly log: Logger;
   /** What clients make the server hold. */
   readonly held: SharedBudget;
-  readonly calls: Set<CallInProgress> = new Set();
-
-  constructor(clock: Clock, log: Logger, held: SharedBudget) {
-    this.clock = clock;
-    this.log = log;
-    this.held = held;
-  }
+  readonly calls: Set<CallInProgress>;
 }
 
 /** Takes a part of a message's text. */

@@ -39,16 +39,10 @@ interface HandshakeSteps {
   refuse(reason: string): void;
 }
 
-export class Handshake {
+export interface Handshake {
   readonly owner: string;
   readonly steps: HandshakeSteps;
   readonly endMs: number;
-
-  constructor(owner: string, steps: HandshakeSteps, endMs: number) {
-    this.owner = owner;
-    this.steps = steps;
-    this.endMs = endMs;
-  }
 }
 
 export class HandshakeQueue {
@@ -89,7 +83,7 @@ export class HandshakeQueue {
 
   add(socket: Socket, steps: HandshakeSteps): Handshake {
     const endMs = this.#clock.monotonicMs() + TLS_HANDSHAKE_TIMEOUT_MS;
-    const handshake = new Handshake(networkOf(socket.remoteAddress), steps, endMs);
+    const handshake: Handshake = { owner: networkOf(socket.remoteAddress), steps, endMs };
     if (this.#waiting.size >= this.#limits.waiting) this.#evictFrom(this.#waiting);
     this.#waiting.add(handshake.owner, handshake);
     this.#all.add(handshake);

@@ -1,0 +1,313 @@
+// Writes frames into the output of a connection and counts DATA against both send windows. It also
+// decides when the output leaves: at the end of the input that caused it, with the next response,
+// or at the end of the turn (`Outbox`).
+
+import { writeUint32 } from "../../base/big-endian.ts";
+import { Flag, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES, FrameType, WINDOW_BYTES_DEFAULT, WINDOW_BYTES_MAX, writeControlFrame, writeFrameHeader } from "./frames.ts";
+import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack/encoder.ts";
+import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts";
+import type { OutputBuffer } from "./output-buffer.ts";
+import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
+
+/** Room for HEADERS, the header of DATA, and trailers. */
+const DIRECT_OVERHEAD_BYTES = 3 * FRAME_HEADER_BYTES + 2 * GRPC_BLOCK_BYTES_MAX;
+
+export class FrameWriter implements Flushable {
+  readonly output: OutputBuffer;
+  readonly encoder: HpackEncoder = new HpackEncoder();
+  readonly acks: PingAcks;
+  /** True while input is being handled: the flush follows at its end. */
+  isCorked = false;
+  isListed = false;
+  isDelayed = false;
+  /** The send window of the connection. */
+  windowBytes: number = WINDOW_BYTES_DEFAULT;
+  /** Messages and statuses sent: they show that the peer's frames are not a mere flood. */
+  responseCount = 0;
+  /** HEADERS and DATA frames sent. */
+  sentCount = 0;
+  readonly #outbox: Outbox;
+
+  constructor(output: OutputBuffer, outbox: Outbox) {
+    this.output = output;
+    this.#outbox = outbox;
+    this.acks = new PingAcks(output, outbox, this);
+  }
+
+  /** Returns false when the window would pass 2^31-1. */
+  addWindow(bytes: number): boolean {
+    this.windowBytes += bytes;
+    return this.windowBytes <= WINDOW_BYTES_MAX;
+  }
+
+  addStreamWindow(stream: Http2Stream, bytes: number): boolean {
+    stream.windowChange += bytes;
+    return stream.sendWindowBytes <= WINDOW_BYTES_MAX;
+  }
+
+  /** Reports whether one DATA frame can take the whole payload now. */
+  fits(stream: Http2Stream, payloadBytes: number): boolean {
+    return (
+      payloadBytes <= stream.sendWindowBytes &&
+      payloadBytes <= this.windowBytes &&
+      payloadBytes <= FRAME_PAYLOAD_BYTES &&
+      !this.output.isBacklogged
+    );
+  }
+
+  /** Returns where in `output.bytes` the payload of the stream's next DATA frame must begin. */
+  reserveData(stream: Http2Stream, payloadBytes: number): number {
+    const output = this.output;
+    output.ensure(payloadBytes + DIRECT_OVERHEAD_BYTES);
+    const dataAt = output.length + FRAME_HEADER_BYTES;
+    if (stream.headSent) return dataAt;
+    return dataAt + FRAME_HEADER_BYTES + this.encoder.grpcHeadBytes;
+  }
+
+  /** Writes the headers around a payload that lies where `reserveData` said. */
+  commitData(stream: Http2Stream, payloadBytes: number): void {
+    const output = this.output;
+    if (!stream.headSent) this.#putGrpcHead(stream);
+    const at = output.length;
+    writeFrameHeader(output.bytes, at, payloadBytes, FrameType.Data, 0, stream.id);
+    output.length = at + FRAME_HEADER_BYTES + payloadBytes;
+    this.#countData(stream, payloadBytes);
+    this.responseCount++;
+  }
+
+  /** Copies `length` bytes into a DATA frame; the caller has checked windows and frame size. */
+  writeData(stream: Http2Stream, from: Uint8Array, start: number, length: number): void {
+    const output = this.output;
+    output.ensure(FRAME_HEADER_BYTES + length);
+    const { bytes } = output;
+    const at = writeFrameHeader(bytes, output.length, length, FrameType.Data, 0, stream.id);
+    bytes.set(from.subarray(start, start + length), at);
+    output.length = at + length;
+    this.#countData(stream, length);
+  }
+
+  /** Writes as much as the windows allow, in frames that fill the buffers. Returns the size. */
+  writeLargeData(stream: Http2Stream, part: Uint8Array): number {
+    const { output } = this;
+    let sent = 0;
+    for (;;) {
+      const windowBytes = Math.min(this.windowBytes, stream.sendWindowBytes, FRAME_PAYLOAD_BYTES);
+      let length = Math.min(part.length - sent, windowBytes);
+      if (length <= 0) break;
+      const room = output.bytes.length - output.length - FRAME_HEADER_BYTES;
+      if (room >= FRAME_PAYLOAD_BYTES / 2) length = Math.min(length, room);
+      this.writeData(stream, part, sent, length);
+      sent += length;
+    }
+    this.responseCount++;
+    return sent;
+  }
+
+  /** Writes the HEADERS of a gRPC response. */
+  writeGrpcHead(stream: Http2Stream): void {
+    this.output.ensure(DIRECT_OVERHEAD_BYTES);
+    this.#putGrpcHead(stream);
+    this.touch();
+  }
+
+  writeHead(stream: Http2Stream, fields: HeaderFields): void {
+    stream.headSent = true;
+    writeHeaders(this.output, this.encoder, stream.id, fields, 0);
+    this.touch();
+  }
+
+  writeEnding(stream: Http2Stream, ending: Ending): void {
+    if (ending.kind === "fields") {
+      stream.headSent = true;
+      this.responseCount++;
+    }
+    writeEnding(this.output, this.encoder, stream.id, ending);
+    this.sentCount++;
+  }
+
+  /** Writes a control frame with a short payload. */
+  writeControl(type: number, flags: number, streamId: number, payload: Uint8Array): void {
+    writeControlFrame(this.output, type, flags, streamId, payload);
+    this.touch();
+  }
+
+  /** Writes a frame whose payload is one number: RST_STREAM, WINDOW_UPDATE. */
+  writeNumber(type: number, streamId: number, value: number): void {
+    const output = this.output;
+    output.ensure(FRAME_HEADER_BYTES + 4);
+    const at = writeFrameHeader(output.bytes, output.length, 4, type, 0, streamId);
+    output.length = writeUint32(output.bytes, at, value);
+    this.touch();
+  }
+
+  /** Schedules a flush, unless one follows anyway. */
+  touch(): void {
+    if (!this.isCorked && !this.isListed) this.#outbox.add(this);
+  }
+
+  /** Schedules a flush after a complete response; see `Outbox`. */
+  answered(): void {
+    if (!this.isCorked) this.#outbox.answered(this);
+  }
+
+  flush(): void {
+    this.acks.unsentBytes = 0;
+    this.output.flush();
+  }
+
+  #putGrpcHead(stream: Http2Stream): void {
+    stream.headSent = true;
+    const { encoder, output } = this;
+    const at = output.length;
+    const length = encoder.grpcHeadBytes;
+    writeFrameHeader(output.bytes, at, length, FrameType.Headers, Flag.EndHeaders, stream.id);
+    output.length = encoder.writeGrpcHead(output.bytes, at + FRAME_HEADER_BYTES);
+  }
+
+  #countData(stream: Http2Stream, bytes: number): void {
+    this.windowBytes -= bytes;
+    stream.windowChange -= bytes;
+    this.sentCount++;
+  }
+}
+
+// Decides when pings are acknowledged. gRPC clients measure the link: after a response they send a
+// ping, and after its acknowledgement the next one follows the next response. Each costs both sides
+// frames, and often a write and a wake-up. It tells the client nothing while responses are small,
+// because the client wants to know whether more than its window could be in flight.
+//
+//   ping ─► a measurement soon after the last one, little was sent since, and no data waits?
+//            │ no                  │ yes
+//            ▼                     ▼
+//          output              rests, 20 ms at most, or until data waits ─► output
+//
+// From the output it leaves with the next response; see `Outbox.addDelayed`. (Measured, put by 100
+// clients: a fifth of our writes and of the client's reads less, 7 % less CPU of both together.)
+
+/**
+ * Sending this much since the last acknowledgement is no longer little: a quarter of the usual
+ * window.
+ */
+const LITTLE_BYTES = 16 * 1024;
+/** A client measures with one ping at a time; beyond this number they are acknowledged at once. */
+const RESTING_MAX = 4;
+
+class PingAcks implements Resting {
+  /** Bytes of acknowledgements in the output. */
+  unsentBytes = 0;
+  readonly #output: OutputBuffer;
+  readonly #outbox: Outbox;
+  readonly #owner: Flushable;
+  #resting: Uint8Array[] = [];
+  #lastPingMs = Number.NEGATIVE_INFINITY;
+  /** The value of `sentCount` at the last ping. */
+  #sentCount = 0;
+  #sentBytes = 0;
+
+  /** `owner` flushes `output`. */
+  constructor(output: OutputBuffer, outbox: Outbox, owner: Flushable) {
+    this.#output = output;
+    this.#outbox = outbox;
+    this.#owner = owner;
+  }
+
+  /** True when the output contains nothing but acknowledgements. */
+  get isAlone(): boolean {
+    return this.#output.length === this.unsentBytes;
+  }
+
+  /** Lets the output wait for a response in progress. */
+  waitForResponse(): void {
+    if (this.unsentBytes > 0) this.#outbox.addDelayed(this.#owner);
+  }
+
+  /**
+   * `sentCount` grows with everything sent on streams; `isHeldBack` means that data waits for
+   * windows.
+   */
+  onPing(payload: Uint8Array, sentCount: number, isHeldBack: boolean, nowMs: number): void {
+    const sentBytes = this.#output.writtenBytes + this.#output.length;
+    const isMeasurement = sentCount !== this.#sentCount;
+    const isLittle = sentBytes - this.#sentBytes < LITTLE_BYTES;
+    // Otherwise no response would come in time, and the timers would cost two more wake-ups.
+    const isSoon = nowMs - this.#lastPingMs < REST_MS;
+    this.#lastPingMs = nowMs;
+    this.#sentCount = sentCount;
+    this.#sentBytes = sentBytes;
+    const mayRest = isMeasurement && isSoon && isLittle && !isHeldBack;
+    if (mayRest && this.#resting.length < RESTING_MAX) {
+      this.#resting.push(payload.slice());
+      if (this.#resting.length === 1) this.#outbox.rest(this);
+    } else {
+      this.release();
+      this.#put(payload);
+    }
+  }
+
+  /**
+   * Moves resting acknowledgements into the output, in order, for instance because the windows must
+   * grow.
+   */
+  release(): void {
+    if (this.#resting.length === 0) return;
+    for (const payload of this.#resting) this.#put(payload);
+    this.#resting = [];
+  }
+
+  onRested(): void {
+    if (this.#resting.length === 0) return;
+    this.release();
+    this.waitForResponse();
+  }
+
+  #put(payload: Uint8Array): void {
+    writeControlFrame(this.#output, FrameType.Ping, Flag.Ack, 0, payload);
+    this.unsentBytes += FRAME_HEADER_BYTES + payload.length;
+  }
+}
+
+const LAST = Flag.EndHeaders | Flag.EndStream;
+
+/** Writes END_STREAM with the trailers, if any. */
+function writeEnding(
+  output: OutputBuffer,
+  encoder: HpackEncoder,
+  streamId: number,
+  ending: Ending,
+): void {
+  switch (ending.kind) {
+    case "grpc-ok": {
+      output.ensure(FRAME_HEADER_BYTES + GRPC_BLOCK_BYTES_MAX);
+      const { bytes, length: at } = output;
+      const end = encoder.writeGrpcOk(bytes, at + FRAME_HEADER_BYTES);
+      writeFrameHeader(bytes, at, end - at - FRAME_HEADER_BYTES, FrameType.Headers, LAST, streamId);
+      output.length = end;
+      break;
+    }
+    case "fields":
+      writeHeaders(output, encoder, streamId, ending.fields, Flag.EndStream);
+      break;
+    case "empty-data": {
+      output.ensure(FRAME_HEADER_BYTES);
+      const { bytes, length: at } = output;
+      output.length = writeFrameHeader(bytes, at, 0, FrameType.Data, Flag.EndStream, streamId);
+      break;
+    }
+  }
+}
+
+/** Writes HEADERS with the given fields. */
+function writeHeaders(
+  output: OutputBuffer,
+  encoder: HpackEncoder,
+  streamId: number,
+  fields: HeaderFields,
+  flags: number,
+): void {
+  output.ensure(FRAME_HEADER_BYTES + fieldsBytesMax(fields));
+  const { bytes, length: at } = output;
+  const end = encoder.writeFields(bytes, at + FRAME_HEADER_BYTES, fields);
+  const length = end - at - FRAME_HEADER_BYTES;
+  writeFrameHeader(bytes, at, length, FrameType.Headers, Flag.EndHeaders | flags, streamId);
+  output.length = end;
+}

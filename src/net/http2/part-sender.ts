@@ -1,0 +1,139 @@
+// Sends the large responses of one connection part by part, whenever response-scheduler.ts gives it
+// a turn and windows and socket have room.
+
+import { assert } from "../../base/assert.ts";
+import type { ResponseSource } from "../../wire/rpc.ts";
+import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
+import type { Http2Stream } from "./stream.ts";
+import { FrameWriter } from "./frame-writer.ts";
+import { SendQueue } from "./send-queue.ts";
+
+/** The rest of a large response, which `source` produces as it is sent. */
+export interface UnsentResponse {
+  readonly source: ResponseSource;
+  leftBytes: number;
+}
+
+export class PartSender implements ResponseFeeder {
+  readonly #frames: FrameWriter;
+  readonly #queue: SendQueue;
+  readonly #responses: ResponseScheduler;
+  readonly #onComplete: (stream: Http2Stream) => void;
+  /** Streams that wait for the socket's backlog to shrink. */
+  readonly #blocked: Http2Stream[] = [];
+  #responseCount = 0;
+  /** The socket's backlog as last reported to the scheduler. */
+  #reportedBytes = 0;
+  #isClosed = false;
+
+  /** Calls `onComplete` when all of a response has been written: the stream can end. */
+  constructor(
+    frames: FrameWriter,
+    queue: SendQueue,
+    responses: ResponseScheduler,
+    onComplete: (stream: Http2Stream) => void,
+  ) {
+    this.#frames = frames;
+    this.#queue = queue;
+    this.#responses = responses;
+    this.#onComplete = onComplete;
+  }
+
+  get isEmpty(): boolean {
+    return this.#responseCount === 0;
+  }
+
+  begin(stream: Http2Stream, source: ResponseSource, sizeBytes: number): void {
+    stream.unsentResponse = { source, leftBytes: sizeBytes };
+    this.#responses.begin(stream);
+    if (this.#responseCount++ === 0) this.#frames.output.onTaken = this.#onTaken;
+  }
+
+  /** Asks for a turn, unless the socket has too much; then the stream is queued later. */
+  want(stream: Http2Stream): void {
+    if (!this.#blockIfBacklogged(stream)) this.#responses.want(this, stream);
+  }
+
+  feed(stream: Http2Stream, maxBytes: number): number {
+    const response = stream.unsentResponse;
+    if (response === null || this.#blockIfBacklogged(stream)) return -1;
+    if (stream.sendWindowBytes <= 0) {
+      this.#queue.shut(stream);
+      return -1;
+    }
+    const frames = this.#frames;
+    if (frames.windowBytes <= 0) {
+      this.#queue.enqueue(stream);
+      return -1;
+    }
+    const windowBytes = Math.min(frames.windowBytes, stream.sendWindowBytes);
+    const wanted = Math.min(maxBytes, Math.max(windowBytes, FRAME_PAYLOAD_BYTES));
+    const part = response.source.next(wanted);
+    // It could not be made, and the stream was reset.
+    if (stream.unsentResponse === null) return -1;
+    if (part.length === 0 && response.source.whenReady !== undefined) {
+      response.source.whenReady(() => this.#responses.want(this, stream));
+      return 0;
+    }
+    response.leftBytes -= part.length;
+    const { leftBytes } = response;
+    assert(leftBytes >= 0, "source of a large response produced too much: bytes left", leftBytes);
+    const sent = frames.writeLargeData(stream, part);
+    if (leftBytes === 0) this.end(stream);
+    if (sent < part.length) this.#queue.add(stream, part.slice(sent));
+    else if (leftBytes > 0) this.#queue.enqueue(stream);
+    else this.#onComplete(stream);
+    frames.flush();
+    this.#reportBacklog();
+    this.#queue.pump();
+    return part.length;
+  }
+
+  /** Ends the stream's large response, if it has one, complete or not. */
+  end(stream: Http2Stream): void {
+    const response = stream.unsentResponse;
+    if (response === null) return;
+    response.source.close();
+    stream.unsentResponse = null;
+    this.#responses.end(stream);
+    this.#responseCount--;
+    this.#reportBacklog();
+  }
+
+  /** Releases all memory, because the connection is gone. */
+  close(): void {
+    this.#isClosed = true;
+    this.#responses.charge(-this.#reportedBytes);
+    this.#reportedBytes = 0;
+  }
+
+  get #isBacklogged(): boolean {
+    return this.#frames.output.pendingBytes > this.#responses.backlogBytes;
+  }
+
+  /** Returns true if the stream must wait for the socket. `#onTaken` then queues it again. */
+  #blockIfBacklogged(stream: Http2Stream): boolean {
+    if (!this.#isBacklogged) return false;
+    this.#blocked.push(stream);
+    return true;
+  }
+
+  /** Must be called after every change of the socket's backlog. */
+  #reportBacklog(): void {
+    if (this.#isClosed) return;
+    const { output } = this.#frames;
+    const bytes = this.#responseCount > 0 || this.#reportedBytes > 0 ? output.pendingBytes : 0;
+    if (this.#responseCount === 0 && bytes === 0) output.onTaken = undefined;
+    this.#responses.charge(bytes - this.#reportedBytes);
+    this.#reportedBytes = bytes;
+  }
+
+  readonly #onTaken = (): void => {
+    if (this.#isClosed) return;
+    this.#reportBacklog();
+    if (this.#blocked.length === 0 || this.#isBacklogged) return;
+    for (const stream of this.#blocked.splice(0)) this.#queue.enqueue(stream);
+    this.#queue.pump();
+  };
+}

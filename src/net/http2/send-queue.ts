@@ -1,0 +1,254 @@
+// Data that waits for a window or for the socket. The streams of a connection take turns: the first
+// one sends one frame and goes to the end, as long as the windows and the socket have room.
+// A stream whose own window is shut waits in a second queue. After a slice of time the others go on
+// in a later turn, in turn with other long work.
+
+import { SLICE_MS } from "../../io/job-queue.ts";
+import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
+import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
+import { type Outbox } from "./outbox.ts";
+import type { Http2Stream } from "./stream.ts";
+import { FrameWriter } from "./frame-writer.ts";
+
+export class SendQueue {
+  readonly #frames: FrameWriter;
+  readonly #outbox: Outbox;
+  readonly #onEmpty: (stream: Http2Stream) => void;
+  readonly #ready = new StreamQueue();
+  /** Streams that wait for their own windows. */
+  readonly #shut = new StreamQueue();
+  /** What the queued data of all streams costs. */
+  #heldBytes = 0;
+  /** True inside `pump`, and while the rest of its work waits for a later turn. */
+  #isPumping = false;
+
+  /** Calls `onEmpty` when it is a stream's turn and it has nothing queued (any more). */
+  constructor(frames: FrameWriter, outbox: Outbox, onEmpty: (stream: Http2Stream) => void) {
+    this.#frames = frames;
+    this.#outbox = outbox;
+    this.#onEmpty = onEmpty;
+  }
+
+  get isEmpty(): boolean {
+    return this.#heldBytes === 0;
+  }
+
+  /** True above the soft limit; new streams are refused until the queue drains. */
+  get isOverloaded(): boolean {
+    return this.#heldBytes > QUEUED_BYTES_SOFT_MAX;
+  }
+
+  /** Queues `bytes`, which must not change afterwards, until the next `pump`. */
+  add(stream: Http2Stream, bytes: Uint8Array): void {
+    this.#charge(stream, bytes.length + QUEUED_OVERHEAD_BYTES);
+    // The windows must grow, and clients enlarge them by what their pings measure.
+    this.#frames.acks.release();
+    if (!stream.headSent) this.#frames.writeGrpcHead(stream);
+    const backlog = backlogOf(stream);
+    const data: QueuedData = { bytes, offset: 0, next: null };
+    if (backlog.last === null) backlog.first = data;
+    else backlog.last.next = data;
+    backlog.last = data;
+    backlog.sizeBytes += bytes.length;
+    this.enqueue(stream);
+  }
+
+  /** Puts a stream that can send at the end of the queue. */
+  enqueue(stream: Http2Stream): void {
+    const backlog = backlogOf(stream);
+    if (backlog.isWaiting) {
+      if (!backlog.isShut) return;
+      backlog.leave();
+    }
+    backlog.isShut = false;
+    this.#ready.add(backlog);
+  }
+
+  /** Lets a stream wait until its own window opens. */
+  shut(stream: Http2Stream): void {
+    const backlog = backlogOf(stream);
+    backlog.leave();
+    backlog.isShut = true;
+    this.#shut.add(backlog);
+  }
+
+  /** The windows of all streams have grown. */
+  openAll(): void {
+    this.#ready.append(this.#shut);
+    this.pump();
+  }
+
+  /** Sends queued data until a window or the socket is full. */
+  pump(): void {
+    if (this.#isPumping) return;
+    this.#isPumping = true;
+    const { clock } = this.#outbox;
+    let untilMs = 0;
+    while (this.#frames.windowBytes > 0 && !this.#frames.output.isBacklogged) {
+      const backlog = this.#ready.takeFirst();
+      if (backlog === null) break;
+      untilMs ||= clock.monotonicMs() + SLICE_MS;
+      this.#sendSome(backlog.stream, backlog);
+      if (clock.monotonicMs() >= untilMs) {
+        clock.jobs.clients.take(this.#goOn);
+        return;
+      }
+    }
+    this.#isPumping = false;
+  }
+
+  readonly #goOn = (): void => {
+    this.#isPumping = false;
+    this.pump();
+  };
+
+  /** Discards the data of a stream that is being closed. */
+  drop(stream: Http2Stream): void {
+    const { backlog } = stream;
+    if (backlog === null) return;
+    for (let data = backlog.first; data !== null; data = data.next) {
+      this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
+    }
+    backlog.leave();
+    backlog.first = null;
+    backlog.last = null;
+    backlog.sizeBytes = 0;
+    backlog.drainedTask = null;
+  }
+
+  /** Runs `task` once at most `belowBytes` are queued, but not inside the caller. */
+  whenDrained(stream: Http2Stream, belowBytes: number, task: () => void): void {
+    const backlog = backlogOf(stream);
+    backlog.drainedBelowBytes = belowBytes;
+    backlog.drainedTask = task;
+    this.#checkDrained(backlog);
+  }
+
+  /** Sends one frame of the stream. */
+  #sendSome(stream: Http2Stream, backlog: Backlog): void {
+    const data = backlog.first;
+    if (data === null) {
+      this.#onEmpty(stream);
+      return;
+    }
+    const length = Math.min(
+      data.bytes.length - data.offset,
+      FRAME_PAYLOAD_BYTES,
+      this.#frames.windowBytes,
+      stream.sendWindowBytes,
+    );
+    if (length <= 0 && data.bytes.length > 0) {
+      this.shut(stream);
+      return;
+    }
+    this.#frames.writeData(stream, data.bytes, data.offset, length);
+    data.offset += length;
+    backlog.sizeBytes -= length;
+    if (data.offset === data.bytes.length) {
+      this.#frames.responseCount++;
+      this.#charge(stream, -data.bytes.length - QUEUED_OVERHEAD_BYTES);
+      backlog.first = data.next;
+      if (data.next === null) backlog.last = null;
+    }
+    this.#frames.touch();
+    if (backlog.first !== null) this.enqueue(stream);
+    else this.#onEmpty(stream);
+    this.#checkDrained(backlog);
+  }
+
+  #charge(stream: Http2Stream, bytes: number): void {
+    this.#heldBytes += bytes;
+    stream.charge(bytes);
+  }
+
+  /** The tasks take turns, because one frame of a client can drain thousands of streams. */
+  #checkDrained(backlog: Backlog): void {
+    if (!isDrained(backlog)) return;
+    this.#outbox.clock.jobs.clients.take(() => {
+      const task = backlog.drainedTask;
+      if (!isDrained(backlog)) return;
+      backlog.drainedTask = null;
+      task!();
+    });
+  }
+}
+
+function isDrained({ drainedTask, sizeBytes, drainedBelowBytes }: Backlog): boolean {
+  return drainedTask !== null && sizeBytes <= drainedBelowBytes;
+}
+
+function backlogOf(stream: Http2Stream): Backlog {
+  return (stream.backlog ??= new Backlog(stream));
+}
+
+// The queued data of a stream, and queues of streams that wait. A queue is a ring with one fixed
+// member, so a stream leaves its queue, and a whole queue joins another one, in a few steps: a
+// client may have 65,536 streams wait, and change all their windows with one frame.
+//
+//   ┌─► queue ◄─► stream 7 ◄─► stream 3 ◄─► stream 9 ◄─┐
+//   └─────────────────────────────────────────────────┘
+
+interface QueuedData {
+  readonly bytes: Uint8Array;
+  offset: number;
+  next: QueuedData | null;
+}
+
+class Place {
+  previous: Place = this;
+  next: Place = this;
+
+  get isWaiting(): boolean {
+    return this.next !== this;
+  }
+
+  leave(): void {
+    this.previous.next = this.next;
+    this.next.previous = this.previous;
+    this.previous = this.next = this;
+  }
+}
+
+/** The queued data of one stream. Most streams never have any, and so no such object. */
+export class Backlog extends Place {
+  readonly stream: Http2Stream;
+  first: QueuedData | null = null;
+  last: QueuedData | null = null;
+  sizeBytes = 0;
+  /** The stream waits for its own window; after a change of SETTINGS possibly no more. */
+  isShut = false;
+  drainedBelowBytes = 0;
+  drainedTask: (() => void) | null = null;
+
+  constructor(stream: Http2Stream) {
+    super();
+    this.stream = stream;
+  }
+}
+
+class StreamQueue extends Place {
+  add(one: Backlog): void {
+    one.previous = this.previous;
+    one.next = this;
+    this.previous.next = one;
+    this.previous = one;
+  }
+
+  takeFirst(): Backlog | null {
+    if (!this.isWaiting) return null;
+    const first = this.next as Backlog;
+    first.leave();
+    return first;
+  }
+
+  /** Moves all streams of `other` to the end of this queue. */
+  append(other: StreamQueue): void {
+    if (!other.isWaiting) return;
+    const { next: first, previous: last } = other;
+    other.next = other.previous = other;
+    first.previous = this.previous;
+    this.previous.next = first;
+    last.next = this;
+    this.previous = last;
+  }
+}
