@@ -1,12 +1,28 @@
-// One thread serves everybody, so long work is done in slices: sockets, heartbeats and the log get
-// their turn in between. Work that waits in one queue shares a slice of 4 ms in each turn of the
-// event loop. A hundred clients that each sort a million keys delay the others by one slice, not by
-// a hundred.
+// The cooperative scheduler for long-running work. One thread serves all clients, so such work runs
+// in time slices, with sockets, heartbeats and the WAL served in between. All jobs in a queue share
+// one 4 ms slice per event-loop iteration: a hundred clients that each sort a million keys delay
+// other requests by one slice, not by a hundred.
 //
-//   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, the log ─► 4 ms ─► …
+//   run(job), add(job) ─► queue ─► 4 ms ─► sockets, heartbeats, WAL ─► 4 ms ─► …
 //
-// Priorities are queues: a member has one for its own work and one for that of clients
-// (`Clock.jobs`), so no number of clients delays its own. Each port has one for what it receives.
+// Each priority is a separate queue. A member has one for its own work and one for its clients
+// (`Clock.jobs`), so client load cannot starve its own work. Each port has one for its input.
+//
+// New long-running work belongs in one of these queues. The components below schedule themselves,
+// because a round-robin queue that always uses its full slice cannot give them what they need.
+//
+// They must make progress in every iteration, however many jobs are waiting:
+//   ApplyQueue, Wal, CommitJob  The write path. Every write waits for them.
+//   Outbox, WatchScheduler      They send responses and events, which are on the latency path.
+//   SharedBudget                Eviction must outpace the queued jobs that allocate the memory.
+//   JudgedCalls                 A watcher keeps receiving events until it is re-authorized.
+//
+// They must use less than a slice, or pause between slices, to leave the thread to requests:
+//   Compactor, Defragmentation, Scrubber, NextSegment, HandshakeQueue, and WatchScheduler for
+//   lagging watchers, pause on timers. ResponseScheduler stops after about 0.5 ms of work, so that
+//   a large range does not add 4 ms to every small request.
+//
+// Startup (daemon/start.ts) has no clients to delay, so its long steps must not count as stalls.
 
 import { Fifo } from "../base/fifo.ts";
 import type { Job } from "../base/job.ts";

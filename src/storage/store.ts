@@ -84,7 +84,7 @@ export class Store {
         const next = this.#isRetired ? undefined : finding.next();
         if (next?.done === false) {
           const { start, count } = next.value;
-          const later = (): void => clock.endOfTurn(step);
+          const later = (): void => clock.jobs.own.take(step);
           this.file.prefetch(start * pageSize, count * pageSize, later);
           return;
         }
@@ -94,7 +94,7 @@ export class Store {
       this.unpin(view);
       done(error);
     };
-    clock.endOfTurn(step);
+    clock.jobs.own.take(step);
   }
 
   /** Reads a part into the system's memory off this thread. The file stays open until `done`. */

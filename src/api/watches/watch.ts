@@ -187,7 +187,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     for (let count = 0; this.#held !== undefined && !this.#isCatchingUp; count++) {
       if (this.#held.length === 0) this.#held = undefined;
       else if (count === REPLAYED_PER_TURN) {
-        this.#member.clock.endOfTurn(() => this.#replay());
+        this.#member.clock.jobs.clients.take(() => this.#replay());
         return;
       } else {
         const { request, sizeBytes, catchUpCount } = this.#held.shift();
@@ -294,7 +294,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     }
     watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
     if (!isDone) {
-      clock.endOfTurn(() => this.#notifyProgress(watchers));
+      clock.jobs.clients.take(() => this.#notifyProgress(watchers));
       return;
     }
     this.#timer = undefined;

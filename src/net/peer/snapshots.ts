@@ -154,7 +154,7 @@ export class SnapshotUpload {
     this.#logProgress();
     // Send the next piece in a later turn, so that other work gets its share.
     const { clock } = this.#parts.context;
-    const next = (): void => clock.endOfTurn(() => this.#writePiece());
+    const next = (): void => clock.jobs.own.take(() => this.#writePiece());
     this.#request!.write(piece.subarray(0, count), next);
   }
 

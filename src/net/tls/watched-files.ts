@@ -130,7 +130,7 @@ export class WatchedContext {
     if (partial.missing.length === 0) this.#complete = partial.context;
     else {
       addAuthority(partial);
-      this.#clock.endOfTurn(() => this.#addMissing(partial));
+      this.#clock.jobs.own.take(() => this.#addMissing(partial));
     }
   }
 }

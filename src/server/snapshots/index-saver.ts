@@ -242,7 +242,7 @@ export class IndexSaver {
     else {
       do pushAll(parts, saving.step());
       while (this.#isLast && parts.length === 0);
-      this.#parts.clock.endOfTurn(next);
+      this.#parts.clock.jobs.own.take(next);
     }
   }
 
