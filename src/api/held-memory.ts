@@ -1,6 +1,7 @@
-// Limits the memory of responses that must be complete before they can be sent: ranges in another
-// order than that of their keys, and transactions. Each may have as many bytes as the store. Above
-// the limit the large ones go on one after the other, and those below a fair share do not wait.
+// Limits the memory of responses that must be complete before they can be sent: transactions, and
+// ranges that are not sorted by key. Each can be as large as the store. Above the limit, only the
+// oldest response and those below a fair share continue; the others wait for one to finish.
+// io/shared-budget.ts explains how this relates to the other memory limits.
 
 export const HELD_BYTES_MAX: number = 256 * 1024 * 1024;
 

@@ -1,16 +1,32 @@
-// Limits what all callers together make a member hold: requests that have arrived in part,
-// responses that nobody reads, and whatever else has an owner who may never come back for it.
+// The budget for memory that clients make a member hold, and an overview of all memory limits.
 //
-// A full budget refuses nobody. It takes back instead, so that the callers that fill it lose what
-// they hold, and the others notice nothing. Each holder has a bill: the bytes that it holds, times
-// the time since it last gave some back. The network with the highest sum of bills pays first, with
-// the holders that have the highest bills there. What lasts as long as its owner wants it, such as
-// the open stream of a watch, is kept rather than charged: it does not become dearer with time, or
-// the oldest watches would pay for a newcomer.
+// Three limiters apply to the whole member. They differ in what can be done when memory runs out:
 //
-//   charge ─► above the limit? ─► (end of the turn) ─► giveUp() of those with the highest bills
+//   SharedBudget  evicts   Memory that only a client can release: partial requests, unread
+//                          responses, open streams. Clients cannot exhaust memory by stalling.
+//   HeldMemory    delays   Responses under construction (api/held-memory.ts). They finish without
+//                          the client's help, so they are serialized rather than failed.
+//   MemoryRoom    rejects  Keys and leases (server/admission/memory-room.ts), which cannot be
+//                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
 //
-// docs/ARCHITECTURE.md says why a caller is a network and then a connection.
+// Flow control keeps well-behaved clients from filling this budget, so that they are slowed down
+// instead of evicted. It makes no guarantee of its own, because the same bytes are charged here:
+//
+//   RequestMemory      grants receive window to 64 MiB of large requests per connection at a time
+//   SendQueue          refuses new streams while a connection has 64 MiB of responses queued
+//   ResponseScheduler  builds less of each streamed response ahead once 32 MiB are unsent
+//   WatchStream        stops sending to a stream that is not read; it catches up from history
+//
+// Internal queues, such as proposals and unapplied entries, have fixed limits (`fitMemory`).
+//
+// A full budget never rejects, because one client could then lock out all others. It evicts from
+// the clients that filled it. An account's eviction score (`billAt`) is the bytes it holds times
+// the time since it last released any. Eviction starts with the network that has the highest total
+// score, and within it with the highest-scoring accounts. Memory that is long-lived by design, such
+// as an open watch stream, is recorded with `keep` instead of `charge`. Its score does not grow
+// with time, because the oldest watches would otherwise be evicted in favor of new clients.
+//
+//   charge ─► over the limit? ─► (end of the iteration) ─► giveUp() on the highest scores
 
 import type { Clock } from "./io.ts";
 import { SLICE_MS } from "./job-queue.ts";

@@ -1,4 +1,3 @@
-import { readUint32 } from "../base/big-endian.ts";
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { request } from "node:http";
@@ -18,8 +17,9 @@ import {
 } from "../../test/support/net/raw-client.ts";
 import { TestServer } from "../../test/support/net/test-server.ts";
 import { freePort } from "../../test/support/ports.ts";
+import { readUint32 } from "../base/big-endian.ts";
 import type { HttpExchange } from "./http1/exchange.ts";
-import {ErrorCode, Flag, FrameType, PREFACE} from "./http2/frames.ts";
+import { ErrorCode, Flag, FrameType, PREFACE } from "./http2/frames.ts";
 import { DRAIN_PING_TIMEOUT_MS, HEADER_LIST_BYTES_MAX, TICK_MS } from "./limits.ts";
 import { bindAll } from "./listener.ts";
 import type { ClientServerOptions } from "./server.ts";

@@ -1,7 +1,7 @@
-import { goJson } from "../../base/go-strings.ts";
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { goJson } from "../../base/go-strings.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { MemberListResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-cluster.ts";
 import { RangeResponse_DESCRIPTOR } from "../../wire/generated/messages/rpc-kv.ts";

@@ -2,8 +2,8 @@
 // error ("table not supported as output format"), which is reported after the command has taken
 // effect, as in etcd.
 
-import { maxOf } from "../../base/lists.ts";
 import { goJson } from "../../base/go-strings.ts";
+import { maxOf } from "../../base/lists.ts";
 import { quote } from "../../cli/go-text.ts";
 import { prefixEnd } from "../../client/rpc/key-range.ts";
 import {

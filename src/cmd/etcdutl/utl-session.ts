@@ -1,7 +1,7 @@
 // What a command of etcdutl works with: the console, the global flags, files and a clock.
 
-import { goJson } from "../../base/go-strings.ts";
 import { statSync } from "node:fs";
+import { goJson } from "../../base/go-strings.ts";
 import type { Fields, Level, Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import type { Clock, Disk } from "../../io/io.ts";

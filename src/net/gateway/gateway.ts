@@ -56,7 +56,12 @@ export class JsonGateway {
 
   constructor(options: JsonGatewayOptions) {
     this.#clock = options.clock;
-    this.#responses = { clock: options.clock, log: options.log, held: options.held, calls: new Set() };
+    this.#responses = {
+      clock: options.clock,
+      log: options.log,
+      held: options.held,
+      calls: new Set(),
+    };
     this.#metrics = options.metrics;
     this.#methods = options.methods;
     this.#services = new Set([...options.methods.keys()].map((path) => path.split("/")[1]!));

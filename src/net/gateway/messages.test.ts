@@ -82,7 +82,12 @@ const HELD_BYTES_MAX = 10_000_000;
 class Bench {
   readonly clock = new SteppedClock();
   readonly held = new SharedBudget(this.clock, HELD_BYTES_MAX);
-  readonly responses: GatewayResponses = { clock: this.clock, log: silentLogger, held: this.held, calls: new Set() };
+  readonly responses: GatewayResponses = {
+    clock: this.clock,
+    log: silentLogger,
+    held: this.held,
+    calls: new Set(),
+  };
 
   call(output: GatewayOutput, isUnary = true): GatewayCall {
     return new GatewayCall({

@@ -17,7 +17,7 @@ import {
   type UnaryCall,
 } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import {ErrorCode, MESSAGE_PREFIX_BYTES} from "../http2/frames.ts";
+import { ErrorCode, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
 import type { HeaderField } from "../http2/headers.ts";
 import type { PartialMessage } from "../http2/request-memory.ts";
 import { grpcOk, type HeaderFields, type Http2Stream, type StreamSink } from "../http2/stream.ts";

@@ -18,7 +18,7 @@ import type {
   ResponseSink,
 } from "../http2/client/client-session.ts";
 import type { RequestHead } from "../http2/client/request-encoder.ts";
-import {ErrorCode, errorName, MESSAGE_PREFIX_BYTES} from "../http2/frames.ts";
+import { ErrorCode, errorName, MESSAGE_PREFIX_BYTES } from "../http2/frames.ts";
 import { CONTEXT_CANCELED, CONTEXT_DEADLINE_EXCEEDED, Unprocessed } from "./client-errors.ts";
 
 export interface CallOptions {

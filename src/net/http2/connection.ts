@@ -8,8 +8,8 @@
 //     └──────── ConnectionError: GOAWAY with its code ────────────────────────────────────┘   │
 //                                     peer gone, timeouts ──────────────────► closed ◄────────┘
 
-import { writeUint32 } from "../../base/big-endian.ts";
 import type { Socket } from "node:net";
+import { writeUint32 } from "../../base/big-endian.ts";
 import type { Account, Holder } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
 import { Origin } from "../../wire/rpc.ts";
@@ -25,7 +25,14 @@ import {
 } from "../limits.ts";
 import { clientNameOf, networkOf } from "../remote-address.ts";
 import { FrameReader } from "./frame-reader.ts";
-import {ConnectionError, ErrorCode, FrameType, Setting, STREAM_ID_MAX, WINDOW_BYTES_DEFAULT} from "./frames.ts";
+import {
+  ConnectionError,
+  ErrorCode,
+  FrameType,
+  Setting,
+  STREAM_ID_MAX,
+  WINDOW_BYTES_DEFAULT,
+} from "./frames.ts";
 import { OpenStreams, type StreamsOwner } from "./open-streams.ts";
 import { OutputBuffer } from "./output-buffer.ts";
 import { type Http2Context, Http2Receiver, type ReceiverOwner } from "./receiver.ts";

@@ -1,4 +1,3 @@
-import { readUint32 } from "../../base/big-endian.ts";
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import {
@@ -9,8 +8,9 @@ import {
   uint32,
 } from "../../../test/support/net/raw-client.ts";
 import { sendBytes, TestServer } from "../../../test/support/net/test-server.ts";
+import { readUint32 } from "../../base/big-endian.ts";
 import { STREAM_BYTES } from "../limits.ts";
-import {ErrorCode, FrameType, Setting} from "./frames.ts";
+import { ErrorCode, FrameType, Setting } from "./frames.ts";
 
 const target = new TestServer();
 let address = "";

@@ -3,7 +3,16 @@
 // or at the end of the turn (`Outbox`).
 
 import { writeUint32 } from "../../base/big-endian.ts";
-import { Flag, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES, FrameType, WINDOW_BYTES_DEFAULT, WINDOW_BYTES_MAX, writeControlFrame, writeFrameHeader } from "./frames.ts";
+import {
+  Flag,
+  FRAME_HEADER_BYTES,
+  FRAME_PAYLOAD_BYTES,
+  FrameType,
+  WINDOW_BYTES_DEFAULT,
+  WINDOW_BYTES_MAX,
+  writeControlFrame,
+  writeFrameHeader,
+} from "./frames.ts";
 import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack/encoder.ts";
 import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";

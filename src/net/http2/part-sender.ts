@@ -3,11 +3,11 @@
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
+import type { FrameWriter } from "./frame-writer.ts";
 import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
 import type { ResponseFeeder, ResponseScheduler } from "./response-scheduler.ts";
+import type { SendQueue } from "./send-queue.ts";
 import type { Http2Stream } from "./stream.ts";
-import { FrameWriter } from "./frame-writer.ts";
-import { SendQueue } from "./send-queue.ts";
 
 /** The rest of a large response, which `source` produces as it is sent. */
 export interface UnsentResponse {

@@ -30,7 +30,17 @@ import {
   WINDOW_UPDATE_BYTES_FAIR,
 } from "../limits.ts";
 import { HeaderBlock } from "./frame-reader.ts";
-import {ConnectionError, ErrorCode, Flag, FRAME_PAYLOAD_BYTES, FRAME_PAYLOAD_BYTES_MAX, FrameType, SETTING_BYTES, Setting, WINDOW_BYTES_MAX} from "./frames.ts";
+import {
+  ConnectionError,
+  ErrorCode,
+  Flag,
+  FRAME_PAYLOAD_BYTES,
+  FRAME_PAYLOAD_BYTES_MAX,
+  FrameType,
+  SETTING_BYTES,
+  Setting,
+  WINDOW_BYTES_MAX,
+} from "./frames.ts";
 import { HpackDecoder } from "./hpack/decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
 import type { Outbox } from "./outbox.ts";

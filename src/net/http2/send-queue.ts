@@ -5,10 +5,10 @@
 
 import { SLICE_MS } from "../../io/job-queue.ts";
 import { QUEUED_BYTES_SOFT_MAX, QUEUED_OVERHEAD_BYTES } from "../limits.ts";
+import type { FrameWriter } from "./frame-writer.ts";
 import { FRAME_PAYLOAD_BYTES } from "./frames.ts";
-import { type Outbox } from "./outbox.ts";
+import type { Outbox } from "./outbox.ts";
 import type { Http2Stream } from "./stream.ts";
-import { FrameWriter } from "./frame-writer.ts";
 
 export class SendQueue {
   readonly #frames: FrameWriter;

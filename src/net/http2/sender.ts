@@ -10,15 +10,15 @@
 
 import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
-import { WINDOW_BYTES_DEFAULT } from "./frames.ts";
-import { HpackEncoder } from "./hpack/encoder.ts";
-import { type Outbox } from "./outbox.ts";
-import type { OutputBuffer } from "./output-buffer.ts";
-import type { ResponseScheduler } from "./response-scheduler.ts";
-import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
-import { PartSender } from "./part-sender.ts";
-import { SendQueue } from "./send-queue.ts";
 import { FrameWriter } from "./frame-writer.ts";
+import { WINDOW_BYTES_DEFAULT } from "./frames.ts";
+import type { HpackEncoder } from "./hpack/encoder.ts";
+import type { Outbox } from "./outbox.ts";
+import type { OutputBuffer } from "./output-buffer.ts";
+import { PartSender } from "./part-sender.ts";
+import type { ResponseScheduler } from "./response-scheduler.ts";
+import { SendQueue } from "./send-queue.ts";
+import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";
 
 export interface SenderOwner {
   /** Called when END_STREAM of `stream` was written. */

@@ -9,10 +9,10 @@
 import type { Account } from "../../io/shared-budget.ts";
 import type { Origin } from "../../wire/rpc.ts";
 import { type ErrorCode, WINDOW_BYTES_DEFAULT } from "./frames.ts";
-import type { RequestMemory } from "./request-memory.ts";
-import type { Http2Sender } from "./sender.ts";
-import type { Backlog } from "./send-queue.ts";
 import type { UnsentResponse } from "./part-sender.ts";
+import type { RequestMemory } from "./request-memory.ts";
+import type { Backlog } from "./send-queue.ts";
+import type { Http2Sender } from "./sender.ts";
 
 /** The layer above. Bytes are views that are valid only during the call. */
 export interface StreamSink {

@@ -52,9 +52,7 @@ function pairsOf(selector: ClientSelector): [string, string][] {
  */
 export function selectorText(selector: ClientSelector): string {
   const quote = (value: string): string =>
-    /^[\w.:/@+-]+$/.test(value)
-      ? value
-      : `'${printable(value).replaceAll("'", "'\\''")}'`;
+    /^[\w.:/@+-]+$/.test(value) ? value : `'${printable(value).replaceAll("'", "'\\''")}'`;
   return pairsOf(selector)
     .map(([name, value]) => `${name}=${quote(value)}`)
     .join(" ");

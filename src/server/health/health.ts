@@ -12,11 +12,11 @@
 // on demand. The reports are encoded as protobuf so that a member of another version, with more or
 // fewer fields, can still be decoded during a rolling upgrade.
 
-import { printable } from "../../base/printable.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
+import { printable } from "../../base/printable.ts";
 import type { Clock, Network } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import type { MemberRecord } from "../../state/members.ts";

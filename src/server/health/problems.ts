@@ -9,10 +9,10 @@
 // - Suggest a destructive command only after the evidence has ruled out a transient failure.
 // - CRITICAL means that clients are failing or soon will be. WARNING can wait for working hours.
 
-import { printable } from "../../base/printable.ts";
 import { spanText } from "../../base/duration-text.ts";
 import { countOf, listOf, numberText, percentOf } from "../../base/english.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import { printable } from "../../base/printable.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText } from "../../state/members.ts";
 import type {

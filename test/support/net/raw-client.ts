@@ -1,10 +1,10 @@
 // An HTTP/2 client that sends exactly the frames that a test asks for, valid or not. Its header
 // blocks are literals that do not use the dynamic table.
 
-import { readUint32, writeUint32 } from "../../../src/base/big-endian.ts";
 import { connect, type Socket } from "node:net";
+import { readUint32, writeUint32 } from "../../../src/base/big-endian.ts";
 import { FrameReader } from "../../../src/net/http2/frame-reader.ts";
-import {Flag, FrameType, PREFACE, writeFrameHeader} from "../../../src/net/http2/frames.ts";
+import { Flag, FrameType, PREFACE, writeFrameHeader } from "../../../src/net/http2/frames.ts";
 import type { HeaderField } from "../../../src/net/http2/headers.ts";
 import { HpackDecoder } from "../../../src/net/http2/hpack/decoder.ts";
 import { until } from "../until.ts";

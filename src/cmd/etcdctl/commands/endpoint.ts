@@ -1,7 +1,7 @@
 // Commands that query each endpoint separately, or with `--cluster` each member.
 
-import { goJson } from "../../../base/go-strings.ts";
 import { formatDuration } from "../../../base/duration-text.ts";
+import { goJson } from "../../../base/go-strings.ts";
 import { humanSize } from "../../../base/human-size.ts";
 import type { Body } from "../../../cli/command.ts";
 import { bytes } from "../../../client/rpc/bytes.ts";

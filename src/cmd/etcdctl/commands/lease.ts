@@ -89,9 +89,7 @@ function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
   return {
     ...headerProtobuf(header),
     simple: () => [`lease ${leaseId(id)} granted with TTL(${ttl}s)\n`],
-    json: () => [
-      `{${headerMembers(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`,
-    ],
+    json: () => [`{${headerMembers(header)}"ID":${id},"TTL":${ttl},"Error":${goJson(error)}}\n`],
     fields: (style) => [
       headerFields(header, style),
       leaseField("ID", id, style),

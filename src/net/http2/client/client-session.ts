@@ -7,11 +7,26 @@
 // The receive window of the connection opens at once, that of a stream only while its reader keeps
 // up: a slow reader delays no other stream and costs at most one window of memory.
 
-import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
 import type { Socket } from "node:net";
+import { readUint32, writeUint32 } from "../../../base/big-endian.ts";
 import { BufferPool } from "../../buffer-pool.ts";
 import { FrameReader, HeaderBlock } from "../frame-reader.ts";
-import {ConnectionError, ErrorCode, Flag, FRAME_HEADER_BYTES, FRAME_PAYLOAD_BYTES, FrameType, MESSAGE_PREFIX_BYTES, PREFACE, SETTING_BYTES, Setting, STREAM_ID_MAX, WINDOW_BYTES_DEFAULT, writeControlFrame, writeFrameHeader} from "../frames.ts";
+import {
+  ConnectionError,
+  ErrorCode,
+  Flag,
+  FRAME_HEADER_BYTES,
+  FRAME_PAYLOAD_BYTES,
+  FrameType,
+  MESSAGE_PREFIX_BYTES,
+  PREFACE,
+  SETTING_BYTES,
+  Setting,
+  STREAM_ID_MAX,
+  WINDOW_BYTES_DEFAULT,
+  writeControlFrame,
+  writeFrameHeader,
+} from "../frames.ts";
 import type { HeaderField } from "../headers.ts";
 import { HpackDecoder } from "../hpack/decoder.ts";
 import { OutputBuffer } from "../output-buffer.ts";

@@ -1,10 +1,10 @@
 // `etcdctl auto-maintenance` and `etcdctl forecast`, and helpers that the commands in this folder
 // share.
 
-import { printable } from "../../../../base/printable.ts";
 import { spanText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
+import { printable } from "../../../../base/printable.ts";
 import type { Body } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";

@@ -1,11 +1,11 @@
 // `etcdctl writers`. Each member counts only the requests that it receives, so the counts of all
 // endpoints are added up.
 
-import { printable } from "../../../../base/printable.ts";
 import { spanText } from "../../../../base/duration-text.ts";
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
+import { printable } from "../../../../base/printable.ts";
 import type { Body } from "../../../../cli/command.ts";
 import {
   encodeWritersResponse,
