@@ -1,5 +1,5 @@
-// The 63 errors that clients recognise by their exact text. Compare them by identity. The key is
-// etcd's name without `Err`.
+// etcd's 63 well-known errors (api/v3rpc/rpctypes/error.go). Clients match on the exact text, so it
+// must not change. Each key is etcd's name without the `Err` prefix. Compare errors by identity.
 
 import { Code, RpcError } from "./status.ts";
 

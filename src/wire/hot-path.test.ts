@@ -1,4 +1,4 @@
-// The hand-written readers and writers of the hot path agree with the generated codecs.
+// Checks that the hand-written hot-path codecs agree with the generated codecs.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -240,7 +240,7 @@ test("a proposal equals that of the generated encoder", () => {
       (high, low, isAuth, username, authRevision, pad) => {
         const id = (BigInt(high) << 48n) | BigInt(low);
         const field = isAuth ? RequestField.AuthUserAdd : RequestField.Put;
-        // The header always contains the id, even if zero; member ids are never zero.
+        // Our header always contains the ID, even if it is zero. Real member IDs are never zero.
         fc.pre(id !== 0n);
         const expected = encodeInternalRaftRequest({
           header: { id, username, authRevision },
@@ -309,7 +309,7 @@ test("two requests in one entry are malformed, an unknown one is reported by num
   // field 77, length-delimited, one byte
   readProposal(Uint8Array.of(0xea, 0x04, 0x01, 0xff), out);
   assert.deepEqual([out.field, out.end - out.start], [77, 1]);
-  // An unknown request beside a known one is ignored, in either order.
+  // An unknown field next to a known request is ignored, in either order.
   const known = encodeInternalRaftRequest({ leaseRevoke: { id: 5n } });
   for (const entry of [
     [0xea, 0x04, 0x01, 0xff, ...known],

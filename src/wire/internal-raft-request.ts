@@ -1,15 +1,15 @@
-// The content of a log entry, InternalRaftRequest, read and written without decoding the request
-// inside it. The client's bytes are copied unchanged into the field of the request:
+// Zero-copy codec for InternalRaftRequest, the payload of a raft log entry. The embedded request is
+// never decoded or re-encoded: the client's bytes are copied verbatim into the matching field.
 //
 //   field < 100 (put, txn, …)        │tag│length│ client's request │ a2 06 │length│ header │
 //   field > 100 (auth, versions)     │ a2 06 │length│ header │tag│length│     request      │
 //
-// Fields are written in ascending order, like Go does. The header is field 100 and holds the
-// request id, the user and the auth revision. The reader accepts any order, and the id in field 1
-// that older members write.
+// Fields are written in ascending order, as Go does. The header is field 100 and holds the request
+// ID, the username and the auth revision. The reader accepts any order, and also the legacy request
+// ID in field 1 that older members write.
 //
-// A request id consists of 16 bits of the member's id and 48 bits of time and counter. The 48 bits
-// fit exactly into a Number and distinguish the requests of one member, so no bigint is needed.
+// A request ID is 16 bits of the member ID followed by 48 bits of timestamp and counter. The low 48
+// bits fit in a number and are unique per member, so the hot path needs no bigint.
 
 import { ProtoError, Reader, TWO_REQUESTS_TEXT } from "./protobuf/reader.ts";
 import {
@@ -158,7 +158,7 @@ function sizeId(idHigh: number, idLow48: number): number {
   return sizeNumber(idHigh * TWO_TO_16 * TWO_TO_32 + idLow48);
 }
 
-/** The result of `readProposal`. One object is reused for all entries. */
+/** The output of `readProposal`. Callers reuse one instance for all entries. */
 export class Proposal {
   idHigh = 0;
   idLow48 = 0;
@@ -184,9 +184,10 @@ export class Proposal {
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
 /**
- * Reads an entry. An unknown field counts as the request only if there is no known one, because Go
- * members ignore unknown fields. @throws ProtoError if `bytes` is malformed or holds more than one
- * known request
+ * Parses an entry into `out`. An unknown field counts as the request only if the entry has no known
+ * request, because Go members ignore unknown fields.
+ *
+ * @throws ProtoError if `bytes` is malformed or holds more than one known request
  */
 export function readProposal(
   bytes: Uint8Array,

@@ -1,6 +1,7 @@
-// Writes and reads mvccpb.KeyValue in place. Its bytes are stored as the records of bucket "key",
-// copied into responses and events, and hashed by HashKV. So they must be exactly those of all
-// other members: fields 1 to 6 ascending, zeros omitted.
+// Zero-copy codec for mvccpb.KeyValue. The encoded bytes are stored in the "key" bucket, copied
+// into responses and watch events, and hashed by HashKV. The encoding must therefore be
+// byte-identical on all members, including Go members: fields 1 to 6 in ascending order, zero
+// values omitted.
 
 import { type KeyValueColumns, sizeKeyValues, writeKeyValues } from "./kv-responses.ts";
 import { Reader } from "./protobuf/reader.ts";
@@ -99,8 +100,9 @@ export class KeyValueView {
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
 /**
- * Reads a KeyValue. A missing key or value becomes an empty range. @throws ProtoError on malformed
- * bytes
+ * Parses a KeyValue into `out`. A missing key or value becomes an empty range.
+ *
+ * @throws ProtoError if the bytes are malformed
  */
 export function viewKeyValue(
   bytes: Uint8Array,
@@ -149,22 +151,19 @@ export function viewKeyValue(
   }
 }
 
-// Encodes the KeyValues of a response while they are read. So a million of them are neither held as
-// views, which keep the pages of their records in memory, nor copied in one step.
+// Incremental encoding of a large response's KeyValues. Holding a million views would pin their
+// database pages in memory, and copying them all in one step would stall the event loop.
 
-/**
- * A piece ends with the KeyValue that reaches this size. Copying a mebibyte takes a tenth of a
- * millisecond.
- */
+/** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
 const PIECE_BYTES = 1 << 20;
 const PIECE_KEYS = 2000;
-/** A piece has at most this many KeyValues, because short ones take longer than their bytes. */
+/** Bounds the time per chunk for small KeyValues, where the per-item cost dominates. */
 const PIECE_KEYS_MAX = 4000;
 
 export class KeyValuePieces {
   readonly pieces: Uint8Array[] = [];
   sizeBytes = 0;
-  /** The number of KeyValues in the pieces. */
+  /** The total number of KeyValues in all chunks. */
   count = 0;
   readonly #tag: number;
   /** How many KeyValues of the current list are encoded. */
@@ -178,7 +177,7 @@ export class KeyValuePieces {
     return this.count === 0;
   }
 
-  /** Reports whether the list is large enough for a piece; a short one is not worth it. */
+  /** Reports whether the list is large enough to justify a chunk of its own. */
   static isWorthwhile({ starts, ends, count }: KeyValueColumns): boolean {
     if (count >= PIECE_KEYS) return true;
     let bytes = 0;
@@ -186,14 +185,14 @@ export class KeyValuePieces {
     return bytes >= PIECE_BYTES;
   }
 
-  /** Encodes the next KeyValues of `kvs` into a piece. Returns true after the last of them. */
+  /** Encodes the next KeyValues of `kvs` as one chunk. Returns true once `kvs` is exhausted. */
   take(kvs: KeyValueColumns): boolean {
     const { starts, ends, count } = kvs;
     const from = this.#taken;
     let to = from;
     const end = Math.min(count, from + PIECE_KEYS_MAX);
     for (let bytes = 0; to < end && bytes < PIECE_BYTES; to++) bytes += ends[to]! - starts[to]!;
-    // Not from Buffer's pool, which this piece would keep in memory. Every byte is overwritten.
+    // Bypass Buffer's pool, because a long-lived chunk would pin it. Every byte is overwritten.
     const piece = Buffer.allocUnsafeSlow(sizeKeyValues(kvs, from, to));
     writeKeyValues(piece, 0, kvs, from, to, this.#tag);
     this.pieces.push(piece);

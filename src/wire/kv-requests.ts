@@ -1,6 +1,6 @@
-// Reads PutRequest, RangeRequest and DeleteRangeRequest in place, as offsets into the bytes that
-// hold them, so the hot path creates no object or view per field. The result objects are reused.
-// The results equal those of the generated decoders; a test compares them.
+// Zero-copy decoders for PutRequest, RangeRequest and DeleteRangeRequest. Keys and values are
+// returned as offsets into the input, in a reusable view object, so the hot path allocates nothing
+// per field. hot-path.test.ts checks these decoders against the generated decoders.
 
 import { Reader } from "./protobuf/reader.ts";
 

@@ -1,10 +1,10 @@
-// Writes the responses of the hot path in place. Every response begins with `header = 1`, whose
-// first two fields never change while a member runs:
+// Encodes hot-path responses directly into the output buffer. Every response begins with
+// `header = 1`, whose first two fields are constant for the lifetime of a member:
 //
 //   0a │length│ 08 cluster_id 10 member_id │ 18 revision 20 raft_term │ rest of the response
 //              └──── encoded once ────────┘
 //
-// KeyValues are copied from the records that hold them.
+// KeyValues are copied verbatim from their stored records.
 
 import {
   copyBytes,
@@ -113,7 +113,7 @@ export function writePutResponse(
   return copyRange(target, next, prev, prevStart, prevEnd);
 }
 
-/** Encoded KeyValues: number i is `buffers[i][starts[i] … ends[i])`, for i in 0 … count - 1. */
+/** Encoded KeyValues as parallel arrays. Item i < count is `buffers[i][starts[i] … ends[i])`. */
 export interface KeyValueColumns {
   readonly buffers: readonly Uint8Array[];
   readonly starts: readonly number[];

@@ -1,5 +1,5 @@
-// Log entries that etcd 3.5 and earlier wrote for its v2 store, as a bare message `Request` instead
-// of an InternalRaftRequest:
+// Recognizes the log entries that etcd 3.5 and earlier wrote for the v2 store. They hold a bare
+// `Request` message instead of an InternalRaftRequest:
 //
 //   1 id   2 "PUT"   3 "/0/members/8e9e05c52164694d/attributes" or "/0/version"   4 value   5 …
 //

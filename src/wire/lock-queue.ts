@@ -1,14 +1,16 @@
-// The queue behind locks and elections, as etcd's clients and its Lock and Election services share
-// it: the keys under `<name>/` in the order of their creation, of which the first holds the lock or
-// leads. A key is `<name>/<lease in hex>` and expires with its lease, so a dead session does not
-// block the queue. Each session waits only for the one before it: a release wakes one, not all.
+// etcd's lock and election recipe, which its client libraries and its Lock and Election services
+// share. The keys under `<name>/`, ordered by create revision, form a queue, and the first key
+// holds the lock or leads. Each key is `<name>/<lease in hex>` and expires with its lease, so a
+// dead session cannot block the queue. Each session watches only its predecessor, which avoids a
+// thundering herd on release.
 //
 //   name/1f  created 12   holder
 //   name/2a  created 15   waits for the deletion of name/1f
-//   name/0b  created 19   waits for the deletion of name/2a, then looks again
+//   name/0b  created 19   waits for the deletion of name/2a, then checks again
 //
-// Here are the requests, and the waiting: `awaitTurn` and `awaitLeader`. A client reads the queue
-// for them with calls (client/rpc/candidate.ts), a member in its store (api/locks/lock-queue.ts).
+// This module builds the requests and implements the wait loops, `awaitLock` and `awaitLeader`.
+// They read the queue through a `QueueReader`, which uses RPCs in the client
+// (client/rpc/candidate.ts) and the local store in the server (api/locks/lock-queue.ts).
 
 import { type RangeRequestInit, SortOrder, SortTarget } from "./generated/messages/rpc-kv.ts";
 import {
@@ -24,15 +26,15 @@ export const SESSION_EXPIRED: RpcError = new RpcError(Code.Unknown, "mutex: sess
 export const NOT_LEADER: RpcError = new RpcError(Code.Unknown, "election: not leader");
 export const NO_LEADER: RpcError = new RpcError(Code.Unknown, "election: no leader");
 
-/** Returns a condition that the key was created at `revision`; 0: that it does not exist. */
+/** Returns a comparison that holds if the key was created at `revision`, or is absent for 0. */
 export function createdAt(key: Uint8Array, revision: number, rangeEnd?: Uint8Array): CompareInit {
   const { CREATE: target } = CompareTarget;
   return { target, result: CompareResult.EQUAL, key, rangeEnd, createRevision: revision };
 }
 
 /**
- * Joins at the end of the queue. A session that is in it already keeps its place; its key gets the
- * value, if there is one. `then` follows in both cases.
+ * Returns a transaction that appends the session's key to the queue. If the key already exists, it
+ * keeps its position and only gets the new value, if any. The operations in `then` run either way.
  */
 export function joinQueue(
   { key, lease, value }: { key: Uint8Array; lease: bigint; value?: Uint8Array | undefined },
@@ -48,7 +50,7 @@ export function joinQueue(
   };
 }
 
-/** Writes another value while the key is still the one created at `revision`. */
+/** Returns a transaction that updates the key's value if its create revision is `revision`. */
 export function changeValue(
   key: Uint8Array,
   revision: number,
@@ -58,12 +60,12 @@ export function changeValue(
   return { compare: [createdAt(key, revision)], success: [{ requestPut: { key, value, lease } }] };
 }
 
-/** Deletes the key created at `revision`, but not one that a later turn has created. */
+/** Returns a transaction that deletes the key, unless it has been re-created since `revision`. */
 export function leaveQueue(key: Uint8Array, revision: number): TxnRequestInit {
   return { compare: [createdAt(key, revision)], success: [{ requestDeleteRange: { key } }] };
 }
 
-/** Finds the first key of the queue, or the one right before that created at `before`. */
+/** Returns a request for the head of the queue, or for the predecessor of revision `before`. */
 export function searchOf(prefix: Uint8Array, before?: number): RangeRequestInit {
   const order =
     before === undefined
@@ -73,25 +75,25 @@ export function searchOf(prefix: Uint8Array, before?: number): RangeRequestInit 
   return { key: prefix, rangeEnd, limit: 1, sortTarget: SortTarget.CREATE, ...order };
 }
 
-/** Returns the end of the keys of a queue: "0" is the character after the slash. */
+/** Returns the range end for `prefix`, by incrementing its trailing "/" to "0". */
 export function endOfQueue(prefix: Uint8Array): Uint8Array {
   const end = new Uint8Array(prefix);
   end[end.length - 1]!++;
   return end;
 }
 
-/** A key of the queue at some revision, or that there is none. */
+/** The result of reading the queue at some revision. `kv` is undefined if no key matched. */
 interface Seen {
   readonly kv: object | undefined;
 }
 
-/** Each method calls `then` once, perhaps before it returns, unless the reader fails or ends. */
+/** Each method calls `then` once, possibly synchronously, unless the reader fails or is closed. */
 export interface QueueReader<One extends Seen> {
-  /** Finds what `searchOf` asks for. */
+  /** Executes the request that `queueRangeRequest` describes. */
   search(before: number | undefined, then: (seen: One) => void): void;
   /**
-   * Waits for the next value of the key that was seen last, or for any key if the queue was empty.
-   * Reports none if the key is deleted, or if changes were missed.
+   * Waits for the next change to the last key seen, or to any key if the queue was empty. The
+   * result has no `kv` if the key was deleted or if events were missed.
    */
   awaitChange(seen: One, then: (seen: One) => void): void;
   fail(error: RpcError): void;
@@ -99,11 +101,14 @@ export interface QueueReader<One extends Seen> {
 
 interface Place {
   readonly createRevision: number;
-  /** Reads the creation revision of the session's key as the cluster has it now; 0: deleted. */
+  /** Reads the current create revision of the session's key, or 0 if the key has been deleted. */
   confirm(then: (createRevision: number) => void): void;
 }
 
-/** Calls `then` when all sessions before this place have left, and it is still there. */
+/**
+ * Calls `then` once all earlier sessions have left the queue. Fails the reader with SESSION_EXPIRED
+ * if the session's own key is gone by then.
+ */
 export function awaitTurn<One extends Seen>(
   reader: QueueReader<One>,
   place: Place,
@@ -112,7 +117,7 @@ export function awaitTurn<One extends Seen>(
   const look = (): void =>
     reader.search(place.createRevision, (before) => {
       if (before.kv) follow(before);
-      // The lease may have ended meanwhile, and a later session may hold the lock.
+      // The lease may have expired during the wait, and a later session may hold the lock.
       else place.confirm((now) => (now === place.createRevision ? then() : expire()));
     });
   const follow = (before: One): void => (before.kv ? reader.awaitChange(before, follow) : look());
@@ -120,7 +125,7 @@ export function awaitTurn<One extends Seen>(
   look();
 }
 
-/** Calls `then` with the proclamation after `last`, or with the current one, once there is one. */
+/** Calls `then` with the first leader value after `last`, or the current value without `last`. */
 export function awaitLeader<One extends Seen>(
   reader: QueueReader<One>,
   last: One | undefined,

@@ -1,15 +1,16 @@
-// Limits how many elements a request has. A client can put a million empty ones into a megabyte,
-// and decoding them takes a quarter of a second. So they are counted before, as far as the limit.
+// Limits the number of repeated elements in a request before it is decoded. A client can pack a
+// million empty elements into a megabyte, and decoding them blocks the event loop for 250 ms. This
+// pre-scan builds no messages and stops as soon as the limit is exceeded.
 
 import { decodeWatchRequest, type WatchRequest } from "./generated/messages/rpc-watch.ts";
 import { ProtoError, Reader } from "./protobuf/reader.ts";
 
-/** The repeated fields of a message, each with those of its elements, or "numbers". */
+/** Maps each field to count to the fields to count inside it, or "numbers" for a packed list. */
 interface Fields {
   readonly [field: number]: Fields | "numbers";
 }
 
-/** Compares and operations; an operation may be a transaction. */
+/** TxnRequest's comparisons and operations. An operation may be a nested transaction. */
 const TXN: Fields = {
   1: {},
   get 2() {
@@ -22,10 +23,15 @@ const TXN: Fields = {
 const OPERATION: Fields = { 4: TXN };
 /** The filters of a watcher. */
 const WATCH: Fields = { 1: { 5: "numbers" } };
-/** There are two kinds of filters. */
+/** Generous, because only two filter types exist. */
 const FILTERS_MAX = 1000;
 
-/** Counts an operation that is a transaction twice. @throws ProtoError if it is malformed */
+/**
+ * Reports whether a TxnRequest has more than `max` comparisons and operations at all nesting levels
+ * combined. A nested transaction counts twice.
+ *
+ * @throws ProtoError if the request is malformed
+ */
 export function isLargeTxn(bytes: Uint8Array, start: number, end: number, max: number): boolean {
   return hasMore(bytes, start, end, TXN, max);
 }
@@ -51,7 +57,7 @@ function hasMore(
   return end - start > max && withoutElements(new Reader(bytes, start, end), fields, max) < 0;
 }
 
-/** Returns what is left of `max` after the elements of a message. Ends early below 0. */
+/** Returns `max` minus the message's element count. Stops early once the result is negative. */
 function withoutElements(r: Reader, fields: Fields, max: number): number {
   let left = max;
   while (r.at < r.end && left >= 0) {

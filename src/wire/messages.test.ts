@@ -1,5 +1,5 @@
-// Compares the generated codecs with a slow, generic one based on BigInt, and with bytes written by
-// Go's protobuf.
+// Checks the generated codecs against a naive BigInt-based reference codec, and against bytes
+// written by Go's protobuf library.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -66,7 +66,7 @@ async function loadCodecs(): Promise<readonly Codec[]> {
   return found;
 }
 
-// ---- the independent codec --------------------------------------------------------------------
+// ---- reference codec --------------------------------------------------------------------------
 
 const MASK = (1n << 64n) - 1n;
 
@@ -387,9 +387,9 @@ test("unknown groups are skipped, as Go members do", () => {
   const key = { key: Uint8Array.of(97) };
   const groups = [
     "0b0c", // empty
-    "5308015a017854", // a number and bytes in it
-    "0b53540c", // a group in a group
-    "53f8ffffff1f0154", // inside, a field number that Go refuses elsewhere
+    "5308015a017854", // containing a varint and bytes
+    "0b53540c", // nested
+    "53f8ffffff1f0154", // containing a field number that Go rejects outside groups
     "0b".repeat(10_001) + "0c".repeat(10_001),
   ];
   for (const group of groups) {
@@ -405,11 +405,11 @@ test("unknown groups are skipped, as Go members do", () => {
 test("malformed input is rejected with Go's error texts", () => {
   const put = codecs.find(({ descriptor }) => descriptor.name === "etcdserverpb.PutRequest")!;
   const malformed = [
-    "0a03666f", // shorter than it says
+    "0a03666f", // shorter than its length prefix
     "00", // field number zero
     "0a80808080808080808080", // varint of eleven bytes
     "18ffffffffffffffffff02", // varint beyond 64 bits
-    "18ffffffffffffff", // varint without end
+    "18ffffffffffffff", // unterminated varint
     "0a8080808010", // length beyond 32 bits
     "3b0801", // group
     "3c", // end of a group

@@ -1,6 +1,7 @@
-// The interface between `net/`, which does not know the methods, and `api/`, which does not know
-// sockets. A request is a view into the read buffer and valid only until its handler returns.
-// Responses are written in place into the connection's output buffer.
+// The contract between the transports in `net/`, which know nothing about etcd's methods, and the
+// handlers in `api/`, which know nothing about sockets. It is zero-copy in both directions: a
+// request is a view into the read buffer, valid only until its handler returns, and a response is
+// encoded directly into the connection's output buffer.
 //
 //   const at = call.reserve(sizePutResponse(m));
 //   writePutResponse(m, call.buffer, at);
@@ -8,21 +9,21 @@
 
 import type { RpcError } from "./status.ts";
 
-/** etcd's limit of a message: many clients store its length in a signed 32-bit integer. */
+/** etcd's maximum message size. Many clients store the length in a signed 32-bit integer. */
 export const MESSAGE_BYTES_MAX: number = 2 ** 31 - 1;
 
-/** The client of a connection; all calls of the connection share this object. */
+/** Identifies the client on a connection. All calls on the connection share one instance. */
 export class Origin {
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
   /**
-   * Common name of the client's verified certificate; "" without one. It does not identify the user
-   * of a JSON gateway request, as in etcd.
+   * The common name in the client's verified certificate, or "" if there is none. As in etcd, it
+   * does not authenticate JSON gateway requests.
    */
   readonly commonName: string;
   /** The `user-agent` of the first request. */
   agent: string;
-  /** What the accounting of writers keeps for this client. */
+  /** A slot in which the per-client usage statistics cache their entry for this client. */
   memo: object | null = null;
 
   constructor(remoteAddress: string, commonName = "", agent = "") {
@@ -49,8 +50,8 @@ export interface Caller {
   /** "grpc" or "gateway" (JSON over HTTP/1.1). */
   readonly transport: "grpc" | "gateway";
   /**
-   * True once the client has disconnected or cancelled, or the deadline has passed: a response
-   * would be dropped.
+   * True once the client has disconnected or canceled the call, or the deadline has passed. Any
+   * response is then dropped.
    */
   readonly isCancelled: boolean;
 }
@@ -59,38 +60,38 @@ export interface ResponseBuffer {
   /** Contains the reserved bytes; read this property again after each `reserve`. */
   readonly buffer: Uint8Array;
   /**
-   * Reserves space for one message of exactly `sizeBytes`; returns its offset in `buffer`. Write
-   * the message at once.
+   * Reserves exactly `sizeBytes` for one message and returns its offset in `buffer`. The caller
+   * must write the message synchronously.
    */
   reserve(sizeBytes: number): number;
 }
 
-/** A call with one response. End it with exactly one `send` or `fail`, now or in a later turn. */
+/** A call with one response. Finish it with exactly one `send` or `fail`, now or asynchronously. */
 export interface UnaryCall extends Caller, ResponseBuffer {
   /** Sends the reserved message with status OK. */
   send(): void;
   /**
-   * Sends a message that was encoded in pieces, with status OK. The pieces must not change
-   * afterwards. If the transport lacks this method, send the message in one piece.
+   * Sends a message that was encoded in chunks, with status OK. The chunks must not be modified
+   * afterward. If the transport lacks this method, use `reserve` and `send`.
    */
   sendPieces?(pieces: readonly Uint8Array[], sizeBytes: number): void;
   /**
-   * Sends a message of `sizeBytes` with status OK while it is encoded: the transport requests each
-   * part when the client can receive it. If the transport lacks this method, send the message in
-   * one piece.
+   * Streams a message of `sizeBytes` with status OK. The transport pulls each chunk from `source`
+   * when flow control allows. If the transport lacks this method, use `reserve` and `send`.
    */
   sendFrom?(sizeBytes: number, source: ResponseSource): ResponseStream;
   fail(error: RpcError): void;
 }
 
-/** Produces a message part by part. */
+/** Produces a response message chunk by chunk, on demand. */
 export interface ResponseSource {
   /**
-   * Returns the next bytes, at most about `maxBytes`; an empty part if it needs more time. The
-   * bytes are valid until the next call of any source. Not called again after the last part.
+   * Returns the next chunk, of at most roughly `maxBytes`, or an empty chunk if none is ready yet.
+   * The bytes are valid until `next` is called on any source. Not called again after the last
+   * chunk.
    */
   next(maxBytes: number): Uint8Array;
-  /** Calls `task`, perhaps at once, when it is worth asking again after an empty part. */
+  /** After an empty chunk, calls `task` (possibly synchronously) when `next` should be retried. */
   whenReady?(task: () => void): void;
   /** Called once, when everything was sent or the client has disconnected. */
   close(): void;
@@ -98,7 +99,7 @@ export interface ResponseSource {
 
 /** Lets a `ResponseSource` abort its response. */
 export interface ResponseStream {
-  /** Aborts the response because the rest cannot be produced: the client sees a broken stream. */
+  /** Aborts a response that cannot be completed. The client sees a broken stream. */
   abandon(): void;
 }
 
@@ -106,8 +107,9 @@ export interface StreamCall extends Caller, ResponseBuffer {
   /** Sends the reserved message; the stream stays open. */
   sendMessage(): void;
   /**
-   * Sends a message that was encoded in pieces. The pieces must not change afterwards, and may be
-   * shared with other streams. If the transport lacks this method, send the message in one piece.
+   * Sends a message that was encoded in chunks. The chunks must not be modified afterward, and may
+   * be shared with other streams. If the transport lacks this method, use `reserve` and
+   * `sendMessage`.
    */
   sendMessagePieces?(pieces: readonly Uint8Array[], sizeBytes: number): void;
   /** Ends the stream with status OK. */
@@ -118,8 +120,9 @@ export interface StreamCall extends Caller, ResponseBuffer {
   /** Calls `task` once, when `queuedBytes` has fallen to `belowBytes` or less. */
   whenDrained(belowBytes: number, task: () => void): void;
   /**
-   * Records that the method holds more, or less, for this client. Clients that hold too much lose
-   * their streams. Call it also after the end, so that the sum becomes 0.
+   * Charges handler-held memory to this client, or releases it if `bytes` is negative. A client
+   * that holds too much has its streams evicted. Release all charges, even after the stream has
+   * ended.
    */
   charge?(bytes: number): void;
 }
@@ -128,7 +131,7 @@ export interface StreamHandler {
   onMessage(bytes: Uint8Array, start: number, end: number): void;
   /** Called when the client has sent its last message. */
   onEnd(): void;
-  /** Called when the client has disconnected or cancelled; nothing can be sent any more. */
+  /** Called when the client has disconnected or canceled the call. Nothing more can be sent. */
   onCancel(): void;
 }
 
@@ -163,7 +166,7 @@ export interface HttpRequest {
   readonly query: URLSearchParams;
   readonly header: (name: string) => string | undefined;
   readonly remoteAddress: string;
-  /** The reader may be a web page using DNS rebinding, so leave out key names and the like. */
+  /** The request may come from a DNS rebinding attack, so omit sensitive data such as key names. */
   readonly mayBeRebound?: boolean;
 }
 
@@ -173,13 +176,13 @@ export interface HttpResponse {
   readonly body: string | Uint8Array;
 }
 
-/** Returns undefined if the path belongs to another handler. May answer later. */
+/** Returns a response, or undefined if the path belongs to another handler. */
 export type HttpHandler = (
   request: HttpRequest,
 ) => HttpResponse | Promise<HttpResponse> | undefined;
 
 /**
- * The payload of a ping with which `etcdctl status` begins a connection. A member that waits for a
- * majority serves such a connection, and lets other gRPC clients wait. Other servers just echo it.
+ * The PING payload with which `etcdctl status` opens a connection. A member that is still waiting
+ * for a quorum serves such connections, but holds other gRPC clients. Other servers just echo it.
  */
 export const STATUS_GREETING = "q-status";

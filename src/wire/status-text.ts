@@ -1,9 +1,9 @@
-// The names of gRPC's status codes. They are apart from the codes because a client needs them only
-// when a call has failed.
+// gRPC status code names. They are separate from status.ts because a client needs them only after a
+// call has failed.
 
 import type { Code, RpcError } from "./status.ts";
 
-/** By number. */
+/** Indexed by status code. */
 export const CODE_NAMES: readonly (keyof typeof Code)[] = [
   ...(["OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound"] as const),
   ...(["AlreadyExists", "PermissionDenied", "ResourceExhausted", "FailedPrecondition"] as const),

@@ -22,8 +22,9 @@ export const Code = {
 export type Code = (typeof Code)[keyof typeof Code];
 
 /**
- * An error response. It is thrown or returned as a constant of `wire/errors.ts` and compared by
- * identity. It has no stack, because it is an expected result on the hot path.
+ * A gRPC error status. etcd's well-known errors are constants in errors.ts and are compared by
+ * identity. It does not extend Error, because capturing a stack trace is too slow for an expected
+ * result on the hot path.
  */
 export class RpcError {
   readonly code: Code;
@@ -35,7 +36,7 @@ export class RpcError {
   }
 }
 
-/** Reports whether an error of a call, which may come from another process, is this one. */
+/** Reports whether `error` equals `expected`. Compares messages, so it works for remote errors. */
 export function isError(error: unknown, expected: RpcError): boolean {
   return error instanceof RpcError && error.message === expected.message;
 }

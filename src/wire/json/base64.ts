@@ -1,5 +1,6 @@
-// Base64 like Go's protojson: decodes the standard and the URL alphabet, with or without padding,
-// and ignores line breaks; encodes with the standard alphabet and padding.
+// Base64 with the semantics of Go's protojson. Decoding accepts the standard and URL-safe
+// alphabets, with or without padding, and ignores line breaks. Encoding uses the padded standard
+// alphabet.
 
 /** The method behind `toString("base64")`, which works on any Uint8Array. */
 const { base64Slice } = Buffer.prototype as unknown as {
@@ -10,7 +11,7 @@ export function encodeBase64(bytes: Uint8Array, start = 0, end: number = bytes.l
   return base64Slice.call(bytes, start, end);
 }
 
-/** Returns the decoded bytes; undefined if `text` is not base64. */
+/** Returns the decoded bytes, or undefined if `text` is not valid base64. */
 export function decodeBase64(text: string): Uint8Array | undefined {
   const isUrlSafe = text.includes("-") || text.includes("_");
   if (isUrlSafe && (text.includes("+") || text.includes("/"))) return undefined;
@@ -18,7 +19,7 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   if (Buffer.byteLength(text) !== text.length) return undefined;
   const hasLineEnds = text.includes("\n") || text.includes("\r");
   let count = text.length - (hasLineEnds ? lineEndsIn(text) : 0);
-  // Go requires padding depending on the length of the text, including line breaks.
+  // Go expects padding exactly if the input length, including line breaks, is a multiple of 4.
   if (text.length % 4 === 0) {
     if (count % 4 !== 0) return undefined;
     count -= paddingOf(text);
@@ -35,10 +36,7 @@ function lineEndsIn(text: string): number {
   return count;
 }
 
-/**
- * Returns how many of the last characters are padding: at most two equals signs, with any line
- * breaks between and after them.
- */
+/** Counts the trailing `=` characters (at most two), skipping line breaks. */
 function paddingOf(text: string): number {
   let count = 0;
   for (let at = text.length - 1; at >= 0 && count < 2; at--) {

@@ -1,4 +1,4 @@
-// Compares our JSON with that of Go's protojson and encoding/json, as the gateway uses them.
+// Checks our JSON codec against Go's protojson and encoding/json, as etcd's gateway uses them.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -38,7 +38,7 @@ import { JsonMessageReader } from "./message-reader.ts";
 import { JsonError, JsonScanner } from "./scanner.ts";
 import { JsonMessagePrinter, toJson } from "./to-json.ts";
 
-/** Parses `json` both at once and byte by byte, and returns the message. */
+/** Parses `json` in one call and byte by byte, checks that both agree, and returns the message. */
 function fromJson(descriptor: MessageDescriptor, json: string): Uint8Array {
   const bytes = Buffer.from(json);
   const whole = resultOf(() => read(descriptor, [bytes]));
@@ -399,7 +399,7 @@ test("a large message is printed correctly however it is split into parts", () =
       const part = new Uint8Array(partBytes);
       let text = "";
       for (let at = 0; at < bytes.length; at += partBytes) {
-        // Reuse the memory of the previous part, as a socket does.
+        // Reuse the previous chunk's memory, as a socket does.
         part.set(bytes.subarray(at, at + partBytes));
         assert.ok(!printer.isDone);
         text += printer.push(part.subarray(0, bytes.length - at));

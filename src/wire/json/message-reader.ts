@@ -1,13 +1,13 @@
-// Converts JSON to messages while it arrives, by the rules of the gateway (Go's protojson): names
-// as in the .proto file or in lowerCamelCase, 64-bit integers as strings or numbers, enums by name
-// or number, base64 of any kind, unknown fields ignored. The result is the encoded message with its
-// fields in the order of the text.
+// Streaming JSON to protobuf transcoder for the gRPC gateway. It follows Go's protojson: field
+// names as in the .proto file or in lowerCamelCase, 64-bit integers as strings or numbers, enums by
+// name or number, any base64 variant, and unknown fields ignored. Fields are encoded in input
+// order.
 //
 //   bytes ─► JsonScanner ─ key, scalar, open, close ─► JsonMessageReader ─► NestedOutput
 //
-// Error texts are those of Go's library, with line and column, because clients see them. The blank
-// after "proto:" is a no-break space in some builds of Go and a plain one in others. Go parses a
-// whole value before it checks its fields, so a later syntax error takes precedence.
+// Clients see the error messages, so they match Go's, including line and column. The space after
+// "proto:" is a no-break space in some Go builds and a regular space in others. Go parses the whole
+// value before it checks any field, so a later syntax error takes precedence over a field error.
 
 import {
   type FieldDescriptor,
@@ -38,7 +38,7 @@ import {
 const DEPTH_MAX = 1000;
 const TAG_BYTES_MAX = 5;
 
-/** A message whose end has not been reached. */
+/** Parser state for one open message. */
 interface Level {
   readonly descriptor: MessageDescriptor;
   readonly seen: Set<FieldDescriptor>;
@@ -66,7 +66,7 @@ export class JsonMessageReader implements JsonEvents {
   readonly #levels: Level[] = [];
   /** Open brackets inside a value that is being skipped. */
   #skipping = 0;
-  /** The first error in the value's content; syntax errors are thrown at once. */
+  /** The first field error, deferred until `take`. Syntax errors are thrown immediately. */
   #error: JsonError | undefined;
   /** The last field name as written in the text, and its position. */
   #name = "";
@@ -92,21 +92,27 @@ export class JsonMessageReader implements JsonEvents {
   }
 
   /**
-   * Reads on; returns the offset after the value if it is complete, otherwise `end`. @throws
-   * JsonError for invalid syntax
+   * Consumes input. Returns the offset after the value if it is complete, otherwise `end`.
+   *
+   * @throws JsonError on a syntax error
    */
   push(bytes: Uint8Array, start: number, end: number): number {
     return this.#scanner.push(bytes, start, end);
   }
 
-  /** Ends the text. Returns false if no value has begun. @throws JsonError for an incomplete one */
+  /**
+   * Signals the end of input. Returns false if no value was started.
+   *
+   * @throws JsonError if the value is incomplete
+   */
   finish(): boolean {
     return this.#scanner.finish();
   }
 
   /**
-   * Returns the encoded message, valid until the next value is read. @throws JsonError when the
-   * value does not match the message type
+   * Returns the encoded message, which is valid until the next value is read.
+   *
+   * @throws JsonError if the value does not match the message type
    */
   take(): Uint8Array {
     const error = this.#error;
@@ -119,7 +125,7 @@ export class JsonMessageReader implements JsonEvents {
     throw error;
   }
 
-  // ── events of the scanner ──
+  // ── scanner events ──
 
   onKey(token: Token): void {
     if (this.#error !== undefined) return;
@@ -281,7 +287,7 @@ export class JsonMessageReader implements JsonEvents {
     return undefined;
   }
 
-  /** Checks a token whose value is ignored. */
+  /** Validates a token whose value is ignored. */
   #skip(token: Token): void {
     if (!token.hasHighByte && !token.hasUnicodeEscape) return;
     const fault = faultOf(token);
@@ -321,7 +327,7 @@ const PROTO = "proto:\u00a0";
 
 const nameTables = new WeakMap<MessageDescriptor, ReadonlyMap<string, FieldDescriptor>>();
 
-/** Returns the fields by both of their names. */
+/** Returns the fields indexed by both their proto name and their JSON name. */
 function fieldsOf(descriptor: MessageDescriptor): ReadonlyMap<string, FieldDescriptor> {
   const known = nameTables.get(descriptor);
   if (known !== undefined) return known;
@@ -332,7 +338,7 @@ function fieldsOf(descriptor: MessageDescriptor): ReadonlyMap<string, FieldDescr
   return table;
 }
 
-// Writes a scalar field as protojson reads it from JSON.
+// ── scalar encoding, following protojson ──
 
 const LENGTH_BYTES_MAX = 5;
 const NUMBER_BYTES_MAX = 10;
@@ -400,16 +406,15 @@ function writeBytes(output: NestedOutput, bytes: Uint8Array): Written {
   return bytes.length === 0 ? "zero" : "set";
 }
 
-/** Longest integer that protojson builds from digits and exponent: 2^64 has twenty digits. */
+/** The most digits that protojson expands a mantissa and exponent to. 2^64 has 20 digits. */
 const INTEGER_DIGITS_MAX = 20;
 
-/** A number, followed by a character that ends it; only a number in quotes can have more text. */
+/** A JSON number up to a delimiter. Trailing text can occur only in a quoted number. */
 const NUMBER = /^(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([+-]?[0-9]+))?(?![-+._a-zA-Z0-9])/;
 
 /**
- * Returns the value of a JSON number that is an integer in the range, including 1.0 and 1e3. Like
- * protojson, it reads only the first token of a number in quotes, and rejects white space at its
- * end.
+ * Parses a JSON number with an integral value in [min, max], including forms such as 1.0 and 1e3.
+ * Like protojson, it reads only the first token of a quoted number and rejects trailing whitespace.
  */
 function parseInteger(text: string, min: bigint, max: bigint): bigint | undefined {
   const match = NUMBER.exec(text);
@@ -419,7 +424,7 @@ function parseInteger(text: string, min: bigint, max: bigint): bigint | undefine
   const fraction = withoutLastZeros(decimals);
   if (whole === "" && fraction === "") return 0n;
   const exponent = Number(exponentText);
-  // Check the length before converting any digit: the text may have millions.
+  // Check the length before converting, because the input may have millions of digits.
   const count = whole.length + exponent;
   if (count > INTEGER_DIGITS_MAX || count < 0 || fraction.length > Math.max(exponent, 0)) {
     return undefined;
@@ -436,12 +441,12 @@ function withoutLastZeros(digits: string): string {
   return digits.slice(0, end);
 }
 
-// Writes protobuf while its parts arrive. The length of a message precedes it but is known only at
-// its end. So one byte is reserved, and a small message is moved if its length needs more. Moving a
-// large message once per enclosing message would cost depth times size, so the lengths of large
-// ones are inserted at the end, in one pass.
+// Streaming protobuf output. A message's length prefix is known only when the message ends, so we
+// reserve one byte and shift the message if the prefix turns out longer. Shifting a large message
+// once per nesting level would cost O(depth × size), so the prefixes of large messages are instead
+// inserted in one final pass.
 
-/** Messages up to this size are moved at once, which takes about a microsecond. */
+/** Messages up to this size are shifted immediately, which takes about a microsecond. */
 const MOVED_BYTES_MAX: number = 16 * 1024;
 const FIRST_BYTES = 256;
 const FREE_BYTES = 1;
@@ -451,11 +456,11 @@ const KEPT_BYTES_MAX: number = 64 * 1024;
 class NestedOutput {
   bytes: Uint8Array = Buffer.allocUnsafeSlow(FIRST_BYTES);
   length = 0;
-  /** Offsets of missing lengths, in order: those of open messages and of large ones. */
+  /** Ascending offsets of the unwritten length prefixes, for open and for large messages. */
   readonly #places: number[] = [];
-  /** The lengths of large messages, in the order of `#places`. */
+  /** The lengths of large messages, parallel to `#prefixOffsets`. */
   readonly #lengths: number[] = [];
-  /** Extra bytes that those lengths need beyond the reserved one. */
+  /** Bytes that those prefixes need in addition to their reserved byte. */
   #extraBytes = 0;
 
   /** Grows the buffer so that `bytes` more fit. */
@@ -486,7 +491,7 @@ class NestedOutput {
       this.#extraBytes += moreBytes;
       return;
     }
-    // A small message contains no large one, so its place is the last.
+    // A small message cannot contain a large message, so its prefix is last in the list.
     this.#places.pop();
     if (moreBytes > 0) {
       this.ensure(moreBytes);
@@ -502,7 +507,7 @@ class NestedOutput {
     return this.length === this.#places[place]! + FREE_BYTES;
   }
 
-  /** Removes an empty message and everything before it down to `length`. */
+  /** Discards an empty message and truncates the output to `length`. */
   undo({ place }: Nesting, length: number): void {
     this.#places.length = place;
     this.length = length;

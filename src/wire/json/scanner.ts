@@ -1,6 +1,6 @@
-// Scans JSON as it arrives, checks its syntax and reports tokens to `JsonEvents`. Each byte is read
-// once, however the text is split into packets, so a malicious body costs no more than a normal
-// one. The scanner does not recurse; `#open` is its stack of open brackets.
+// Streaming (SAX-style) JSON scanner. It validates the syntax and reports tokens to `JsonEvents`.
+// Each byte is read once, however the input is split into packets, so a malicious body costs no
+// more than a normal body. The scanner does not recurse: `#open` is an explicit bracket stack.
 //
 //            ┌──────── "," ────────┐
 //            ▼                     │
@@ -24,10 +24,10 @@ export interface Token {
   readonly hasUnicodeEscape: boolean;
   /** The string contains a non-ASCII byte, so it may be invalid UTF-8. */
   readonly hasHighByte: boolean;
-  /** Position of the token in the value, from 1; columns count characters. */
+  /** 1-based position within the top-level value. Columns count characters, not bytes. */
   readonly line: number;
   readonly column: number;
-  /** Returns up to `count` bytes after the token, as far as they have arrived. */
+  /** Returns up to `count` bytes after the token, limited to the current packet. */
   following(count: number): Uint8Array;
 }
 
@@ -83,7 +83,7 @@ export class JsonScanner implements Token {
   #state: number = State.Value;
   /** The closing brackets still expected, innermost last. */
   readonly #open: number[] = [];
-  /** True inside a value; false in the white space before it. */
+  /** False while only whitespace has been read since the last `reset`. */
   #hasBegun = false;
   #isKey = false;
   #numberState = 0;
@@ -100,7 +100,7 @@ export class JsonScanner implements Token {
   hasHighByte = false;
   line = 1;
   column = 1;
-  /** The part of the token from earlier packets. */
+  /** The start of a token that spans packets. */
   #kept: Buffer = nothing;
   #keptLength = 0;
 
@@ -140,8 +140,9 @@ export class JsonScanner implements Token {
   }
 
   /**
-   * Reads on; returns the offset after the value if it is complete, otherwise `end`. @throws
-   * JsonError
+   * Consumes input. Returns the offset after the value if it is complete, otherwise `end`.
+   *
+   * @throws JsonError on a syntax error
    */
   push(bytes: Uint8Array, start: number, end: number): number {
     let at = start;
@@ -178,7 +179,11 @@ export class JsonScanner implements Token {
     return at;
   }
 
-  /** Ends the text. Returns false if there was no value. @throws JsonError for an incomplete one */
+  /**
+   * Signals the end of input. Returns false if no value was started.
+   *
+   * @throws JsonError if the value is incomplete
+   */
   finish(): boolean {
     if (!this.#hasBegun) return false;
     // A number at the top level is complete only when the text ends.
@@ -365,7 +370,7 @@ export class JsonScanner implements Token {
     if (this.#kept.length > KEPT_BYTES_MAX) this.#kept = nothing;
   }
 
-  /** Copies the part of a token that has arrived, up to `end`. */
+  /** Appends the current packet's part of the token, up to `end`, to `#partial`. */
   #keep(bytes: Uint8Array, end: number): void {
     const length = this.#keptLength + end - this.start;
     if (length > this.#kept.length) {
@@ -412,8 +417,9 @@ function mayEnd(state: number): boolean {
 }
 
 /**
- * Returns the state after `byte`; `End` if the byte does not belong to the number. @throws
- * JsonError
+ * Returns the state after `byte`, or `End` if the byte is not part of the number.
+ *
+ * @throws JsonError if the number is malformed
  */
 function numberStep(state: number, byte: number): number {
   const isDigit = byte >= 0x30 && byte <= 0x39;
@@ -442,9 +448,9 @@ function numberStep(state: number, byte: number): number {
   }
 }
 
-// Decodes JSON strings, and describes invalid ones in Go's words.
+// ── string decoding ──
 
-/** An error in a string. `hasPlace`: the error text includes line and column. */
+/** A malformed string, with Go's message. If `hasPosition`, Go prefixes the line and column. */
 export interface StringFault {
   readonly text: string;
   readonly hasPlace: boolean;
@@ -453,7 +459,7 @@ const BACKSLASH = 92;
 const LETTER_U = 0x75;
 /** Length of an escape like "\\ud83d". */
 const ESCAPE_LENGTH = 6;
-/** What each letter after a backslash stands for; other characters stand for themselves. */
+/** Maps the character after a backslash to the byte that it denotes. */
 const UNESCAPED: Uint8Array = Uint8Array.from({ length: 128 }, (_, code) => code);
 for (const [letter, char] of ["b\b", "f\f", "n\n", "r\r", "t\t"]) {
   UNESCAPED[letter!.charCodeAt(0)] = char!.charCodeAt(0);
@@ -474,7 +480,7 @@ export function stringOf(token: Token): string | StringFault {
   return textOf(plain, 0, length, hasHighByte || hasUnicodeEscape);
 }
 
-/** Returns the error of a string whose value is ignored. */
+/** Validates a string without decoding it. Returns its error, if any. */
 export function faultOf(token: Token): StringFault | undefined {
   const { start, end, hasUnicodeEscape } = token;
   const result = readString(token, hasUnicodeEscape ? Buffer.allocUnsafe(end - start) : nothing);
@@ -482,7 +488,7 @@ export function faultOf(token: Token): StringFault | undefined {
 }
 
 /**
- * Validates a string; if `plain` has room, writes the decoded bytes to it. Returns their length.
+ * Validates a string and, unless `plain` is empty, unescapes it into `plain`. Returns the length.
  */
 function readString(token: Token, plain: Buffer): number | StringFault {
   const { bytes, start, end, hasHighByte } = token;
@@ -503,9 +509,8 @@ function textOf(bytes: Uint8Array, start: number, end: number, mayBeUtf8: boolea
 }
 
 /**
- * Decodes the escapes in `bytes` to `target`, which never needs more space, and returns the length.
- * For an unpaired surrogate it returns the complement of the offset where the second half should
- * be.
+ * Unescapes `bytes` into `target` and returns the length, which never exceeds the input length. For
+ * an unpaired surrogate, returns `~offset`, where `offset` is where the low surrogate should be.
  */
 function resolveEscapes(bytes: Uint8Array, start: number, end: number, target: Uint8Array): number {
   let to = 0;
@@ -568,7 +573,7 @@ function writePoint(target: Uint8Array, start: number, point: number): number {
   return at;
 }
 
-/** A JSON error, in the words of Go's libraries, because clients see the text. */
+/** Invalid JSON. Clients see the message, so it matches Go's. */
 export class JsonError extends Error {
   override readonly name: string = "JsonError";
 }

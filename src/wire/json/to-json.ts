@@ -1,10 +1,10 @@
-// Prints a message as JSON, by the rules of the gateway (Go's protojson): names as in the .proto
-// file, bytes in base64, 64-bit integers as strings, enums by name, zero fields omitted. It works
-// on the encoded message and its descriptor, and prints the fields in their encoded order. For
-// every response of the API that is the order of the .proto file, which Go prints.
+// Protobuf to JSON transcoder for the gRPC gateway. It follows Go's protojson: field names as in
+// the .proto file, bytes in base64, 64-bit integers as strings, enums by name, and zero values
+// omitted. It works directly on the encoded message and prints fields in wire order. For every API
+// response, that equals declaration order, which is the order that Go prints.
 //
-// Some builds of Go's library put a blank after commas and others do not; we print it, like the
-// builds that we compare with.
+// Some Go builds put a space after commas and others do not. We print the space, like the builds
+// that the compatibility tests run against.
 
 import { goJson } from "../../base/go-strings.ts";
 import {
@@ -16,7 +16,7 @@ import { Reader } from "../protobuf/reader.ts";
 import { concatBytes } from "../protobuf/writer.ts";
 import { encodeBase64 } from "./base64.ts";
 
-/** "spaced" for a message by itself, "compact" for one inside a chunk of a stream. */
+/** "spaced" for a unary response, "compact" for a message in a streamed response. */
 export type JsonStyle = "spaced" | "compact";
 
 /** The precomputed parts of a field's JSON. */
@@ -42,7 +42,7 @@ function separatorOf(style: JsonStyle): string {
   return style === "spaced" ? ", " : ",";
 }
 
-/** Returns the field of a tag; undefined if it must be skipped. */
+/** Looks up the field for a tag. Returns undefined if the field must be skipped. */
 function printedField(descriptor: MessageDescriptor, tag: number): PrintedField | undefined {
   const printed = fieldsOf(descriptor)[tag >>> 3];
   return printed !== undefined && isWireTypeOf(printed.field, tag & 7) ? printed : undefined;
@@ -73,7 +73,7 @@ function messageText(descriptor: MessageDescriptor, r: Reader, style: JsonStyle)
   return list === undefined ? `${text}}` : `${text}]}`;
 }
 
-/** Returns a value as JSON; for a packed list, all its numbers with commas. */
+/** Returns a value as JSON. A packed list yields its comma-separated elements. */
 function valueText(field: FieldDescriptor, wireType: number, r: Reader, style: JsonStyle): string {
   if (field.type === "message") {
     const outer = r.enter();
@@ -173,17 +173,16 @@ function isWireTypeOf(field: FieldDescriptor, wireType: number): boolean {
   return wireType === 2 && (isDelimited || field.repeated);
 }
 
-// Prints a large message as JSON part by part, so that it never exists as one string: V8 limits a
-// string to half a gigabyte. The output equals that of `toJson`; a part may end anywhere.
-//
-//   push(part) ─► text     push(part) ─► text     …     until isDone
+// Streaming variant of `toJson` for large messages, because V8 limits a string to about 512 MB.
+// Call `push` with chunks, split at any offset, until `isDone`. The concatenated results equal the
+// output of `toJson`.
 
-/** Larger embedded messages are printed field by field; smaller ones once they are complete. */
+/** Embedded messages up to this size are buffered whole. Larger messages are streamed by field. */
 const WHOLE_BYTES_MAX: number = 32 * 1024;
-/** Longest start of a field: a tag, and a number or a length. */
+/** Upper bound on a tag plus a varint value or length. */
 const HEAD_BYTES_MAX = 20;
 
-/** A message whose end has not been reached. */
+/** Printer state for one open message. */
 interface Level {
   readonly descriptor: MessageDescriptor;
   /** Offset of its end in the outermost message. */
@@ -216,10 +215,10 @@ export class JsonMessagePrinter {
     return this.#levels.length === 0;
   }
 
-  /** Returns the text that `part` completes. */
+  /** Consumes the next chunk and returns the JSON text that it completes. */
   push(part: Uint8Array): string {
     this.#restBytes += part.length;
-    // Copy the rest, because the caller may reuse the memory of the part.
+    // Copy, because the caller may reuse the chunk's memory.
     if (this.#restBytes < this.#neededBytes) {
       this.#rest.push(part.slice());
       return "";

@@ -1,13 +1,13 @@
-// Describes messages for code that works on any of them: JSON, `-w fields`, the gateway, and the
-// client's rare calls (message-codec.ts).
+// Runtime message descriptors for reflective code: the JSON gateway, `-w fields`, and the generic
+// codec (message-codec.ts).
 //
-// The generated code has the fields of a message as one text, because programs start faster and
-// bundles are smaller with it than with an object for each field:
+// Generated code describes a message's fields as one string, parsed on first use, because that
+// gives faster startup and smaller bundles than one object per field:
 //
 //   TTL:1i ID:2I kvs:3m* request_put:2m@request
 //   │   ││              │             │└ member of the oneof "request"
-//   │   ││              └ repeated    └ a message: the next one of `types`
-//   │   └ type: see TYPES; a capital stands for a bigint
+//   │   ││              └ repeated    └ a message; its type is the next element of `types`
+//   │   └ type: see TYPES; uppercase means bigint
 //   └ name : number
 
 export type ScalarType = "int64" | "uint64" | "int32" | "uint32" | "bool" | "string" | "bytes";
@@ -38,7 +38,7 @@ export interface FieldDescriptor {
   readonly enum: EnumDescriptor | undefined;
 }
 
-/** `Message` and `Init` are the types of a decoded message and of one to encode. */
+/** `Message` is the type that decoding returns. `Init` is the type that encoding accepts. */
 export interface MessageDescriptor<Message = unknown, Init = unknown> {
   /** The full name with package, such as "etcdserverpb.RangeRequest". */
   readonly name: string;
@@ -47,7 +47,7 @@ export interface MessageDescriptor<Message = unknown, Init = unknown> {
   readonly fields: readonly FieldDescriptor[];
   /** In the order of the .proto file. */
   readonly declared: readonly FieldDescriptor[];
-  /** Never set: they connect a descriptor with its types. */
+  /** Phantom fields: never set, they only carry the type parameters. */
   readonly message?: Message;
   readonly init?: Init;
 }
@@ -72,7 +72,7 @@ export function describeEnum(
 
 type FieldType = EnumDescriptor | MessageDescriptor;
 
-/** `types` returns the types of the enum and message fields; some messages contain themselves. */
+/** `types` lists the enum and message field types. It is lazy because messages can be recursive. */
 export function describeMessage<Message, Init>(
   name: string,
   syntax: "proto2" | "proto3",
@@ -132,9 +132,7 @@ export function propertyName(name: string): string {
   return joined.charAt(0).toLowerCase() + joined.slice(1);
 }
 
-/**
- * Converts a name by protobuf's rule: drops each underscore and capitalises the letter after it.
- */
+/** Applies protobuf's JSON name rule: drop each underscore and capitalize the next letter. */
 function jsonNameOf(name: string): string {
   return name.replace(/_+(.?)/g, (_, letter: string) => letter.toUpperCase());
 }

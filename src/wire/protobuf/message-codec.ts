@@ -1,5 +1,5 @@
-// Encodes and decodes any message by its descriptor. Messages that come by the thousand have
-// generated functions, which are several times as fast; all others use these.
+// Generic, descriptor-driven protobuf codec. High-volume messages have generated codecs, which are
+// several times faster. All other messages use this codec, which keeps the generated code small.
 
 import { type FieldDescriptor, isLengthDelimited, type MessageDescriptor } from "./descriptor.ts";
 import { EMPTY_BYTES, Reader } from "./reader.ts";
@@ -36,14 +36,14 @@ export function decodeMessage<Message>(
   return readMessage(new Reader(bytes, start, end), descriptor, newMessage(descriptor));
 }
 
-/** Returns a message without content: every field has its default. */
+/** Returns a message with every field set to its default. */
 export function newMessage<Message>({ declared }: MessageDescriptor<Message>): Message {
   const message: Fields = {};
   for (const field of declared) message[field.property] = defaultOf(field);
   return message as Message;
 }
 
-/** Returns the values of a field that are written, or undefined if it is left out. */
+/** Returns the values to encode for a field, or undefined if the field is omitted. */
 function valuesOf(
   { syntax }: MessageDescriptor,
   field: FieldDescriptor,
@@ -89,7 +89,7 @@ function sizeValue(field: FieldDescriptor, value: unknown): number {
   return sizeNumber(Number(value));
 }
 
-/** Writes the message to `target` from `at` on, and returns where it ends. */
+/** Writes the message to `target` at offset `at`. Returns the offset after it. */
 export function writeMessage<Init>(
   descriptor: MessageDescriptor<unknown, Init>,
   message: Init,
@@ -124,7 +124,7 @@ function writeValue(
 ): number {
   if (typeof value === "bigint") return writeBig(target, at, value);
   if (typeof value === "string" && field.type === "string") return writeString(target, at, value);
-  // A string in the place of bytes fails there.
+  // writeBytes throws if a caller passed a string for a bytes field.
   if (value instanceof Uint8Array || field.type === "bytes") {
     return writeBytes(target, at, value as Uint8Array);
   }
@@ -136,7 +136,7 @@ function writeValue(
   return writeNumber(target, at, Number(value));
 }
 
-/** Reads to the end of the reader's range, into `message`, which has all fields. */
+/** Decodes the rest of the reader's range into `message`, whose fields must be initialized. */
 export function readMessage<Message>(
   reader: Reader,
   { declared }: MessageDescriptor<Message>,
@@ -175,7 +175,7 @@ function readField(
   else message[property] = readValue(reader, field, message[property]);
 }
 
-/** A message field that comes twice is merged with `before`. */
+/** If a message field occurs twice, protobuf merges the second value into the first, `before`. */
 function readValue(reader: Reader, field: FieldDescriptor, before: unknown): unknown {
   switch (field.type) {
     case "message": {

@@ -1,26 +1,23 @@
-// Reads protobuf from a byte range. One Reader serves a message and all messages nested in it;
-// `end` is that of the innermost one, so no read can leave its range.
+// Protobuf wire-format reader. One Reader decodes a message and everything nested in it. `end` is
+// always the end of the innermost message, so no read can escape that message's bounds.
 //
 //   decodeTxnRequest(bytes, start, end)
 //     └─ readTxnRequest(reader)              at ──────────────► end
 //          enter() ── readCompare ── leave()     at ──► end
 //
-// A known field with an unexpected wire type counts as unknown, as in Go. 64-bit values are
-// returned as Number where the schema says so; those too large to be written back as 64 bits are
-// lowered to the largest double that can.
+// As in Go, a known field with an unexpected wire type is treated as unknown. Where the schema maps
+// a 64-bit field to `number`, values are clamped to the largest double that still fits in 64 bits,
+// so that they can be encoded again.
 
 export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
 
 /**
- * Limits the nesting of messages. The deepest useful one is a chain of nested transactions, where
- * each level uses one of 128 operations; the stack holds several thousand.
+ * Limits message nesting to protect the stack, which holds several thousand levels. Valid requests
+ * stay below it, because each nested transaction uses up one of the 128 allowed operations.
  */
 const DEPTH_MAX = 1000;
 
-/**
- * Limits the nesting of groups, exactly as Go does. A nested group needs one number here and no
- * stack.
- */
+/** Limits group nesting exactly as Go does. Groups are skipped without recursion. */
 const GROUP_DEPTH_MAX = 10_001;
 
 const TWO_TO_32 = 0x1_0000_0000;
@@ -29,8 +26,8 @@ const INT64_DOUBLE_MAX = 2 ** 63 - 1024;
 const UINT64_DOUBLE_MAX = 2 ** 64 - 2048;
 
 /**
- * Strings up to this length are built byte by byte, which is faster than calling TextDecoder. Each
- * byte leaves a string for the garbage collector, so longer ones are slower that way.
+ * Strings up to this length are built byte by byte, which is faster than calling TextDecoder.
+ * Longer strings are not, because each byte allocates an intermediate string.
  */
 const SHORT_STRING_BYTES = 12;
 
@@ -245,8 +242,8 @@ export class Reader {
   }
 
   /**
-   * Skips a group. No message here has groups, but Go members accept them as unknown fields and
-   * keep them in the log. A member that rejected such an entry would diverge from them.
+   * Skips a group. No etcd message uses groups, but Go members accept them as unknown fields and
+   * keep them in the log. Rejecting such an entry would make this member diverge.
    */
   #skipGroup(tag: number): void {
     const open = [tag >>> 3];
@@ -292,8 +289,7 @@ function malformed(): ProtoError {
   return new ProtoError(MALFORMED_TEXT);
 }
 
-// Malformed protobuf. The texts are those of Go's library, because clients see them in
-// grpc-message.
+// Errors for malformed protobuf. Clients see the messages in grpc-message, so they match Go's.
 
 export class ProtoError extends Error {
   override readonly name: string = "ProtoError";
@@ -302,5 +298,5 @@ export class ProtoError extends Error {
 export const MALFORMED_TEXT = "proto: cannot parse invalid wire-format data";
 export const INVALID_UTF8_TEXT = "string field contains invalid UTF-8";
 const TOO_DEEP_TEXT = "proto: exceeded maximum recursion depth";
-/** Our own rule: Go would take one of the requests, in an order that no member relies on. */
+/** Stricter than Go, which would pick one of the requests. No member relies on that. */
 export const TWO_REQUESTS_TEXT = "an entry holds more than one request";

@@ -1,5 +1,6 @@
-// Writes protobuf in place. Each kind of value has a function that returns its size, and one that
-// writes it at an offset and returns the offset after it. Generated code combines them.
+// Protobuf wire-format primitives that write into a caller-provided buffer. For each value type,
+// `sizeX` returns the encoded size in bytes, and `writeX` writes at an offset and returns the
+// offset after the value. Generated code composes them.
 //
 // Numbers are split into two 32-bit words, because JavaScript's bit operations see only 32 bits;
 // `Math.floor(value / 2^32)` is exact for all doubles. A negative number takes ten bytes.
@@ -10,7 +11,7 @@ const TWO_TO_32 = 0x1_0000_0000;
 
 /** Below this length a loop is faster than `TypedArray.prototype.set`. */
 const SHORT_COPY_BYTES = 16;
-/** Below this length a loop copies a part of an array faster than `set`, which needs a view. */
+/** Below this length a loop copies a subrange faster than `set`, which has to allocate a view. */
 const SHORT_RANGE_BYTES = 40;
 
 /** Returns the size of a number in 0 … 2^32 - 1. */
@@ -81,15 +82,17 @@ export function writeBool(target: Uint8Array, at: number, value: boolean): numbe
 }
 
 /**
- * Writes length and bytes. @throws TypeError for a string, which JavaScript would copy as zeros: as
- * the end of a range they would mean "all keys"
+ * Writes a length prefix and the bytes.
+ *
+ * @throws TypeError for a string, which would be copied as zeros. As a range end, a zero byte means
+ * "all keys".
  */
 export function writeBytes(target: Uint8Array, at: number, bytes: Uint8Array): number {
   if (typeof bytes === "string") throw new TypeError("a text must be a Uint8Array here");
   return copyBytes(target, writeUint32(target, at, bytes.length), bytes);
 }
 
-// Most fields: tag and value, or nothing for a zero value. The tag has one byte.
+// Helpers for the common case: a field with a one-byte tag that is omitted if its value is zero.
 
 export function sizeNumberField(value: number | undefined): number {
   return value ? sizeNumber(value) + 1 : 0;
