@@ -128,7 +128,7 @@ test("readDelete agrees with decodeDeleteRangeRequest", () => {
   );
 });
 
-test("the hand-written readers accept and refuse the same bytes as the generated ones", () => {
+test("the hand-written readers accept and reject the same input as the generated decoders", () => {
   const put = new PutView();
   const range = new RangeView();
   const deletion = new DeleteView();
@@ -175,7 +175,7 @@ test("a reused view keeps nothing of the previous message", () => {
   assert.deepEqual(range, new RangeView());
 });
 
-test("a KeyValue written from its parts equals that of the generated encoder", () => {
+test("writeKeyValueOf agrees with encodeKeyValue", () => {
   const parts = fc.record({
     key: fc.uint8Array({ maxLength: 200 }),
     createRevision: counter,
@@ -227,7 +227,7 @@ test("a KeyValue written from its parts equals that of the generated encoder", (
   );
 });
 
-test("a proposal equals that of the generated encoder", () => {
+test("writeProposal agrees with encodeInternalRaftRequest", () => {
   const put = encodePutRequest({ key: Uint8Array.of(1, 2), value: new Uint8Array(100) });
   fc.assert(
     fc.property(
@@ -277,7 +277,7 @@ test("a proposal equals that of the generated encoder", () => {
   );
 });
 
-test("a proposal without user is read after one with user", () => {
+test("a reused Proposal does not keep the previous entry's user", () => {
   const out = new Proposal();
   const first = encodeInternalRaftRequest({
     header: { id: 1n, username: "root", authRevision: 4 },
@@ -289,7 +289,7 @@ test("a proposal without user is read after one with user", () => {
   assert.deepEqual(out, new Proposal());
 });
 
-test("entries of older members: id in field 1, before or beside a header", () => {
+test("the legacy request ID in field 1 is read, and takes precedence over the header", () => {
   const out = new Proposal();
   const id = (0xabcdn << 48n) | 0x123456789abcn;
   for (const header of [undefined, { id: 7n }]) {
@@ -302,7 +302,7 @@ test("entries of older members: id in field 1, before or beside a header", () =>
   assert.equal(out.idLow48, 7);
 });
 
-test("two requests in one entry are malformed, an unknown one is reported by number", () => {
+test("an entry with two requests is malformed; an unknown request is reported by number", () => {
   const out = new Proposal();
   const put = encodeInternalRaftRequest({ header: { id: 1n }, put: {}, txn: {} });
   assert.throws(() => readProposal(put, out), ProtoError);
@@ -320,7 +320,7 @@ test("two requests in one entry are malformed, an unknown one is reported by num
   }
 });
 
-test("the numbers of RequestField are those of the schema", () => {
+test("RequestField matches the field numbers in the schema", () => {
   for (const [name, number] of Object.entries(RequestField)) {
     if (name === "None" || name === "V2") continue;
     const property = name.charAt(0).toLowerCase() + name.slice(1);
@@ -333,7 +333,7 @@ test("the numbers of RequestField are those of the schema", () => {
   }
 });
 
-test("answers with a prepared header equal those of the generated encoders", () => {
+test("responses written with a HeaderTemplate agree with the generated encoders", () => {
   const uint64 = fc.bigInt(0n, 2n ** 64n - 1n);
   const record = fc.uint8Array({ maxLength: 200 });
   fc.assert(

@@ -228,7 +228,7 @@ test("there is a codec for every message of every file", () => {
   assert.deepEqual(names.sort(), declared.sort());
 });
 
-test("every codec agrees with the independent one", () => {
+test("every generated codec agrees with the reference codec", () => {
   for (const codec of codecs) {
     const { descriptor } = codec;
     fc.assert(
@@ -248,7 +248,7 @@ test("every codec agrees with the independent one", () => {
   }
 });
 
-test("the codec for any message agrees with the generated ones", () => {
+test("the descriptor-driven codec agrees with the generated codecs", () => {
   const outcome = (decode: () => unknown): unknown => {
     try {
       return decode();
@@ -280,7 +280,7 @@ test("the codec for any message agrees with the generated ones", () => {
   assert.throws(() => encodeMessage(PutRequest_DESCRIPTOR, mistaken), TypeError);
 });
 
-test("decoded messages can be encoded again and mean the same", () => {
+test("decoded messages survive another round trip unchanged", () => {
   for (const codec of codecs) {
     fc.assert(
       fc.property(messageArbitrary(codec.descriptor), (value) => {
@@ -357,7 +357,7 @@ test("members of a oneof are written even if zero, and the last one read wins", 
   assert.deepEqual([...decodeCompare(unhex("20003a00")).value!], []);
 });
 
-test("a message field that comes twice is merged", () => {
+test("a message field that occurs twice is merged", () => {
   const key = encodePutRequest({ key: bytes("k") });
   const value = encodePutRequest({ value: bytes("v"), prevKv: true });
   const twice = [
@@ -431,7 +431,7 @@ test("malformed input is rejected with Go's error texts", () => {
   }
 });
 
-test("unknown fields and known fields of another wire type are skipped", () => {
+test("unknown fields and known fields with the wrong wire type are skipped", () => {
   // field 1 as varint, field 99 as fixed64, fixed32, bytes and varint, then the key
   const input = "0801" + "99060102030405060708" + "9d0601020304" + "9a0602abcd" + "980696" + "01";
   assert.equal(text(decodePutRequest(unhex(`${input}0a016b`)).key), "k");

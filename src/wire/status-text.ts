@@ -5,10 +5,23 @@ import type { Code, RpcError } from "./status.ts";
 
 /** Indexed by status code. */
 export const CODE_NAMES: readonly (keyof typeof Code)[] = [
-  ...(["OK", "Canceled", "Unknown", "InvalidArgument", "DeadlineExceeded", "NotFound"] as const),
-  ...(["AlreadyExists", "PermissionDenied", "ResourceExhausted", "FailedPrecondition"] as const),
-  ...(["Aborted", "OutOfRange", "Unimplemented", "Internal", "Unavailable"] as const),
-  ...(["DataLoss", "Unauthenticated"] as const),
+  "OK",
+  "Canceled",
+  "Unknown",
+  "InvalidArgument",
+  "DeadlineExceeded",
+  "NotFound",
+  "AlreadyExists",
+  "PermissionDenied",
+  "ResourceExhausted",
+  "FailedPrecondition",
+  "Aborted",
+  "OutOfRange",
+  "Unimplemented",
+  "Internal",
+  "Unavailable",
+  "DataLoss",
+  "Unauthenticated",
 ];
 
 /** Returns the name of a status code, such as "NotFound". */

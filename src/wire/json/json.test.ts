@@ -66,7 +66,7 @@ function read(descriptor: MessageDescriptor, packets: readonly Uint8Array[]): Ui
     reader.push(packet, 0, packet.length);
     if (reader.isDone) return Uint8Array.from(reader.take());
   }
-  assert.ok(reader.finish(), "there is a value");
+  assert.ok(reader.finish(), "the input contains no JSON value");
   return Uint8Array.from(reader.take());
 }
 
@@ -105,7 +105,7 @@ const PAIRS: readonly (readonly [MessageDescriptor, string, string])[] = [
   [PUT, "", "{}"],
 ];
 
-test("messages and their JSON equal those of Go", () => {
+test("conversion between protobuf and JSON matches Go's output in both directions", () => {
   for (const [descriptor, hex, json] of PAIRS) {
     const bytes = Uint8Array.from(Buffer.from(hex, "hex"));
     assert.equal(toJson(descriptor, bytes), json);
@@ -126,13 +126,13 @@ test("responses are printed with their fields in Go's order", () => {
   for (const { response } of METHODS.values()) check(response);
 });
 
-test("only the given part of the bytes is read", () => {
+test("toJson reads only the given byte range", () => {
   const bytes = Uint8Array.from(Buffer.from("ffff0a016bffff", "hex"));
   assert.equal(toJson(PUT, bytes, 2, 5), '{"key":"aw=="}');
   assert.throws(() => toJson(PUT, bytes), ProtoError);
 });
 
-test("strings: quotes, control characters, and HTML in chunks of streams", () => {
+test("strings escape quotes and control characters, and HTML in the compact style", () => {
   const name = 'a"\\\n\u0001<b>&\u2028é😀';
   const bytes = encodeAuthUserAddRequest({ name });
   const descriptor = AuthUserAddRequest_DESCRIPTOR;
@@ -145,7 +145,7 @@ test("strings: quotes, control characters, and HTML in chunks of streams", () =>
   assert.deepEqual(fromJson(descriptor, JSON.stringify({ name })), bytes);
 });
 
-test("names in both spellings; unknown names and enum names are ignored, null is absent", () => {
+test("both field name spellings are accepted; unknown names and null are ignored", () => {
   const put = decodePutRequest(
     fromJson(
       PUT,
@@ -158,7 +158,7 @@ test("names in both spellings; unknown names and enum names are ignored, null is
   assert.deepEqual(fromJson(LeaseGrantRequest_DESCRIPTOR, '{"ttl":5,"Key":1}'), new Uint8Array(0));
 });
 
-test("numbers: strings or numbers, whole in value, exact in all 64 bits", () => {
+test("integers may be quoted, must be integral, and keep all 64 bits", () => {
   const accepted: Record<string, bigint> = {
     '"9223372036854775807"': 2n ** 63n - 1n,
     "-9223372036854775808": -(2n ** 63n),
@@ -186,7 +186,7 @@ test("numbers: strings or numbers, whole in value, exact in all 64 bits", () => 
   }
 });
 
-test("base64: both alphabets, padded or not, line ends ignored", () => {
+test("base64 accepts both alphabets and optional padding, and ignores line breaks", () => {
   const decoded: Record<string, string | undefined> = {
     Zm9v: "666f6f",
     "Zm8=": "666f",
@@ -217,7 +217,7 @@ test("base64: both alphabets, padded or not, line ends ignored", () => {
   );
 });
 
-test("base64: a text is decoded exactly if it follows the rules", () => {
+test("base64 accepts exactly the inputs that a reference implementation accepts", () => {
   const piece = fc.constantFrom(..."AZaz09+/-_=".split(""), "=", "==", "\n", "\r", " ", "\u0141");
   const text = fc.array(piece, { maxLength: 12 }).map((pieces) => pieces.join(""));
   fc.assert(
@@ -321,7 +321,7 @@ function valuesIn(text: string): string[] {
   return found;
 }
 
-test("several values in one text are read one after the other", () => {
+test("concatenated JSON values are scanned one at a time", () => {
   assert.deepEqual(valuesIn(' {"a":[1,{"b":"}"}]} 5\n"x"null 1'), [
     '{"a":[1,{"b":"}"}]}',
     "5",
@@ -378,7 +378,7 @@ test("messages may be nested as deeply as the decoder allows, and not deeper", (
   assert.throws(() => toJson(TxnRequest_DESCRIPTOR, nested), ProtoError);
 });
 
-test("a large message is printed correctly however it is split into parts", () => {
+test("a large message prints the same JSON however it is chunked", () => {
   const kv = (size: number) => ({
     key: new Uint8Array(3),
     value: new Uint8Array(size),
@@ -410,7 +410,7 @@ test("a large message is printed correctly however it is split into parts", () =
   }
 });
 
-test("an empty message is complete with its first part", () => {
+test("an empty message is complete after the first push", () => {
   const printer = new JsonMessagePrinter(RangeResponse_DESCRIPTOR, 0, "spaced");
   assert.equal(printer.push(new Uint8Array(0)), "{}");
   assert.ok(printer.isDone);

@@ -53,8 +53,15 @@ export interface MessageDescriptor<Message = unknown, Init = unknown> {
 }
 
 const TYPES: Readonly<Record<string, FieldDescriptor["type"]>> = {
-  ...{ i: "int64", u: "uint64", n: "int32", w: "uint32", t: "bool" },
-  ...{ s: "string", b: "bytes", e: "enum", m: "message" },
+  i: "int64",
+  u: "uint64",
+  n: "int32",
+  w: "uint32",
+  t: "bool",
+  s: "string",
+  b: "bytes",
+  e: "enum",
+  m: "message",
 };
 
 export function describeEnum(

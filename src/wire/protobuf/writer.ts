@@ -88,7 +88,7 @@ export function writeBool(target: Uint8Array, at: number, value: boolean): numbe
  * "all keys".
  */
 export function writeBytes(target: Uint8Array, at: number, bytes: Uint8Array): number {
-  if (typeof bytes === "string") throw new TypeError("a text must be a Uint8Array here");
+  if (typeof bytes === "string") throw new TypeError("expected a Uint8Array, got a string");
   return copyBytes(target, writeUint32(target, at, bytes.length), bytes);
 }
 
