@@ -5,7 +5,7 @@ import { WriteKind, Writers } from "../src/server/usage/writers.ts";
 import { SpaceAccount } from "../src/state/accounting/space-account.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";
-import { Origin } from "../src/wire/rpc.ts";
+import { ClientInfo } from "../src/wire/rpc.ts";
 import { MemoryStore } from "../test/model/memory-store.ts";
 import { median } from "./loads.ts";
 
@@ -44,7 +44,7 @@ function putMicros(space: SpaceAccount, writers: Writers | undefined): number {
   const keys = Array.from({ length: KEYS }, (_, at) => {
     return Buffer.from(`/registry/pods/ns-${at % 50}/pod-${at}`);
   });
-  const origin = new Origin("10.0.0.1:50312", "", "bench");
+  const origin = new ClientInfo("10.0.0.1:50312", "", "bench");
   const putAll = (count: number): void => {
     for (let i = 0; i < count; i++) {
       const key = keys[(i * 7919) % KEYS]!;

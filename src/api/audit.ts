@@ -16,7 +16,7 @@ import { isoTime } from "../io/system-clock.ts";
 import type { Authentication } from "../server/auth/authentication.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
-import type { Caller, Method, MethodTable, RefusedConnection, StreamCall } from "../wire/rpc.ts";
+import type { Caller, Method, MethodTable, RejectedConnection, StreamCall } from "../wire/rpc.ts";
 import { Code, type RpcError } from "../wire/status.ts";
 import { codeName } from "../wire/status-text.ts";
 import { type FormatLimits, formatRequest } from "./audit-request.ts";
@@ -67,7 +67,7 @@ export class Audit {
     this.#wallMs = wallMs;
   }
 
-  connectionRefused({ remoteAddress, commonName, reason }: RefusedConnection): void {
+  connectionRefused({ remoteAddress, commonName, reason }: RejectedConnection): void {
     const caller = callerText("", commonName, remoteAddress);
     const result = `"code":"${codeName(Code.Unauthenticated)}","error":${JSON.stringify(reason)}`;
     this.#sink.add(`{"time":"${this.#now()}",${caller},"method":"connect",${result}}\n`);

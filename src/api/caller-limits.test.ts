@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { Writers } from "../server/usage/writers.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { type Method, Origin, type UnaryCall } from "../wire/rpc.ts";
+import { ClientInfo, type Method, type UnaryCall } from "../wire/rpc.ts";
 import { type CallerLimits, LimitedCallers } from "./caller-limits.ts";
 
 const NONE: CallerLimits = { requests: 0, bytes: 0, rate: 0 };
@@ -38,7 +38,7 @@ class Limited {
   }
 
   /** Returns the error of the call, or "" if its method was called. */
-  call(user: string, origin: Origin, sizeBytes = 1, path: string = Paths.KV.Put): string {
+  call(user: string, origin: ClientInfo, sizeBytes = 1, path: string = Paths.KV.Put): string {
     const call = Object.assign(new FakeUnary({ token: user }), { origin });
     const method = this.#methods.get(path);
     assert.ok(method?.kind === "unary");
@@ -47,7 +47,7 @@ class Limited {
   }
 }
 
-const here = (): Origin => new Origin("127.0.0.1:1");
+const here = (): ClientInfo => new ClientInfo("127.0.0.1:1");
 
 test("the requests in progress of a connection are limited, except those that free space", () => {
   const limited = new Limited({ requests: 2 });

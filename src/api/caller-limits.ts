@@ -11,7 +11,7 @@ import type { Authentication } from "../server/auth/authentication.ts";
 import type { Writers } from "../server/usage/writers.ts";
 import { Errors } from "../wire/errors.ts";
 import { Paths } from "../wire/generated/services.ts";
-import type { Method, MethodTable, Origin, UnaryCall, UnaryHandler } from "../wire/rpc.ts";
+import type { ClientInfo, Method, MethodTable, UnaryCall, UnaryHandler } from "../wire/rpc.ts";
 import { RpcError } from "../wire/status.ts";
 import { ObservedUnaryCall } from "./observed-calls.ts";
 
@@ -84,7 +84,7 @@ export class LimitedCallers {
   readonly refused: Counter = new Counter();
   readonly #parts: LimitsParts;
   readonly #hasFlags: boolean;
-  readonly #connections = new WeakMap<Origin, Usage>();
+  readonly #connections = new WeakMap<ClientInfo, Usage>();
   readonly #users = new Map<string, Usage>();
 
   constructor(parts: LimitsParts) {

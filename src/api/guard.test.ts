@@ -35,7 +35,7 @@ class Bench extends ManualClock {
     });
     for (let at = 0; at < count; at++) {
       const call = {
-        isCancelled: false,
+        isCanceled: false,
         metadata: (name: string) => (name === "hasleader" ? hasLeader : undefined),
         fail: (error: RpcError) => this.errors.push(error),
       };

@@ -272,9 +272,9 @@ class LeaderRequired {
       if (done === true) return true;
       const { call, handler } = stream;
       // Streams that have ended normally are not reported, so remove them here.
-      if (!isLost && !call.isCancelled) continue;
+      if (!isLost && !call.isCanceled) continue;
       this.#streams.delete(stream);
-      if (call.isCancelled) continue;
+      if (call.isCanceled) continue;
       handler.onCancel();
       call.fail(Errors.NoLeader);
     }

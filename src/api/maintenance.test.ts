@@ -22,7 +22,7 @@ test("a hash ends when its client leaves, so that compaction need not wait for i
   for (const path of [Maintenance.HashKV, Maintenance.Hash]) {
     const call = member.call(path, new Uint8Array(0), new FakeUnary());
     assert.ok(member.world.runUntil(isHeld, 1000));
-    call.isCancelled = true;
+    call.isCanceled = true;
     let events = 0;
     assert.ok(member.world.runUntil(() => !isHeld() || ++events > 3, 1000));
     assert.equal(isHeld(), false, path);

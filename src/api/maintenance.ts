@@ -163,7 +163,7 @@ function sendHashKv(member: MaintenanceMember, call: UnaryCall, revision: number
       );
     }
   };
-  hashKvOf(member, revision, answer, () => call.isCancelled);
+  hashKvOf(member, revision, answer, () => call.isCanceled);
 }
 
 function moveLeader(member: MaintenanceMember, call: UnaryCall, to: bigint): void {

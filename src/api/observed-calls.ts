@@ -6,7 +6,7 @@ import { parseWatchRequest } from "../wire/many-elements.ts";
 import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
 import type {
   Caller,
-  Origin,
+  ClientInfo,
   ResponseBuffer,
   ResponseSource,
   ResponseStream,
@@ -42,7 +42,7 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return this.inner.remoteAddress;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.inner.origin;
   }
 
@@ -51,10 +51,10 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
   }
 
   /** A method that finds its client disconnected sends no response, so the call ends here. */
-  get isCancelled(): boolean {
-    const { isCancelled } = this.inner;
-    if (isCancelled) this.ended(canceled);
-    return isCancelled;
+  get isCanceled(): boolean {
+    const { isCanceled } = this.inner;
+    if (isCanceled) this.ended(canceled);
+    return isCanceled;
   }
 
   get buffer(): Uint8Array {
@@ -74,21 +74,21 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     const onEnded = this.#onEnded;
     if (onEnded === undefined) return;
     this.#onEnded = undefined;
-    onEnded({ error, isUnanswered: error !== canceled && this.inner.isCancelled });
+    onEnded({ error, isUnanswered: error !== canceled && this.inner.isCanceled });
   }
 }
 
 export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryCall {
-  readonly sendPieces?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
+  readonly sendChunks?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
   readonly sendFrom?: (sizeBytes: number, source: ResponseSource) => ResponseStream;
 
   constructor(inner: UnaryCall, onEnded: OnEnded) {
     super(inner, onEnded);
     // Methods send in one piece if the transport cannot do more.
-    if (inner.sendPieces !== undefined) {
-      this.sendPieces = (pieces, sizeBytes) => {
+    if (inner.sendChunks !== undefined) {
+      this.sendChunks = (pieces, sizeBytes) => {
         this.ended(null);
-        inner.sendPieces!(pieces, sizeBytes);
+        inner.sendChunks!(pieces, sizeBytes);
       };
     }
     if (inner.sendFrom !== undefined) {
@@ -111,7 +111,7 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
 }
 
 export class ObservedStreamCall extends ObservedCall<StreamCall> implements StreamCall {
-  readonly sendMessagePieces?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
+  readonly sendMessageChunks?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
   readonly #onMessage: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   #start = 0;
   #end = 0;
@@ -124,8 +124,8 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   ) {
     super(inner, onEnded);
     this.#onMessage = onMessage;
-    if (inner.sendMessagePieces !== undefined) {
-      this.sendMessagePieces = (pieces, sizeBytes) => inner.sendMessagePieces!(pieces, sizeBytes);
+    if (inner.sendMessageChunks !== undefined) {
+      this.sendMessageChunks = (pieces, sizeBytes) => inner.sendMessageChunks!(pieces, sizeBytes);
     }
   }
 

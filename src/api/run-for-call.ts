@@ -42,7 +42,7 @@ export function runForCall(
   let isHeld = false;
   let fault: { readonly error: unknown } | undefined;
   const step = (): boolean => {
-    if (call.isCancelled) return true;
+    if (call.isCanceled) return true;
     isHeld &&= !memory.mayGoOn(holder!);
     try {
       return !isHeld && job.step();
@@ -65,7 +65,7 @@ export function runForCall(
     if (holder !== undefined) memory.end(holder);
     try {
       if (fault !== undefined) throw fault.error;
-      if (!call.isCancelled) done();
+      if (!call.isCanceled) done();
     } catch (error) {
       failWith(member, method, call, error);
     }

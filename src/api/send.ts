@@ -7,7 +7,7 @@ import type { Outcome } from "../state/outcome.ts";
 import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
 import {
   type Caller,
-  MESSAGE_BYTES_MAX,
+  MAX_MESSAGE_BYTES,
   type Method,
   type StreamCall,
   type UnaryCall,
@@ -32,8 +32,8 @@ export interface Encoder<Init> {
  * reserving memory: a transaction may read the whole store a hundred times.
  */
 export function fits(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
-  if (sizeBytes <= MESSAGE_BYTES_MAX) return true;
-  const text = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MESSAGE_BYTES_MAX})`;
+  if (sizeBytes <= MAX_MESSAGE_BYTES) return true;
+  const text = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MAX_MESSAGE_BYTES})`;
   call.fail(new RpcError(Code.ResourceExhausted, text));
   return false;
 }
@@ -63,10 +63,10 @@ export function sendBytes(call: UnaryCall, message: Uint8Array): void {
 }
 
 /** Sends a message that was encoded in pieces; they must not change any more. */
-export function sendPieces(call: UnaryCall, pieces: Uint8Array[], sizeBytes: number): void {
+export function sendChunks(call: UnaryCall, pieces: Uint8Array[], sizeBytes: number): void {
   if (!fits(call, sizeBytes)) return;
-  if (call.sendPieces !== undefined) {
-    call.sendPieces(pieces, sizeBytes);
+  if (call.sendChunks !== undefined) {
+    call.sendChunks(pieces, sizeBytes);
     return;
   }
   let at = call.reserve(sizeBytes);
@@ -79,7 +79,7 @@ export function sendPieces(call: UnaryCall, pieces: Uint8Array[], sizeBytes: num
 
 /** Sends a message of two parts: a few fields, and one that was encoded in steps. */
 export function sendTwo(call: UnaryCall, head: Uint8Array, rest: Uint8Array): void {
-  sendPieces(call, [head, rest], head.length + rest.length);
+  sendChunks(call, [head, rest], head.length + rest.length);
 }
 
 // Waits for a proposal in methods outside the hot path: an error fails the call; otherwise a

@@ -26,7 +26,7 @@ import {
 } from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
-import { Origin } from "../wire/rpc.ts";
+import { ClientInfo } from "../wire/rpc.ts";
 import { Api } from "./api.ts";
 import { METHOD_RIGHTS } from "./auth/method-rights.ts";
 import { THROTTLED_METHODS } from "./throttles.ts";
@@ -36,8 +36,8 @@ const MINUTE_MS = 60_000;
 const EMPTY = new Uint8Array(0);
 const key = Buffer.from("k");
 const PUT = encodePutRequest({ key });
-const RUNAWAY = new Origin("10.0.0.7:1", "batch", "loop/1");
-const OPERATOR = new Origin("10.0.0.1:1", "admin", "etcdctl");
+const RUNAWAY = new ClientInfo("10.0.0.7:1", "batch", "loop/1");
+const OPERATOR = new ClientInfo("10.0.0.1:1", "admin", "etcdctl");
 
 class Harness {
   readonly cluster: SmallCluster;
@@ -56,7 +56,7 @@ class Harness {
   }
 
   /** These three return the error message, or "" on success. */
-  put(origin: Origin, at = 1): string {
+  put(origin: ClientInfo, at = 1): string {
     return this.call(Paths.KV.Put, PUT, origin, at).error?.message ?? "";
   }
 
@@ -118,9 +118,9 @@ test("all connections of a client share one rate", () => {
   const harness = new Harness(1);
   harness.add({ selector: { address: "10.0.0.7", agent: "loop/1" }, writesPerSecond: 3 });
   const puts = (): string[] =>
-    [1, 2, 3, 4].map((port) => harness.put(new Origin(`10.0.0.7:${port}`, "", "loop/1")));
+    [1, 2, 3, 4].map((port) => harness.put(new ClientInfo(`10.0.0.7:${port}`, "", "loop/1")));
   assert.deepEqual(puts(), ["", "", "", TOO_MANY]);
-  assert.equal(harness.put(new Origin("10.0.0.7:9", "", "other")), "");
+  assert.equal(harness.put(new ClientInfo("10.0.0.7:9", "", "other")), "");
   harness.cluster.world.runFor(5000);
   assert.deepEqual(puts(), ["", "", "", TOO_MANY]);
 });
@@ -207,7 +207,7 @@ test("invalid throttles are rejected, and IPv6 addresses match in any notation",
     assert.match(harness.add(request), /invalid throttle/, JSON.stringify(request));
   }
   assert.equal(harness.add({ selector: { address: "FD00:0::07" }, block: true }), "");
-  assert.equal(harness.put(new Origin("[fd00::7]:1")), TOO_MANY);
+  assert.equal(harness.put(new ClientInfo("[fd00::7]:1")), TOO_MANY);
 });
 
 test("malformed throttle keys are ignored", () => {

@@ -41,7 +41,7 @@ import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
 import {
   type HttpHandler,
   type HttpResponse,
-  type RefusedConnection,
+  type RejectedConnection,
   STATUS_GREETING,
 } from "../wire/rpc.ts";
 import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
@@ -278,7 +278,7 @@ export class ClientPorts {
       held: this.held,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
         security.expiry.trackClient(socket, certificate),
-      onRefused: (refused: RefusedConnection) => this.#audit?.connectionRefused(refused),
+      onRefused: (refused: RejectedConnection) => this.#audit?.connectionRefused(refused),
     };
     const server = new ClientServer({ ...common, ...options });
     this.#servers.push(server);

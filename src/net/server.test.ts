@@ -556,7 +556,7 @@ test("closing does not wait longer than the grace period", async (t) => {
     return isClosed;
   });
   await closed;
-  assert.ok(target.held[0]!.isCancelled);
+  assert.ok(target.held[0]!.isCanceled);
   client.destroy();
   idle.destroy();
 });

@@ -18,7 +18,7 @@ import { every } from "../io/every.ts";
 import type { Clock, Timer } from "../io/io.ts";
 import { JobQueue } from "../io/job-queue.ts";
 import { SharedBudget } from "../io/shared-budget.ts";
-import type { HttpHandler, MethodTable, RefusedConnection } from "../wire/rpc.ts";
+import type { HttpHandler, MethodTable, RejectedConnection } from "../wire/rpc.ts";
 import { BufferPool } from "./buffer-pool.ts";
 import { GrpcMetrics } from "./grpc/metrics.ts";
 import { GrpcService } from "./grpc/service.ts";
@@ -65,7 +65,7 @@ export interface ClientServerOptions {
   /** The counters of `methods`. The gateway may count its calls there as well. */
   readonly grpcMetrics?: GrpcMetrics | undefined;
   /** Called for each connection that a TLS handshake has refused. */
-  readonly onRefused?: ((refused: RefusedConnection) => void) | undefined;
+  readonly onRefused?: ((refused: RejectedConnection) => void) | undefined;
   /** Called for each connection whose client certificate has been verified. */
   readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
   /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */

@@ -224,11 +224,11 @@ export class GrpcProxy {
       const answer = async (): Promise<void> => {
         try {
           const response = await this.#answer(path, request, call, open.ended.signal);
-          if (call.isCancelled) return;
+          if (call.isCanceled) return;
           this.#note(path, call, "response", response);
           sendBytes(call, response);
         } catch (error) {
-          if (!call.isCancelled) failWith(this.#options, path, call, error);
+          if (!call.isCanceled) failWith(this.#options, path, call, error);
         }
         this.#open.delete(open);
       };
@@ -296,7 +296,7 @@ export class GrpcProxy {
 
   /** Takes requests back that wait for a member although their clients have given up. */
   #sweep(): void {
-    for (const { call, ended } of this.#open) if (call.isCancelled) ended.abort();
+    for (const { call, ended } of this.#open) if (call.isCanceled) ended.abort();
   }
 
   /** Opens a stream whose messages are logged if that is wanted. */

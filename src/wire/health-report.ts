@@ -81,7 +81,10 @@ export function nameIn(
 /** Adds up the recent requests of all reachable members. */
 export function requestTotals(members: readonly MemberHealth[]): RequestCounts {
   const sum = (field: keyof RequestCounts): number =>
-    members.reduce((n, one) => n + (one.reachable ? (one.report?.requests?.[field] ?? 0) : 0), 0);
+    members.reduce(
+      (n, member) => n + (member.reachable ? (member.report?.requests?.[field] ?? 0) : 0),
+      0,
+    );
   return {
     reads: sum("reads"),
     failedReads: sum("failedReads"),

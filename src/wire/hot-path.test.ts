@@ -39,7 +39,7 @@ import {
 import { ProtoError } from "./protobuf/reader.ts";
 import { Code } from "./status.ts";
 
-const LOW_48_MAX = 2 ** 48 - 1;
+const MAX_LOW_48 = 2 ** 48 - 1;
 const int64 = fc.oneof(
   fc.nat(200),
   fc.integer({ min: Number.MIN_SAFE_INTEGER, max: Number.MAX_SAFE_INTEGER }),
@@ -48,14 +48,14 @@ const counter = fc.oneof(fc.nat(200), fc.nat(2 ** 31 - 1), fc.maxSafeNat());
 const lease = fc.oneof(fc.constant(0n), fc.bigInt(-(2n ** 63n), 2n ** 63n - 1n));
 const idLow48 = fc.oneof(
   fc.nat(300),
-  fc.maxSafeNat().map((value) => value % (LOW_48_MAX + 1)),
+  fc.maxSafeNat().map((value) => value % (MAX_LOW_48 + 1)),
 );
 
 /** Surrounds `body` with other bytes, like a request in a read buffer. */
 function embed(body: Uint8Array, pad: number): Uint8Array {
-  const whole = new Uint8Array(body.length + 2 * pad).fill(0x0a);
-  whole.set(body, pad);
-  return whole;
+  const padded = new Uint8Array(body.length + 2 * pad).fill(0x0a);
+  padded.set(body, pad);
+  return padded;
 }
 
 test("readPut agrees with decodePutRequest", () => {

@@ -198,8 +198,8 @@ export function readProposal(
   const r = reader;
   r.reset(bytes, start, end);
   out.clear();
-  let oldIdHigh = 0;
-  let oldIdLow48 = 0;
+  let legacyIdHigh = 0;
+  let legacyIdLow48 = 0;
   while (r.at < end) {
     const tag = r.tag();
     if (tag === HEADER_TAG) {
@@ -208,8 +208,8 @@ export function readProposal(
       r.leave(outer);
     } else if (tag === ID_TAG) {
       r.varint();
-      oldIdHigh = r.high >>> 16;
-      oldIdLow48 = low48(r);
+      legacyIdHigh = r.high >>> 16;
+      legacyIdLow48 = low48(r);
     } else if ((tag & 7) === 2) {
       const length = r.length();
       const start = r.at;
@@ -225,9 +225,9 @@ export function readProposal(
       r.skip(tag);
     }
   }
-  if (oldIdHigh !== 0 || oldIdLow48 !== 0) {
-    out.idHigh = oldIdHigh;
-    out.idLow48 = oldIdLow48;
+  if (legacyIdHigh !== 0 || legacyIdLow48 !== 0) {
+    out.idHigh = legacyIdHigh;
+    out.idLow48 = legacyIdLow48;
   }
 }
 

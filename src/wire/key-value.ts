@@ -155,19 +155,19 @@ export function viewKeyValue(
 // database pages in memory, and copying them all in one step would stall the event loop.
 
 /** Target chunk size. The last KeyValue may overshoot it. Copying 1 MiB takes about 0.1 ms. */
-const PIECE_BYTES = 1 << 20;
-const PIECE_KEYS = 2000;
+const CHUNK_BYTES = 1 << 20;
+const MIN_CHUNK_KEYS = 2000;
 /** Bounds the time per chunk for small KeyValues, where the per-item cost dominates. */
-const PIECE_KEYS_MAX = 4000;
+const MAX_CHUNK_KEYS = 4000;
 
-export class KeyValuePieces {
-  readonly pieces: Uint8Array[] = [];
+export class KeyValueChunks {
+  readonly chunks: Uint8Array[] = [];
   sizeBytes = 0;
   /** The total number of KeyValues in all chunks. */
   count = 0;
   readonly #tag: number;
   /** How many KeyValues of the current list are encoded. */
-  #taken = 0;
+  #encodedCount = 0;
 
   constructor(tag: number) {
     this.#tag = tag;
@@ -178,27 +178,27 @@ export class KeyValuePieces {
   }
 
   /** Reports whether the list is large enough to justify a chunk of its own. */
-  static isWorthwhile({ starts, ends, count }: KeyValueColumns): boolean {
-    if (count >= PIECE_KEYS) return true;
+  static shouldFlush({ starts, ends, count }: KeyValueColumns): boolean {
+    if (count >= MIN_CHUNK_KEYS) return true;
     let bytes = 0;
     for (let at = 0; at < count; at++) bytes += ends[at]! - starts[at]!;
-    return bytes >= PIECE_BYTES;
+    return bytes >= CHUNK_BYTES;
   }
 
   /** Encodes the next KeyValues of `kvs` as one chunk. Returns true once `kvs` is exhausted. */
-  take(kvs: KeyValueColumns): boolean {
+  encodeNext(kvs: KeyValueColumns): boolean {
     const { starts, ends, count } = kvs;
-    const from = this.#taken;
+    const from = this.#encodedCount;
     let to = from;
-    const end = Math.min(count, from + PIECE_KEYS_MAX);
-    for (let bytes = 0; to < end && bytes < PIECE_BYTES; to++) bytes += ends[to]! - starts[to]!;
+    const end = Math.min(count, from + MAX_CHUNK_KEYS);
+    for (let bytes = 0; to < end && bytes < CHUNK_BYTES; to++) bytes += ends[to]! - starts[to]!;
     // Bypass Buffer's pool, because a long-lived chunk would pin it. Every byte is overwritten.
-    const piece = Buffer.allocUnsafeSlow(sizeKeyValues(kvs, from, to));
-    writeKeyValues(piece, 0, kvs, from, to, this.#tag);
-    this.pieces.push(piece);
-    this.sizeBytes += piece.length;
+    const chunk = Buffer.allocUnsafeSlow(sizeKeyValues(kvs, from, to));
+    writeKeyValues(chunk, 0, kvs, from, to, this.#tag);
+    this.chunks.push(chunk);
+    this.sizeBytes += chunk.length;
     this.count += to - from;
-    this.#taken = to === count ? 0 : to;
+    this.#encodedCount = to === count ? 0 : to;
     return to === count;
   }
 }

@@ -66,40 +66,40 @@ export function leaveQueue(key: Uint8Array, revision: number): TxnRequestInit {
 }
 
 /** Returns a request for the head of the queue, or for the predecessor of revision `before`. */
-export function searchOf(prefix: Uint8Array, before?: number): RangeRequestInit {
+export function queueRangeRequest(prefix: Uint8Array, before?: number): RangeRequestInit {
   const order =
     before === undefined
       ? { sortOrder: SortOrder.ASCEND }
       : { sortOrder: SortOrder.DESCEND, maxCreateRevision: before - 1 };
-  const rangeEnd = endOfQueue(prefix);
+  const rangeEnd = queueRangeEnd(prefix);
   return { key: prefix, rangeEnd, limit: 1, sortTarget: SortTarget.CREATE, ...order };
 }
 
 /** Returns the range end for `prefix`, by incrementing its trailing "/" to "0". */
-export function endOfQueue(prefix: Uint8Array): Uint8Array {
+export function queueRangeEnd(prefix: Uint8Array): Uint8Array {
   const end = new Uint8Array(prefix);
   end[end.length - 1]!++;
   return end;
 }
 
 /** The result of reading the queue at some revision. `kv` is undefined if no key matched. */
-interface Seen {
+interface QueueRead {
   readonly kv: object | undefined;
 }
 
 /** Each method calls `then` once, possibly synchronously, unless the reader fails or is closed. */
-export interface QueueReader<One extends Seen> {
+export interface QueueReader<Read extends QueueRead> {
   /** Executes the request that `queueRangeRequest` describes. */
-  search(before: number | undefined, then: (seen: One) => void): void;
+  search(before: number | undefined, then: (seen: Read) => void): void;
   /**
    * Waits for the next change to the last key seen, or to any key if the queue was empty. The
    * result has no `kv` if the key was deleted or if events were missed.
    */
-  awaitChange(seen: One, then: (seen: One) => void): void;
+  awaitChange(seen: Read, then: (seen: Read) => void): void;
   fail(error: RpcError): void;
 }
 
-interface Place {
+interface QueuePosition {
   readonly createRevision: number;
   /** Reads the current create revision of the session's key, or 0 if the key has been deleted. */
   confirm(then: (createRevision: number) => void): void;
@@ -109,33 +109,33 @@ interface Place {
  * Calls `then` once all earlier sessions have left the queue. Fails the reader with SESSION_EXPIRED
  * if the session's own key is gone by then.
  */
-export function awaitTurn<One extends Seen>(
-  reader: QueueReader<One>,
-  place: Place,
+export function awaitLock<Read extends QueueRead>(
+  reader: QueueReader<Read>,
+  position: QueuePosition,
   then: () => void,
 ): void {
-  const look = (): void =>
-    reader.search(place.createRevision, (before) => {
+  const check = (): void =>
+    reader.search(position.createRevision, (before) => {
       if (before.kv) follow(before);
       // The lease may have expired during the wait, and a later session may hold the lock.
-      else place.confirm((now) => (now === place.createRevision ? then() : expire()));
+      else position.confirm((now) => (now === position.createRevision ? then() : expire()));
     });
-  const follow = (before: One): void => (before.kv ? reader.awaitChange(before, follow) : look());
+  const follow = (before: Read): void => (before.kv ? reader.awaitChange(before, follow) : check());
   const expire = (): void => reader.fail(SESSION_EXPIRED);
-  look();
+  check();
 }
 
 /** Calls `then` with the first leader value after `last`, or the current value without `last`. */
-export function awaitLeader<One extends Seen>(
-  reader: QueueReader<One>,
-  last: One | undefined,
-  then: (leader: One) => void,
+export function awaitLeader<Read extends QueueRead>(
+  reader: QueueReader<Read>,
+  last: Read | undefined,
+  then: (leader: Read) => void,
 ): void {
-  const look = (): void =>
+  const check = (): void =>
     reader.search(undefined, (first) =>
       first.kv ? then(first) : reader.awaitChange(first, onChange),
     );
-  const onChange = (seen: One): void => (seen.kv ? then(seen) : look());
+  const onChange = (seen: Read): void => (seen.kv ? then(seen) : check());
   if (last) reader.awaitChange(last, onChange);
-  else look();
+  else check();
 }

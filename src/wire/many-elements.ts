@@ -24,7 +24,7 @@ const OPERATION: Fields = { 4: TXN };
 /** The filters of a watcher. */
 const WATCH: Fields = { 1: { 5: "numbers" } };
 /** Generous, because only two filter types exist. */
-const FILTERS_MAX = 1000;
+const MAX_FILTERS = 1000;
 
 /**
  * Reports whether a TxnRequest has more than `max` comparisons and operations at all nesting levels
@@ -33,7 +33,7 @@ const FILTERS_MAX = 1000;
  * @throws ProtoError if the request is malformed
  */
 export function isLargeTxn(bytes: Uint8Array, start: number, end: number, max: number): boolean {
-  return hasMore(bytes, start, end, TXN, max);
+  return exceedsLimit(bytes, start, end, TXN, max);
 }
 
 /** @throws ProtoError if the request is malformed or has too many filters */
@@ -42,11 +42,11 @@ export function parseWatchRequest(
   start = 0,
   end: number = bytes.length,
 ): WatchRequest {
-  if (hasMore(bytes, start, end, WATCH, FILTERS_MAX)) throw new ProtoError("too many filters");
+  if (exceedsLimit(bytes, start, end, WATCH, MAX_FILTERS)) throw new ProtoError("too many filters");
   return decodeWatchRequest(bytes, start, end);
 }
 
-function hasMore(
+function exceedsLimit(
   bytes: Uint8Array,
   start: number,
   end: number,
@@ -54,24 +54,25 @@ function hasMore(
   max: number,
 ): boolean {
   // An element needs at least a byte.
-  return end - start > max && withoutElements(new Reader(bytes, start, end), fields, max) < 0;
+  return end - start > max && remainingBudget(new Reader(bytes, start, end), fields, max) < 0;
 }
 
 /** Returns `max` minus the message's element count. Stops early once the result is negative. */
-function withoutElements(r: Reader, fields: Fields, max: number): number {
-  let left = max;
-  while (r.at < r.end && left >= 0) {
+function remainingBudget(r: Reader, fields: Fields, max: number): number {
+  let remaining = max;
+  while (r.at < r.end && remaining >= 0) {
     const tag = r.tag();
     const inner = fields[tag >>> 3];
-    if (inner !== undefined) left--;
+    if (inner !== undefined) remaining--;
     if (inner === undefined || (tag & 7) !== 2) {
       r.skip(tag);
       continue;
     }
     const outer = r.enter();
-    left = inner === "numbers" ? left - (r.end - r.at) : withoutElements(r, inner, left);
+    remaining =
+      inner === "numbers" ? remaining - (r.end - r.at) : remainingBudget(r, inner, remaining);
     r.at = r.end;
     r.leave(outer);
   }
-  return left;
+  return remaining;
 }

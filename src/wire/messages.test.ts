@@ -128,11 +128,11 @@ function naiveEncode(descriptor: MessageDescriptor, value: Value): number[] {
 }
 
 /** Returns the expected result of decoding: defaults filled in, bytes as plain arrays. */
-function normalise(descriptor: MessageDescriptor, value: Value): Value {
+function normalize(descriptor: MessageDescriptor, value: Value): Value {
   const out: Value = {};
   for (const field of descriptor.fields) {
     const one = (item: unknown): unknown => {
-      if (field.type === "message") return normalise(field.message!(), item as Value);
+      if (field.type === "message") return normalize(field.message!(), item as Value);
       return field.type === "bytes" ? [...(item as Uint8Array)] : item;
     };
     const given = value[field.property];
@@ -241,7 +241,7 @@ test("every generated codec agrees with the reference codec", () => {
         assert.ok(target.subarray(0, pad).every((byte) => byte === 0xaa));
         assert.ok(target.subarray(pad + expected.length).every((byte) => byte === 0xaa));
         const decoded = codec.decode(target, pad, pad + expected.length);
-        assert.deepEqual(normalise(descriptor, decoded), normalise(descriptor, value));
+        assert.deepEqual(normalize(descriptor, decoded), normalize(descriptor, value));
       }),
       { numRuns: 20 },
     );
@@ -303,7 +303,7 @@ test("random bytes give a message or a ProtoError, and nothing outside the range
           const start = tail.length;
           const outcome = (bytes: Uint8Array, from: number, to: number): unknown => {
             try {
-              return normalise(codec.descriptor, codec.decode(bytes, from, to));
+              return normalize(codec.descriptor, codec.decode(bytes, from, to));
             } catch (error) {
               assert.ok(error instanceof ProtoError, String(error));
               return error.message;
@@ -496,7 +496,7 @@ test("messages written by Go are decoded and encoded identically", () => {
     const codec = codecs.find(({ descriptor }) => descriptor.name === name)!;
     assert.equal(hex(codec.encode(value)), expected, name);
     const decoded = codec.decode(unhex(expected));
-    assert.deepEqual(normalise(codec.descriptor, decoded), normalise(codec.descriptor, value));
+    assert.deepEqual(normalize(codec.descriptor, decoded), normalize(codec.descriptor, value));
   }
 });
 

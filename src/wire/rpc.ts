@@ -10,10 +10,10 @@
 import type { RpcError } from "./status.ts";
 
 /** etcd's maximum message size. Many clients store the length in a signed 32-bit integer. */
-export const MESSAGE_BYTES_MAX: number = 2 ** 31 - 1;
+export const MAX_MESSAGE_BYTES: number = 2 ** 31 - 1;
 
 /** Identifies the client on a connection. All calls on the connection share one instance. */
-export class Origin {
+export class ClientInfo {
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
   /**
@@ -34,7 +34,7 @@ export class Origin {
 }
 
 /** A connection that was closed during the TLS handshake. */
-export interface RefusedConnection {
+export interface RejectedConnection {
   readonly remoteAddress: string;
   /** The common name of the client's certificate; "" if the handshake failed before it was read. */
   readonly commonName: string;
@@ -46,14 +46,14 @@ export interface Caller {
   metadata(name: string): string | undefined;
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   /** "grpc" or "gateway" (JSON over HTTP/1.1). */
   readonly transport: "grpc" | "gateway";
   /**
    * True once the client has disconnected or canceled the call, or the deadline has passed. Any
    * response is then dropped.
    */
-  readonly isCancelled: boolean;
+  readonly isCanceled: boolean;
 }
 
 export interface ResponseBuffer {
@@ -74,7 +74,7 @@ export interface UnaryCall extends Caller, ResponseBuffer {
    * Sends a message that was encoded in chunks, with status OK. The chunks must not be modified
    * afterward. If the transport lacks this method, use `reserve` and `send`.
    */
-  sendPieces?(pieces: readonly Uint8Array[], sizeBytes: number): void;
+  sendChunks?(chunks: readonly Uint8Array[], sizeBytes: number): void;
   /**
    * Streams a message of `sizeBytes` with status OK. The transport pulls each chunk from `source`
    * when flow control allows. If the transport lacks this method, use `reserve` and `send`.
@@ -100,7 +100,7 @@ export interface ResponseSource {
 /** Lets a `ResponseSource` abort its response. */
 export interface ResponseStream {
   /** Aborts a response that cannot be completed. The client sees a broken stream. */
-  abandon(): void;
+  abort(): void;
 }
 
 export interface StreamCall extends Caller, ResponseBuffer {
@@ -111,7 +111,7 @@ export interface StreamCall extends Caller, ResponseBuffer {
    * be shared with other streams. If the transport lacks this method, use `reserve` and
    * `sendMessage`.
    */
-  sendMessagePieces?(pieces: readonly Uint8Array[], sizeBytes: number): void;
+  sendMessageChunks?(chunks: readonly Uint8Array[], sizeBytes: number): void;
   /** Ends the stream with status OK. */
   end(): void;
   fail(error: RpcError): void;

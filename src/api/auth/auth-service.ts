@@ -35,7 +35,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Method, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { runForCall } from "../run-for-call.ts";
-import { ProposalWaiter, sendBytes, sendPieces, withoutFields } from "../send.ts";
+import { ProposalWaiter, sendBytes, sendChunks, withoutFields } from "../send.ts";
 
 /** What this needs of a member. */
 type AuthServiceMember = Pick<
@@ -351,5 +351,5 @@ function sendList<Item extends { readonly length: number }>(
     sizeBytes += piece.length;
     return next === items.length;
   };
-  runForCall(member, call, method, { step }, () => sendPieces(call, pieces, sizeBytes));
+  runForCall(member, call, method, { step }, () => sendChunks(call, pieces, sizeBytes));
 }

@@ -30,7 +30,7 @@ import { sizePutResponse, writePutResponse } from "../../wire/kv-responses.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { failWrite, proposeFor } from "../propose-for.ts";
-import { type Encoder, ProposalWaiter, send, sendPieces } from "../send.ts";
+import { type Encoder, ProposalWaiter, send, sendChunks } from "../send.ts";
 import { RangeResponder, sendRange } from "./range-responder.ts";
 import { rangeStreamMethod } from "./range-stream.ts";
 import { isSlow, warnSlow } from "./slow-requests.ts";
@@ -310,7 +310,7 @@ function sendDeleted(
     send(call, encoder, { header, deleted, prevKvs: previous?.views() });
     return;
   }
-  while (previous.count > 0 && !encoded.take(previous));
+  while (previous.count > 0 && !encoded.encodeNext(previous));
   const head = encodeDeleteRangeResponse({ header, deleted });
-  sendPieces(call, [head, ...encoded.pieces], head.length + encoded.sizeBytes);
+  sendChunks(call, [head, ...encoded.chunks], head.length + encoded.sizeBytes);
 }

@@ -33,7 +33,7 @@ const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 class PiecesCall extends FakeUnary {
   pieceBytes: number[] = [];
 
-  sendPieces(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
     this.pieceBytes = pieces.map((piece) => piece.length);
     const whole = Buffer.concat(pieces);
     assert.equal(whole.length, sizeBytes);
@@ -53,8 +53,8 @@ class FlowCall extends FakeUnary {
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
     this.source = source;
     this.sizeBytes = sizeBytes;
-    this.isCancelled = true;
-    return { abandon: () => (this.isAbandoned = true) };
+    this.isCanceled = true;
+    return { abort: () => (this.isAbandoned = true) };
   }
 
   /** Simulates a client that reads up to `maxBytes`; returns true if there is more. */
@@ -223,7 +223,7 @@ test("a range whose client disconnects ends and no longer blocks compaction", ()
   const call = new PiecesCall();
   begin(member, all, call);
   assert.equal(member.member.mvcc.pins.count, 1);
-  call.isCancelled = true;
+  call.isCanceled = true;
   member.world.runFor(1000);
   assert.equal(member.member.mvcc.pins.count, 0);
   assert.equal(call.response, undefined);

@@ -19,7 +19,7 @@ import {
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import { runForCall } from "../run-for-call.ts";
-import { failWith, IN_PLACE_BYTES, sendPieces } from "../send.ts";
+import { failWith, IN_PLACE_BYTES, sendChunks } from "../send.ts";
 import { isSlow, warnSlow } from "./slow-requests.ts";
 
 /** What this needs of a member. */
@@ -161,7 +161,7 @@ class RangeFlow implements ResponseSource {
     const { clock } = this.#member;
     const beganMs = clock.monotonicMs();
     try {
-      if (this.#call.isCancelled) {
+      if (this.#call.isCanceled) {
         this.close();
         return true;
       }
@@ -183,7 +183,7 @@ class RangeFlow implements ResponseSource {
     header.write(head, 0, headerRevision, term);
     this.#head = head;
     this.#sizeBytes = head.length + sizeBytes + sizeRangeEnd(more, total);
-    this.#abandon = this.#call.sendFrom!(this.#sizeBytes, this).abandon;
+    this.#abandon = this.#call.sendFrom!(this.#sizeBytes, this).abort;
   }
 
   /** Aborts the response because a snapshot is about to replace the database. */
@@ -263,8 +263,8 @@ function sendRangePieces(
   header.write(head, 0, revision, term);
   const tail = new Uint8Array(sizeKeyValues(kvs, 0, kvs.count) + sizeRangeEnd(more, total));
   writeRangeEnd(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
-  const { pieces, sizeBytes: piecesBytes } = kvs.pieces!;
+  const { chunks: pieces, sizeBytes: piecesBytes } = kvs.pieces!;
   const sizeBytes = head.length + piecesBytes + tail.length;
-  sendPieces(call, [head, ...pieces, tail], sizeBytes);
+  sendChunks(call, [head, ...pieces, tail], sizeBytes);
   return sizeBytes;
 }

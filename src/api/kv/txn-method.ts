@@ -31,7 +31,7 @@ import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { failWrite, proposeFor } from "../propose-for.ts";
 import { runForCall } from "../run-for-call.ts";
-import { fits, IN_PLACE_BYTES, sendPieces } from "../send.ts";
+import { fits, IN_PLACE_BYTES, sendChunks } from "../send.ts";
 import { admitWrite } from "../throttles.ts";
 import { isSlow, warnSlow } from "./slow-requests.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
@@ -465,7 +465,7 @@ function sendTxn(
     runForCall(member, call, METHOD, body, () => {
       const head = new Uint8Array(headBytes);
       header.write(head, 0, result.revision, term);
-      sendPieces(call, [head, ...body.pieces], sizeBytes);
+      sendChunks(call, [head, ...body.pieces], sizeBytes);
       sent(sizeBytes);
     });
   });

@@ -66,7 +66,7 @@ test("a client that disconnects during the search leaves the queue", () => {
   const call = member.call(Paths.Lock.Lock, encodeLockRequest({ name }));
   member.world.runUntil(() => member.member.mvcc.pins.count === 1, 60_000);
   const before = member.member.mvcc.index.liveCount;
-  call.isCancelled = true;
+  call.isCanceled = true;
   member.world.runFor(1000);
   assert.equal(member.member.mvcc.pins.count, 0);
   assert.equal(member.member.mvcc.index.liveCount, before - 1);

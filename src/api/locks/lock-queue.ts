@@ -31,11 +31,11 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import {
-  awaitTurn,
+  awaitLock,
   joinQueue,
   type QueueReader,
+  queueRangeRequest,
   SESSION_EXPIRED,
-  searchOf,
 } from "../../wire/lock-queue.ts";
 import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -121,11 +121,11 @@ export class LockQueue {
       const key = latin1Bytes(prefix + lease.toString(16));
       this.propose(joinQueue({ key, lease, value }), call, (outcome) => {
         const contender = new Contender(this, call, { prefix, lease, sinceMs }, outcome);
-        if (call.isCancelled) return contender.leave();
+        if (call.isCanceled) return contender.leave();
         this.#waiting.add(contender);
         this.judged.add(contender);
         this.#watchCalls();
-        awaitTurn(contender, contender, () => {
+        awaitLock(contender, contender, () => {
           this.end(contender);
           granted(contender);
         });
@@ -201,7 +201,7 @@ export class LockQueue {
     for (let count = 0; count < CHECKS_PER_STEP; count++) {
       const { value: contender, done } = left.next();
       if (done === true) return true;
-      if (!contender.call.isCancelled) continue;
+      if (!contender.call.isCanceled) continue;
       contender.leave();
       count += CHECKS_PER_LEAVE;
     }
@@ -448,7 +448,7 @@ export function searchQueue(
   then: (found: QueueKey | undefined) => void,
 ): void {
   const { mvcc } = member;
-  const bytes = encodeRangeRequest(searchOf(latin1Bytes(prefix), before));
+  const bytes = encodeRangeRequest(queueRangeRequest(latin1Bytes(prefix), before));
   const view = new RangeView();
   readRange(bytes, 0, bytes.length, view);
   const result = new RangeResult();

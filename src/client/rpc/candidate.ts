@@ -18,16 +18,16 @@ import type { RangeRequestInit } from "../../wire/generated/messages/rpc-kv.ts";
 import type { CompareInit, ResponseOp } from "../../wire/generated/messages/rpc-txn.ts";
 import {
   awaitLeader,
-  awaitTurn,
+  awaitLock,
   changeValue,
   createdAt,
-  endOfQueue,
   joinQueue,
   leaveQueue,
   NOT_LEADER,
   type QueueReader,
+  queueRangeEnd,
+  queueRangeRequest,
   SESSION_EXPIRED,
-  searchOf,
 } from "../../wire/lock-queue.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { within } from "./balancer.ts";
@@ -99,7 +99,10 @@ export class Candidate {
     const { lease, signal } = this.#session;
     const joined = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
     const waiting = { ...options, signal: joined.signal };
-    const look = [{ requestRange: { key: this.key } }, { requestRange: searchOf(this.#prefix) }];
+    const look = [
+      { requestRange: { key: this.key } },
+      { requestRange: queueRangeRequest(this.#prefix) },
+    ];
     let created = 0;
     try {
       const join = joinQueue({ key: this.key, lease, value }, look);
@@ -123,7 +126,7 @@ export class Candidate {
    */
   async tryEnter(options: CallOptions = {}): Promise<boolean> {
     this.#revision = 0;
-    const { header, kv } = await firstOf(this.#kv, searchOf(this.#prefix), options);
+    const { header, kv } = await firstOf(this.#kv, queueRangeRequest(this.#prefix), options);
     this.#header = header;
     if (kv !== undefined) {
       if (Buffer.compare(kv.key, this.key) === 0) this.#revision = kv.createRevision;
@@ -131,7 +134,7 @@ export class Candidate {
     }
     if (this.#session.signal.aborted) throw SESSION_EXPIRED;
     try {
-      const compare = [createdAt(this.#prefix, 0, endOfQueue(this.#prefix))];
+      const compare = [createdAt(this.#prefix, 0, queueRangeEnd(this.#prefix))];
       const success = [{ requestPut: { key: this.key, lease: this.#session.lease } }];
       const response = await this.#kv.txn({ compare, success }, options);
       this.#header = response.header;
@@ -173,7 +176,7 @@ export class Candidate {
         this.#header = header;
         then(kv?.createRevision ?? 0);
       });
-    return reader.run((then) => awaitTurn(reader, { createRevision, confirm }, then));
+    return reader.run((then) => awaitLock(reader, { createRevision, confirm }, then));
   }
 
   /** Tries to delete the session's key; if that fails, the key expires with its lease. */
@@ -207,7 +210,7 @@ export async function firstInQueue(
   name: string | Uint8Array,
   options: CallOptions = {},
 ): Promise<KeyValue | undefined> {
-  return (await firstOf(new Kv(client.caller), searchOf(prefixOf(name)), options)).kv;
+  return (await firstOf(new Kv(client.caller), queueRangeRequest(prefixOf(name)), options)).kv;
 }
 
 /**
@@ -271,7 +274,7 @@ class RemoteReader implements QueueReader<Seen> {
   }
 
   search(before: number | undefined, then: (seen: Seen) => void): void {
-    this.read(searchOf(this.#prefix, before), (seen) => {
+    this.read(queueRangeRequest(this.#prefix, before), (seen) => {
       if (seen.kv && this.#options.refusesForeign) refuseForeign(seen.kv);
       then(seen);
     });
@@ -279,7 +282,7 @@ class RemoteReader implements QueueReader<Seen> {
 
   awaitChange({ header, kv }: Seen, then: (seen: Seen) => void): void {
     const prefix = this.#prefix;
-    const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: endOfQueue(prefix) };
+    const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: queueRangeEnd(prefix) };
     const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
     const next = async (): Promise<void> => {
       const { value } = await puts.next();

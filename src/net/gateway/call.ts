@@ -10,9 +10,9 @@ import { JsonMessagePrinter, toJson } from "../../wire/json/to-json.ts";
 import type { MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
-  MESSAGE_BYTES_MAX,
+  type ClientInfo,
+  MAX_MESSAGE_BYTES,
   type Method,
-  type Origin,
   type ResponseSource,
   type ResponseStream,
   type StreamCall,
@@ -32,7 +32,7 @@ import {
 } from "./messages.ts";
 
 export interface GatewayPeer {
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   /** See `networkOf`. */
   readonly network: string;
   metadata(name: string): string | undefined;
@@ -83,11 +83,11 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
     return this.#peer.origin.remoteAddress;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.#peer.origin;
   }
 
-  get isCancelled(): boolean {
+  get isCanceled(): boolean {
     return this.#isDone;
   }
 
@@ -111,7 +111,7 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
   send(): void {
     const message = this.#buffer;
     if (message.length > WHOLE_BYTES_MAX) {
-      this.sendPieces([message], message.length);
+      this.sendChunks([message], message.length);
     } else if (!this.#isDone) {
       this.count.sent(message.length);
       this.#finish(true, Code.OK);
@@ -119,17 +119,17 @@ export class GatewayCall implements UnaryCall, StreamCall, Holder {
     }
   }
 
-  sendPieces(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     this.account.charge(sizeBytes);
     this.sendFrom(sizeBytes, new HeldResponse(pieces, () => this.account.charge(-sizeBytes)));
   }
 
   sendFrom(sizeBytes: number, source: ResponseSource): ResponseStream {
-    if (this.#isDone || sizeBytes > MESSAGE_BYTES_MAX) {
+    if (this.#isDone || sizeBytes > MAX_MESSAGE_BYTES) {
       source.close();
-      this.fail(tooLargeToSend(sizeBytes, MESSAGE_BYTES_MAX));
-      return { abandon() {} };
+      this.fail(tooLargeToSend(sizeBytes, MAX_MESSAGE_BYTES));
+      return { abort() {} };
     }
     this.count.sent(sizeBytes);
     this.#finish(true, Code.OK);
@@ -348,7 +348,7 @@ export class GatewayRequest {
 
   /** Remembers the handler, unless the method has ended the call before it returned. */
   #keep(handler: { onCancel(): void }): void {
-    if (this.#call.isCancelled) this.#ignoresInput = true;
+    if (this.#call.isCanceled) this.#ignoresInput = true;
     else this.#handler = handler;
   }
 

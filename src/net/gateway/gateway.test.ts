@@ -118,7 +118,7 @@ const put: Method = {
 const range: Method = {
   kind: "unary",
   handle: (call) => {
-    note(`range ${call.isCancelled}`);
+    note(`range ${call.isCanceled}`);
     setImmediate(() => {
       const kvs = [{ key: new Uint8Array(9), lease: -1n }];
       sendBytes(call, encodeRangeResponse({ header, kvs, count: 1 }));
@@ -166,7 +166,7 @@ const watch: Method = {
         }
       },
       onEnd: () => note("watch half closed"),
-      onCancel: () => note(`watch cancelled ${call.isCancelled}`),
+      onCancel: () => note(`watch cancelled ${call.isCanceled}`),
     };
   },
 };
@@ -494,7 +494,7 @@ test("a stream answers while its request still arrives, and ends when the client
   assert.ok(!log.includes("watch half closed"));
   client.send("0\r\n\r\n");
   await noted("watch half closed");
-  assert.equal(watchCall!.isCancelled, false);
+  assert.equal(watchCall!.isCanceled, false);
   client.destroy();
   await noted("watch cancelled true");
 });

@@ -12,7 +12,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import { METHODS, Paths, type ServiceMethod } from "../../wire/generated/services.ts";
-import { type MethodTable, Origin } from "../../wire/rpc.ts";
+import { ClientInfo, type MethodTable } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { CallCount, type GrpcMetrics } from "../grpc/metrics.ts";
 import { deadlineExceeded, unknownMethod } from "../grpc/text.ts";
@@ -175,10 +175,10 @@ export class JsonGateway {
       return undefined;
     }
     incoming = new GatewayRequest({ call, method, route, limits: this.#limits, isEager });
-    if (timeout !== 0 && !call.isCancelled) {
+    if (timeout !== 0 && !call.isCanceled) {
       timer = this.#clock.after(Math.max(timeout, 0), () => call.abort(deadlineExceeded));
     }
-    if (!call.isCancelled) {
+    if (!call.isCanceled) {
       this.#responses.calls.add(call);
       // A call's JSON reader and printer hold about as much as an HTTP/2 stream.
       call.account.keep(STREAM_BYTES);
@@ -204,8 +204,8 @@ function gatewayPath(url: string): string | undefined {
 }
 
 /** Keeps the certificate name for throttles and logs. Authentication ignores it, as in etcd. */
-function originOf({ origin, headers }: HttpExchange): Origin {
-  return new Origin(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
+function originOf({ origin, headers }: HttpExchange): ClientInfo {
+  return new ClientInfo(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
 }
 
 // The paths of the JSON gateway. Three methods of leases have an older path as well.

@@ -122,7 +122,7 @@ test("a large response is printed in parts, whether it is in memory or produced 
   assert.equal(bench.held.usedBytes, large.length);
   const pieces = new FakeOutput();
   const cut = 1_234_567;
-  bench.call(pieces).sendPieces([large.slice(0, cut), large.slice(cut)], large.length);
+  bench.call(pieces).sendChunks([large.slice(0, cut), large.slice(cut)], large.length);
   const made = new FakeOutput();
   const source = new Source(large);
   bench.call(made).sendFrom(large.length, source);
@@ -212,7 +212,7 @@ test("a stream whose client does not read is ended when others need the memory",
   reserveAndSend(bench.call(other), large);
   await until(() => output.ending !== undefined && other.ending !== undefined);
   assert.deepEqual([output.ending, other.ending], ["broken", "end"]);
-  assert.ok(call.isCancelled);
+  assert.ok(call.isCanceled);
   assert.equal(bench.held.usedBytes, 0);
 });
 

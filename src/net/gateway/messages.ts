@@ -158,7 +158,7 @@ export class LargeMessage implements ResponseStream {
   }
 
   /** Breaks the connection, because the rest cannot be produced or the client does not read it. */
-  abandon(): void {
+  abort(): void {
     if (this.#isOver) return;
     this.close();
     this.#output.abandon();
@@ -183,7 +183,7 @@ export class LargeMessage implements ResponseStream {
     }
     const text = this.#textOf(part);
     if (text === undefined) {
-      this.abandon();
+      this.abort();
       return;
     }
     const isLast = this.#printer.isDone;
@@ -213,7 +213,7 @@ export class LargeMessage implements ResponseStream {
     const { clock } = this.#responses;
     clock.after(LARGE_RESPONSE_STALL_MS, () => {
       if (this.#isOver) return;
-      if (clock.monotonicMs() - this.#printedMs >= LARGE_RESPONSE_STALL_MS) this.abandon();
+      if (clock.monotonicMs() - this.#printedMs >= LARGE_RESPONSE_STALL_MS) this.abort();
       else this.#watch();
     });
   }

@@ -7,9 +7,9 @@
 import { readUint32, writeUint32 } from "../../base/big-endian.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import {
-  MESSAGE_BYTES_MAX,
+  type ClientInfo,
+  MAX_MESSAGE_BYTES,
   type Method,
-  type Origin,
   type ResponseSource,
   type ResponseStream,
   type StreamCall,
@@ -103,11 +103,11 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     return this.#stream.owner.remoteAddress;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.#stream.owner.origin;
   }
 
-  get isCancelled(): boolean {
+  get isCanceled(): boolean {
     return this.#isDone;
   }
 
@@ -142,11 +142,11 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#answered(this.#reservedBytes);
   }
 
-  sendPieces(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     this.#isDone = true;
     const message = [prefixOf(sizeBytes), ...pieces];
-    this.#stream.sender.sendPieces(this.#stream, message, grpcOk);
+    this.#stream.sender.sendChunks(this.#stream, message, grpcOk);
     this.#answered(sizeBytes);
   }
 
@@ -154,18 +154,18 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     const abandon = (): void => this.#stream.reset(ErrorCode.RefusedStream);
     if (this.#isDone) {
       source.close();
-      return { abandon };
+      return { abort: abandon };
     }
-    if (sizeBytes > MESSAGE_BYTES_MAX) {
+    if (sizeBytes > MAX_MESSAGE_BYTES) {
       source.close();
-      this.fail(tooLargeToSend(sizeBytes, MESSAGE_BYTES_MAX));
-      return { abandon };
+      this.fail(tooLargeToSend(sizeBytes, MAX_MESSAGE_BYTES));
+      return { abort: abandon };
     }
     this.#isDone = true;
     const prefix = prefixOf(sizeBytes);
     this.#stream.sender.sendFrom(this.#stream, prefix, sizeBytes, source, grpcOk);
     this.#answered(sizeBytes);
-    return { abandon };
+    return { abort: abandon };
   }
 
   /** Counts the response of a unary call. */
@@ -174,10 +174,10 @@ export class GrpcCall implements UnaryCall, StreamCall, StreamSink, MessageSink 
     this.#countCall(Code.OK);
   }
 
-  sendMessagePieces(pieces: readonly Uint8Array[], sizeBytes: number): void {
+  sendMessageChunks(pieces: readonly Uint8Array[], sizeBytes: number): void {
     if (this.#isDone) return;
     const message = [prefixOf(sizeBytes), ...pieces];
-    this.#stream.sender.sendPieces(this.#stream, message, null);
+    this.#stream.sender.sendChunks(this.#stream, message, null);
     this.#countMessage(sizeBytes);
   }
 

@@ -228,9 +228,9 @@ test("malformed timeouts are refused, and calls end when their timeout has passe
   await target.until(() => target.held.length > held);
   target.clock.pass(4900);
   const one = target.held.at(-1)!;
-  assert.equal(one.isCancelled, false);
+  assert.equal(one.isCanceled, false);
   target.clock.pass(200);
-  assert.equal(one.isCancelled, true);
+  assert.equal(one.isCanceled, true);
   assert.equal(status(await pending), "4 context deadline exceeded");
   assert.equal(isDone, true);
   // Too late: dropped.
@@ -308,7 +308,7 @@ test("RST_STREAM cancels streams and unary calls", async () => {
   client.send(client.data(3, message(Buffer.from("x"))));
   await target.until(() => target.held.length > held && target.events.length === 2);
   client.send(client.reset(1, 8), client.reset(3, 8));
-  await target.until(() => target.held.at(-1)!.isCancelled && target.events.length === 3);
+  await target.until(() => target.held.at(-1)!.isCanceled && target.events.length === 3);
   assert.deepEqual(target.events, ["open", "message 1", "cancel"]);
   target.streams.at(-1)!.reserve(1);
   target.streams.at(-1)!.sendMessage();
@@ -322,7 +322,7 @@ test("a lost connection cancels its calls", async () => {
   client.call(1, "/test.T/Hold", Buffer.from("x"));
   await target.until(() => target.held.length > held);
   client.destroy();
-  await target.until(() => target.held.at(-1)!.isCancelled);
+  await target.until(() => target.held.at(-1)!.isCanceled);
 });
 
 test("answers of one turn are sent in order with one write", async () => {

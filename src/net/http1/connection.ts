@@ -11,7 +11,7 @@ import type { Clock } from "../../io/io.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Account, Holder, SharedBudget } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
-import { Origin } from "../../wire/rpc.ts";
+import { ClientInfo } from "../../wire/rpc.ts";
 import { LINGER_MS } from "../limits.ts";
 import { clientNameOf, networkOf, remoteAddressOf } from "../remote-address.ts";
 import {
@@ -69,7 +69,7 @@ export interface Http1Owner {
 
 export class Http1Connection implements HttpReaderHooks, Holder {
   readonly socket: Socket;
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly isSecure: boolean;
   readonly #owner: Http1Owner;
   readonly #account: Account;
@@ -96,7 +96,7 @@ export class Http1Connection implements HttpReaderHooks, Holder {
     this.#owner = owner;
     this.socket = socket;
     this.isSecure = "encrypted" in socket;
-    this.origin = new Origin(remoteAddressOf(socket), clientNameOf(socket));
+    this.origin = new ClientInfo(remoteAddressOf(socket), clientNameOf(socket));
     this.#account = owner.held.open(networkOf(socket.remoteAddress), this);
     this.#takenSinceMs = owner.clock.monotonicMs();
     this.#endMs = this.#takenSinceMs + owner.timeouts.headMs;
@@ -410,7 +410,7 @@ export class Http1Exchange implements HttpExchange {
     return this.#connection.isSecure;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.#connection.origin;
   }
 

@@ -1,7 +1,7 @@
 // One plain HTTP request and its response, over HTTP/1.1 (connection.ts) or HTTP/2
 // (stream-exchange.ts). Health, metrics, the JSON gateway and the peer port see only this.
 
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import type { HttpHeaders } from "./http-reader.ts";
 
 export type HeaderList = readonly (readonly [string, string])[];
@@ -27,7 +27,7 @@ export interface HttpExchange {
   readonly headers: HttpHeaders;
   readonly isSecure: boolean;
   /** The client's address and, with TLS, the name in its certificate. */
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   /** See `networkOf`. */
   readonly network: string;
 

@@ -1,6 +1,6 @@
 // A plain HTTP request that came over HTTP/2: from a browser, or from curl on a TLS port.
 
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import { ErrorCode } from "../http2/frames.ts";
 import type { RequestHead } from "../http2/request-head.ts";
 import { emptyData, type Http2Stream, nothingMore, type StreamSink } from "../http2/stream.ts";
@@ -75,7 +75,7 @@ class StreamExchange implements HttpExchange, StreamSink {
     return this.#stream.owner.isSecure;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.#stream.owner.origin;
   }
 

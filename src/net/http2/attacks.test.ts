@@ -284,9 +284,9 @@ test("idle streams of strangers are ended before they fill the memory, and old o
   await narrow.until(() => narrow.streams.length === 2800);
   narrow.clock.pass(TICK_MS);
   await narrow.until(() => narrow.server.held.usedBytes <= 1000 * STREAM_BYTES);
-  const openCount = narrow.streams.filter(({ isCancelled }) => !isCancelled).length;
+  const openCount = narrow.streams.filter(({ isCanceled }) => !isCanceled).length;
   assert.ok(openCount <= 1100, `${openCount} streams are open`);
-  assert.ok(narrow.streams.slice(0, 100).every(({ isCancelled }) => !isCancelled));
+  assert.ok(narrow.streams.slice(0, 100).every(({ isCanceled }) => !isCanceled));
   for (const one of [honest, ...strangers]) one.destroy();
   await narrow.until(() => narrow.server.connectionCount === 0);
   assert.equal(narrow.server.held.usedBytes, 0);

@@ -12,7 +12,7 @@ import type { Socket } from "node:net";
 import { writeUint32 } from "../../base/big-endian.ts";
 import type { Account, Holder } from "../../io/shared-budget.ts";
 import { stallMeter } from "../../io/stall-meter.ts";
-import { Origin } from "../../wire/rpc.ts";
+import { ClientInfo } from "../../wire/rpc.ts";
 import {
   CONNECTION_WINDOW_BYTES,
   DRAIN_PING_TIMEOUT_MS,
@@ -52,7 +52,7 @@ const KEEPALIVE_PING = new Uint8Array(8);
 
 export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner, Holder {
   readonly remoteAddress: string;
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly isSecure: boolean;
   readonly #context: Http2Context;
   readonly #socket: Socket;
@@ -92,7 +92,7 @@ export class Http2Connection implements SenderOwner, StreamsOwner, ReceiverOwner
     this.#openedMs = nowMs;
     this.#takenSinceMs = nowMs;
     this.remoteAddress = remoteAddress;
-    this.origin = new Origin(remoteAddress, clientNameOf(socket));
+    this.origin = new ClientInfo(remoteAddress, clientNameOf(socket));
     this.isSecure = "encrypted" in socket;
     this.#output = new OutputBuffer(socket, context.pool);
     this.#sender = new Http2Sender(this, this.#output, context.outbox, context.responses);

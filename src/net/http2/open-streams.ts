@@ -4,7 +4,7 @@
 import type { Clock } from "../../io/io.ts";
 import { SLICE_MS } from "../../io/job-queue.ts";
 import type { Account } from "../../io/shared-budget.ts";
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import { LINGER_MS, STREAM_BYTES, STREAM_HEADER_BYTES } from "../limits.ts";
 import { ErrorCode, FrameType } from "./frames.ts";
 import { RequestMemory } from "./request-memory.ts";
@@ -13,7 +13,7 @@ import { Http2Stream, type StreamOwner, StreamTable } from "./stream.ts";
 
 export interface StreamsOwner {
   readonly remoteAddress: string;
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly isSecure: boolean;
   /** The last stream has ended. */
   onIdle(): void;
@@ -55,7 +55,7 @@ export class OpenStreams implements StreamOwner {
     return this.#owner.remoteAddress;
   }
 
-  get origin(): Origin {
+  get origin(): ClientInfo {
     return this.#owner.origin;
   }
 

@@ -128,7 +128,7 @@ export class Http2Sender {
   }
 
   /** Queues all pieces, like `sendData`; each is released when it is sent. */
-  sendPieces(stream: Http2Stream, pieces: readonly Uint8Array[], ending: Ending | null): void {
+  sendChunks(stream: Http2Stream, pieces: readonly Uint8Array[], ending: Ending | null): void {
     for (const piece of pieces) this.#queue.add(stream, piece);
     stream.ending = ending;
     this.#queue.pump();

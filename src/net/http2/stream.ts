@@ -7,7 +7,7 @@
 //                         └──── RST_STREAM, deadline, connection lost ────────▲
 
 import type { Account } from "../../io/shared-budget.ts";
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import { type ErrorCode, WINDOW_BYTES_DEFAULT } from "./frames.ts";
 import type { UnsentResponse } from "./part-sender.ts";
 import type { RequestMemory } from "./request-memory.ts";
@@ -28,7 +28,7 @@ export interface StreamSink {
 /** What a stream needs from its connection's receiving half. */
 export interface StreamOwner {
   readonly remoteAddress: string;
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly isSecure: boolean;
   readonly account: Account;
   readonly requestMemory: RequestMemory;

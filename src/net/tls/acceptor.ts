@@ -14,7 +14,7 @@ import type { Socket } from "node:net";
 import type { TLSSocket } from "node:tls";
 import type { Fields, Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
-import type { RefusedConnection } from "../../wire/rpc.ts";
+import type { RejectedConnection } from "../../wire/rpc.ts";
 import { nodeTls } from "../lazy-node.ts";
 import { remoteAddressOf } from "../remote-address.ts";
 import {
@@ -52,7 +52,7 @@ export interface TlsAcceptorOptions {
     | ((socket: TLSSocket, certificate: X509Certificate) => void)
     | undefined;
   /** Called after a refused connection has been logged. */
-  onRejected(refused: RefusedConnection): void;
+  onRejected(refused: RejectedConnection): void;
 }
 
 /** What Node's own TLS server uses of a socket, and its types do not declare. */

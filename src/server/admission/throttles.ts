@@ -22,7 +22,7 @@ import {
   encodeTxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import { hostOf, shortText } from "../usage/writers.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
@@ -113,7 +113,7 @@ export class Throttles {
   }
 
   /** Reports whether a write may proceed. If so, it is charged to every throttle that matches. */
-  admit(user: string, origin: Origin): boolean {
+  admit(user: string, origin: ClientInfo): boolean {
     const { clock } = this.#deps;
     const wallMs = clock.wallMs();
     const nowMs = clock.monotonicMs();

@@ -1,16 +1,16 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Origin } from "../../wire/rpc.ts";
+import { ClientInfo } from "../../wire/rpc.ts";
 import { WriteKind, Writers } from "./writers.ts";
 
 test("a caller is identified by certificate, address and agent, not by its port", () => {
   const writers = new Writers();
   for (let port = 1; port <= 5; port++) {
-    const origin = new Origin(`10.0.0.1:${port}`, "", "etcdctl");
+    const origin = new ClientInfo(`10.0.0.1:${port}`, "", "etcdctl");
     writers.note(origin, "", WriteKind.Put, 100, port);
     writers.note(origin, "", WriteKind.Txn, 10, port);
   }
-  const other = new Origin("10.0.0.1:9", "kube-apiserver", "etcdctl");
+  const other = new ClientInfo("10.0.0.1:9", "kube-apiserver", "etcdctl");
   writers.note(other, "", WriteKind.Delete, 7, 6);
   writers.refused(other);
   assert.deepEqual(
@@ -42,11 +42,11 @@ test("a caller is identified by certificate, address and agent, not by its port"
 
 test("among many callers the busiest stay listed, and none counts for more than it wrote", () => {
   const writers = new Writers(10);
-  const heavy = new Origin("1.1.1.1:1", "", "heavy");
+  const heavy = new ClientInfo("1.1.1.1:1", "", "heavy");
   let heavyWrites = 0;
   for (let i = 0; i < 5000; i++) {
     writers.note(
-      new Origin(`2.0.${i >> 8}.${i & 255}:1`, "", "passer-by"),
+      new ClientInfo(`2.0.${i >> 8}.${i & 255}:1`, "", "passer-by"),
       "",
       WriteKind.Put,
       1,
@@ -55,7 +55,7 @@ test("among many callers the busiest stay listed, and none counts for more than 
     // This caller comes when all rows are taken, and keeps opening new connections.
     if (i < 1000 || i % 4 !== 0) continue;
     writers.note(
-      i % 8 === 0 ? heavy : new Origin("1.1.1.1:7", "", "heavy"),
+      i % 8 === 0 ? heavy : new ClientInfo("1.1.1.1:7", "", "heavy"),
       "",
       WriteKind.Put,
       1,
@@ -73,7 +73,7 @@ test("among many callers the busiest stay listed, and none counts for more than 
 
 test("users that share a connection are counted separately, even if they are only throttled", () => {
   const writers = new Writers();
-  const origin = new Origin("10.0.0.1:1", "", "proxy");
+  const origin = new ClientInfo("10.0.0.1:1", "", "proxy");
   for (const user of ["alice", "bob", "alice"]) writers.note(origin, user, WriteKind.Put, 1, 0);
   writers.throttled(origin, "carol");
   assert.deepEqual(

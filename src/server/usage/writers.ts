@@ -1,13 +1,13 @@
 // Counts requests and bytes per caller, in bounded memory. A caller is identified by user,
 // certificate, address and agent, so a client that opens a connection per request is still one
-// caller. The connection's `Origin` caches the caller's row, so that a put costs a few additions.
+// caller. The connection's `ClientInfo` caches the caller's row, so that a put costs a few additions.
 //
 // The number of rows is fixed. When a new caller appears and all rows are taken, it replaces the
 // caller with the fewest writes and inherits that count as uncertainty ("space saving", Metwally
 // 2005). Every caller with more than 1/WRITERS_MAX of all writes is therefore listed, however many
 // others come and go.
 
-import type { Origin } from "../../wire/rpc.ts";
+import type { ClientInfo } from "../../wire/rpc.ts";
 
 const WRITERS_MAX = 256;
 /** Maximum length of a name or agent: clients choose these texts, so long ones are cut. */
@@ -36,7 +36,7 @@ class WriterRow {
    */
   isGone = false;
 
-  constructor(key: string, origin: Origin, user: string, uncertain: number) {
+  constructor(key: string, origin: ClientInfo, user: string, uncertain: number) {
     this.key = key;
     this.user = user;
     this.certificateName = shortText(origin.commonName);
@@ -68,7 +68,7 @@ export class Writers {
     this.#rowsMax = rowsMax;
   }
 
-  note(origin: Origin, user: string, kind: WriteKind, bytes: number, nowMs: number): void {
+  note(origin: ClientInfo, user: string, kind: WriteKind, bytes: number, nowMs: number): void {
     const row = this.#cachedRow(origin, user);
     row.counts[kind]!++;
     row.bytes += bytes;
@@ -78,14 +78,14 @@ export class Writers {
   }
 
   /** Counts the caller's last write as refused, for lack of space or because of a limit. */
-  refused(origin: Origin): void {
+  refused(origin: ClientInfo): void {
     this.refusedCount++;
     const row = origin.memo as WriterRow | null;
     if (row !== null) row.refused++;
   }
 
   /** Counts a write that was rejected before `note`, so that a blocked client is still listed. */
-  throttled(origin: Origin, user: string): void {
+  throttled(origin: ClientInfo, user: string): void {
     this.#cachedRow(origin, user);
     this.refused(origin);
   }
@@ -97,7 +97,7 @@ export class Writers {
     return rows.slice(0, limit);
   }
 
-  #cachedRow(origin: Origin, user: string): WriterRow {
+  #cachedRow(origin: ClientInfo, user: string): WriterRow {
     const cached = origin.memo as WriterRow | null;
     // Credentials belong to a request, so one connection can carry several users.
     if (cached !== null && !cached.isGone && cached.user === user) return cached;
@@ -106,7 +106,7 @@ export class Writers {
     return row;
   }
 
-  #rowOf(origin: Origin, user: string): WriterRow {
+  #rowOf(origin: ClientInfo, user: string): WriterRow {
     const { commonName, agent } = origin;
     const key = `${user}\n${commonName}\n${hostOf(origin.remoteAddress)}\n${agent}`;
     const known = this.#rows.get(key);

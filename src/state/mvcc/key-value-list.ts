@@ -1,7 +1,7 @@
 // Encoded KeyValues as views of the store's bytes: nothing is decoded or copied between a record on
 // disk and the response or event that contains it.
 
-import { KeyValuePieces } from "../../wire/key-value.ts";
+import { KeyValueChunks } from "../../wire/key-value.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 
 /** Up to this many references to records may stay until the next entries overwrite them. */
@@ -13,7 +13,7 @@ export class KeyValueList implements KeyValueColumns {
   ends: number[] = [];
   count = 0;
   /** KeyValues that precede the entries and are encoded already; null while there are few. */
-  pieces: KeyValuePieces | null = null;
+  pieces: KeyValueChunks | null = null;
   #isEncoding = false;
 
   /**
@@ -22,9 +22,9 @@ export class KeyValueList implements KeyValueColumns {
    * false when another call must follow before entries are added.
    */
   encodeMany(tag: number): boolean {
-    if (!this.#isEncoding && !KeyValuePieces.isWorthwhile(this)) return true;
-    this.pieces ??= new KeyValuePieces(tag);
-    this.#isEncoding = !this.pieces.take(this);
+    if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
+    this.pieces ??= new KeyValueChunks(tag);
+    this.#isEncoding = !this.pieces.encodeNext(this);
     if (!this.#isEncoding) this.#drop();
     return !this.#isEncoding;
   }

@@ -103,7 +103,7 @@ export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): nu
   for (const op of txn.ops) {
     offset = writeOpHead(op, target, offset);
     const { list } = op;
-    for (const piece of list?.pieces?.pieces ?? NO_PIECES) {
+    for (const piece of list?.pieces?.chunks ?? NO_PIECES) {
       target.set(piece, offset);
       offset += piece.length;
     }
@@ -274,7 +274,7 @@ export class TxnPieces implements Job {
       const encoded = op.list?.pieces ?? null;
       if (encoded === null) return;
       this.#push();
-      for (const piece of encoded.pieces) this.pieces.push(piece);
+      for (const piece of encoded.chunks) this.pieces.push(piece);
       this.#begin();
     } else if (this.#keyValue < (op.list?.count ?? 0)) {
       this.#writeKeyValue(op, this.#keyValue++);

@@ -386,7 +386,7 @@ class LargeRevision {
     const events = this.#events.get(watcher.group!);
     if (events === undefined) return;
     watcher.hasNews = true;
-    sender.sendPieces(watcher, events, this.#mvcc.currentRevision);
+    sender.sendChunks(watcher, events, this.#mvcc.currentRevision);
   }
 
   /** Releases all members. Those that were not sent the revision stay before it. */

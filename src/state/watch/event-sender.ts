@@ -111,7 +111,7 @@ export class EventSender {
    * Sends events of one revision that were encoded before, in one response or, where that is too
    * large and the watcher allows it, in several of whole pieces.
    */
-  sendPieces(watcher: Watcher, { pieces, count }: EventPieces, revision: number): void {
+  sendChunks(watcher: Watcher, { pieces, count }: EventPieces, revision: number): void {
     this.eventsSent += count;
     const term = this.#term();
     const fixed = this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_BYTES;
@@ -126,7 +126,7 @@ export class EventSender {
       const head = new Uint8Array(fixed);
       const isLast = to === pieces.length;
       const headEnd = this.#writeHead(head, 0, watcher.id, revision, term, !isLast);
-      sendPieces(watcher.stream.sink, [head.subarray(0, headEnd), ...pieces.slice(from, to)]);
+      sendChunks(watcher.stream.sink, [head.subarray(0, headEnd), ...pieces.slice(from, to)]);
       this.responsesSent++;
       from = to;
     }
@@ -213,11 +213,11 @@ export class EventSender {
   }
 }
 
-function sendPieces(sink: WatchSink, pieces: readonly Uint8Array[]): void {
+function sendChunks(sink: WatchSink, pieces: readonly Uint8Array[]): void {
   let sizeBytes = 0;
   for (const piece of pieces) sizeBytes += piece.length;
-  if (sink.sendMessagePieces !== undefined) {
-    sink.sendMessagePieces(pieces, sizeBytes);
+  if (sink.sendMessageChunks !== undefined) {
+    sink.sendMessageChunks(pieces, sizeBytes);
     return;
   }
   let at = sink.reserve(sizeBytes);

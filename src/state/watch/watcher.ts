@@ -92,7 +92,7 @@ export class Watcher {
 /** The part of a call that watchers write to. */
 export type WatchSink = Pick<
   StreamCall,
-  "buffer" | "reserve" | "sendMessage" | "sendMessagePieces" | "queuedBytes" | "whenDrained"
+  "buffer" | "reserve" | "sendMessage" | "sendMessageChunks" | "queuedBytes" | "whenDrained"
 >;
 
 export class WatchStream {

@@ -17,12 +17,12 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   if (isUrlSafe && (text.includes("+") || text.includes("/"))) return undefined;
   // Node would decode the low byte of a non-ASCII character.
   if (Buffer.byteLength(text) !== text.length) return undefined;
-  const hasLineEnds = text.includes("\n") || text.includes("\r");
-  let count = text.length - (hasLineEnds ? lineEndsIn(text) : 0);
+  const hasLineBreaks = text.includes("\n") || text.includes("\r");
+  let count = text.length - (hasLineBreaks ? countLineBreaks(text) : 0);
   // Go expects padding exactly if the input length, including line breaks, is a multiple of 4.
   if (text.length % 4 === 0) {
     if (count % 4 !== 0) return undefined;
-    count -= paddingOf(text);
+    count -= countPadding(text);
   }
   if (count % 4 === 1) return undefined;
   const bytes = Buffer.from(text, "base64");
@@ -30,23 +30,23 @@ export function decodeBase64(text: string): Uint8Array | undefined {
   return bytes.length === Math.floor((count * 3) / 4) ? bytes : undefined;
 }
 
-function lineEndsIn(text: string): number {
+function countLineBreaks(text: string): number {
   let count = 0;
-  for (let at = 0; at < text.length; at++) if (isLineEnd(text.charCodeAt(at))) count++;
+  for (let at = 0; at < text.length; at++) if (isLineBreak(text.charCodeAt(at))) count++;
   return count;
 }
 
 /** Counts the trailing `=` characters (at most two), skipping line breaks. */
-function paddingOf(text: string): number {
+function countPadding(text: string): number {
   let count = 0;
   for (let at = text.length - 1; at >= 0 && count < 2; at--) {
     const code = text.charCodeAt(at);
     if (code === 0x3d) count++;
-    else if (!isLineEnd(code)) break;
+    else if (!isLineBreak(code)) break;
   }
   return count;
 }
 
-function isLineEnd(code: number): boolean {
+function isLineBreak(code: number): boolean {
   return code === 10 || code === 13;
 }

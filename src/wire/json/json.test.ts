@@ -42,9 +42,9 @@ import { JsonMessagePrinter, toJson } from "./to-json.ts";
 function fromJson(descriptor: MessageDescriptor, json: string): Uint8Array {
   const bytes = Buffer.from(json);
   const whole = resultOf(() => read(descriptor, [bytes]));
-  const pieces = Array.from(bytes, (byte) => Uint8Array.of(byte));
+  const chunks = Array.from(bytes, (byte) => Uint8Array.of(byte));
   assert.deepEqual(
-    resultOf(() => read(descriptor, pieces)),
+    resultOf(() => read(descriptor, chunks)),
     whole,
   );
   if (whole instanceof Error) throw whole;
@@ -175,9 +175,19 @@ test("integers may be quoted, must be integral, and keep all 64 bits", () => {
   for (const [json, value] of Object.entries(accepted)) {
     assert.equal(decodePutRequest(fromJson(PUT, `{"lease":${json}}`)).lease, value, json);
   }
-  const refused = ["1.5", "1e-1", "9223372036854775808", '" 1"', '"x"', '""', "true", "[]", "1e30"];
-  refused.push('"3x"', '"3_"', '"3 "', '"1.5,"', '"1e"');
-  for (const json of refused) {
+  const rejected = [
+    "1.5",
+    "1e-1",
+    "9223372036854775808",
+    '" 1"',
+    '"x"',
+    '""',
+    "true",
+    "[]",
+    "1e30",
+  ];
+  rejected.push('"3x"', '"3_"', '"3 "', '"1.5,"', '"1e"');
+  for (const json of rejected) {
     const shown = json.replace("]", "");
     assert.throws(() => fromJson(PUT, `{"lease":${json}}`), {
       name: "JsonError",
@@ -218,8 +228,16 @@ test("base64 accepts both alphabets and optional padding, and ignores line break
 });
 
 test("base64 accepts exactly the inputs that a reference implementation accepts", () => {
-  const piece = fc.constantFrom(..."AZaz09+/-_=".split(""), "=", "==", "\n", "\r", " ", "\u0141");
-  const text = fc.array(piece, { maxLength: 12 }).map((pieces) => pieces.join(""));
+  const fragment = fc.constantFrom(
+    ..."AZaz09+/-_=".split(""),
+    "=",
+    "==",
+    "\n",
+    "\r",
+    " ",
+    "\u0141",
+  );
+  const text = fc.array(fragment, { maxLength: 12 }).map((chunks) => chunks.join(""));
   fc.assert(
     fc.property(text, (value) => {
       let digits = value.replace(/[\r\n]/g, "");
@@ -227,9 +245,9 @@ test("base64 accepts exactly the inputs that a reference implementation accepts"
       const hasWrongLength = isPadded && digits.length % 4 !== 0;
       if (isPadded) digits = digits.replace(/={1,2}$/, "");
       const alphabet = /[-_]/.test(digits) ? /^[\w-]*$/ : /^[A-Za-z0-9+/]*$/;
-      const isRight = !hasWrongLength && digits.length % 4 !== 1 && alphabet.test(digits);
+      const isValid = !hasWrongLength && digits.length % 4 !== 1 && alphabet.test(digits);
       const bytes = decodeBase64(value);
-      assert.equal(bytes !== undefined, isRight, JSON.stringify(value));
+      assert.equal(bytes !== undefined, isValid, JSON.stringify(value));
       if (bytes !== undefined) assert.deepEqual(bytes, Buffer.from(digits, "base64"));
     }),
     { numRuns: 5000 },
@@ -237,7 +255,7 @@ test("base64 accepts exactly the inputs that a reference implementation accepts"
 });
 
 /** Rejected requests, with the error text of etcd's gateway. */
-const REFUSED: readonly (readonly [MessageDescriptor, string, string])[] = [
+const REJECTED: readonly (readonly [MessageDescriptor, string, string])[] = [
   [RANGE, "{", "unexpected EOF"],
   [RANGE, '{"key":"Zm9v', "unexpected EOF"],
   [RANGE, "-", "unexpected EOF"],
@@ -300,7 +318,7 @@ const REFUSED: readonly (readonly [MessageDescriptor, string, string])[] = [
 ];
 
 test("invalid JSON is rejected with Go's error texts", () => {
-  for (const [descriptor, json, message] of REFUSED) {
+  for (const [descriptor, json, message] of REJECTED) {
     assert.throws(() => fromJson(descriptor, json), { name: "JsonError", message }, json);
   }
 });
@@ -332,7 +350,7 @@ test("concatenated JSON values are scanned one at a time", () => {
 });
 
 test("the scanner accepts and rejects the same texts as JSON.parse", () => {
-  const piece = fc.constantFrom(
+  const fragment = fc.constantFrom(
     ...'{}[],:"\\ \n0123-+.eE'.split(""),
     "true",
     "null",
@@ -341,7 +359,7 @@ test("the scanner accepts and rejects the same texts as JSON.parse", () => {
   );
   const text = fc.oneof(
     fc.json(),
-    fc.array(piece, { maxLength: 12 }).map((pieces) => pieces.join("")),
+    fc.array(fragment, { maxLength: 12 }).map((chunks) => chunks.join("")),
   );
   fc.assert(
     fc.property(text, (value) => {
@@ -394,15 +412,15 @@ test("a large message prints the same JSON however it is chunked", () => {
   });
   for (const style of ["spaced", "compact"] as const) {
     const whole = toJson(TxnResponse_DESCRIPTOR, bytes, 0, bytes.length, style);
-    for (const partBytes of [1, 3, 1000, 65_536, bytes.length]) {
+    for (const chunkBytes of [1, 3, 1000, 65_536, bytes.length]) {
       const printer = new JsonMessagePrinter(TxnResponse_DESCRIPTOR, bytes.length, style);
-      const part = new Uint8Array(partBytes);
+      const chunk = new Uint8Array(chunkBytes);
       let text = "";
-      for (let at = 0; at < bytes.length; at += partBytes) {
+      for (let at = 0; at < bytes.length; at += chunkBytes) {
         // Reuse the previous chunk's memory, as a socket does.
-        part.set(bytes.subarray(at, at + partBytes));
+        chunk.set(bytes.subarray(at, at + chunkBytes));
         assert.ok(!printer.isDone);
-        text += printer.push(part.subarray(0, bytes.length - at));
+        text += printer.push(chunk.subarray(0, bytes.length - at));
       }
       assert.ok(printer.isDone);
       assert.equal(text, whole);

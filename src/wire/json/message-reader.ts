@@ -24,22 +24,22 @@ import {
 } from "../protobuf/writer.ts";
 import { decodeBase64 } from "./base64.ts";
 import {
-  faultOf,
+  decodeString,
   JsonError,
   type JsonEvents,
   JsonScanner,
   rawText,
-  type StringFault,
-  stringOf,
+  type StringError,
   type Token,
+  validateString,
 } from "./scanner.ts";
 
 /** Limits the nesting of messages; protojson's own limit would overflow our stack. */
-const DEPTH_MAX = 1000;
-const TAG_BYTES_MAX = 5;
+const MAX_DEPTH = 1000;
+const MAX_TAG_BYTES = 5;
 
 /** Parser state for one open message. */
-interface Level {
+interface Frame {
   readonly descriptor: MessageDescriptor;
   readonly seen: Set<FieldDescriptor>;
   readonly oneofs: Set<string>;
@@ -50,11 +50,11 @@ interface Level {
   /** Set for a list of numbers, which is written as one packed value. */
   packed: Nesting | undefined;
   /** Offset of the list in the output. */
-  listAt: number;
+  listOffset: number;
   readonly nesting: Nesting | undefined;
 }
 
-interface Place {
+interface Position {
   readonly line: number;
   readonly column: number;
 }
@@ -63,14 +63,14 @@ export class JsonMessageReader implements JsonEvents {
   readonly #root: MessageDescriptor;
   readonly #scanner = new JsonScanner(this);
   readonly #output = new NestedOutput();
-  readonly #levels: Level[] = [];
+  readonly #frames: Frame[] = [];
   /** Open brackets inside a value that is being skipped. */
   #skipping = 0;
   /** The first field error, deferred until `take`. Syntax errors are thrown immediately. */
   #error: JsonError | undefined;
   /** The last field name as written in the text, and its position. */
   #name = "";
-  #nameAt: Place = { line: 1, column: 1 };
+  #namePosition: Position = { line: 1, column: 1 };
 
   constructor(descriptor: MessageDescriptor) {
     this.#root = descriptor;
@@ -118,7 +118,7 @@ export class JsonMessageReader implements JsonEvents {
     const error = this.#error;
     this.#scanner.reset();
     this.#error = undefined;
-    this.#levels.length = 0;
+    this.#frames.length = 0;
     this.#skipping = 0;
     if (error === undefined) return this.#output.finish();
     this.#output.clear();
@@ -135,31 +135,31 @@ export class JsonMessageReader implements JsonEvents {
     }
     const name = this.#string(token);
     if (name === undefined) return;
-    const level = this.#levels.at(-1)!;
-    const field = fieldsOf(level.descriptor).get(name);
-    level.field = field;
+    const frame = this.#frames.at(-1)!;
+    const field = fieldsOf(frame.descriptor).get(name);
+    frame.field = field;
     if (field === undefined) return;
     this.#name = token.hasEscape ? rawText(token) : `"${name}"`;
-    this.#nameAt = { line: token.line, column: token.column };
-    if (level.seen.has(field)) this.#fail(this.#nameAt, `duplicate field ${this.#name}`);
-    level.seen.add(field);
+    this.#namePosition = { line: token.line, column: token.column };
+    if (frame.seen.has(field)) this.#fail(this.#namePosition, `duplicate field ${this.#name}`);
+    frame.seen.add(field);
   }
 
   onScalar(token: Token): void {
     if (this.#error !== undefined) return;
-    const level = this.#levels.at(-1);
-    const field = level?.field;
-    if (this.#skipping > 0 || (level !== undefined && field === undefined)) {
+    const frame = this.#frames.at(-1);
+    const field = frame?.field;
+    if (this.#skipping > 0 || (frame !== undefined && field === undefined)) {
       this.#skip(token);
       return;
     }
     const isString = token.bytes[token.start] === QUOTE;
     const text = isString ? this.#string(token) : undefined;
     if (this.#error !== undefined) return;
-    if (level === undefined || field === undefined) this.#failToken(token, rawText(token));
-    else if (level.isInList) this.#onElement(token, field, text);
+    if (frame === undefined || field === undefined) this.#failToken(token, rawText(token));
+    else if (frame.isInList) this.#onElement(token, field, text);
     else if (token.bytes[token.start] === NULL && !isString) return;
-    else if (this.#entersOneof(level, field)) {
+    else if (this.#entersOneof(frame, field)) {
       if (field.repeated) this.#failToken(token, rawText(token));
       else this.#onElement(token, field, text);
     }
@@ -169,28 +169,28 @@ export class JsonMessageReader implements JsonEvents {
     if (this.#error !== undefined) return;
     const at = { line, column };
     const bracket = isObject ? "{" : "[";
-    const level = this.#levels.at(-1);
-    if (level === undefined) {
+    const frame = this.#frames.at(-1);
+    if (frame === undefined) {
       if (isObject) this.#enter(this.#root, undefined);
       else this.#failToken(at, bracket);
       return;
     }
-    const { field } = level;
+    const { field } = frame;
     if (this.#skipping > 0 || field === undefined) {
       this.#skipping++;
       return;
     }
-    if (!level.isInList) {
-      if (!this.#entersOneof(level, field)) return;
+    if (!frame.isInList) {
+      if (!this.#entersOneof(frame, field)) return;
       if (field.repeated) {
         if (isObject) this.#failToken(at, bracket);
-        else this.#openList(level, field);
+        else this.#openList(frame, field);
         return;
       }
     }
     if (field.type !== "message") this.#failValue(at, field, bracket);
     else if (!isObject) this.#failToken(at, bracket);
-    else if (this.#levels.length > DEPTH_MAX) {
+    else if (this.#frames.length > MAX_DEPTH) {
       this.#error = new JsonError(`${PROTO}exceeded max recursion depth`);
     } else {
       this.#writeTag(field, 2);
@@ -204,53 +204,53 @@ export class JsonMessageReader implements JsonEvents {
       this.#skipping--;
       return;
     }
-    const level = this.#levels.at(-1)!;
-    if (level.isInList) {
-      this.#closeList(level);
+    const frame = this.#frames.at(-1)!;
+    if (frame.isInList) {
+      this.#closeList(frame);
       return;
     }
-    this.#levels.pop();
-    if (level.nesting !== undefined) this.#output.end(level.nesting);
+    this.#frames.pop();
+    if (frame.nesting !== undefined) this.#output.end(frame.nesting);
   }
 
   // ── messages and lists ──
 
   #enter(descriptor: MessageDescriptor, nesting: Nesting | undefined): void {
-    this.#levels.push({
+    this.#frames.push({
       descriptor,
       seen: new Set(),
       oneofs: new Set(),
       field: undefined,
       isInList: false,
       packed: undefined,
-      listAt: 0,
+      listOffset: 0,
       nesting,
     });
   }
 
-  #openList(level: Level, field: FieldDescriptor): void {
-    level.isInList = true;
-    level.listAt = this.#output.length;
-    if (isLengthDelimited(field) || level.descriptor.syntax !== "proto3") return;
+  #openList(frame: Frame, field: FieldDescriptor): void {
+    frame.isInList = true;
+    frame.listOffset = this.#output.length;
+    if (isLengthDelimited(field) || frame.descriptor.syntax !== "proto3") return;
     this.#writeTag(field, 2);
-    level.packed = this.#output.begin();
+    frame.packed = this.#output.begin();
   }
 
-  #closeList(level: Level): void {
-    level.isInList = false;
-    const { packed } = level;
-    level.packed = undefined;
+  #closeList(frame: Frame): void {
+    frame.isInList = false;
+    const { packed } = frame;
+    frame.packed = undefined;
     if (packed === undefined) return;
-    if (this.#output.isEmpty(packed)) this.#output.undo(packed, level.listAt);
+    if (this.#output.isEmpty(packed)) this.#output.undo(packed, frame.listOffset);
     else this.#output.end(packed);
   }
 
   /** Rejects a second value for the same oneof. */
-  #entersOneof({ descriptor, oneofs }: Level, { oneof }: FieldDescriptor): boolean {
+  #entersOneof({ descriptor, oneofs }: Frame, { oneof }: FieldDescriptor): boolean {
     if (oneof === undefined) return true;
     if (oneofs.has(oneof)) {
-      const what = `error parsing ${this.#name}, oneof ${descriptor.name}.${oneof} is already set`;
-      this.#fail(this.#nameAt, what);
+      const message = `error parsing ${this.#name}, oneof ${descriptor.name}.${oneof} is already set`;
+      this.#fail(this.#namePosition, message);
       return false;
     }
     oneofs.add(oneof);
@@ -261,27 +261,27 @@ export class JsonMessageReader implements JsonEvents {
 
   /** Reads a scalar: the value of a field, or an element of its list. */
   #onElement(token: Token, field: FieldDescriptor, text: string | undefined): void {
-    const level = this.#levels.at(-1)!;
+    const frame = this.#frames.at(-1)!;
     if (field.type === "message") {
       this.#failToken(token, rawText(token));
       return;
     }
     const output = this.#output;
     const before = output.length;
-    if (level.packed === undefined) this.#writeTag(field, isLengthDelimited(field) ? 2 : 0);
+    if (frame.packed === undefined) this.#writeTag(field, isLengthDelimited(field) ? 2 : 0);
     const written = writeScalar(output, field, text, token);
     if (written === "invalid") {
       this.#failValue(token, field, rawText(token));
       return;
     }
-    const hasPresence = level.descriptor.syntax === "proto2" || field.oneof !== undefined;
-    const isNeeded = level.isInList || hasPresence || written !== "zero";
+    const hasPresence = frame.descriptor.syntax === "proto2" || field.oneof !== undefined;
+    const isNeeded = frame.isInList || hasPresence || written !== "zero";
     if (written === "unknown" || !isNeeded) output.length = before;
   }
 
   /** Returns the decoded string; if it is malformed, records the error and returns undefined. */
   #string(token: Token): string | undefined {
-    const found = stringOf(token);
+    const found = decodeString(token);
     if (typeof found === "string") return found;
     this.#failString(token, found);
     return undefined;
@@ -290,33 +290,33 @@ export class JsonMessageReader implements JsonEvents {
   /** Validates a token whose value is ignored. */
   #skip(token: Token): void {
     if (!token.hasHighByte && !token.hasUnicodeEscape) return;
-    const fault = faultOf(token);
-    if (fault !== undefined) this.#failString(token, fault);
+    const error = validateString(token);
+    if (error !== undefined) this.#failString(token, error);
   }
 
   #writeTag(field: FieldDescriptor, wireType: number): void {
     const output = this.#output;
-    output.ensure(TAG_BYTES_MAX);
+    output.ensure(MAX_TAG_BYTES);
     output.length = writeUint32(output.bytes, output.length, (field.number << 3) | wireType);
   }
 
   // ── errors ──
 
-  #failString(at: Place, { text, hasPlace }: StringFault): void {
-    if (hasPlace) this.#fail(at, text, "syntax error ");
+  #failString(at: Position, { text, hasPosition }: StringError): void {
+    if (hasPosition) this.#fail(at, text, "syntax error ");
     else this.#error ??= new JsonError(`${PROTO}${text}`);
   }
 
-  #failToken(at: Place, shown: string): void {
+  #failToken(at: Position, shown: string): void {
     this.#fail(at, `unexpected token ${shown}`, "syntax error ");
   }
 
-  #failValue(at: Place, field: FieldDescriptor, shown: string): void {
+  #failValue(at: Position, field: FieldDescriptor, shown: string): void {
     this.#fail(at, `invalid value for ${field.type} field ${field.jsonName}: ${shown}`);
   }
 
-  #fail({ line, column }: Place, what: string, kind = ""): void {
-    this.#error ??= new JsonError(`${PROTO}${kind}(line ${line}:${column}): ${what}`);
+  #fail({ line, column }: Position, message: string, kind = ""): void {
+    this.#error ??= new JsonError(`${PROTO}${kind}(line ${line}:${column}): ${message}`);
   }
 }
 
@@ -329,8 +329,8 @@ const nameTables = new WeakMap<MessageDescriptor, ReadonlyMap<string, FieldDescr
 
 /** Returns the fields indexed by both their proto name and their JSON name. */
 function fieldsOf(descriptor: MessageDescriptor): ReadonlyMap<string, FieldDescriptor> {
-  const known = nameTables.get(descriptor);
-  if (known !== undefined) return known;
+  const cached = nameTables.get(descriptor);
+  if (cached !== undefined) return cached;
   const table = new Map<string, FieldDescriptor>();
   for (const field of descriptor.fields) table.set(field.name, field);
   for (const field of descriptor.fields) table.set(field.jsonName, field);
@@ -340,14 +340,14 @@ function fieldsOf(descriptor: MessageDescriptor): ReadonlyMap<string, FieldDescr
 
 // ── scalar encoding, following protojson ──
 
-const LENGTH_BYTES_MAX = 5;
-const NUMBER_BYTES_MAX = 10;
+const MAX_LENGTH_BYTES = 5;
+const MAX_NUMBER_BYTES = 10;
 
 const INT32_MIN = -(2n ** 31n);
 const INT32_MAX = 2n ** 31n - 1n;
 
 /** "unknown": an enum name that does not exist; nothing is written. */
-type Written = "set" | "zero" | "unknown" | "invalid";
+type WriteResult = "set" | "zero" | "unknown" | "invalid";
 
 /** Writes the value without its tag; `text` is set for a JSON string. */
 function writeScalar(
@@ -355,7 +355,7 @@ function writeScalar(
   field: FieldDescriptor,
   text: string | undefined,
   token: Token,
-): Written {
+): WriteResult {
   switch (field.type) {
     case "bool": {
       const raw = text === undefined ? rawText(token) : "";
@@ -386,28 +386,28 @@ const RANGES = {
   uint64: [0n, 2n ** 64n - 1n],
 } as const;
 
-function writeInteger(output: NestedOutput, value: bigint | undefined): Written {
+function writeInteger(output: NestedOutput, value: bigint | undefined): WriteResult {
   if (value === undefined) return "invalid";
-  output.ensure(NUMBER_BYTES_MAX);
+  output.ensure(MAX_NUMBER_BYTES);
   output.length = writeBig(output.bytes, output.length, value);
   return value === 0n ? "zero" : "set";
 }
 
-function writeText(output: NestedOutput, text: string): Written {
-  output.ensure(LENGTH_BYTES_MAX + utf8Length(text));
+function writeText(output: NestedOutput, text: string): WriteResult {
+  output.ensure(MAX_LENGTH_BYTES + utf8Length(text));
   output.length = writeString(output.bytes, output.length, text);
   return text === "" ? "zero" : "set";
 }
 
-function writeBytes(output: NestedOutput, bytes: Uint8Array): Written {
-  output.ensure(LENGTH_BYTES_MAX + bytes.length);
+function writeBytes(output: NestedOutput, bytes: Uint8Array): WriteResult {
+  output.ensure(MAX_LENGTH_BYTES + bytes.length);
   const at = writeUint32(output.bytes, output.length, bytes.length);
   output.length = copyBytes(output.bytes, at, bytes);
   return bytes.length === 0 ? "zero" : "set";
 }
 
 /** The most digits that protojson expands a mantissa and exponent to. 2^64 has 20 digits. */
-const INTEGER_DIGITS_MAX = 20;
+const MAX_INTEGER_DIGITS = 20;
 
 /** A JSON number up to a delimiter. Trailing text can occur only in a quoted number. */
 const NUMBER = /^(-?)(0|[1-9][0-9]*)(?:\.([0-9]+))?(?:[eE]([+-]?[0-9]+))?(?![-+._a-zA-Z0-9])/;
@@ -421,21 +421,21 @@ function parseInteger(text: string, min: bigint, max: bigint): bigint | undefine
   if (match === null || text.trimEnd() !== text) return undefined;
   const [, sign, integer = "", decimals = "", exponentText = "0"] = match;
   const whole = integer === "0" ? "" : integer;
-  const fraction = withoutLastZeros(decimals);
+  const fraction = trimTrailingZeros(decimals);
   if (whole === "" && fraction === "") return 0n;
   const exponent = Number(exponentText);
   // Check the length before converting, because the input may have millions of digits.
   const count = whole.length + exponent;
-  if (count > INTEGER_DIGITS_MAX || count < 0 || fraction.length > Math.max(exponent, 0)) {
+  if (count > MAX_INTEGER_DIGITS || count < 0 || fraction.length > Math.max(exponent, 0)) {
     return undefined;
   }
-  if (exponent < 0 && withoutLastZeros(whole).length > count) return undefined;
+  if (exponent < 0 && trimTrailingZeros(whole).length > count) return undefined;
   const digits = exponent < 0 ? whole.slice(0, count) : whole + fraction.padEnd(exponent, "0");
   const value = sign === "-" ? -BigInt(digits) : BigInt(digits);
   return value < min || value > max ? undefined : value;
 }
 
-function withoutLastZeros(digits: string): string {
+function trimTrailingZeros(digits: string): string {
   let end = digits.length;
   while (end > 0 && digits.charCodeAt(end - 1) === 0x30) end--;
   return digits.slice(0, end);
@@ -447,17 +447,17 @@ function withoutLastZeros(digits: string): string {
 // inserted in one final pass.
 
 /** Messages up to this size are shifted immediately, which takes about a microsecond. */
-const MOVED_BYTES_MAX: number = 16 * 1024;
-const FIRST_BYTES = 256;
-const FREE_BYTES = 1;
+const MAX_SHIFT_BYTES: number = 16 * 1024;
+const INITIAL_BYTES = 256;
+const RESERVED_PREFIX_BYTES = 1;
 /** Buffers larger than this are not reused for the next message. */
-const KEPT_BYTES_MAX: number = 64 * 1024;
+const MAX_RETAINED_BYTES: number = 64 * 1024;
 
 class NestedOutput {
-  bytes: Uint8Array = Buffer.allocUnsafeSlow(FIRST_BYTES);
+  bytes: Uint8Array = Buffer.allocUnsafeSlow(INITIAL_BYTES);
   length = 0;
   /** Ascending offsets of the unwritten length prefixes, for open and for large messages. */
-  readonly #places: number[] = [];
+  readonly #prefixOffsets: number[] = [];
   /** The lengths of large messages, parallel to `#prefixOffsets`. */
   readonly #lengths: number[] = [];
   /** Bytes that those prefixes need in addition to their reserved byte. */
@@ -474,28 +474,28 @@ class NestedOutput {
 
   /** Begins a message; pass the result to `end`. */
   begin(): Nesting {
-    this.ensure(FREE_BYTES);
-    const nesting = { place: this.#places.length, extraBytes: this.#extraBytes };
-    this.#places.push(this.length);
-    this.length += FREE_BYTES;
+    this.ensure(RESERVED_PREFIX_BYTES);
+    const nesting = { prefixIndex: this.#prefixOffsets.length, extraBytes: this.#extraBytes };
+    this.#prefixOffsets.push(this.length);
+    this.length += RESERVED_PREFIX_BYTES;
     return nesting;
   }
 
-  end({ place, extraBytes }: Nesting): void {
-    const at = this.#places[place]!;
-    const heldBytes = this.length - at - FREE_BYTES;
+  end({ prefixIndex: place, extraBytes }: Nesting): void {
+    const at = this.#prefixOffsets[place]!;
+    const heldBytes = this.length - at - RESERVED_PREFIX_BYTES;
     const length = heldBytes + this.#extraBytes - extraBytes;
-    const moreBytes = sizeUint32(length) - FREE_BYTES;
-    if (heldBytes > MOVED_BYTES_MAX) {
+    const moreBytes = sizeUint32(length) - RESERVED_PREFIX_BYTES;
+    if (heldBytes > MAX_SHIFT_BYTES) {
       this.#lengths[place] = length;
       this.#extraBytes += moreBytes;
       return;
     }
     // A small message cannot contain a large message, so its prefix is last in the list.
-    this.#places.pop();
+    this.#prefixOffsets.pop();
     if (moreBytes > 0) {
       this.ensure(moreBytes);
-      const start = at + FREE_BYTES;
+      const start = at + RESERVED_PREFIX_BYTES;
       this.bytes.copyWithin(start + moreBytes, start, this.length);
       this.length += moreBytes;
     }
@@ -503,39 +503,39 @@ class NestedOutput {
   }
 
   /** Reports whether the message is still empty. */
-  isEmpty({ place }: Nesting): boolean {
-    return this.length === this.#places[place]! + FREE_BYTES;
+  isEmpty({ prefixIndex: place }: Nesting): boolean {
+    return this.length === this.#prefixOffsets[place]! + RESERVED_PREFIX_BYTES;
   }
 
   /** Discards an empty message and truncates the output to `length`. */
-  undo({ place }: Nesting, length: number): void {
-    this.#places.length = place;
+  undo({ prefixIndex: place }: Nesting, length: number): void {
+    this.#prefixOffsets.length = place;
     this.length = length;
   }
 
   /** Returns the whole output, valid until the next use. */
   finish(): Uint8Array {
     const size = this.length + this.#extraBytes;
-    const whole = this.#places.length === 0 ? this.bytes : this.#withLengths(size);
+    const whole = this.#prefixOffsets.length === 0 ? this.bytes : this.#withLengths(size);
     this.clear();
     return whole.subarray(0, size);
   }
 
   clear(): void {
     this.length = 0;
-    this.#places.length = 0;
+    this.#prefixOffsets.length = 0;
     this.#extraBytes = 0;
-    if (this.bytes.length > KEPT_BYTES_MAX) this.bytes = Buffer.allocUnsafeSlow(FIRST_BYTES);
+    if (this.bytes.length > MAX_RETAINED_BYTES) this.bytes = Buffer.allocUnsafeSlow(INITIAL_BYTES);
   }
 
   #withLengths(size: number): Uint8Array {
     const whole = Buffer.allocUnsafeSlow(size);
     let from = 0;
     let at = 0;
-    this.#places.forEach((place, index) => {
-      whole.set(this.bytes.subarray(from, place), at);
-      at = writeUint32(whole, at + place - from, this.#lengths[index]!);
-      from = place + FREE_BYTES;
+    this.#prefixOffsets.forEach((prefixIndex, index) => {
+      whole.set(this.bytes.subarray(from, prefixIndex), at);
+      at = writeUint32(whole, at + prefixIndex - from, this.#lengths[index]!);
+      from = prefixIndex + RESERVED_PREFIX_BYTES;
     });
     whole.set(this.bytes.subarray(from, this.length), at);
     return whole;
@@ -543,6 +543,6 @@ class NestedOutput {
 }
 
 interface Nesting {
-  readonly place: number;
+  readonly prefixIndex: number;
   readonly extraBytes: number;
 }

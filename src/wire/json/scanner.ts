@@ -70,13 +70,13 @@ const Byte = {
 } as const;
 
 /** Limits the nesting, as in Go. */
-const DEPTH_MAX = 10_000;
+const MAX_DEPTH = 10_000;
 const HEX_DIGITS = 4;
 const ESCAPED = new Set(Buffer.from('bfnrt\\/"'));
 const LITERALS: ReadonlyMap<number, string> = new Map(
   ["true", "false", "null"].map((word) => [word.charCodeAt(0), word]),
 );
-const nothing: Buffer = Buffer.alloc(0);
+const EMPTY: Buffer = Buffer.alloc(0);
 
 export class JsonScanner implements Token {
   readonly #events: JsonEvents;
@@ -92,7 +92,7 @@ export class JsonScanner implements Token {
   #count = 0;
 
   // The current token, see `Token`.
-  bytes: Uint8Array = nothing;
+  bytes: Uint8Array = EMPTY;
   start = 0;
   end = 0;
   hasEscape = false;
@@ -101,12 +101,12 @@ export class JsonScanner implements Token {
   line = 1;
   column = 1;
   /** The start of a token that spans packets. */
-  #kept: Buffer = nothing;
-  #keptLength = 0;
+  #partial: Buffer = EMPTY;
+  #partialLength = 0;
 
   /** Offset in the packet after the token. */
   #next = 0;
-  #packet: Uint8Array = nothing;
+  #packet: Uint8Array = EMPTY;
   #packetEnd = 0;
   /** Add this to an offset in the packet to get the column. */
   #columnShift = 1;
@@ -126,7 +126,7 @@ export class JsonScanner implements Token {
 
   /** Memory held for an incomplete token. */
   get heldBytes(): number {
-    return this.#kept.length;
+    return this.#partial.length;
   }
 
   following(count: number): Uint8Array {
@@ -173,9 +173,9 @@ export class JsonScanner implements Token {
       }
     }
     this.#columnShift += at;
-    if (this.#state >= State.String && this.#state < State.Done) this.#keep(bytes, at);
-    this.bytes = nothing;
-    this.#packet = nothing;
+    if (this.#state >= State.String && this.#state < State.Done) this.#bufferPartial(bytes, at);
+    this.bytes = EMPTY;
+    this.#packet = EMPTY;
     return at;
   }
 
@@ -189,9 +189,9 @@ export class JsonScanner implements Token {
     // A number at the top level is complete only when the text ends.
     if (this.#state === State.Number && this.#open.length === 0 && mayEnd(this.#numberState)) {
       this.start = 0;
-      this.#finishToken(nothing, 0);
+      this.#finishToken(EMPTY, 0);
     }
-    if (this.#state !== State.Done) throw unfinished;
+    if (this.#state !== State.Done) throw UNEXPECTED_EOF;
     return true;
   }
 
@@ -234,7 +234,7 @@ export class JsonScanner implements Token {
     }
     if (byte === Byte.OpenObject || byte === Byte.OpenList) {
       const isObject = byte === Byte.OpenObject;
-      if (this.#open.push(isObject ? Byte.CloseObject : Byte.CloseList) > DEPTH_MAX) {
+      if (this.#open.push(isObject ? Byte.CloseObject : Byte.CloseList) > MAX_DEPTH) {
         throw new JsonError("exceeded max depth");
       }
       this.#state = isObject ? State.KeyOrEnd : State.ValueOrEnd;
@@ -350,12 +350,12 @@ export class JsonScanner implements Token {
   /** Reports the token that ends before `at`. */
   #finishToken(bytes: Uint8Array, at: number): void {
     this.#next = at;
-    if (this.#keptLength > 0) {
-      this.#keep(bytes, at);
-      this.bytes = this.#kept;
+    if (this.#partialLength > 0) {
+      this.#bufferPartial(bytes, at);
+      this.bytes = this.#partial;
       this.start = 0;
-      this.end = this.#keptLength;
-      this.#keptLength = 0;
+      this.end = this.#partialLength;
+      this.#partialLength = 0;
     } else {
       this.end = at;
     }
@@ -367,24 +367,24 @@ export class JsonScanner implements Token {
       this.#events.onScalar(this);
     }
     this.bytes = bytes;
-    if (this.#kept.length > KEPT_BYTES_MAX) this.#kept = nothing;
+    if (this.#partial.length > MAX_RETAINED_BYTES) this.#partial = EMPTY;
   }
 
   /** Appends the current packet's part of the token, up to `end`, to `#partial`. */
-  #keep(bytes: Uint8Array, end: number): void {
-    const length = this.#keptLength + end - this.start;
-    if (length > this.#kept.length) {
-      const larger = Buffer.allocUnsafeSlow(Math.max(length, 2 * this.#kept.length));
-      larger.set(this.#kept.subarray(0, this.#keptLength));
-      this.#kept = larger;
+  #bufferPartial(bytes: Uint8Array, end: number): void {
+    const length = this.#partialLength + end - this.start;
+    if (length > this.#partial.length) {
+      const larger = Buffer.allocUnsafeSlow(Math.max(length, 2 * this.#partial.length));
+      larger.set(this.#partial.subarray(0, this.#partialLength));
+      this.#partial = larger;
     }
-    this.#kept.set(bytes.subarray(this.start, end), this.#keptLength);
-    this.#keptLength = length;
+    this.#partial.set(bytes.subarray(this.start, end), this.#partialLength);
+    this.#partialLength = length;
   }
 }
 
 /** Buffers larger than this are not reused for the next token. */
-const KEPT_BYTES_MAX: number = 64 * 1024;
+const MAX_RETAINED_BYTES: number = 64 * 1024;
 
 function continuationBytes(bytes: Uint8Array, start: number, end: number): number {
   let count = 0;
@@ -451,9 +451,9 @@ function numberStep(state: number, byte: number): number {
 // ── string decoding ──
 
 /** A malformed string, with Go's message. If `hasPosition`, Go prefixes the line and column. */
-export interface StringFault {
+export interface StringError {
   readonly text: string;
-  readonly hasPlace: boolean;
+  readonly hasPosition: boolean;
 }
 const BACKSLASH = 92;
 const LETTER_U = 0x75;
@@ -471,9 +471,9 @@ export function rawText({ bytes, start, end, hasHighByte }: Token): string {
 }
 
 /** Returns the decoded string, or its error. */
-export function stringOf(token: Token): string | StringFault {
+export function decodeString(token: Token): string | StringError {
   const { bytes, start, end, hasEscape, hasHighByte, hasUnicodeEscape } = token;
-  const plain = hasEscape ? Buffer.allocUnsafe(end - start) : nothing;
+  const plain = hasEscape ? Buffer.allocUnsafe(end - start) : EMPTY;
   const length = readString(token, plain);
   if (typeof length !== "number") return length;
   if (!hasEscape) return textOf(bytes, start + 1, end - 1, hasHighByte);
@@ -481,26 +481,26 @@ export function stringOf(token: Token): string | StringFault {
 }
 
 /** Validates a string without decoding it. Returns its error, if any. */
-export function faultOf(token: Token): StringFault | undefined {
+export function validateString(token: Token): StringError | undefined {
   const { start, end, hasUnicodeEscape } = token;
-  const result = readString(token, hasUnicodeEscape ? Buffer.allocUnsafe(end - start) : nothing);
+  const result = readString(token, hasUnicodeEscape ? Buffer.allocUnsafe(end - start) : EMPTY);
   return typeof result === "number" ? undefined : result;
 }
 
 /**
  * Validates a string and, unless `plain` is empty, unescapes it into `plain`. Returns the length.
  */
-function readString(token: Token, plain: Buffer): number | StringFault {
+function readString(token: Token, plain: Buffer): number | StringError {
   const { bytes, start, end, hasHighByte } = token;
   if (hasHighByte && !isUtf8(bytes.subarray(start, end))) {
-    return { text: "invalid UTF-8 in string", hasPlace: true };
+    return { text: "invalid UTF-8 in string", hasPosition: true };
   }
   const length = plain.length === 0 ? 0 : resolveEscapes(bytes, start + 1, end - 1, plain);
   if (length >= 0) return length;
   const rest = Buffer.concat([bytes.subarray(~length, end), token.following(ESCAPE_LENGTH)]);
-  if (rest.length < ESCAPE_LENGTH) return { text: "unexpected EOF", hasPlace: false };
+  if (rest.length < ESCAPE_LENGTH) return { text: "unexpected EOF", hasPosition: false };
   const shown = JSON.stringify(rest.toString("utf8", 0, ESCAPE_LENGTH));
-  return { text: `invalid escape code ${shown} in string`, hasPlace: true };
+  return { text: `invalid escape code ${shown} in string`, hasPosition: true };
 }
 
 function textOf(bytes: Uint8Array, start: number, end: number, mayBeUtf8: boolean): string {
@@ -528,22 +528,22 @@ function resolveEscapes(bytes: Uint8Array, start: number, end: number, target: U
       at += 2;
       continue;
     }
-    let point = hexadecimal(bytes, at + 2);
+    let point = parseHex4(bytes, at + 2);
     at += ESCAPE_LENGTH;
     if (point >= 0xd800 && point <= 0xdfff) {
       const hasNext = bytes[at] === BACKSLASH && bytes[at + 1] === LETTER_U;
-      const next = hasNext ? hexadecimal(bytes, at + 2) : 0;
+      const next = hasNext ? parseHex4(bytes, at + 2) : 0;
       if (point >= 0xdc00 || next < 0xdc00 || next > 0xdfff) return ~at;
       point = 0x1_0000 + ((point - 0xd800) << 10) + (next - 0xdc00);
       at += ESCAPE_LENGTH;
     }
-    to = writePoint(target, to, point);
+    to = writeCodePoint(target, to, point);
   }
   return to;
 }
 
 /** Returns the value of four hexadecimal digits. */
-function hexadecimal(bytes: Uint8Array, start: number): number {
+function parseHex4(bytes: Uint8Array, start: number): number {
   let value = 0;
   for (let at = start; at < start + 4; at++) {
     const byte = bytes[at]!;
@@ -552,7 +552,7 @@ function hexadecimal(bytes: Uint8Array, start: number): number {
   return value;
 }
 
-function writePoint(target: Uint8Array, start: number, point: number): number {
+function writeCodePoint(target: Uint8Array, start: number, point: number): number {
   let at = start;
   if (point < 0x80) {
     target[at++] = point;
@@ -579,7 +579,7 @@ export class JsonError extends Error {
 }
 
 /** The text ends inside a value. */
-const unfinished: JsonError = new JsonError("unexpected EOF");
+const UNEXPECTED_EOF: JsonError = new JsonError("unexpected EOF");
 
 const QUOTE = 39;
 

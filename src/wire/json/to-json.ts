@@ -135,8 +135,8 @@ const tables = new WeakMap<MessageDescriptor, readonly (PrintedField | undefined
 
 /** Returns the fields by number. */
 function fieldsOf(descriptor: MessageDescriptor): readonly (PrintedField | undefined)[] {
-  const known = tables.get(descriptor);
-  if (known !== undefined) return known;
+  const cached = tables.get(descriptor);
+  if (cached !== undefined) return cached;
   const table: (PrintedField | undefined)[] = [];
   for (const field of descriptor.fields) {
     const isAlwaysShown =
@@ -178,12 +178,12 @@ function isWireTypeOf(field: FieldDescriptor, wireType: number): boolean {
 // output of `toJson`.
 
 /** Embedded messages up to this size are buffered whole. Larger messages are streamed by field. */
-const WHOLE_BYTES_MAX: number = 32 * 1024;
+const MAX_BUFFERED_MESSAGE_BYTES: number = 32 * 1024;
 /** Upper bound on a tag plus a varint value or length. */
-const HEAD_BYTES_MAX = 20;
+const MAX_FIELD_HEADER_BYTES = 20;
 
 /** Printer state for one open message. */
-interface Level {
+interface Frame {
   readonly descriptor: MessageDescriptor;
   /** Offset of its end in the outermost message. */
   readonly end: number;
@@ -195,7 +195,7 @@ interface Level {
 export class JsonMessagePrinter {
   readonly #style: JsonStyle;
   readonly #separator: string;
-  readonly #levels: Level[] = [];
+  readonly #frames: Frame[] = [];
   readonly #reader = new Reader(new Uint8Array(0), 0, 0);
   /** Offset of the reader's first byte in the message. */
   #offset = 0;
@@ -212,23 +212,23 @@ export class JsonMessagePrinter {
   }
 
   get isDone(): boolean {
-    return this.#levels.length === 0;
+    return this.#frames.length === 0;
   }
 
   /** Consumes the next chunk and returns the JSON text that it completes. */
-  push(part: Uint8Array): string {
-    this.#restBytes += part.length;
+  push(chunk: Uint8Array): string {
+    this.#restBytes += chunk.length;
     // Copy, because the caller may reuse the chunk's memory.
     if (this.#restBytes < this.#neededBytes) {
-      this.#rest.push(part.slice());
+      this.#rest.push(chunk.slice());
       return "";
     }
-    this.#rest.push(part);
+    this.#rest.push(chunk);
     const r = this.#reader;
-    const bytes = this.#rest.length === 1 ? part : concatBytes(this.#rest);
+    const bytes = this.#rest.length === 1 ? chunk : concatBytes(this.#rest);
     r.reset(bytes, 0, bytes.length);
     this.#neededBytes = 0;
-    while (this.#levels.length > 0 && this.#neededBytes === 0) this.#step(r);
+    while (this.#frames.length > 0 && this.#neededBytes === 0) this.#step(r);
     this.#offset += r.at;
     this.#rest = [bytes.slice(r.at)];
     this.#restBytes = bytes.length - r.at;
@@ -239,25 +239,25 @@ export class JsonMessagePrinter {
 
   /** Prints the next field or the end of a message; if input is missing, sets `#neededBytes`. */
   #step(r: Reader): void {
-    const level = this.#levels.at(-1)!;
-    const leftBytes = level.end - this.#offset - r.at;
-    if (leftBytes === 0) {
-      this.#text += level.list === undefined ? "}" : "]}";
-      this.#levels.pop();
+    const frame = this.#frames.at(-1)!;
+    const remainingBytes = frame.end - this.#offset - r.at;
+    if (remainingBytes === 0) {
+      this.#text += frame.list === undefined ? "}" : "]}";
+      this.#frames.pop();
       return;
     }
-    if (!this.#has(r, r.at, Math.min(leftBytes, HEAD_BYTES_MAX))) return;
+    if (!this.#has(r, r.at, Math.min(remainingBytes, MAX_FIELD_HEADER_BYTES))) return;
     const start = r.at;
     const tag = r.tag();
-    const printed = printedField(level.descriptor, tag);
+    const printed = printedField(frame.descriptor, tag);
     const valueAt = r.at;
     let length = 0;
     if ((tag & 7) === 2) {
       r.varint();
       length = r.low >>> 0;
     }
-    if (printed?.field.type === "message" && length > WHOLE_BYTES_MAX) {
-      this.#print(level, printed, "");
+    if (printed?.field.type === "message" && length > MAX_BUFFERED_MESSAGE_BYTES) {
+      this.#print(frame, printed, "");
       this.#enter(printed.field.message!(), this.#offset + r.at + length);
       return;
     }
@@ -266,25 +266,25 @@ export class JsonMessagePrinter {
     if (printed === undefined) r.skip(tag);
     else {
       const value = valueText(printed.field, tag & 7, r, this.#style);
-      if (value !== printed.zero) this.#print(level, printed, value);
+      if (value !== printed.zero) this.#print(frame, printed, value);
     }
   }
 
   #enter(descriptor: MessageDescriptor, end: number): void {
-    this.#levels.push({ descriptor, end, isEmpty: true, list: undefined });
+    this.#frames.push({ descriptor, end, isEmpty: true, list: undefined });
     this.#text += "{";
   }
 
   /** Prints a value, preceded by the comma, name or bracket that it needs. */
-  #print(level: Level, printed: PrintedField, value: string): void {
-    if (level.list === printed) {
+  #print(frame: Frame, printed: PrintedField, value: string): void {
+    if (frame.list === printed) {
       this.#text += this.#separator + value;
       return;
     }
-    if (level.list !== undefined) this.#text += "]";
-    if (!level.isEmpty) this.#text += this.#separator;
-    level.isEmpty = false;
-    level.list = printed.field.repeated ? printed : undefined;
+    if (frame.list !== undefined) this.#text += "]";
+    if (!frame.isEmpty) this.#text += this.#separator;
+    frame.isEmpty = false;
+    frame.list = printed.field.repeated ? printed : undefined;
     this.#text += printed.label + value;
   }
 

@@ -15,15 +15,15 @@ export const EMPTY_BYTES: Uint8Array = new Uint8Array(0);
  * Limits message nesting to protect the stack, which holds several thousand levels. Valid requests
  * stay below it, because each nested transaction uses up one of the 128 allowed operations.
  */
-const DEPTH_MAX = 1000;
+const MAX_DEPTH = 1000;
 
 /** Limits group nesting exactly as Go does. Groups are skipped without recursion. */
-const GROUP_DEPTH_MAX = 10_001;
+const MAX_GROUP_DEPTH = 10_001;
 
 const TWO_TO_32 = 0x1_0000_0000;
 /** The largest doubles below 2^63 and 2^64. */
-const INT64_DOUBLE_MAX = 2 ** 63 - 1024;
-const UINT64_DOUBLE_MAX = 2 ** 64 - 2048;
+const MAX_INT64_DOUBLE = 2 ** 63 - 1024;
+const MAX_UINT64_DOUBLE = 2 ** 64 - 2048;
 
 /**
  * Strings up to this length are built byte by byte, which is faster than calling TextDecoder.
@@ -127,7 +127,7 @@ export class Reader {
     const high = this.high;
     if (high === 0) return this.low >>> 0;
     const value = high * TWO_TO_32 + (this.low >>> 0);
-    return Math.min(value, INT64_DOUBLE_MAX);
+    return Math.min(value, MAX_INT64_DOUBLE);
   }
 
   uint64(): number {
@@ -135,7 +135,7 @@ export class Reader {
     const high = this.high;
     if (high === 0) return this.low >>> 0;
     const value = (high >>> 0) * TWO_TO_32 + (this.low >>> 0);
-    return Math.min(value, UINT64_DOUBLE_MAX);
+    return Math.min(value, MAX_UINT64_DOUBLE);
   }
 
   bigInt64(): bigint {
@@ -210,7 +210,7 @@ export class Reader {
   }
 
   enterDepth(): void {
-    if (++this.depth > DEPTH_MAX) throw new ProtoError(TOO_DEEP_TEXT);
+    if (++this.depth > MAX_DEPTH) throw new ProtoError(TOO_DEEP_TEXT);
   }
 
   leave(outer: number): void {
@@ -254,7 +254,7 @@ export class Reader {
       const field = (this.high >>> 0) * 2 ** 29 + (this.low >>> 3);
       if (field === 0 || field > 0x7fff_ffff) throw malformed();
       if (type === 3) {
-        if (open.push(field) > GROUP_DEPTH_MAX) throw malformed();
+        if (open.push(field) > MAX_GROUP_DEPTH) throw malformed();
       } else if (type !== 4) this.skip(type);
       else if (field !== open.pop()) throw malformed();
     }

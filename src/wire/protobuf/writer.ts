@@ -166,13 +166,13 @@ export function copyRange(
   return shift + end;
 }
 
-export function concatBytes(pieces: readonly Uint8Array[]): Uint8Array {
+export function concatBytes(chunks: readonly Uint8Array[]): Uint8Array {
   let size = 0;
-  for (const piece of pieces) size += piece.length;
-  const whole = new Uint8Array(size);
+  for (const chunk of chunks) size += chunk.length;
+  const result = new Uint8Array(size);
   let at = 0;
-  for (const piece of pieces) at = copyBytes(whole, at, piece);
-  return whole;
+  for (const chunk of chunks) at = copyBytes(result, at, chunk);
+  return result;
 }
 
 /** Returns the length in UTF-8; a lone surrogate counts as U+FFFD. */

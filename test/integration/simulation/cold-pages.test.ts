@@ -38,7 +38,7 @@ class FlowCall extends FakeUnary {
       }
     };
     take();
-    return { abandon: () => assert.fail("the response was abandoned") };
+    return { abort: () => assert.fail("the response was abandoned") };
   }
 }
 

@@ -110,10 +110,10 @@ class CountingClient implements HeavyClient {
     const isDone = (): boolean => {
       this.mostWork = Math.max(this.mostWork, this.#work);
       this.#work = 0;
-      return call.isCancelled || bytes >= bytesMax;
+      return call.isCanceled || bytes >= bytesMax;
     };
     member.world.runUntil(isDone, timeoutMs);
-    call.isCancelled = true;
+    call.isCanceled = true;
     assert.equal(call.error?.message, undefined, path);
     // Work may continue after the response, and the next request must not meet it.
     member.world.runUntil(() => isDone() && false, 1000);

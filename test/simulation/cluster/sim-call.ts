@@ -13,13 +13,13 @@ export class SimCall extends FakeUnary {
   }
 
   override send(): void {
-    const isFirst = !this.isCancelled;
+    const isFirst = !this.isCanceled;
     super.send();
     if (isFirst) this.#done(this.buffer);
   }
 
   override fail(error: RpcError): void {
-    const isFirst = !this.isCancelled;
+    const isFirst = !this.isCanceled;
     super.fail(error);
     if (isFirst) this.#done(error);
   }

@@ -12,7 +12,7 @@ import {
   encodeAlarmRequest,
 } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
-import { Origin } from "../../../src/wire/rpc.ts";
+import { ClientInfo } from "../../../src/wire/rpc.ts";
 import { flipBitIn } from "../corruption.ts";
 import { backupOf, force, restoreMember } from "../restoring.ts";
 import { urlOf } from "../sim-network.ts";
@@ -379,7 +379,7 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
     inject: (cluster) => {
       const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
       throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
-      const origin = new Origin("10.0.0.1:1", "kube-apiserver");
+      const origin = new ClientInfo("10.0.0.1:1", "kube-apiserver");
       for (const { care } of cluster.running) {
         for (let n = 0; n < 400; n++) assert.ok(!care.throttles.admit("", origin));
       }

@@ -2,17 +2,17 @@
 // when the test says so.
 
 import assert from "node:assert/strict";
-import { Origin, type StreamCall, type UnaryCall } from "../../../src/wire/rpc.ts";
+import { ClientInfo, type StreamCall, type UnaryCall } from "../../../src/wire/rpc.ts";
 import type { RpcError } from "../../../src/wire/status.ts";
 
 export class FakeStream implements StreamCall {
   readonly remoteAddress = "127.0.0.1:1";
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly transport = "grpc";
   buffer: Uint8Array = new Uint8Array(0);
   queuedBytes = 0;
   heldBytes = 0;
-  isCancelled = false;
+  isCanceled = false;
   /** True if the client takes messages immediately. */
   isFast = true;
   error: RpcError | undefined;
@@ -30,7 +30,7 @@ export class FakeStream implements StreamCall {
     commonName = "",
   ) {
     this.#onMessage = onMessage;
-    this.origin = new Origin("127.0.0.1:1", commonName);
+    this.origin = new ClientInfo("127.0.0.1:1", commonName);
     this.#metadata = metadata;
   }
 
@@ -49,7 +49,7 @@ export class FakeStream implements StreamCall {
   sendMessage(): void {
     assert.ok(this.#isReserved, "a message was sent without a reservation");
     this.#isReserved = false;
-    if (this.isCancelled) return;
+    if (this.isCanceled) return;
     const message = this.buffer.subarray(3, this.buffer.length - 4);
     this.#queue.push(message);
     this.queuedBytes += message.length;
@@ -58,12 +58,12 @@ export class FakeStream implements StreamCall {
 
   end(): void {
     this.hasEnded = true;
-    this.isCancelled = true;
+    this.isCanceled = true;
   }
 
   fail(error: RpcError): void {
-    if (!this.isCancelled) this.error = error;
-    this.isCancelled = true;
+    if (!this.isCanceled) this.error = error;
+    this.isCanceled = true;
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
@@ -91,18 +91,18 @@ export class FakeStream implements StreamCall {
 
 export class FakeUnary implements UnaryCall {
   readonly remoteAddress = "127.0.0.1:1";
-  readonly origin: Origin;
+  readonly origin: ClientInfo;
   readonly transport = "grpc";
   readonly #metadata: Readonly<Record<string, string>>;
   buffer: Uint8Array = new Uint8Array(0);
-  isCancelled = false;
+  isCanceled = false;
   response: Uint8Array | undefined;
   error: RpcError | undefined;
 
   /** `commonName` is the name in a verified client certificate. */
   constructor(metadata: Readonly<Record<string, string>> = {}, commonName = "") {
     this.#metadata = metadata;
-    this.origin = new Origin("127.0.0.1:1", commonName);
+    this.origin = new ClientInfo("127.0.0.1:1", commonName);
   }
 
   metadata(name: string): string | undefined {
@@ -115,13 +115,13 @@ export class FakeUnary implements UnaryCall {
   }
 
   send(): void {
-    if (!this.isCancelled) this.response = this.buffer;
-    this.isCancelled = true;
+    if (!this.isCanceled) this.response = this.buffer;
+    this.isCanceled = true;
   }
 
   fail(error: RpcError): void {
-    if (!this.isCancelled) this.error = error;
-    this.isCancelled = true;
+    if (!this.isCanceled) this.error = error;
+    this.isCanceled = true;
   }
 
   get isDone(): boolean {

@@ -90,7 +90,7 @@ export class WatchClient {
 
   /** Simulates a lost connection. */
   close(): void {
-    this.call.isCancelled = true;
+    this.call.isCanceled = true;
     this.#handler.onCancel();
   }
 

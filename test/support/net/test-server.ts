@@ -118,7 +118,7 @@ export function answer(call: UnaryCall, bytes: Uint8Array, start: number, end: n
 /** Answers with as many copies of the request as its first byte says, one piece at a time. */
 function pieces(call: UnaryCall, bytes: Uint8Array, start: number, end: number): void {
   const all = Array.from({ length: bytes[start]! }, () => bytes.slice(start, end));
-  call.sendPieces?.(all, all.length * (end - start));
+  call.sendChunks?.(all, all.length * (end - start));
 }
 
 export function sendBytes(call: StreamCall, bytes: Uint8Array): void {
