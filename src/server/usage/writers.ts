@@ -1,6 +1,7 @@
 // Counts requests and bytes per caller, in bounded memory. A caller is identified by user,
 // certificate, address and agent, so a client that opens a connection per request is still one
-// caller. The connection's `ClientInfo` caches the caller's row, so that a put costs a few additions.
+// caller. The connection's `ClientInfo` caches the caller's row, so that a put costs a few
+// additions.
 //
 // The number of rows is fixed. When a new caller appears and all rows are taken, it replaces the
 // caller with the fewest writes and inherits that count as uncertainty ("space saving", Metwally
