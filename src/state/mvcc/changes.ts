@@ -1,13 +1,14 @@
-// The changes of one transaction, for watchers: encoded records that are shared with the store.
+// The changes made by one transaction, as passed to watchers. The encoded records are shared with
+// the store, not copied.
 
-/** Up to this many references to records may stay until the next transaction overwrites them. */
+/** `clear` may leave this many stale buffer references for the next transaction to overwrite. */
 const KEPT_MAX = 64;
 
 export class Changes {
-  /** Limits the listed changes. Watchers read larger transactions from the store, in slices. */
+  /** The most changes to list. Watchers read larger transactions from the store, in slices. */
   readonly #listedMax: number;
 
-  /** The main revision of all changes; the position is the sub revision. */
+  /** The main revision of all changes. A change's index is its sub revision. */
   revision = 0;
   count = 0;
   /**
@@ -19,7 +20,7 @@ export class Changes {
   readonly tombstones: boolean[] = [];
   /** Slots of the keys in the key index, valid until the keys are compacted away. */
   readonly slots: number[] = [];
-  /** The previous revision of each key, for prev_kv; main 0 when it did not exist. */
+  /** Each key's previous revision, for prev_kv. The main revision is 0 for a new key. */
   readonly previousMains: number[] = [];
   readonly previousSubs: number[] = [];
 
@@ -33,8 +34,7 @@ export class Changes {
   }
 
   clear(revision: number): void {
-    // Emptying an array costs an allocation, so a few buffers stay referenced until the next
-    // change.
+    // Refilling a truncated array allocates, so keep a short array and its stale references.
     if (this.count > KEPT_MAX) this.buffers.length = 0;
     this.revision = revision;
     this.count = 0;
@@ -60,7 +60,8 @@ export class Changes {
 }
 
 /**
- * Called once per transaction with changes, before its revision becomes current. `changes` is
- * reused afterwards: copy the columns to keep them, but never the bytes.
+ * Called once for each transaction that changed something, before its revision becomes current.
+ * `changes` is reused afterward, so copy its arrays to retain them. The record bytes are immutable
+ * and need no copy.
  */
 export type ChangesHook = (changes: Changes) => void;

@@ -128,7 +128,7 @@ test("after a restart the current revision is not below the compacted one", () =
   assert.equal(s.restarted().state.mvcc.currentRevision, 5);
   s.compact(5);
   s.finishCompaction();
-  // The tombstone exactly at the compaction remains until the next one.
+  // A tombstone exactly at the compact revision remains until the next compaction.
   assert.equal(s.store.recordCount, 1);
   assert.equal(s.restarted().state.mvcc.currentRevision, 5);
   assert.equal(s.state.mvcc.index.keyCount, 1);
@@ -159,7 +159,7 @@ test("the hash of a compaction is that of the state before it", () => {
   s.finishCompaction();
   assert.deepEqual(hashOf(s.state, 6), before);
   assert.deepEqual([before.compactRevision, before.revision], [-1, 6]);
-  // A store that has finished deleting equals one that has only begun.
+  // The hash does not depend on how many compacted records have been deleted so far.
   same.compact(6);
   assert.deepEqual(hashOf(s.state, 0), hashOf(same.state, 0));
   assert.equal(hashOf(s.state, 0).compactRevision, 6);

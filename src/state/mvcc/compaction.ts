@@ -26,18 +26,18 @@ import { Hasher, isRecordKept, Kept, keyOfRecord, type StoredHashes } from "./ha
 import type { Mvcc } from "./mvcc.ts";
 import { RecordScan, recordCost, type SliceVisitor } from "./record-store.ts";
 
-/** Keys of the index per step: half a millisecond when each has ten revisions. */
+/** Index keys per step: about 0.5 ms at ten revisions per key. */
 const INDEX_STEP_KEYS = 512;
-/** Records per step: half a millisecond. */
+/** Records scanned per step: about 0.5 ms. */
 const RECORD_STEP_MAX = 200;
-/** How many records may be deleted for each that a step looks at. */
+/** A step may delete this many times as many records as it may scan. */
 const DELETED_PER_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
 
 /**
- * How far the compaction to `revision` has come in memory. The key index is compacted, and the
- * account of space lacks the records to be deleted that are older than `main` and `sub`. A `main`
- * of 0 means that neither has begun.
+ * The in-memory progress of the compaction to `revision`. The key index is compacted, and space
+ * accounting has subtracted the obsolete records before (`main`, `sub`). If `main` is 0, the
+ * compaction has not started.
  */
 export interface Counted {
   readonly revision: number;
@@ -45,35 +45,35 @@ export interface Counted {
   readonly sub: number;
 }
 
-/** Returns the position of a compaction that has looked at all its records. */
+/** Returns the progress of a compaction that has scanned all its records. */
 export function allCounted(revision: number): Counted {
   return { revision, main: Math.max(1, revision + 1), sub: 0 };
 }
 
-/** Reports whether all that a compaction to `revision` deletes is counted. */
+/** Reports whether `progress` covers every record that a compaction to `revision` deletes. */
 export function hasCounted(counted: Counted, revision: number): boolean {
   return counted.revision >= revision && counted.main > revision;
 }
 
 export class CompactionJob {
   readonly revision: number;
-  /** The revision of the previous compaction; -1 for none. */
+  /** The revision of the previous compaction, or -1. */
   readonly previous: number;
   readonly storesHash: boolean;
   isDone = false;
-  /** Where the pass over the index continues; undefined when it has ended. */
+  /** The next key of the index pass, or undefined once that pass is complete. */
   fromKey: string | undefined = "";
   keptCount = 0;
   kept: Kept | undefined;
   hasher: Hasher | undefined;
   /** The pass over the records. */
   readonly scan: RecordScan = new RecordScan(0);
-  /** True when all records were looked at: what follows changes only the records. */
+  /** True once all records are scanned. The remaining work changes only the backend. */
   isCounted = false;
   readonly doomed: RevisionList = new RevisionList();
-  /** False while a saved index needs the records. */
+  /** False while an index checkpoint still needs the obsolete records. */
   mayDelete = true;
-  /** See `Counted`. Ahead of `scan` if a saved index has come from there. */
+  /** See `CompactionProgress`. Ahead of `scan` if the job resumed from an index checkpoint. */
   countedMain: number;
   countedSub: number;
   readonly #waiting: (() => void)[] = [];
@@ -86,7 +86,7 @@ export class CompactionJob {
     this.countedSub = sub;
   }
 
-  /** Runs `task` when everything is deleted, or at once if it is already. */
+  /** Runs `task` when the job is done, or immediately if it already is. */
   whenDone(task: () => void): void {
     if (this.isDone) task();
     else this.#waiting.push(task);
@@ -99,12 +99,13 @@ export class CompactionJob {
 }
 
 /**
- * idle      nothing to do
- * blocked   readers need the revisions, a transaction is half done, or `mayDelete` is false: try
- *           again later
- * index     continue at once
- * records   continue after a pause: this step's share of the pause for a batch
- * finished  a job has ended
+ * The result of `Compaction.step`:
+ *
+ * - idle: nothing is scheduled.
+ * - blocked: a revision is pinned, a transaction is paused, or `mayDelete` is false. Retry later.
+ * - index: continue immediately.
+ * - records: continue after sleeping for `batchFraction` of the interval between batches.
+ * - finished: a job has completed.
  */
 type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 
@@ -112,7 +113,7 @@ export class Compaction {
   readonly #mvcc: Mvcc;
   readonly #hashes: StoredHashes;
   readonly #batchLimit: number;
-  /** The number of records that the last step has looked at. */
+  /** The number of records that the last step processed. */
   #visited = 0;
   readonly #stepRecords: number;
   readonly #jobs: CompactionJob[] = [];
@@ -127,7 +128,7 @@ export class Compaction {
     this.#batchLimit = batchLimit;
   }
 
-  /** The fraction of a batch that the last step has looked at. */
+  /** The fraction of a batch that the last step processed. */
   get stepShare(): number {
     return this.#visited / this.#batchLimit;
   }
@@ -137,7 +138,7 @@ export class Compaction {
     return this.#jobs[0];
   }
 
-  /** The job with which everything scheduled so far is done. */
+  /** The most recently scheduled job. Once it is done, all jobs are. */
   get last(): CompactionJob | undefined {
     return this.#jobs.at(-1);
   }
@@ -156,14 +157,14 @@ export class Compaction {
     return null;
   }
 
-  /** Continues an unfinished compaction after a restart; its hash is unknown. */
+  /** Resumes an unfinished compaction after a restart. It stores no hash. */
   resume(counted: Counted): void {
     this.#add(new CompactionJob(counted, this.#mvcc.compactRevision, false));
   }
 
   /**
-   * How far memory is compacted. A pass over the key index that has not ended counts as not begun,
-   * because it does no harm to repeat it.
+   * The in-memory progress. An incomplete index pass counts as not started, because repeating it is
+   * harmless.
    */
   get counted(): Counted {
     const job = this.#jobs[0];
@@ -173,10 +174,7 @@ export class Compaction {
     return main > 0 ? { revision, main, sub } : allCounted(job.previous);
   }
 
-  /**
-   * Drops all jobs, because other records replace the store. Calls back to everything that waits
-   * for them, as if they were done.
-   */
+  /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
   forget(): void {
     for (const job of this.#jobs.splice(0)) job.done();
   }
@@ -187,7 +185,7 @@ export class Compaction {
     if (job === undefined) return "idle";
     if (this.#mvcc.isPaused || this.#mvcc.pins.hasBelow(job.revision)) return "blocked";
     if (job.fromKey !== undefined) {
-      // Only after a start that has loaded a saved index.
+      // After loading a checkpoint, keys cannot be removed until the hash table is complete.
       if (this.#mvcc.index.hashMore()) this.#compactIndex(job, job.fromKey);
       return "index";
     }
@@ -202,7 +200,7 @@ export class Compaction {
     return "finished";
   }
 
-  /** Returns the highest revision whose compaction a client has asked for, -1 for none. */
+  /** The highest compact revision that a client has requested, or -1. */
   get #askedRevision(): number {
     const { records, compactRevision } = this.#mvcc;
     const asked = records.get(Bucket.meta, MetaKey.askedCompactRev);
@@ -243,7 +241,7 @@ export class Compaction {
     space.compacted(index.findText(key), key, tombstone, end - start);
   }
 
-  /** Looks at one slice. Returns true when it was the last one; a full slice is never the last. */
+  /** Scans one slice of records. Returns true at the end, which a full slice never reports. */
   #countRecords(job: CompactionJob): boolean {
     const kept = job.kept!;
     const hasher = job.hasher!;
@@ -275,17 +273,17 @@ export class Compaction {
 }
 
 const CHUNK_BYTES = 1 << 16;
-/** Three numbers of 64 bits. */
+/** Three 64-bit varints. */
 const ENTRY_BYTES_MAX = 30;
 
-/** A queue of ascending revisions with the sizes of their records, in about four bytes each. */
+/** A FIFO queue of ascending revisions and record sizes, delta-encoded in about 4 bytes each. */
 class RevisionList {
-  /** The revision that `next` has taken. */
+  /** The entry that `next` dequeued last. */
   main = 0;
   sub = 0;
   tombstone = false;
   sizeBytes = 0;
-  /** Varints: the distance of `main`, doubled for the tombstone, then `sub` and the size. */
+  /** Three varints per entry: 2 × (delta of `main`) + tombstone flag, `sub`, and the size. */
   readonly #chunks: Uint8Array[] = [];
   #end = CHUNK_BYTES;
   #lastMain = 0;
@@ -309,7 +307,7 @@ class RevisionList {
     this.#count++;
   }
 
-  /** Takes the first revision. Returns false if there is none. */
+  /** Dequeues the oldest entry into the public fields. Returns false if the queue is empty. */
   next(): boolean {
     if (this.#count === 0) return false;
     const isLastChunk = this.#chunks.length === 1;

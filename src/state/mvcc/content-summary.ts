@@ -1,4 +1,5 @@
-// Identifies the content of a store in three numbers, to compare a database file with a member.
+// Summarizes a store's content in three numbers, so that a database file can be compared with a
+// running member.
 
 import { Job } from "../../base/job.ts";
 import type { HashKey } from "../../base/keyed-hash.ts";

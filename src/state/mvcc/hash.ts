@@ -1,15 +1,16 @@
-// HashKV: a hash that is equal on all members with equal stores, even if some members have deleted
-// more compacted records than others.
+// HashKV, compatible with etcd's server/storage/mvcc/hash.go. Members with the same logical content
+// compute the same hash, even if some have deleted more compacted records than others.
 //
-//   CRC-32C over "key", then key and value of each record in order, without
-//     revisions above the requested one,
-//     compacted revisions that no read can return (not in the keep set), unless the keep set is
-//       empty: then they are included,
-//     a tombstone exactly at the compaction.
+// The hash is a CRC-32C over the bucket name "key", followed by each record's key and value in
+// revision order. It skips:
 //
-// A compaction hashes the state before it deletes anything, from the previous compaction's revision
-// on. The last ten hashes are kept, and members compare these. One consequence is a quirk of etcd:
-// a compaction at revision 0 stores a hash for revision 0, which is then also returned for "now".
+// - revisions above the requested revision;
+// - compacted revisions outside the keep set, unless the keep set is empty;
+// - a tombstone exactly at the compact revision.
+//
+// Each compaction also hashes the records as they were before it, and the last ten of these hashes
+// are retained for members to compare. This reproduces an etcd quirk: compacting revision 0 stores
+// a hash for revision 0, which is then also returned for requests for the current revision.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -23,7 +24,7 @@ import type { Mvcc } from "./mvcc.ts";
 import { ALL_REVISIONS } from "./pins.ts";
 import { RecordScan, type SliceVisitor } from "./record-store.ts";
 
-/** Limits the remembered hashes: etcd's hashStorageMaxSize. */
+/** etcd's hashStorageMaxSize. */
 const STORED_MAX = 10;
 
 const KEY_TAG = (1 << 3) | 2;
@@ -32,7 +33,7 @@ const BUCKET_NAME = latin1Bytes(Bucket.key);
 export interface KeyValueHash {
   readonly hash: number;
   readonly compactRevision: number;
-  /** The requested revision; the current one if that was 0. */
+  /** The requested revision, or the current revision if 0 was requested. */
   readonly revision: number;
 }
 
@@ -50,7 +51,7 @@ export class Hasher {
     this.#isKeepEmpty = isKeepEmpty;
   }
 
-  /** Reports whether `add` needs to know if a record of `main` is kept. */
+  /** Reports whether `add` uses its `isKept` argument for records with this main revision. */
   needsKept(main: number): boolean {
     return main <= this.#compactRevision && !this.#isKeepEmpty;
   }
@@ -80,7 +81,7 @@ export class Hasher {
   }
 }
 
-/** The hashes of the last compactions since the process started. */
+/** The hashes of the most recent compactions. They are not persisted. */
 export class StoredHashes {
   #hashes: KeyValueHash[] = [];
 
@@ -100,14 +101,14 @@ export class StoredHashes {
   }
 }
 
-/** Hashes the store at a revision in steps. Compaction waits until `step` returns true. */
+/** Hashes the store at a revision, incrementally. Blocks compaction until it is done or closed. */
 export class KeyValueHashJob {
   readonly #mvcc: Mvcc;
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #kept: Kept;
   readonly #slots = new Uint32Array(1024);
-  /** Undefined until it is known whether any revision is kept. */
+  /** Undefined until we know whether the keep set is empty. */
   #hasher: Hasher | undefined;
   #fromKey = "";
   readonly #records = new RecordScan(1);
@@ -175,7 +176,7 @@ export class KeyValueHashJob {
   }
 }
 
-/** Returns why the store cannot be hashed at `revision`, or null. */
+/** Returns the error for hashing at `revision`, or null if the revision is valid. */
 export function hashError(mvcc: Mvcc, revision: number): RpcError | null {
   if (revision > mvcc.currentRevision) return Errors.FutureRev;
   return revision > 0 && revision < mvcc.compactRevision ? Errors.Compacted : null;
@@ -196,7 +197,7 @@ export function isRecordKept(
   return kept.has(bytes, foundKeyStart, keyEnd, main, sub);
 }
 
-/** Returns the key inside an encoded KeyValue as text. */
+/** Returns the key of an encoded KeyValue as a latin1 string. */
 export function keyOfRecord(bytes: Uint8Array, start: number, end: number): string {
   const keyEnd = findKey(bytes, start, end);
   return latin1(bytes, foundKeyStart, keyEnd);
@@ -204,7 +205,7 @@ export function keyOfRecord(bytes: Uint8Array, start: number, end: number): stri
 
 let foundKeyStart = 0;
 
-/** Finds the key, which is the first field; without one the key is empty. Returns its end. */
+/** Locates the key field, which comes first if present. Sets `foundKeyStart`, returns the end. */
 function findKey(bytes: Uint8Array, start: number, end: number): number {
   foundKeyStart = start;
   if (start === end || bytes[start] !== KEY_TAG) return start;
@@ -223,28 +224,30 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
   }
 }
 
-// Tells which old revisions a compaction keeps: of each key the newest one not after the
-// compaction. It is asked record by record while the store is scanned, so no set of millions is
-// built. Long walks through a key's history are remembered.
+// The keep set of a compaction: for each key, the newest revision at or below the compact revision.
+// etcd materializes this set, which can have millions of entries. We instead answer each membership
+// query from the key index during the scan, and cache only the results of long history walks.
 
-/** Remember the result of walks longer than this. */
+/** Cache the result of a history walk that visits more nodes than this. */
 const LONG_WALK = 64;
 
 export class Kept {
   readonly #index: KeyIndex;
   readonly #atMain: number;
   readonly #withTombstones: boolean;
-  /** Slot → main and sub of the kept revision; main 0 means none. */
+  /** Maps a slot to its kept revision. `main` is 0 if none is kept. */
   readonly #longWalks = new Map<number, { main: number; sub: number }>();
 
-  /** `withTombstones` also keeps a deletion exactly at the revision. */
+  /** With `withTombstones`, the set also includes tombstones exactly at `atMain`. */
   constructor(index: KeyIndex, atMain: number, withTombstones: boolean) {
     this.#index = index;
     this.#atMain = atMain;
     this.#withTombstones = withTombstones;
   }
 
-  /** Reports whether this revision, which is not after the compaction, is kept for its key. */
+  /**
+   * Reports whether the key's revision (`main`, `sub`) is kept. `main` must not exceed `atMain`.
+   */
   has(key: Uint8Array, start: number, end: number, main: number, sub: number): boolean {
     const slot = this.#index.find(key, start, end);
     if (slot < 0) return false;
@@ -260,7 +263,7 @@ export class Kept {
   }
 
   /**
-   * Reports whether a revision of the key is kept; it is then in the found fields of the history.
+   * Reports whether the key has a kept revision, and leaves it in the history's `found*` fields.
    */
   hasAnyOf(slot: number): boolean {
     const history = this.#index.history;

@@ -3,9 +3,8 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { KeyHistory } from "./key-history.ts";
 
-// etcd's keyIndex in its plainest form: a list of generations, each a list of revisions. Every
-// generation but the last ends with its tombstone; the last one is empty when the key does not
-// exist.
+// Reference model of etcd's keyIndex: a list of generations, each a list of revisions. Every
+// generation but the last ends with a tombstone. The last is empty if the key does not exist.
 interface Revision {
   readonly main: number;
   readonly sub: number;
@@ -51,7 +50,7 @@ class NaiveHistory {
     return undefined;
   }
 
-  /** Returns what a compaction keeps, with its generation and revision. */
+  /** Locates the revision that a compaction at `at` keeps. */
   search(at: number): { generation: number; place: number; isTombstone: boolean } {
     const last = this.generations.length - 1;
     let generation = 0;

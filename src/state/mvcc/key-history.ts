@@ -1,24 +1,27 @@
-// All revisions of all keys, by slot (a small number that stands for a key).
+// The revision history of every key, indexed by slot (a small integer that identifies a key). This
+// is the equivalent of etcd's keyIndex.
 //
-// The revisions of a key form generations: a put begins one, and a tombstone ends it. Most keys
-// have few revisions between two compactions, so the newest one lies in a row of a fixed size and
-// only older ones go to a list. Both are typed arrays: a put leaves no garbage behind.
+// A key's revisions form generations: a put starts a generation and a tombstone ends it. Most keys
+// have few revisions between compactions, so the newest revision is stored in a fixed-size row, and
+// only older revisions go into a linked list. Both live in typed arrays, so a put creates no
+// garbage.
 //
 //   row of a slot (32 bytes)                       node (16 bytes), newest first
 //   ┌──────┬─────────┬─────────┬─────┬──────┐      ┌──────┬─────┬──────┐   ┌──────┬─────┬──────┐
 //   │ main │ created │ version │ sub │ list ┼─────►│ main │ sub │ next ┼──►│ main │ sub │ next ┼─►
 //   └──────┴─────────┴─────────┴─────┴──────┘      └──────┴─────┴──────┘   └──────┴─────┴──────┘
-//   version > 0: live; one more than the number of revisions since creation, those that
-//                compaction took included (a record that `etcdutl` made may have version 0)
-//   version < 0: `main` is the tombstone that closed the generation; otherwise as above
-//   version = 0: the slot is not in use
+//   version > 0: the key is live, and this is its KeyValue.version plus 1 (the offset is needed
+//                because `etcdutl` can write a record with version 0)
+//   version < 0: the key is deleted, `main` is its tombstone, and the magnitude is as above
+//   version = 0: the slot is unused
 //
-// A generation before that of the row starts in the list with its tombstone, marked by
-// CLOSES in `sub`, followed by two nodes that hold no revision but its `created` and `version`:
+// In the list, each earlier generation starts with its tombstone, flagged with CLOSES in `sub`. The
+// next two nodes hold that generation's `created` and `version` instead of revisions:
 //
 //   [tombstone | CLOSES] → [created] → [version] → older revisions → [tombstone | CLOSES] → …
 //
-// Finding a revision walks from the newest, as etcd does: readers mostly want what is recent.
+// As in etcd, lookups walk from newest to oldest, because most reads are for recent revisions.
+// Results are returned in the `found*` fields to avoid allocating.
 
 import { assert } from "../../base/assert.ts";
 
@@ -52,7 +55,7 @@ function newSegment(words: number): Segment {
 
 const NO_SEGMENT = newSegment(0);
 
-/** Uses the memory of a saved array; a short one is copied to make room for more. */
+/** Wraps a checkpoint array without copying it, unless it is partial and needs space to grow. */
 function segmentOf(saved: Float64Array, words: number): Segment {
   if (saved.length === words) {
     const { buffer, byteOffset } = saved;
@@ -75,9 +78,9 @@ export class KeyHistory {
   readonly #rows: Segment[] = [];
   readonly #nodes: Segment[] = [];
   #nodeCount = 1; // 0 is the end of a list
-  /** How many arrays of nodes `takeNodes` has taken. */
+  /** The number of node segments that `takeNodes` has removed. */
   #takenNodes = 0;
-  /** First nodes of lists that are free, the current one last. */
+  /** A stack of the heads of freed lists. Nodes are reused from the top list. */
   readonly #freeLists: number[] = [];
 
   /** The number of nodes ever created, in lists or free. */
@@ -89,7 +92,7 @@ export class KeyHistory {
     return 8 * (this.#rows.length * ROWS * ROW_WORDS + this.#nodes.length * NODES * 2);
   }
 
-  /** Creates a row for `slot`. Slots come in ascending order, or again after `clear`. */
+  /** Ensures that `slot` has a row. New slots must be added in ascending order. */
   ensure(slot: number): void {
     if (slot >>> ROW_BITS === this.#rows.length) this.#rows.push(newSegment(ROWS * ROW_WORDS));
   }
@@ -98,12 +101,12 @@ export class KeyHistory {
     return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_WORDS + VERSION]! > 0;
   }
 
-  /** Returns the main revision of the newest change, even of a tombstone. */
+  /** Returns the main revision of the newest change, which may be a tombstone. */
   modified(slot: number): number {
     return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_WORDS + MAIN]!;
   }
 
-  /** Reports whether the newest change is this one or a later one. */
+  /** Reports whether the key's newest change is at or after (`main`, `sub`). */
   isPast(slot: number, main: number, sub: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
@@ -188,7 +191,7 @@ export class KeyHistory {
     return true;
   }
 
-  /** Records the first record of a key that is found at start. */
+  /** Initializes a slot from the key's first record at startup. */
   restore(slot: number, main: number, sub: number, created: number, version: number): void {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
@@ -214,9 +217,8 @@ export class KeyHistory {
   }
 
   /**
-   * Drops revisions that are invisible from `atMain` on. Returns true when nothing is left and the
-   * key must be removed. A remaining revision that is not newer than `atMain` is in the found
-   * fields, with `foundMain` 0 for none.
+   * Drops the revisions that no read at or above `atMain` can see. Returns true if none remain and
+   * the key must be removed. Leaves the kept revision in the `found*` fields, as `search` does.
    */
   compact(slot: number, atMain: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
@@ -243,11 +245,11 @@ export class KeyHistory {
   }
 
   /**
-   * Finds the revision that a compaction at `atMain` keeps (`foundMain` 0: none; `foundVersion` <
-   * 0: a tombstone). Returns the last node that stays, or 0.
+   * Finds the revision that a compaction at `atMain` keeps. `foundMain` is 0 if there is none, and
+   * `foundVersion` is negative for a tombstone. Returns the last list node to retain, or 0.
    *
-   * The relevant generation is the oldest one that is the newest or was closed at `atMain` or
-   * later; within it, the newest revision not after `atMain` counts.
+   * As in etcd, it picks the oldest generation that is still open or was closed at or after
+   * `atMain`, and within that generation the newest revision at or below `atMain`.
    */
   search(slot: number, atMain: number): number {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
@@ -277,7 +279,7 @@ export class KeyHistory {
       this.walked++;
       if (sub >= CLOSES) {
         if (main < atMain) return stays;
-        // An older generation reaches to `atMain`, so that one counts.
+        // This older generation was closed at or after `atMain`, so it takes precedence.
         this.foundMain = 0;
         this.foundVersion = 1;
         stays = this.#nextOf(this.#nextOf(node));
@@ -320,8 +322,8 @@ export class KeyHistory {
   }
 
   /**
-   * Copies the row of a slot to row `to` of `target`, and up to `nodesMax` nodes of its list.
-   * Returns the first node that is left, or 0.
+   * Copies a slot's row to row `to` of `target`, along with up to `maxNodes` list nodes. Returns
+   * the first node that was not copied, or 0.
    */
   copyRow(slot: number, target: KeyHistory, to: number, nodesMax: number): number {
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
@@ -336,7 +338,7 @@ export class KeyHistory {
     return this.copyNodes(list, target, nodesMax);
   }
 
-  /** Continues `copyRow`. The nodes of a list follow each other in `target`. */
+  /** Continues `copyRow`. A list's nodes are contiguous in `target`. */
   copyNodes(first: number, target: KeyHistory, nodesMax: number): number {
     let node = first;
     for (let left = nodesMax; node !== 0 && left > 0; left--) {
@@ -348,12 +350,12 @@ export class KeyHistory {
     return node;
   }
 
-  /** Returns the memory of `count` rows from that of `slot` on, which are in one array. */
+  /** Returns a view of `count` rows starting at `slot`, which must be the first in its segment. */
   rowsAt(slot: number, count: number): Float64Array {
     return this.#rows[slot >>> ROW_BITS]!.doubles.subarray(0, count * ROW_WORDS);
   }
 
-  /** Takes the memory of full arrays of nodes out of this history, or of all when it is done. */
+  /** Removes and returns the full node segments, and also the partial segment if `isComplete`. */
   takeNodes(isComplete: boolean): Float64Array[] {
     const taken: Float64Array[] = [];
     const end = isComplete ? this.#nodes.length : this.#nodeCount >>> NODE_BITS;
@@ -365,14 +367,14 @@ export class KeyHistory {
     return taken;
   }
 
-  /** Forgets the rows of an array that was saved. */
+  /** Releases the row segment that contains `slot`, after it has been checkpointed. */
   dropRows(slot: number): void {
     this.#rows[slot >>> ROW_BITS] = NO_SEGMENT;
   }
 
   /**
-   * Uses saved rows, those of the next slots, and reports whether all their keys are live. All
-   * arrays but the last must be full.
+   * Appends a segment of checkpointed rows, and reports whether all its keys are live. Every
+   * segment but the last must be full.
    */
   loadRows(saved: Float64Array): boolean {
     this.#rows.push(segmentOf(saved, ROWS * ROW_WORDS));
@@ -384,7 +386,7 @@ export class KeyHistory {
     this.#nodes.push(segmentOf(saved, 2 * NODES));
   }
 
-  /** Ends the loading. Returns false if nodes are missing. */
+  /** Finishes loading a checkpoint. Returns false if nodes are missing. */
   loaded(nodeCount: number): boolean {
     this.#nodeCount = nodeCount + 1;
     return this.#nodes.length === (nodeCount === 0 ? 0 : (nodeCount >>> NODE_BITS) + 1);
@@ -441,7 +443,7 @@ export class KeyHistory {
     words[2 * at + 3] = next;
   }
 
-  /** Frees a whole list at once, however long it is. */
+  /** Frees a whole list in O(1). */
   #freeList(list: number): void {
     if (list !== 0) this.#freeLists.push(list);
   }

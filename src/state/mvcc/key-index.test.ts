@@ -5,7 +5,7 @@ import { Job } from "../../base/job.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { KeyIndex, KeySort, KeyTable } from "./key-index.ts";
 
-/** The index together with its expected content: whether each key is live. */
+/** A KeyIndex paired with a reference model that maps each key to whether it is live. */
 class Checked {
   readonly index = new KeyIndex({ low: 7, high: 0 });
   readonly keys = new Map<string, boolean>();
@@ -169,7 +169,7 @@ function textsOf(keys: readonly string[]): ConstructorParameters<typeof KeyTable
   return { equals: (slot, bytes, start, end) => keys[slot] === latin1(bytes, start, end) };
 }
 
-/** A table whose hash lets many keys collide: only the last character counts. */
+/** A table that hashes only the last byte, so that many keys collide. */
 class CollidingTable extends KeyTable {
   override hash(bytes: Uint8Array, start: number, end: number): number {
     return end === start ? 0 : bytes[end - 1]! & 3;
@@ -226,7 +226,7 @@ test("the hash spreads similar keys, and depends on the hash key", () => {
     shards.add(hash >>> 22);
     cells.add(hash & 4095);
   }
-  // Of 1024 shards some 19 stay empty with 4096 keys, of 4096 cells some 1507.
+  // With 4096 keys, we expect about 19 of 1024 shards and 1507 of 4096 cells to stay empty.
   assert.ok(shards.size > 980, `${shards.size} shards`);
   assert.ok(cells.size > 2400, `${cells.size} cells`);
 });

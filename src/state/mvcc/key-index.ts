@@ -1,12 +1,14 @@
-// All keys and their revisions in memory (etcd's treeIndex). It finds the revision of a key to read
-// without touching the disk.
+// The in-memory index of all keys and their revisions, equivalent to etcd's treeIndex. It finds the
+// revision to read for a key without touching the disk.
 //
-//   bytes of a key ──► KeyTable ──► slot ──► KeyHistory   (exact key: one probe)
-//   [from, to)     ──► KeyOrder ──► slots ──► KeyHistory  (ranges, in byte order)
-//   slot ──► KeyTexts ──► key
+// Each key is identified by a slot, a small integer that indexes several typed arrays. Keeping the
+// index off the V8 heap means that garbage collection pauses do not grow with the number of keys.
 //
-// A key takes about 80 bytes, and those that it does not share with its neighbours.
-// Slots of compacted keys are reused.
+//   key bytes  ──► KeyTable ──► slot  ──► KeyHistory  (point lookups: a hash table)
+//   [from, to) ──► KeyOrder ──► slots ──► KeyHistory  (range scans: a B+ tree)
+//   slot       ──► KeyArena ──► key
+//
+// A key costs about 80 bytes plus its prefix-compressed suffix. Compaction frees slots for reuse.
 
 import { assert } from "../../base/assert.ts";
 import { Job } from "../../base/job.ts";
@@ -16,9 +18,9 @@ import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
 import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 
-/** Slots per step at the end of a restore: a few tenths of a millisecond. */
+/** Slots collected per step of `finishRestore`: a few tenths of a millisecond. */
 const COLLECTED_SLOTS = 8192;
-/** Loaded keys put into the hash table per step: half a millisecond. */
+/** Checkpointed keys added to the hash table per step: about 0.5 ms. */
 const HASHED_SLOTS = 2048;
 const APPENDED_SLOTS: number = 8 * LEAF_SLOTS;
 
@@ -27,24 +29,24 @@ export class KeyIndex {
   /** The number of keys, including those that only have a tombstone. */
   keyCount = 0;
 
-  /** Grows with each call of `compact`. */
+  /** Incremented by each call to `compact`. */
   compactCount = 0;
 
   readonly #texts = new KeyTexts();
   readonly #freeSlots: number[] = [];
   #slotCount = 0;
-  /** The slots up to here are in the hash table, of those that were loaded. */
+  /** Slots in [#hashedEnd, #loadedEnd) came from a checkpoint and are not in the hash table yet. */
   #hashedEnd = 0;
   #loadedEnd = 0;
-  /** True if the keys are in order during a restore, too; otherwise they are sorted at its end. */
+  /** True if a restore keeps `#order` up to date. Otherwise it sorts all keys at the end. */
   #isInOrder: boolean;
   readonly #savesMemory: boolean;
   readonly #table: KeyTable;
   #order: KeyOrder;
 
   /**
-   * With `savesMemory` a restore needs no more memory than the index, but a third more time: it
-   * inserts each key in order, instead of sorting all of them at the end.
+   * With `savesMemory`, a restore inserts each key in order instead of sorting all keys at the end.
+   * That needs no memory beyond the index itself, but takes about 33% longer.
    */
   constructor(hashKey: HashKey, savesMemory = false) {
     this.#savesMemory = this.#isInOrder = savesMemory;
@@ -61,7 +63,7 @@ export class KeyIndex {
     return this.#order.live;
   }
 
-  /** The memory of the index, which is outside of V8's heap. */
+  /** The off-heap memory that the index uses. */
   get memoryBytes(): number {
     return (
       this.history.memoryBytes +
@@ -71,17 +73,17 @@ export class KeyIndex {
     );
   }
 
-  /** The memory of long keys, which are strings in V8's heap. */
+  /** The V8 heap memory used by long keys, which are stored as strings. */
   get longKeyBytes(): number {
     return this.#texts.longKeyBytes;
   }
 
-  /** The share of the slots that new keys can use again. */
+  /** The fraction of slots that are free for reuse. */
   get spareShare(): number {
     return this.#freeSlots.length / Math.max(1, this.#slotCount);
   }
 
-  /** Returns the slot of a key, which may be deleted, or -1. */
+  /** Returns the slot of a live or deleted key, or -1 if the key is not in the index. */
   find(bytes: Uint8Array, start: number, end: number): number {
     return this.#find(this.#table.hash(bytes, start, end), bytes, start, end);
   }
@@ -125,17 +127,14 @@ export class KeyIndex {
   }
 
   /**
-   * Collects the slots of at most `limit` keys in [from, to) in order, deleted ones too. Returns
-   * their number.
+   * Writes the slots of up to `limit` keys in [from, to) to `target`, in key order, including
+   * deleted keys. An undefined `to` means no upper bound. Returns the number of slots.
    */
   collect(from: string, to: string | undefined, target: Uint32Array, limit: number): number {
     return this.#order.collect(from, to, target, limit, false);
   }
 
-  /**
-   * Collects the slots of at most `limit` keys in [from, to) that exist now, in order. Returns
-   * their number. Skipping a million deleted keys costs almost nothing.
-   */
+  /** Like `collect`, but only for live keys. Skipping even a million deleted keys is cheap. */
   collectLive(from: string, to: string | undefined, target: Uint32Array, limit: number): number {
     return this.#order.collect(from, to, target, limit, true);
   }
@@ -146,8 +145,8 @@ export class KeyIndex {
   }
 
   /**
-   * Compacts the history of slots from `collect` and removes keys without a remaining revision.
-   * Returns how many keep a revision not newer than `atMain`.
+   * Compacts the histories of the first `count` slots and removes the keys that have no revision
+   * left. Returns the number of keys that keep a revision at or below `atMain`.
    */
   compact(slots: Uint32Array, count: number, atMain: number): number {
     let kept = 0;
@@ -161,7 +160,7 @@ export class KeyIndex {
     return kept;
   }
 
-  /** Adds a record at start, in the order of revisions. Returns the slot. */
+  /** Adds a record at startup and returns its slot. Records must arrive in revision order. */
   restore(
     bytes: Uint8Array,
     start: number,
@@ -171,7 +170,7 @@ export class KeyIndex {
     const hash = this.#table.hash(bytes, start, end);
     let slot = this.#find(hash, bytes, start, end);
     if (slot >= 0) {
-      // etcd ignores a tombstone of a deleted key as well.
+      // Like etcd, ignore a tombstone for a key that is already deleted.
       if (this.#isInOrder) {
         if (record.tombstone) this.tombstone(slot, record.main, record.sub);
         else this.putSlot(slot, record.main, record.sub);
@@ -188,7 +187,7 @@ export class KeyIndex {
 
   /** Continues a restore after `finishRestore`. */
   continueRestore(): void {
-    // The keys that follow are sorted with all others.
+    // The next `finishRestore` sorts all keys again, old and new.
     if (!this.#isInOrder) this.#order = this.#newOrder();
   }
 
@@ -197,15 +196,15 @@ export class KeyIndex {
   }
 
   /**
-   * Makes room for keys that `load` will add to this empty index. If many more will follow, it is
-   * faster to put all of them in order at the end.
+   * Presizes this empty index for a checkpoint of `keyCount` keys. `isMost` is false if many more
+   * keys will be restored afterward, in which case one sort at the end is faster.
    */
   expect(keyCount: number, isMost: boolean): void {
     this.#isInOrder = isMost || this.#savesMemory;
     this.#table.expect(keyCount);
   }
 
-  /** Adds saved keys, which are in order and follow all others. */
+  /** Appends checkpointed keys, which must be sorted and greater than all existing keys. */
   load(rows: Float64Array, texts: SavedTexts): void {
     const first = this.#slotCount;
     const count = texts.lengths.length;
@@ -224,15 +223,16 @@ export class KeyIndex {
   }
 
   /**
-   * Puts some loaded keys into the hash table. Returns true when all are there. Until then the
-   * others are found by their order, so a start need not wait for this; but none may be removed.
+   * Adds a batch of checkpointed keys to the hash table. Returns true once all are added. Until
+   * then, lookups fall back to the tree, so startup does not have to wait, but no key may be
+   * removed.
    */
   hashMore(): boolean {
     const first = this.#hashedEnd;
     const count = Math.min(HASHED_SLOTS, this.#loadedEnd - first);
     const hashes = new Int32Array(count);
     for (let i = 0; i < count; i++) hashes[i] = this.#texts.hashAt(first + i, this.#table);
-    // In a loop of its own the processor waits for the memory of several keys at a time.
+    // A separate loop lets the CPU overlap the cache misses of several keys.
     for (let i = 0; i < count; i++) this.#table.insert(hashes[i]!, first + i);
     this.#hashedEnd += count;
     return this.#hashedEnd === this.#loadedEnd;
@@ -249,7 +249,7 @@ export class KeyIndex {
    */
   finishRestore(): Job {
     if (this.#isInOrder) return Job.of([]);
-    // Not with `push`: an array of a million entries takes 65 ms to grow.
+    // Preallocate, because growing an array of a million elements blocks for 65 ms.
     const keys = new Array<string>(this.#slotCount);
     let collected = 0;
     let sort: KeySort | undefined;
@@ -298,27 +298,27 @@ export class KeyIndex {
   }
 }
 
-// From the bytes of a key to its slot: a hash table in typed arrays.
+// A sharded, open-addressing hash table in typed arrays that maps a key's bytes to its slot.
 //
-// Why not a Map: a Map of a million keys takes 30 to 60 bytes a key that the collector scans, and
-// stands still for 100 ms when it doubles. Here a key costs 11 to 21 bytes, and the table is cut
-// into shards, each growing by itself in a fraction of a millisecond at ten million keys.
+// A Map with a million keys would use 30 to 60 bytes per key, all scanned by the garbage collector,
+// and would block for 100 ms when it doubles. This table uses 11 to 21 bytes per key, and each
+// shard grows independently, in a fraction of a millisecond even at ten million keys.
 //
-//   hash   ┌ 10 bits: shard ┐┌ … low bits: where to start probing ┐
-//   cell   │ slot + 1, 0: empty │ hash │
+//   hash   │ top 10 bits: shard │ low bits: first cell to probe │
+//   cell   │ slot + 1, or 0 if empty │ hash │
 //
-// Probing is linear; removal moves later cells back, so no tombstones remain. With the hash in the
-// cell neither growing nor probing has to look at other keys.
+// It uses linear probing with backward-shift deletion, so it needs no tombstones. Each cell stores
+// the full hash, so neither growing nor probing has to read other keys.
 
 const SHARD_BITS = 10;
 const SHARDS = 1 << SHARD_BITS;
 const SHARD_SHIFT = 32 - SHARD_BITS;
 
-/** Words per cell, as a shift. */
+/** log2 of the words per cell. */
 const CELL_SHIFT = 1;
 const CELL = 1 << CELL_SHIFT;
 const FIRST_CELLS = 8;
-/** A shard doubles above this fill: probes stay short, at 1.3 to 2.7 cells per key. */
+/** A shard doubles above this load factor. That keeps probes short, at 1.3 to 2.7 cells per key. */
 const FILL_MAX = 0.75;
 
 export class KeyTable {
@@ -330,14 +330,14 @@ export class KeyTable {
   readonly #counts = new Uint32Array(SHARDS);
   #scratch = new Uint8Array(256);
 
-  /** `hashKey` must be secret: otherwise clients could choose keys that all have the same hash. */
+  /** `hashKey` must be secret, or clients could mount a hash-flooding attack. */
   constructor(texts: Pick<KeyTexts, "equals">, hashKey: HashKey) {
     this.#texts = texts;
     this.#hashKey = hashKey;
     for (let i = 0; i < SHARDS; i++) this.#renew(i, FIRST_CELLS);
   }
 
-  /** Makes room for this many keys in an empty table. */
+  /** Presizes an empty table for `keyCount` keys. */
   expect(keyCount: number): void {
     let cells = FIRST_CELLS;
     while (FILL_MAX * cells < (1.1 * keyCount) / SHARDS) cells *= 2;
@@ -392,7 +392,7 @@ export class KeyTable {
     this.#counts[shard]!--;
     for (let at = (hole + CELL) & mask; cells[at] !== 0; at = (at + CELL) & mask) {
       const home = (cells[at + 1]! << CELL_SHIFT) & mask;
-      // The cell may fill the hole only if its home does not lie behind the hole.
+      // Move the cell into the hole only if its home position is at or before the hole.
       if (((at - home) & mask) < ((at - hole) & mask)) continue;
       cells[hole] = cells[at]!;
       cells[hole + 1] = cells[at + 1]!;
@@ -409,7 +409,7 @@ export class KeyTable {
     }
   }
 
-  /** Gives the shard this many empty cells. */
+  /** Replaces the shard with `cellCount` empty cells. */
   #renew(shard: number, cellCount: number): Int32Array {
     const cells = new Int32Array(CELL * cellCount);
     this.memoryBytes += cells.byteLength - (this.#shards[shard]?.byteLength ?? 0);
@@ -435,16 +435,16 @@ function place(cells: Int32Array, hash: number, cell: number): void {
 // store.
 
 const RUN = 8;
-/** Moves per step: half a millisecond when each comparison waits for memory. */
+/** Moves per step: about 0.5 ms if every comparison misses the cache. */
 const STEP_MOVES = 4096;
 
 export class KeySort implements Job {
   readonly #keys: readonly string[];
   #from: Uint32Array;
   #to: Uint32Array;
-  /** The length of the runs that are merged in pairs; 0 while the first ones are made. */
+  /** The length of the runs being merged, or 0 while the initial runs are built. */
   #width = 0;
-  /** The pair at work: next number of each run, the ends of both, and where the next one goes. */
+  /** The current merge: the next index in each run, the end of each run, and the output index. */
   #left = 0;
   #right = 0;
   #middle = 0;
@@ -457,7 +457,7 @@ export class KeySort implements Job {
     this.#to = new Uint32Array(keys.length);
   }
 
-  /** The numbers in the order of their keys, once `step` has returned true. */
+  /** The indexes in key order. Valid once `step` has returned true. */
   get order(): Uint32Array {
     assert(this.#width >= this.#keys.length, "the order is read before all keys are sorted");
     return this.#from;
@@ -498,7 +498,7 @@ export class KeySort implements Job {
     this.#end = Math.min(start + 2 * this.#width, count);
   }
 
-  /** Merges at most `movesMax` numbers of the pair, and returns how many it has moved. */
+  /** Merges up to `maxMoves` elements of the current pair of runs. Returns the work done. */
   #merge(movesMax: number): number {
     const keys = this.#keys;
     const from = this.#from;

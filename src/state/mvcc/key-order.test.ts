@@ -37,8 +37,8 @@ class List extends HeadedKeys {
   }
 }
 
-// Few characters, including the lowest and the highest, so that prefixes, equal heads, keys that
-// begin with others and words of all bits are common.
+// A small alphabet that includes the extreme bytes, so that shared prefixes, equal abbreviations
+// and all-ones words are common.
 const text = fc.array(fc.constantFrom("\0", "a", "b", "\x7f", "\x80", "\xff"), { maxLength: 9 });
 const key = fc
   .tuple(fc.constantFrom("", "/registry/pods/", "/registry/leases/", "\xff\xff\xff\xff"), text)

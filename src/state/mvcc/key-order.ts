@@ -2,34 +2,30 @@ import { pushAll } from "../../base/lists.ts";
 import type { KeyHistory } from "./key-history.ts";
 import { fullArray } from "./key-texts.ts";
 
-// A short sorted list of keys that is searched without looking at most of them. It stores a head of
-// each key: the four characters after those that all keys of the list have in common.
+// Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
+// is the four bytes that follow the prefix shared by all keys in the list.
 //
 //   prefix = 14      /registry/pods/default/a7   ─► heads   "/def"
 //                    /registry/pods/kube-system/b           "/kub"
 //                    /registry/pods/monitoring/c            "/mon"
 //
-// The heads of a list are adjacent in memory, while keys are strings all over the heap: a binary
-// search among strings waits for memory three times per step, which was most of the cost of a new
-// key. Where heads are equal, the keys themselves decide.
+// Heads are contiguous in memory, whereas comparing full keys costs three cache misses per step,
+// which would dominate the cost of an insert. Full keys are compared only to break ties.
 
-/**
- * Characters are below 256, so four fill a word; flipping this bit makes the order that of signed
- * numbers.
- */
+/** Flipping the top bit makes signed comparison of heads match unsigned byte order. */
 const SIGN = 1 << 31;
 const HEAD_MAX = 0x7fff_ffff;
 
-/** Stands for the prefix of a list whose heads are computed when it is first searched. */
+/** A `prefix` value meaning that the heads will be computed on the first search. */
 const NOT_YET = -1;
 const NO_HEADS = new Int32Array(0);
 
-/** Subclasses store the keys, this class the heads. */
+/** Maintains the heads and searches them. Subclasses store the keys. */
 export abstract class HeadedKeys {
   size = 0;
-  /** Signed numbers, which V8 keeps in registers and in arrays of any kind. */
+  /** Signed, because V8 handles int32 values without boxing. */
   heads: Int32Array = NO_HEADS;
-  /** The number of leading characters that all keys share; it may be too low. */
+  /** A lower bound on the length of the prefix that all keys share. */
   prefix = 0;
 
   readonly #capacity: number;
@@ -40,9 +36,7 @@ export abstract class HeadedKeys {
 
   protected abstract keyAt(at: number): string;
 
-  /**
-   * Returns the first position whose key is not less than `key`, or greater than it if `isBehind`.
-   */
+  /** Returns the first position whose key is >= `key`, or > `key` if `isUpperBound`. */
   search(key: string, isBehind: boolean): number {
     if (this.prefix === NOT_YET) this.rebuild();
     const { size, heads, prefix } = this;
@@ -51,7 +45,7 @@ export abstract class HeadedKeys {
       const sample = this.keyAt(0);
       const shared = sharedLength(key, sample, prefix);
       if (shared < prefix) {
-        // All keys are equal in the compared part, so `key` is before or behind all of them.
+        // `key` diverges within the shared prefix, so it sorts before or after the whole list.
         if (shared === key.length) return 0;
         return key.charCodeAt(shared) < sample.charCodeAt(shared) ? 0 : size;
       }
@@ -89,7 +83,7 @@ export abstract class HeadedKeys {
     this.size--;
   }
 
-  /** Called after keys were cut off: the remaining ones may share more characters. */
+  /** Call after truncating the list, because the remaining keys may share a longer prefix. */
   protected tighten(): void {
     if (this.size > 0 && this.#sharedByAll() > this.prefix) this.rebuild();
   }
@@ -103,16 +97,14 @@ export abstract class HeadedKeys {
     for (let at = 0; at < size; at++) heads[at] = headOf(this.keyAt(at), this.prefix);
   }
 
-  /** All keys share what the first and the last key share. */
+  /** In a sorted list, the prefix shared by all keys is the prefix shared by the first and last. */
   #sharedByAll(): number {
     const first = this.keyAt(0);
     return sharedLength(first, this.keyAt(this.size - 1), first.length);
   }
 }
 
-/**
- * Returns four characters from `at` (zeros behind the end) as a number that sorts like the strings.
- */
+/** Packs four characters starting at `at`, zero-padded, into an order-preserving int32. */
 function headOf(key: string, at: number): number {
   const left = key.length - at;
   let head = 0;
@@ -142,38 +134,37 @@ function firstNotBelow(heads: Int32Array, from: number, to: number, head: number
   return low;
 }
 
-// The slots in the order of their keys: a tree of fixed height three.
+// Slots in key order: a counted B+ tree with a fixed height of three.
 //
-//   groups        [ ≤ … ]                         live keys below, first keys of leaves
-//     leaves      [ ≤ 256 ] [ ≤ 256 ] …           live keys
+//   groups        [ … ]                           live key count, first key of each leaf
+//     leaves      [ ≤ 256 ] [ ≤ 256 ] …           live key count
 //       slots     [ ≤ 256 ] [ ≤ 256 ] [ ≤ 256 ] …
 //
-// 65,536 keys fill a group, so the array of groups stays short (some 250 at ten million keys) and
-// needs no fourth level. Live counts at each level answer "how many keys in [from, to) now" with
-// two descents, a sum over groups and a look at two leaves. Both levels are searched by the heads
-// of their keys (`HeadedKeys`).
+// A group holds up to 65,536 keys, so the root array stays short (about 250 entries at ten million
+// keys) and no fourth level is needed. The live counts let `countLive` work without visiting the
+// keys in the range. Groups and leaves are searched with `AbbreviatedKeys`.
 //
-// Places (group, leaf, position) are valid until the next change. Work that pauses remembers its
-// next key and seeks it again.
+// A position (group, leaf, offset) is valid only until the next change, so incremental scans
+// remember their next key and seek to it again.
 
 export const LEAF_SLOTS = 256;
 const GROUP_LEAVES = 256;
 /** Adjacent leaves with at most this many slots together are merged after a removal. */
 const MERGED_LEAF_SLOTS = 160;
-/** How much moves to the new leaf or group when a full last one is split. */
+/** The number of entries that move to the new node when an append splits a leaf or group. */
 const APPENDED = 16;
 
 type KeyOf = (slot: number) => string;
 
 class Leaf extends HeadedKeys {
   live = 0;
-  /** Restored leaves have parts of one array. A short one gets its own when it grows. */
+  /** Restored leaves are views of one shared array. A short leaf gets its own copy to grow. */
   slots: Uint32Array;
   readonly #keyOf: KeyOf;
   /** Most searches compare with the first key. */
   #first: string | undefined;
 
-  /** Keeps `slots`. Looks at their keys later, when one is searched here. */
+  /** Takes ownership of `slots`. Their heads are computed lazily, on the first search. */
   constructor(keyOf: KeyOf, slots: Uint32Array = new Uint32Array(0)) {
     super(LEAF_SLOTS);
     this.slots = slots;
@@ -292,7 +283,7 @@ export class KeyOrder {
   get memoryBytes(): number {
     let leaves = 0;
     for (const group of this.#groups) leaves += group.size;
-    // Leaves that were not searched since the start have no heads, and half of this.
+    // An upper bound: leaves that have never been searched have no heads and use half as much.
     return leaves * LEAF_SLOTS * 8;
   }
 
@@ -330,7 +321,7 @@ export class KeyOrder {
     this.#addLive(by);
   }
 
-  /** Changes the counts at the present place. */
+  /** Adjusts the live counts at the current position. */
   #addLive(by: 1 | -1): void {
     const group = this.#groups[this.#group]!;
     group.live += by;
@@ -353,8 +344,8 @@ export class KeyOrder {
   }
 
   /**
-   * Appends slots whose keys are in order and follow all others, and keeps their array. `areLive`
-   * saves a look at each.
+   * Appends sorted slots whose keys are greater than all existing keys, and takes ownership of the
+   * array. Pass `areLive` to skip checking each slot.
    */
   append(slots: Uint32Array, areLive = false): void {
     let group = this.#groups.at(-1);
@@ -395,8 +386,8 @@ export class KeyOrder {
   }
 
   /**
-   * Collects at most `limit` slots of keys in [from, to) in order and returns their number. With
-   * `liveOnly` it skips deleted keys, most of them without looking at them.
+   * Writes the slots of up to `limit` keys in [from, to) to `target`, in order, and returns their
+   * number. `liveOnly` skips deleted keys, and skips fully deleted leaves and groups in one step.
    */
   collect(
     from: string,
@@ -435,8 +426,8 @@ export class KeyOrder {
   }
 
   /**
-   * Moves to the first key not less than `key`. With `inside` the place may be one behind the last
-   * key of the leaf to which `key` belongs.
+   * Seeks to the first key >= `key`. With `inside`, it stays in the leaf where `key` would be
+   * inserted, so the position may be one past that leaf's last key.
    */
   #seek(key: string, inside: boolean): void {
     const groups = this.#groups;
@@ -480,11 +471,11 @@ export class KeyOrder {
     return live;
   }
 
-  /** Splits the full leaf at the present place, and its group if that is full as well. */
+  /** Splits the full leaf at the current position, and its group if that overflows. */
   #makeRoom(): void {
     const group = this.#groups[this.#group]!;
     const leaf = group.leaves[this.#leaf]!;
-    // Keys that arrive in ascending order leave full leaves and groups behind.
+    // Split unevenly on append, so that ascending inserts leave nearly full leaves and groups.
     const atEnd = this.#position === leaf.size && this.#leaf === group.size - 1;
     const kept = atEnd ? leaf.size - APPENDED : leaf.size >>> 1;
     const next = new Leaf(this.#keyOf);

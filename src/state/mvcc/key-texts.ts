@@ -1,16 +1,15 @@
-// The bytes of all keys, by slot. They lie in a few large arrays outside of V8's heap, so that the
-// collector has nothing to do with them, however many there are.
+// Arena storage for the bytes of all keys, indexed by slot. The keys live in a few large off-heap
+// arrays, so they add no garbage collection work.
 //
-// Keys of 8192 slots share an array. It begins with the first of them, and of each key it has only
-// the rest behind what both have in common. A saved index has its keys in order, so after a start
-// that is little.
+// Each block holds the keys of 8192 slots with prefix compression. It starts with a base key (the
+// first key stored), and for every key it stores only the suffix after the prefix shared with the
+// base key. An index checkpoint assigns slots in key order, so suffixes are short after a restart.
 //
-//   bytes    23 /registry/pods/web/a-17 │ 9 │ b-03 │ …     the model with its length, then rests
-//   starts   where the rest begins, and in the low byte how much of the model comes before it
-//   lengths  of the rest
+//   bytes    23 /registry/pods/web/a-17 │ 9 │ b-03 │ …     length-prefixed base key, then suffixes
+//   starts   suffix offset << 8 | length of the shared prefix
+//   lengths  suffix length
 //
-// New rests are appended; those of removed keys stay until there is no room, and then the others
-// move together.
+// New suffixes are appended. The space of removed keys is reclaimed when the block next fills up.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
@@ -18,18 +17,18 @@ import { copyRange } from "../../wire/protobuf/writer.ts";
 const PIECE_BITS = 13;
 const PIECE_SLOTS = 1 << PIECE_BITS;
 const PIECE_MASK = PIECE_SLOTS - 1;
-/** Room for the longest model. */
+/** Large enough for the longest base key. */
 const FIRST_BYTES = 256;
-/** Longer keys are strings, so that an array stays small enough to be copied in one turn. */
+/** Longer keys are stored as strings, so that a block stays small enough to copy in one step. */
 const LENGTH_MAX = 1000;
 const IS_LONG = 0xffff;
 const SHARED_BITS = 8;
 const SHARED_MAX = (1 << SHARED_BITS) - 1;
 
-/** Holds the key that `#join` has put together. */
+/** Scratch buffer for the key that `#join` reassembles. */
 const joined = new Uint8Array(LENGTH_MAX);
 
-/** The keys of slots that follow each other. Those in `long` are not in the arrays. */
+/** One block as stored in an index checkpoint. The keys in `long` are not in the arrays. */
 export interface SavedTexts {
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array;
@@ -47,7 +46,7 @@ interface Piece {
   usedBytes: number;
   /** The part of `usedBytes` that belongs to removed keys. */
   deadBytes: number;
-  /** All slots that were ever used are below this one. */
+  /** One more than the highest slot offset ever used in this block. */
   slotCount: number;
   readonly starts: Uint32Array;
   readonly lengths: Uint16Array;
@@ -79,7 +78,7 @@ export class KeyTexts {
     return true;
   }
 
-  /** Returns the hash that `table` has for the key. */
+  /** Hashes the slot's key with `table`'s hash function. */
   hashAt(slot: number, table: Hasher): number {
     const length = this.#join(slot);
     return length === IS_LONG
@@ -98,7 +97,7 @@ export class KeyTexts {
     return copyRange(joined, shared, bytes, rest, rest + length);
   }
 
-  /** Stores the key of a new or cleared slot. New slots come in ascending order. */
+  /** Stores the key for a new or cleared slot. New slots must be added in ascending order. */
   set(slot: number, bytes: Uint8Array, start: number, end: number): void {
     if (slot >>> PIECE_BITS === this.#pieces.length) this.#pieces.push(newPiece());
     const piece = this.#pieces[slot >>> PIECE_BITS]!;
@@ -141,7 +140,7 @@ export class KeyTexts {
     } else this.set(slot, joined, 0, length);
   }
 
-  /** Returns the memory of `count` slots that share an array, of which `slot` is the first. */
+  /** Returns views of the block that starts at `slot`, limited to `count` slots. */
   savedAt(slot: number, count: number): SavedTexts {
     const { bytes, usedBytes, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
     const long: [number, string][] = [];
@@ -156,12 +155,12 @@ export class KeyTexts {
     };
   }
 
-  /** Forgets keys that were saved. */
+  /** Releases the block that contains `slot`, after it has been checkpointed. */
   drop(slot: number): void {
     this.#pieces[slot >>> PIECE_BITS] = newPiece(0);
   }
 
-  /** Uses the saved keys of the next slots. All pieces but the last must be full. */
+  /** Appends a checkpointed block. Every block but the last must be full. */
   load({ bytes, starts, lengths, long }: SavedTexts): void {
     this.#pieces.push({
       ...{ bytes, usedBytes: bytes.length, deadBytes: 0, slotCount: lengths.length },
@@ -197,7 +196,7 @@ function newPiece(slots = PIECE_SLOTS): Piece {
 
 type WordArray = Int32Array | Uint32Array | Uint16Array;
 
-/** Returns a saved array if it is full, or a copy with room for `length` elements. */
+/** Returns `saved` if it has `length` elements, otherwise a zero-padded copy of that length. */
 export function fullArray<T extends WordArray>(
   saved: T,
   Kind: new (length: number) => T,
@@ -209,10 +208,10 @@ export function fullArray<T extends WordArray>(
   return full;
 }
 
-/** Moves the keys to an array with room for `length` more bytes, and leaves out removed ones. */
+/** Reallocates the block so that `length` more bytes fit, dropping the bytes of removed keys. */
 function makeRoom(piece: Piece, length: number): void {
   const neededBytes = piece.usedBytes - piece.deadBytes + length;
-  // A piece that is being filled will need as many bytes for each of its slots.
+  // Extrapolate the final size of a partly filled block from its average bytes per slot.
   const growth = Math.min(2, Math.max(1.06, (1.03 * PIECE_SLOTS) / piece.slotCount));
   const bytes = new Uint8Array(Math.max(FIRST_BYTES, Math.ceil(neededBytes * growth)));
   if (piece.deadBytes === 0) bytes.set(piece.bytes.subarray(0, piece.usedBytes));

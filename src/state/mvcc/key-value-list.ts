@@ -1,10 +1,10 @@
-// Encoded KeyValues as views of the store's bytes: nothing is decoded or copied between a record on
-// disk and the response or event that contains it.
+// A list of encoded KeyValues that references the store's bytes, so that nothing is decoded or
+// copied between a stored record and the response or event that contains it.
 
 import { KeyValueChunks } from "../../wire/key-value.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 
-/** Up to this many references to records may stay until the next entries overwrite them. */
+/** `clear` may leave this many stale buffer references for later entries to overwrite. */
 const KEPT_MAX = 64;
 
 export class KeyValueList implements KeyValueColumns {
@@ -12,14 +12,14 @@ export class KeyValueList implements KeyValueColumns {
   starts: number[] = [];
   ends: number[] = [];
   count = 0;
-  /** KeyValues that precede the entries and are encoded already; null while there are few. */
+  /** Already encoded KeyValues that precede the entries. Null until the list first gets large. */
   pieces: KeyValueChunks | null = null;
   #isEncoding = false;
 
   /**
-   * Encodes the entries into pieces once they are many: an array of a million takes 65 ms to grow,
-   * and its views keep the pages of their records in memory. `tag` is that of the field. Returns
-   * false when another call must follow before entries are added.
+   * If the list is large, moves its entries into `chunks`, encoded with field tag `tag`. This
+   * bounds the list, because growing an array of a million elements blocks for 65 ms and its views
+   * pin database pages. Returns false if it must be called again before more entries are added.
    */
   encodeMany(tag: number): boolean {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
@@ -44,7 +44,7 @@ export class KeyValueList implements KeyValueColumns {
     this.ends[at] = end;
   }
 
-  /** Moves the entries of another list behind those of this one. */
+  /** Moves all entries of `others` to the end of this list. */
   takeFrom(others: KeyValueList): void {
     if (this.count === 0) {
       [this.buffers, others.buffers] = [others.buffers, this.buffers];
@@ -59,10 +59,7 @@ export class KeyValueList implements KeyValueColumns {
     others.clear();
   }
 
-  /**
-   * Drops the entries. A few buffers stay referenced until the next ones, because the next push
-   * into an emptied array allocates.
-   */
+  /** Empties the list. Short arrays are not truncated, because refilling them would allocate. */
   clear(): void {
     this.pieces = null;
     this.#drop();

@@ -1,17 +1,19 @@
-// The multi-version store: every change of a key is a new record under a new revision, and old ones
-// stay readable until compaction. This class makes the changes and keeps the numbers that decide
-// which revisions are visible; range.ts, txn.ts, compaction.ts, hash.ts and restore.ts do the rest.
+// The multi-version key-value store. Every change to a key appends a record under a new revision,
+// and old records stay readable until they are compacted. This class performs writes and tracks
+// which revisions are visible. Reads are in ../range/, and the rest is in txn.ts, compaction.ts,
+// hash.ts and restore.ts.
 //
-//                  begin   put / deleteRange …        end
-//   revision  r      │     records (r+1, 0), (r+1, 1) …  │  r+1, if anything changed
-//                    │     visible to this transaction   │  changes go to watchers first,
-//                    │     at once                       │  then r+1 is current
+// A write transaction at current revision r runs as:
 //
-// The first change of an empty store has main revision 2.
+//   begin()
+//   put(), deleteSlot(), …   append records (r+1, 0), (r+1, 1), …, visible only to this transaction
+//   end()                    if anything changed, notify watchers and then make r+1 current
 //
-// A transaction that takes long is executed in slices and paused in between. Reads then see the
-// state before it, at `currentRevision`, because all its records have a later revision. Only values
-// without a revision (counts of live keys, leases) are half changed, and must not be read.
+// An empty store is at revision 1, so the first change has main revision 2.
+//
+// A long transaction runs in slices and is paused in between. Reads during a pause see the state at
+// `currentRevision`, because all the transaction's records have a later revision. Unversioned state
+// (live key counts, lease attachments) is partially updated during a pause and must not be read.
 
 import { assert } from "../../base/assert.ts";
 import { CorruptionError } from "../../base/corruption-error.ts";
@@ -31,7 +33,7 @@ import { Pins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
 
 const KEY_TAG = (1 << 3) | 2;
-/** Keys per slice, unless the options say otherwise: half a millisecond. */
+/** The default for `sliceKeys`: about 0.5 ms of work. */
 const SLICE_KEYS = 512;
 
 /** The keys attached to leases; implemented by `lease/leases.ts`. */
@@ -39,8 +41,8 @@ export interface LeaseAttachments {
   /** True when at least one key is attached to a lease. */
   readonly isAnyAttached: boolean;
   /**
-   * Attaches an existing key to `lease`, or to none for 0n. `writtenBytes` is the size of the put,
-   * 0 at a start.
+   * Attaches an existing key to `lease`, or detaches it if `lease` is 0n. `writtenBytes` is the
+   * size of the put, or 0 during startup.
    */
   attach(slot: number, lease: bigint, writtenBytes: number): void;
   detach(slot: number): void;
@@ -51,19 +53,20 @@ class MvccMetrics {
   readonly puts: Counter = new Counter();
   readonly deletes: Counter = new Counter();
   readonly txns: Counter = new Counter();
-  /** Bytes of keys and values as requested. */
+  /** Key and value bytes, without encoding overhead. */
   readonly putBytes: Counter = new Counter();
 }
 
 export class Mvcc {
   readonly records: RecordStore;
   readonly metrics: MvccMetrics = new MvccMetrics();
-  /** How much space each part of the key space uses. */
+  /** Space usage by key prefix. */
   space: SpaceAccount;
   checksums: LiveChecksums = new LiveChecksums();
   /**
-   * Whether multi-key reads verify each record. That adds a third to the cost of a list of small
-   * values, so the scrubber turns it off after its first pass. Single-key reads always verify.
+   * Whether multi-key reads verify each record's checksum. That makes listing small values about
+   * 33% more expensive, so the scrubber disables it after its first pass. Single-key reads always
+   * verify.
    */
   verifiesRanges = true;
   index: KeyIndex;
@@ -72,13 +75,14 @@ export class Mvcc {
   /** Earlier revisions are compacted; -1 before the first compaction. */
   compactRevision = -1;
   /**
-   * Readers that continue in a later turn and need the records of their revision. Compaction waits
-   * for them, so they must end by themselves.
+   * Revisions in use by multi-step readers. Compaction waits for them, so pins must be released.
    */
   readonly pins: Pins = new Pins();
   /** Keys that one step of a large request reads. */
   readonly sliceKeys: number;
-  /** Keys that one step changes: each costs several misses of the processor's cache. */
+  /**
+   * Keys that one step of a large request writes. Lower, because each costs several cache misses.
+   */
   readonly changedKeys: number;
 
   readonly #leases: LeaseAttachments;
@@ -111,20 +115,20 @@ export class Mvcc {
     this.#changes = new Changes(2 * this.sliceKeys);
   }
 
-  /** The memory for keys and their revisions, which is outside of V8's heap. */
+  /** The off-heap memory used for keys and their revisions. */
   get memoryBytes(): number {
     return this.index.memoryBytes + this.space.memoryBytes + this.checksums.memoryBytes;
   }
 
   /**
-   * The revision that a read sees now: inside a transaction it includes the transaction's changes.
+   * The revision that a read sees. Inside a transaction, this includes the transaction's changes.
    */
   get readRevision(): number {
     const seesChanges = this.#isWriting && !this.#isPaused && this.#changes.count > 0;
     return this.currentRevision + (seesChanges ? 1 : 0);
   }
 
-  /** True while a transaction is half done; reads then must not see its changes. */
+  /** True between the slices of a write transaction, when reads must not see its changes. */
   get isPaused(): boolean {
     return this.#isPaused;
   }
@@ -139,15 +143,13 @@ export class Mvcc {
     this.#isPaused = false;
   }
 
-  /**
-   * Returns why a read at `revision` is impossible, or null; 0 and less mean the current revision.
-   */
+  /** Returns the error for a read at `revision`, or null. A revision <= 0 means the current one. */
   revisionError(revision: number): RpcError | null {
     if (revision > this.readRevision) return Errors.FutureRev;
     return revision > 0 && revision < this.compactRevision ? Errors.Compacted : null;
   }
 
-  /** Takes over what `other` has read of the records that replace those of this store. */
+  /** Takes over the in-memory state of `other`, which was restored from a replacement database. */
   adopt(other: Mvcc): void {
     const isFree = !this.#isWriting && !this.#isPaused && this.pins.count === 0;
     assert(isFree, "the store was replaced while a transaction or a reader was using it");
@@ -164,7 +166,7 @@ export class Mvcc {
     this.#changes.clear(this.currentRevision + 1);
   }
 
-  /** Ends the transaction. Returns true when it made changes and so a new revision. */
+  /** Ends the transaction. Returns true if it changed something and thus created a revision. */
   end(): boolean {
     assert(this.#isWriting, "transaction ended without a beginning");
     const changed = this.#changes.count > 0;
@@ -206,7 +208,7 @@ export class Mvcc {
     const size = sizeKeyValueOf(keyLength, created, main, version, valueLength, lease);
     const start = this.records.reserveRecord(main, sub, false, size);
     const target = this.records.recordBuffer;
-    // biome-ignore format: one argument list, as the function reads it
+    // biome-ignore format: twelve arguments are easier to read on two lines
     const end = writeKeyValueOf(
       target, start, keyBytes, keyStart, keyEnd, created, main, version,
       valueBytes, valueStart, valueEnd, lease,
@@ -222,7 +224,7 @@ export class Mvcc {
     this.metrics.putBytes.value += keyLength + valueLength;
   }
 
-  /** Deletes the key of a slot; false when it does not exist. */
+  /** Deletes the key in `slot`. Returns false if the key does not exist. */
   deleteSlot(slot: number): boolean {
     assert(this.#isWriting, "change outside of a transaction");
     const changes = this.#changes;
@@ -250,8 +252,8 @@ export class Mvcc {
   }
 
   /**
-   * Finds the record of a key at a revision; it is then in the found fields of `records`. Returns
-   * false when the key did not exist.
+   * Loads the key's record as of `revision` into the `found*` fields of `records`. Returns false if
+   * the key did not exist at that revision.
    */
   findRecordOf(slot: number, revision: number): boolean {
     const history = this.index.history;
@@ -274,8 +276,10 @@ export class Mvcc {
   }
 
   /**
-   * Compares a record with the checksum in the index. Only a key's newest record has one; older
-   * ones are left to the scrubber. @throws CorruptionError
+   * Verifies a record against the in-memory checksum. Only a key's newest record has a checksum, so
+   * older records are left to the scrubber.
+   *
+   * @throws CorruptionError on a mismatch
    */
   verify(
     slot: number,
@@ -304,7 +308,7 @@ export class Mvcc {
   }
 }
 
-/** Returns the end of a range of several keys; undefined means up to the last key. */
+/** Decodes a non-empty `range_end`. Returns undefined for "\0", which means no upper bound. */
 export function rangeEndText(bytes: Uint8Array, start: number, end: number): string | undefined {
   return end - start === 1 && bytes[start] === 0 ? undefined : latin1(bytes, start, end);
 }

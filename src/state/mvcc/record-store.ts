@@ -1,41 +1,46 @@
-// What the state needs from the backend: records of bucket "key" by revision, and the small
-// buckets. In production this is `storage/backend.ts`; tests also use one in memory.
+// The interface between the state machine and the backend: MVCC records in the "key" bucket,
+// addressed by revision, and plain entries in the other buckets. `storage/backend.ts` implements it
+// in production, and tests also use an in-memory implementation.
 
 import { ReusedMemory, type ScanMemory } from "../../storage/bolt/scan.ts";
 import type { EntryVisitor, RecordVisitor } from "../../storage/overlay.ts";
 import type { RecordCopies } from "../../storage/record-copies.ts";
 import type { BucketName } from "../../storage/schema.ts";
 
-/** Reading this much of a value costs as much as the rest of the work for a record. */
+/** Reading this many bytes of a value costs about as much as the fixed work per record. */
 const COST_BYTES = 4096;
 
-/** Returns how many records of a step's budget one of this size counts for. */
+/** Returns the cost of a record of `sizeBytes`, in units of a step's record budget. */
 export function recordCost(sizeBytes: number): number {
   return 1 + Math.floor(sizeBytes / COST_BYTES);
 }
 
 export interface RecordStore {
-  /** Reserves a record of bucket "key", which must be filled at once. Returns its offset. */
+  /** Reserves a record and returns its offset in `recordBuffer`. Fill it synchronously. */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number;
-  /** The buffer in which `reserveRecord` made room; it may change with each call. */
+  /** The buffer that holds the last reserved record. Each `reserveRecord` may change it. */
   readonly recordBuffer: Uint8Array;
-  /** Finds a record that is not a tombstone; its value is then in the found fields. */
+  /** Looks up a record that is not a tombstone, and leaves its value in the `found*` fields. */
   findRecord(main: number, sub: number): boolean;
   readonly foundBytes: Uint8Array;
   readonly foundStart: number;
   readonly foundEnd: number;
   /**
-   * Runs `read` and returns true, or ends it at the first record that has to come from the disk and
-   * returns false. The caller then ends its step, and repeats the attempt in the next one.
+   * Runs `read` without blocking on the disk. On the first cache miss it aborts `read` and returns
+   * false. The caller should then end its step and retry in the next step.
    */
   attempt(read: () => void): boolean;
-  /** Calls `task` when the records that the last attempts missed are in memory; at once if none. */
+  /**
+   * Calls `task` once the records that recent attempts missed are cached, possibly synchronously.
+   */
   afterPrefetch(task: () => void): void;
-  /** Copies many existing records at once, as an attempt; none may be a tombstone. */
+  /**
+   * Copies a batch of existing records, none a tombstone. Returns false on a miss, like `attempt`.
+   */
   copyRecords(copies: RecordCopies): boolean;
   /**
-   * Visits records in the order of revisions, from a revision on, until `visit` returns false. A
-   * visitor that keeps nothing should pass `ReusedMemory`.
+   * Visits records in revision order from (`fromMain`, `fromSub`) until `visit` returns false. A
+   * visitor that does not retain the bytes should pass a `ReusedMemory`.
    */
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void;
   deleteRecord(main: number, sub: number, tombstone: boolean): void;
@@ -43,22 +48,22 @@ export interface RecordStore {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
   put(bucket: BucketName, key: Uint8Array, value: Uint8Array): void;
   delete(bucket: BucketName, key: Uint8Array): void;
-  /** Visits the entries in key order: all, or those behind the key `after`. */
+  /** Visits a bucket's entries in key order, starting after the key `after` if it is given. */
   forEach(bucket: BucketName, visit: EntryVisitor, after?: Uint8Array): void;
 
-  /** Blocks commits until `setApplied`, because the entry continues in a later slice. */
+  /** Blocks commits until `setApplied`, so that an entry applied in slices commits atomically. */
   holdBatch(): void;
-  /** Stores the log position in the batch of the entry. */
+  /** Records the applied log position in the same batch as the entry's writes. */
   setApplied(index: number, term: number): void;
   setConfState(json: Uint8Array): void;
   readonly appliedIndex: number;
   readonly sizeBytes: number;
 }
 
-/** Gets a record whose bytes are overwritten after the call. */
+/** Receives a record whose bytes are valid only during the call. */
 export type SliceVisitor = (...record: Parameters<RecordVisitor>) => void;
 
-/** Visits records in the order of revisions, a slice in each step. */
+/** An incremental scan over records in revision order. */
 export class RecordScan {
   readonly #memory = new ReusedMemory();
   #main: number;
@@ -69,8 +74,8 @@ export class RecordScan {
   }
 
   /**
-   * Visits about `budget` records: fewer if they are large, or have to come from the disk. Returns
-   * true when none is left up to revision `lastMain`; a full slice is never the last.
+   * Visits about `budget` records, or fewer if they are large or not cached. Returns true when no
+   * record up to revision `lastMain` remains. A step that uses its whole budget never returns true.
    */
   step(records: RecordStore, lastMain: number, budget: number, visit: SliceVisitor): boolean {
     let left = budget;

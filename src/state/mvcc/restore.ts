@@ -1,9 +1,9 @@
-// Rebuilds the key index from the records at start, in the order of revisions. Keys enter the hash
-// table as they come. One sort at the end puts them in order, which is several times faster than
-// ordered insertions.
+// Rebuilds the in-memory MVCC state at startup by scanning the records in revision order. Keys go
+// into the hash table as they are read and are sorted once at the end, which is several times
+// faster than inserting each in order.
 //
-// With a saved index (saved-index.ts) only the records behind it are read. It must belong to these
-// records; the caller knows that from a mark in the database.
+// With an index checkpoint (saved-index.ts), only the records after the checkpoint are read. The
+// caller must ensure that the checkpoint belongs to this database, using the marker stored in it.
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -17,10 +17,10 @@ import { recordCost } from "./record-store.ts";
 import { type Attachments, IndexLoading, IndexSaving, SavedIndexError } from "./saved-index.ts";
 
 const ATTACHED_PER_STEP = 512;
-/** How many keys of a saved index are looked up in the records, to find a mistake of ours. */
+/** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SAMPLES = 64;
 
-/** The parts of a saved index, in order. Returns undefined at the end. @throws SavedIndexError */
+/** Returns the next section of a checkpoint, or undefined at the end. @throws SavedIndexError */
 export type SavedParts = () => Uint8Array | undefined;
 
 export class Restore {
@@ -38,9 +38,9 @@ export class Restore {
   recordCount = 0;
   /** The size of the records read so far. */
   readBytes = 0;
-  /** The sum of their checksums. Without a saved index, it ends up covering all records. */
+  /** The sum of their checksums. Without a checkpoint, it ends up covering all records. */
   recordsSum = 0;
-  /** Known when the restore is finished. */
+  /** Compactions that must be resumed. Valid once the restore has finished. */
   readonly unfinished: Counted[] = [];
 
   constructor(mvcc: Mvcc, log: Logger, saved?: SavedParts) {
@@ -51,8 +51,10 @@ export class Restore {
   }
 
   /**
-   * Loads a part of the saved index, without a look at the records. Returns true when there is
-   * nothing more to load. @throws SavedIndexError
+   * Loads one section of the checkpoint without reading any records. Returns true if there is
+   * nothing more to load.
+   *
+   * @throws SavedIndexError if the checkpoint is truncated or malformed
    */
   load(): boolean {
     const loading = this.#loading;
@@ -71,7 +73,7 @@ export class Restore {
       this.#fromMain,
       this.#fromSub,
       (main, sub, tombstone, bytes, start, end) => {
-        // A step ends with a revision if it can, because only there the index can be saved.
+        // Prefer to stop at a revision boundary, because a checkpoint is possible only there.
         if (left <= (sub === 0 ? 0 : -budget)) {
           isDone = false;
           this.#fromMain = main;
@@ -87,14 +89,14 @@ export class Restore {
     return isDone;
   }
 
-  /** False before the first record, when nothing is new, and in the middle of a revision. */
+  /** True if there is new progress to checkpoint and the scan is at a revision boundary. */
   get canSave(): boolean {
     return this.recordCount > 0 && this.#fromMain > this.#mvcc.currentRevision;
   }
 
   /**
-   * Passes what was read so far to `write`, in the parts of a saved index, so that a start that is
-   * killed again and again makes progress.
+   * Writes a checkpoint of the progress so far to `write`, so that a member that is repeatedly
+   * killed during startup still makes progress.
    */
   *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
@@ -113,12 +115,12 @@ export class Restore {
     }
   }
 
-  /** How far the keys that were read are compacted. A saved index may be ahead of the records. */
+  /** The compaction progress of the loaded keys. A checkpoint may be ahead of the database. */
   get #counted(): Counted {
     return this.#loading?.counted ?? allCounted(this.#compactions[0]!);
   }
 
-  /** The last finished and the last scheduled compaction according to the database; -1 for none. */
+  /** The database's finished and scheduled compact revisions, each -1 if absent. */
   get #compactions(): number[] {
     return [MetaKey.finishedCompactRev, MetaKey.scheduledCompactRev].map((key) => {
       const revision = this.#mvcc.records.get(Bucket.meta, key);
@@ -127,8 +129,7 @@ export class Restore {
   }
 
   /**
-   * Returns the job that follows the last record: sorts the keys, sets the revisions and attaches
-   * leases.
+   * Returns the final job of a restore, which sorts the keys, sets revisions and attaches leases.
    */
   finishing(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
     const mvcc = this.#mvcc;
@@ -154,7 +155,7 @@ export class Restore {
     ]);
   }
 
-  /** Checks that what `load` has loaded belongs to the records. @throws SavedIndexError */
+  /** Checks that the loaded checkpoint matches the records. @throws SavedIndexError if not */
   checkLoaded(): void {
     const loading = this.#loading;
     if (loading === undefined) return;
@@ -233,11 +234,11 @@ const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
 
 /**
- * The id of a lease for each slot, in 8 bytes. A map would take as much as the attachments that are
- * made from it, and a start must not need more memory than the member did.
+ * Maps slots to lease IDs in 8 bytes per slot. A Map would be as large as the lease attachments
+ * built from it, and startup must not need more memory than the running member did.
  */
 class LeaseIds implements Attachments {
-  /** Only blocks in which a key has had a lease exist. */
+  /** Sparse: a block is allocated only once one of its keys has a lease. */
   readonly #blocks: (BigInt64Array | undefined)[] = [];
 
   get isAnyAttached(): boolean {

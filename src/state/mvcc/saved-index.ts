@@ -1,16 +1,18 @@
-// The key index as a list of parts, which a file keeps for the next start: then only the records
-// behind it have to be read.
+// Index checkpoints. A checkpoint serializes the key index, so that the next startup reads only the
+// records written after it instead of the whole database. It is a sequence of sections:
 //
-//   head │ keys │ nodes │ keys │ keys │ … │ nodes │ tail          8192 keys a part, in their order
+//   head │ keys │ nodes │ keys │ keys │ … │ nodes │ tail       8192 keys per section, in key order
 //
-// The arrays of a part are those of the index, so a start uses them as they are. The parts are made
-// while clients write: a key is copied as it is when its turn comes, some at revision r, others
-// later. So the reader visits all records behind r, and skips those that a key already has.
+// Sections use the index's in-memory layout, so loading adopts their arrays without copying.
 //
-// A compaction deletes records that would be needed. So it first waits until the index is saved
-// again (`CompactionJob.mayDelete`), with keys and sums as they will be afterwards. Its pass over
-// the keys must stand still while they are saved. It then reads the records, for minutes in a large
-// store; an index that is saved meanwhile notes how far that has come.
+// This is a fuzzy checkpoint, taken while clients keep writing. If it starts at revision r, each
+// key is copied at r or later. The loader therefore replays all records after r and skips those
+// that a key already includes.
+//
+// Compaction would delete records that this replay needs, so it defers its deletions until there is
+// a new checkpoint that reflects the compacted state (`CompactionJob.mayDelete`). Its index pass
+// must not run while a checkpoint is being written. Its record scan can take minutes on a large
+// store and may overlap with a checkpoint, which then records the scan's progress.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
@@ -20,19 +22,19 @@ import { KeyHistory } from "./key-history.ts";
 import { KeyTexts, type SavedTexts } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
-/** Part of the format of a file: a reader ignores others. */
+/** The on-disk format version. Checkpoints with any other version are rejected. */
 const FORMAT = 6;
-/** As many as share an array of the index. */
+/** Must equal the number of slots per segment in the index's arrays. */
 const PART_KEYS = 8192;
-/** Keys and nodes per step: half a millisecond when the keys lie all over the memory. */
+/** Keys and nodes per step: about 0.5 ms if the keys are scattered in memory. */
 const STEP_KEYS = 256;
 const STEP_NODES = 4096;
 const Kind = { Head: 1, Keys: 2, Nodes: 3, Tail: 4 } as const;
-/** Kind, and up to three lengths. */
+/** The section header: the kind and up to three lengths, as 32-bit words. */
 const WORDS = 4;
 const ROW_DOUBLES = 4;
 
-/** Thrown for a saved index that does not belong to the records, or that is damaged. */
+/** Thrown for a checkpoint that is corrupted or does not match the database. */
 export class SavedIndexError extends Error {
   override name = "SavedIndexError";
 }
@@ -40,11 +42,11 @@ export class SavedIndexError extends Error {
 interface Head {
   readonly format: number;
   readonly keyCount: number;
-  /** The keys include at least all records up to this one. */
+  /** The checkpoint includes at least all records up to this revision. */
   readonly revision: number;
-  /** Keys and sums lack what a compaction has counted. */
+  /** The compaction progress that the keys and totals already reflect. */
   readonly counted: Counted;
-  /** False if it was saved while the records were still being read. */
+  /** False if the checkpoint was taken during startup, before all records were read. */
   readonly isComplete: boolean;
 }
 
@@ -63,14 +65,15 @@ interface Tail {
   readonly nodeCount: number;
   readonly tree: ReturnType<Mvcc["space"]["tree"]["save"]>;
   readonly totals: readonly number[];
-  /** Sums of what was saved: bytes and number of live keys for each node of the tree. */
+  /** For each prefix tree node, the bytes and the number of checkpointed live keys. */
   readonly live: readonly number[];
   readonly checksumSum: number;
 }
 
+/** Writes a checkpoint incrementally. The result is usable only if `isValid` holds at the end. */
 export class IndexSaving {
   readonly #mvcc: Mvcc;
-  /** A database from the leader brings another one. */
+  /** Used to detect that a snapshot from the leader has replaced the index. */
   readonly #index: Mvcc["index"];
   readonly #leases: Attachments;
   readonly #head: Head;
@@ -80,7 +83,7 @@ export class IndexSaving {
   readonly #compaction: CompactionSoFar;
   readonly #deletedTotal: number;
   readonly #slots: Uint32Array;
-  /** The copies of this part, and of nodes that fill no part yet. */
+  /** Staging for the current section, and for nodes that do not fill a section yet. */
   readonly #history = new KeyHistory();
   readonly #texts = new KeyTexts();
   #checksums = new Int32Array(PART_KEYS);
@@ -89,17 +92,17 @@ export class IndexSaving {
   #leased: [slot: number, lease: bigint][] = [];
   #checksumSum = 0;
   readonly #live = new Float64Array(2 * PREFIX_NODES_MAX);
-  /** Keys collected and not copied yet. */
+  /** `#slots[#next … #end)` are collected but not copied yet. */
   #next = 0;
   #end = 0;
   #from: string | undefined = "";
   #keyCount = 0;
-  /** The rest of a long history. */
+  /** The next node of a long history that is only partly copied, or 0. */
   #list = 0;
   #parts: Uint8Array[] = [];
   isDone = false;
 
-  /** Begins between two transactions. */
+  /** Must be called between transactions. */
   constructor(
     mvcc: Mvcc,
     leases: Attachments,
@@ -127,18 +130,18 @@ export class IndexSaving {
     return this.#head.counted;
   }
 
-  /** False as soon as the index has changed in a way that makes the parts useless. */
+  /** False once the index has changed in a way that invalidates the checkpoint. */
   get isValid(): boolean {
     const { index, space } = this.#mvcc;
     const { counted } = this.#head;
-    // A start would have to count the records that were deleted meanwhile.
+    // Resuming the scan at startup would have to read the records that have since been deleted.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
     if (hasDeleted && !hasCounted(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
     return index === this.#index && isUncompacted && space.tree.pruneCount === this.#pruneCount;
   }
 
-  /** Copies some keys and returns the parts that are complete. Sets `isDone` with the last ones. */
+  /** Copies some keys and returns any completed sections. Sets `isDone` after the last section. */
   step(): Uint8Array[] {
     if (this.#list !== 0) {
       const { history } = this.#mvcc.index;
@@ -160,8 +163,8 @@ export class IndexSaving {
   }
 
   /**
-   * Copies the collected keys up to the end of the part, or to one with a long history. One column
-   * after the other, so that the processor waits for the memory of several keys at a time.
+   * Copies the collected keys, stopping at the end of the section or at a key with a long history.
+   * It copies column by column so that the CPU can overlap the cache misses of several keys.
    */
   #copyKeys(): void {
     const { index, space, checksums } = this.#mvcc;
@@ -243,7 +246,7 @@ interface Columns {
   readonly leased: readonly (readonly [slot: number, lease: bigint])[];
 }
 
-/** Joins arrays of ever smaller elements, so that each is aligned. */
+/** Concatenates a header and arrays. Order the arrays by descending element size for alignment. */
 function part(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
   const words = new Uint32Array(WORDS);
   words.set(head);
@@ -272,7 +275,7 @@ function keysPart(rows: Float64Array, texts: SavedTexts, columns: Columns): Uint
   return part(head, [...arrays, longText, bytes]);
 }
 
-/** Reads the arrays of a part one after the other, without copying them. */
+/** Reads a section's arrays in sequence, without copying them. */
 class PartReader {
   readonly #part: Uint8Array;
   #at = WORDS * 4;
@@ -294,7 +297,7 @@ class PartReader {
   }
 }
 
-/** Fills an empty store with a saved index. */
+/** Loads a checkpoint into an empty store. */
 export class IndexLoading {
   readonly #mvcc: Mvcc;
   #head: Head | undefined;
@@ -304,7 +307,7 @@ export class IndexLoading {
     this.#mvcc = mvcc;
   }
 
-  /** The keys include all records up to this one, and may include later ones. */
+  /** The checkpoint includes all records up to this revision, and possibly later records. */
   get revision(): number {
     return this.#head!.revision;
   }
@@ -314,8 +317,9 @@ export class IndexLoading {
   }
 
   /**
-   * Uses the next part, whose memory it keeps. `attach` gets the leases of keys. @throws
-   * SavedIndexError
+   * Loads the next section and takes ownership of its memory. Calls `attach` for each leased key.
+   *
+   * @throws SavedIndexError if the section is malformed or earlier sections are missing
    */
   add(saved: Uint8Array, attach: (slot: number, lease: bigint) => void): void {
     const [kind, count, leaseCount, longBytes] = new PartWords(saved).words;

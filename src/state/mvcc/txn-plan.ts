@@ -1,11 +1,12 @@
-// Finds out which operations a transaction executes. It evaluates the compares, and those of nested
-// transactions in the branches taken, all against one revision, and lists the resulting operations.
+// Transaction planning, like etcd's compareToPath. It evaluates the compares of a transaction, and
+// of the nested transactions in the branches taken, all at one revision. The result is a flat list
+// of the operations to execute:
 //
 //   TxnRequest   compare … │ success: put, txn{ compare …, success: range, put }, delete │ …
 //   plan                       put  txn  range  put  delete
-//                                   └─ ends ────────┘ index behind its last operation
+//                                   └─ ends ────────┘ index after its last operation
 //
-// It reads some elements per step. Thanks to the list, the next phases need no recursion.
+// Planning is incremental, and the flat list lets the later phases pause without recursion.
 
 import type { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -26,13 +27,13 @@ const OP_FIELD_MAX = OpField.Txn;
 
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
-/** A transaction that is being read. */
+/** Parser state for one open transaction. */
 interface Frame {
   readonly start: number;
   readonly end: number;
   at: number;
   holds: boolean;
-  /** The tag of the branch taken. 0 while compares are evaluated; these may follow operations. */
+  /** The tag of the branch taken, or 0 in the first pass, which evaluates all compares. */
   takenTag: number;
   /** Its index in the list of operations; -1 for the outermost transaction. */
   readonly place: number;
@@ -105,10 +106,7 @@ export class TxnPlan implements Job {
     }
   }
 
-  /**
-   * Reads a RequestOp up to the end of the reader's range and records kind and position of the
-   * operation.
-   */
+  /** Reads the RequestOp that fills the reader's range and appends it to the plan. */
   #readOp(r: Reader): void {
     let field: number = OpField.None;
     let start = r.at;
@@ -146,34 +144,31 @@ function newFrame(start: number, end: number, place: number, outer: Frame | null
   return { start, end, at: start, holds: true, takenTag: 0, place, outer };
 }
 
-// Reads an encoded TxnRequest, nested transactions included, in the order of its bytes. The rights
-// of users, the quotas of prefixes and the cost of a transaction are found out here.
+// Walks an encoded TxnRequest in wire order, including both branches and all nested transactions.
+// Permission checks, prefix quotas and cost estimation are built on it.
 //
 //   TxnRequest   compare   success: put   success: txn{ compare   success: range }   failure: …
 //   visitor      compare   op                           compare   op                 op
 //
-// A request has at most some ten thousand operations (api/kv/txn-method.ts), which take less than
-// two milliseconds.
+// The walk is not incremental. The API limits a request to roughly ten thousand operations
+// (api/kv/txn-method.ts), which take less than 2 ms.
 
-/**
- * Receives the parts of a transaction. Each method returns false to end the visit. Offsets are
- * those of the message itself, without its tag.
- */
+/** Each method returns false to stop the walk. Byte ranges exclude the tag and length prefix. */
 interface TxnVisitor {
   compare(bytes: Uint8Array, start: number, end: number): boolean;
-  /** An operation; `field` is its field in RequestOp. */
+  /** Visits an operation. `field` is its `OpField`. */
   op(field: number, bytes: Uint8Array, start: number, end: number): boolean;
 }
 
 export class TxnParts {
   readonly #reader: Reader;
 
-  /** @throws ProtoError from all methods if the TxnRequest `bytes[start … end)` is malformed */
+  /** All methods throw ProtoError if the TxnRequest `bytes[start … end)` is malformed. */
   constructor(bytes: Uint8Array, start: number, end: number) {
     this.#reader = new Reader(bytes, start, end);
   }
 
-  /** Returns false if the visitor has ended the visit. */
+  /** Returns false if the visitor stopped the walk. */
   visit(visitor: TxnVisitor): boolean {
     const r = this.#reader;
     while (r.at < r.end) {
@@ -206,7 +201,7 @@ export class TxnParts {
     return true;
   }
 
-  /** Visits the transaction in an operation. */
+  /** Visits the nested transaction at the reader's position. */
   visitNested(visitor: TxnVisitor): boolean {
     const outer = this.#reader.enter();
     const goesOn = this.visit(visitor);
@@ -214,10 +209,7 @@ export class TxnParts {
     return goesOn;
   }
 
-  /**
-   * Estimates how much the transaction adds to the file: as much as its more expensive branch. Only
-   * puts cost something.
-   */
+  /** Estimates the database growth as the cost of the more expensive branch. Only puts count. */
   costBytes(): number {
     const r = this.#reader;
     let success = 0;
@@ -252,7 +244,7 @@ export class TxnParts {
     return costBytes;
   }
 
-  /** Returns the cost of the transaction in an operation. */
+  /** Returns the cost of the nested transaction at the reader's position. */
   nestedCostBytes(): number {
     const outer = this.#reader.enter();
     const costBytes = this.costBytes();
@@ -269,7 +261,7 @@ export function txnCostBytes(bytes: Uint8Array, start: number, end: number): num
   return new TxnParts(bytes, start, end).costBytes();
 }
 
-// Evaluates the compares of a transaction against the state before it.
+// ── compare evaluation ──
 
 /** An etcdserverpb.Compare as offsets into its bytes. */
 class CompareView {
@@ -279,7 +271,7 @@ class CompareView {
   keyEnd = 0;
   rangeEndStart = 0;
   rangeEndEnd = 0;
-  /** The union field that was set last, 0 for none; the others are zero then. */
+  /** The last `target_union` field that was set, or 0. The other union fields count as zero. */
   unionField = 0;
   number = 0;
   valueStart = 0;
@@ -295,13 +287,13 @@ const LEASE_FIELD = 8;
 const RANGE_END_TAG = (64 << 3) | 2;
 
 const compareReader = new Reader(new Uint8Array(0), 0, 0);
-/** Scratch space for compares of a single key, which are evaluated at once. */
+/** Scratch view for single-key compares, which are evaluated synchronously. */
 const compareOfKey = new CompareView();
 const keyValue = new KeyValueView();
 
 /**
- * Reports whether the encoded Compare holds at the revision. For a range, and for a record that
- * has to come from the disk, it returns a job that finds out.
+ * Evaluates an encoded Compare at `revision`. If it covers a range or needs an uncached record,
+ * returns a job that evaluates it incrementally.
  */
 function holds(
   mvcc: Mvcc,
@@ -326,13 +318,13 @@ function holds(
   return result ?? new CompareJob(mvcc, bytes, start, end, revision);
 }
 
-/** Reads the encoded Compare like `holds`. Returns false when its key is empty. */
+/** Reports whether an encoded Compare has a non-empty key. */
 export function hasKey(bytes: Uint8Array, start: number, end: number): boolean {
   readCompare(bytes, start, end, compareOfKey);
   return compareOfKey.keyStart < compareOfKey.keyEnd;
 }
 
-/** Decides a compare that must hold for each key of a range. */
+/** Evaluates a compare that must hold for every key in a range. */
 class CompareJob implements Job {
   /** The result, once `step` has returned true. */
   holds = true;
@@ -403,12 +395,12 @@ function holdsForMissing(compare: CompareView): boolean {
   return isResult(compare, orderOfNumber(compare, 0, 0, 0));
 }
 
-/** Reports whether the compare is about something that the index does not know. */
+/** Reports whether the compare needs the stored record because the index lacks its target. */
 function needsRecord({ target }: CompareView): boolean {
   return target === CompareTarget.VALUE || target === CompareTarget.LEASE;
 }
 
-/** Evaluates a compare for the revision in the found fields of the history. */
+/** Evaluates a compare for the revision in the history's `found*` fields. */
 function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint8Array): boolean {
   const { target } = compare;
   const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;
@@ -425,7 +417,7 @@ function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint
   return isResult(compare, Buffer.compare(value, wantedValue(compare, bytes)));
 }
 
-/** Orders a number of the key relative to the one in the compare. */
+/** Three-way comparison of the key's target field with the compare's operand. */
 function orderOfNumber(
   compare: CompareView,
   version: number,
@@ -440,7 +432,7 @@ function orderOfNumber(
     case CompareTarget.MOD:
       return order(modRevision, wantedNumber(compare, MOD_REVISION_FIELD));
     default:
-      // A target of a later version, which etcd treats as equal.
+      // etcd treats an unknown target as equal.
       return 0;
   }
 }
@@ -467,7 +459,7 @@ function order<T extends number | bigint>(a: T, b: T): number {
   return a < b ? -1 : 1;
 }
 
-/** Reports whether the compare holds if the key's value has this order to the wanted one. */
+/** Reports whether the result of a three-way comparison satisfies the compare's operator. */
 function isResult({ result }: CompareView, ordering: number): boolean {
   switch (result) {
     case CompareResult.EQUAL:

@@ -1,12 +1,12 @@
-// The result of a transaction and its encoding: TxnResponse without `header`, which the API adds.
-// Inner responses have a header with only the revision; that of a nested transaction is present but
-// empty.
+// A transaction's result, and its encoding as a TxnResponse without the outer `header`, which the
+// API layer adds. As in etcd, each inner response has a header with only the revision, and a nested
+// transaction has an empty header.
 //
 //   ops          put  txn  range  put  delete      nested operations follow their transaction
-//   TxnResponse  put  txn{ range  put} delete      nothing follows the operations of a transaction
+//   TxnResponse  put  txn{ range  put} delete      no field follows a transaction's operations
 //
-// So sizes are computed from the last operation to the first, and bytes are written from the first
-// to the last: neither needs a recursion, and both can pause.
+// Sizes are computed from the last operation to the first, and bytes are written from the first to
+// the last. Neither pass recurses, so both can pause.
 
 import type { Job } from "../../base/job.ts";
 import {
@@ -20,7 +20,7 @@ import type { RangeResult } from "../range/range.ts";
 import type { KeyValueList } from "./key-value-list.ts";
 
 export class OpResult {
-  /** A number of OpField. */
+  /** An `OpField` value. */
   readonly field: number;
   revision = 0;
   deleted = 0;
@@ -50,7 +50,7 @@ export class TxnResult {
   readonly ops: OpResult[] = [];
   /** The revision for the header of the whole response. */
   revision = 0;
-  /** True if ranges are missing, because the response could not be sent. */
+  /** True if some ranges were skipped because the response would be too large to send. */
   isTooLarge = false;
 
   constructor(succeeded: boolean) {
@@ -75,8 +75,8 @@ const DELETE_FIELD = 3;
 const NESTED_FIELD = 4;
 
 /**
- * Sets the sizes of `ops[from … to)`, after those behind them. Returns how many operations and
- * KeyValues it has visited.
+ * Computes the sizes of `ops[from … to)`. All later operations must already have sizes. Returns the
+ * number of operations and KeyValues visited.
  */
 function sizeTxnOps({ ops }: TxnResult, from: number, to: number): number {
   let visited = to - from;
@@ -92,12 +92,12 @@ function sizeTxnOps({ ops }: TxnResult, from: number, to: number): number {
   return visited;
 }
 
-/** Returns the size of fields 2 and 3 of TxnResponse, once all operations have theirs. */
+/** Returns the size of TxnResponse fields 2 and 3. All operations must already have sizes. */
 function sizeTxnFields({ ops, succeeded }: TxnResult): number {
   return sizeBranch(ops, succeeded, 0, ops.length);
 }
 
-/** Writes fields 2 and 3 of TxnResponse in one go. Returns the offset behind them. */
+/** Writes TxnResponse fields 2 and 3 in one step. Returns the offset after them. */
 export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): number {
   let offset = writeSucceeded(txn.succeeded, target, at);
   for (const op of txn.ops) {
@@ -153,7 +153,7 @@ function writeSucceeded(succeeded: boolean, target: Uint8Array, at: number): num
   return at + 2;
 }
 
-/** Writes what precedes the KeyValues of a response, or the operations of a nested transaction. */
+/** Writes the bytes that precede a response's KeyValues or a nested transaction's operations. */
 function writeOpHead(op: OpResult, target: Uint8Array, at: number): number {
   let offset = at;
   target[offset++] = RESPONSES_TAG;
@@ -188,7 +188,7 @@ function writeKeyValueHead(op: OpResult, length: number, target: Uint8Array, at:
   return writeUint32(target, at + 1, length);
 }
 
-/** Writes what follows the KeyValues of a range. */
+/** Writes the fields that follow a range's KeyValues. */
 function writeOpTail({ range }: OpResult, target: Uint8Array, at: number): number {
   let offset = at;
   if (range === null) return offset;
@@ -203,27 +203,27 @@ function writeOpTail({ range }: OpResult, target: Uint8Array, at: number): numbe
   return offset;
 }
 
-// Encodes a large TxnResponse in steps, into pieces that are sent one after the other.
+// Incrementally encodes a large TxnResponse into chunks.
 
-/** Operations and KeyValues per step: a quarter of a millisecond. */
+/** Operations and KeyValues per step: about 0.25 ms. */
 const STEP_ITEMS = 2048;
 const PIECE_BYTES = 128 << 10;
-/** More than the head of a response, the tail of the one before and the head of a KeyValue need. */
+/** Slack at the end of a chunk, enough for an operation's head and tail and a KeyValue's head. */
 const SPARE_BYTES = 128;
 
 const NOTHING = new Uint8Array(0);
 
 export class TxnPieces implements Job {
-  /** The size of all pieces, once `size` has returned true. */
+  /** The total size of all chunks. Valid once `size` has returned true. */
   sizeBytes = 0;
   readonly pieces: Uint8Array[] = [];
   readonly #txn: TxnResult;
-  /** The operations from here on have a size. */
+  /** The operations from this index on have been sized. */
   #sizedFrom: number;
-  /** The piece that is being filled, and the end of what is in it. */
+  /** The chunk being filled, and its write offset. */
   #piece = NOTHING;
   #end = 0;
-  /** The next operation to write, and the next of its KeyValues; -1 before its head. */
+  /** The next operation and KeyValue to write. -1 means that the head is not written yet. */
   #op = -1;
   #keyValue = -1;
 
@@ -232,7 +232,7 @@ export class TxnPieces implements Job {
     this.#sizedFrom = txn.ops.length;
   }
 
-  /** Computes the sizes of some operations. Returns true when all are known; `step` may follow. */
+  /** Sizes some operations. Call it until it returns true, and then call `step`. */
   size(): boolean {
     for (let left = STEP_ITEMS; left > 0 && this.#sizedFrom > 0; ) {
       const to = this.#sizedFrom--;
@@ -243,7 +243,7 @@ export class TxnPieces implements Job {
     return true;
   }
 
-  /** Writes some operations. Returns true when `pieces` is complete. */
+  /** Writes some operations. Returns true when `chunks` is complete. */
   step(): boolean {
     const { ops, succeeded } = this.#txn;
     if (this.#op < 0) {
@@ -294,7 +294,7 @@ export class TxnPieces implements Job {
       this.#end = copyRange(this.#piece, this.#end, buffers[at]!, start, end);
       return;
     }
-    // Nothing changes the bytes of a record, so a large one needs no copy.
+    // Records are immutable, so a large record can be referenced instead of copied.
     this.#push();
     this.pieces.push(buffers[at]!.subarray(start, end));
     this.#begin();

@@ -1,11 +1,12 @@
-// Executes transactions directly from their encoded requests.
+// Executes transactions directly from their encoded requests, in four phases:
 //
-//   plan     find the operations to execute in the state before (txn-plan.ts)
-//   check    every operation of the plan against the state before: first error wins, nothing done
-//   execute  in order, all changes under one revision; an error now would be a bug
-//   encode   TxnResponse without its header, if a client waits for it (txn-result.ts)
+//   plan     evaluate the compares and list the operations to execute (txn-plan.ts)
+//   check    validate every operation against the initial state; the first error aborts
+//   execute  run the operations in order, with all changes under one revision
+//   encode   build the TxnResponse, if a client is waiting for it (txn-result.ts)
 //
-// Each phase goes through the list of the plan, and through large ranges, in steps.
+// There is no rollback, so the check phase must catch every error before anything changes. Every
+// phase is incremental, so that a large transaction does not block the event loop.
 
 import { assert } from "../../base/assert.ts";
 import type { Job } from "../../base/job.ts";
@@ -30,13 +31,13 @@ import { OpResult, TxnResult } from "./txn-result.ts";
 /** Reports whether a lease with this id exists. */
 type LeaseExists = (lease: bigint) => boolean;
 
-/** Keys of a range that one step reads: a millisecond from cold pages. */
+/** Keys that a range reads per step: about 1 ms from cold pages. */
 const RANGE_KEYS = 256;
 
 const put = new PutView();
 /**
- * Reads no further ranges when the response is larger than this, because it could not be sent. One
- * transaction may read the whole store 128 times, or even more often in nested ones.
+ * A transaction skips its remaining ranges once it has read this many bytes, and its response is
+ * not sent. Without a limit, it could read the whole store 128 times, or more with nesting.
  */
 export const READ_BYTES_MAX: number = 256 * 1024 * 1024;
 
@@ -45,17 +46,15 @@ const deletion = new DeleteView();
 const oldKeyValue = new KeyValueView();
 
 export interface TxnOptions {
-  /** True if a client waits for the response; otherwise ranges are not read. */
+  /** True if a client is waiting for the response. Otherwise ranges are skipped. */
   readonly isAwaited: boolean;
-  /**
-   * True if all operations are ranges: then no transaction is opened, and all read one revision.
-   */
+  /** True if all operations are ranges. They then read one revision without a write transaction. */
   readonly isReadOnly: boolean;
 }
 
 /** Applies the TxnRequest `bytes[start … end)`. */
 export class TxnJob implements Job {
-  /** The result, or the error if nothing was done. Valid once `step` has returned true. */
+  /** The result, or an error if nothing was executed. Valid once `step` has returned true. */
   result: TxnResult | RpcError;
   /** The revision at which compares are evaluated, and at which a read-only transaction reads. */
   readonly revision: number;
@@ -107,7 +106,7 @@ export class TxnJob implements Job {
     return this.#execute();
   }
 
-  /** The memory of the ranges so far. */
+  /** The memory held by the range results so far. */
   get heldBytes(): number {
     return this.#readBytes + (this.#range?.heldBytes ?? 0);
   }
@@ -145,7 +144,7 @@ export class TxnJob implements Job {
         readPut(this.#bytes, starts[at]!, ends[at]!, put);
         return checkPut(mvcc, this.#leaseExists, this.#bytes, put);
       case OpField.DeleteRange:
-        // Find malformed bytes before anything is changed.
+        // Parse it now, so that malformed bytes throw before anything is changed.
         readDelete(this.#bytes, starts[at]!, ends[at]!, deletion);
         return null;
       default:
@@ -233,12 +232,12 @@ export class TxnJob implements Job {
         op.end = ends[at]!;
         return true;
       default:
-        // The API refuses an operation without content; in the log it has no effect.
+        // The API rejects an empty operation. If one reaches the log anyway, it is a no-op.
         return true;
     }
   }
 
-  /** Leaves the operation to the next step. */
+  /** Defers the current operation to the next step. */
   #postpone(): false {
     (this.result as TxnResult).ops.pop();
     this.#at--;
@@ -262,7 +261,7 @@ export class TxnJob implements Job {
   }
 }
 
-/** Reports whether the change of one key needs its record, and that has to come from the disk. */
+/** Reports whether a single-key write needs the key's previous record and that is not cached. */
 export function missesPrevious(
   mvcc: Mvcc,
   bytes: Uint8Array,
@@ -275,7 +274,7 @@ export function missesPrevious(
   return !mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
 
-/** Returns why the put is impossible in the present state, or null. */
+/** Returns the error for a put in the current state, or null if the put is valid. */
 export function checkPut(
   mvcc: Mvcc,
   leaseExists: LeaseExists,
@@ -288,7 +287,7 @@ export function checkPut(
   return slot >= 0 && mvcc.index.history.isLive(slot) ? null : Errors.KeyNotFound;
 }
 
-/** Executes a put that `checkPut` has accepted. The old KeyValue goes to `previous`. */
+/** Executes a put that `checkPut` has accepted. Appends the old KeyValue to `previous`. */
 export function executePut(
   mvcc: Mvcc,
   bytes: Uint8Array,
@@ -303,8 +302,8 @@ export function executePut(
     const existed = mvcc.findRecordOf(slot, mvcc.readRevision);
     const { foundBytes, foundStart, foundEnd } = mvcc.records;
     if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
-    // The key existed when the request was checked. If an earlier operation of the transaction has
-    // deleted it, there is nothing to keep. Members refuse such requests before they propose them.
+    // The key existed at check time, but an earlier operation in the transaction may have deleted
+    // it, leaving nothing to preserve. Members reject such requests before proposing them.
     if (existed && (view.ignoreValue || view.ignoreLease)) {
       viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
       if (view.ignoreValue) {
@@ -318,7 +317,9 @@ export function executePut(
   mvcc.put(bytes, keyStart, keyEnd, valueBytes, valueStart, valueEnd, lease);
 }
 
-/** Deletes one key inside a transaction; the old KeyValue goes to `previous`. Returns 1 or 0. */
+/**
+ * Deletes one key and appends its old KeyValue to `previous`. Returns the count deleted, 0 or 1.
+ */
 export function deleteKey(
   mvcc: Mvcc,
   bytes: Uint8Array,
@@ -332,7 +333,7 @@ export function deleteKey(
   return mvcc.deleteSlot(slot) ? 1 : 0;
 }
 
-// Deletes the keys of a range inside the open transaction, some keys per step.
+// Incrementally deletes a range of keys within the open transaction.
 
 /** The tag of the field `prev_kvs` of DeleteRangeResponse. */
 const PREV_KVS_TAG = (3 << 3) | 2;
@@ -348,7 +349,7 @@ export class DeleteJob implements Job {
   readonly #slots: Uint32Array;
   #from: string;
 
-  /** `view` must be of a range. The old KeyValues go to `previous`. */
+  /** `view` must have a range end. The old KeyValues are appended to `previous`. */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: DeleteView, previous: KeyValueList | null) {
     this.#mvcc = mvcc;
     this.#previous = previous;

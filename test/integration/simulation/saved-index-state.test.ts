@@ -11,7 +11,7 @@ import type { MemoryStore } from "../../model/memory-store.ts";
 import { stateOptions } from "../../model/pair.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 
-/** Opens a copy of the records with the saved index, as a start does. */
+/** Opens a copy of the store from a checkpoint, as a member does at startup. */
 function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {
   const copy = store.copy();
   let next = 0;
@@ -23,7 +23,7 @@ function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {
   });
 }
 
-/** Compares everything that a start computes from the records. */
+/** Compares all in-memory state that startup derives from the records. */
 function assertEqual(loaded: AppliedState, rebuilt: AppliedState, message: string): void {
   const [actual, expected] = [contentOf(loaded), contentOf(rebuilt)];
   for (const [part, value] of Object.entries(expected)) {
@@ -93,14 +93,14 @@ function change(applied: AppliedState, random: SimRandom, keyCount: number): voi
   }
 }
 
-/** A store whose index is saved now and then, also for compactions, as the server does it. */
+/** Randomly interleaves writes, compaction steps and checkpoint steps, as the server does. */
 class Life {
   readonly applied: AppliedState;
   readonly #random: SimRandom;
   readonly #keyCount: number;
   #saving: IndexSaving | undefined;
   #parts: Uint8Array[] = [];
-  /** What a start finds, and the compaction that it includes. */
+  /** The last complete checkpoint and its compaction progress. */
   saved: { readonly parts: readonly Uint8Array[]; readonly counted: Counted } | undefined;
 
   constructor(random: SimRandom) {
@@ -181,7 +181,9 @@ test("a state with a saved index equals one that was built from all records", ()
   );
 });
 
-/** Returns what a start saves after some steps, or `parts` if it has ended before. */
+/**
+ * Interrupts a startup after `steps` and returns its checkpoint, or `parts` if it finished first.
+ */
 function interrupted(store: MemoryStore, parts: readonly Uint8Array[] | undefined, steps: number) {
   let next = 0;
   const opening = State.opening(
