@@ -13,7 +13,7 @@ function markOf(s: AppliedState, key: Uint8Array): number | undefined {
   return mark === undefined ? undefined : readRevision(mark).main;
 }
 
-test("a compaction scans the index, then full batches of records, then the rest", () => {
+test("a compaction passes over the index first, then over the records in batches", () => {
   const s = new AppliedState({ compactionBatchLimit: 3 });
   for (let n = 0; n < 6; n++) s.put("a", `${n}`);
   const { compaction } = s.compact(7);
@@ -56,7 +56,7 @@ test("compactions run in the order in which they were scheduled", () => {
   assert.equal(second.isDone, true);
 });
 
-test("a client's first compaction succeeds even if auto-maintenance has compacted that revision", () => {
+test("a client's first compaction succeeds even if auto-maintenance got there first", () => {
   const s = new AppliedState();
   for (let n = 0; n < 9; n++) s.put("a", `${n}`);
   const autoMaintenance = (revision: number) =>
@@ -68,20 +68,20 @@ test("a client's first compaction succeeds even if auto-maintenance has compacte
   assert.equal(repeated.error, null);
   assert.equal(repeated.compaction, running, "--physical waits for it");
   assert.equal(s.state.mvcc.compactRevision, 8);
-  assert.equal(s.compact(6).error, Errors.Compacted, "it was asked for before");
+  assert.equal(s.compact(6).error, Errors.Compacted, "a repeated request must fail");
   assert.equal(s.compact(2).error, Errors.Compacted);
   assert.equal(autoMaintenance(8).error, Errors.Compacted);
   s.finishCompaction();
   const restarted = s.restarted();
   assert.equal(restarted.compact(6).error, Errors.Compacted);
-  assert.equal(restarted.compact(8).error, null, "known after a restart");
+  assert.equal(restarted.compact(8).error, null, "the requested revision must survive a restart");
   assert.equal(restarted.compact(8).error, Errors.Compacted);
   assert.equal(restarted.store.get(Bucket.meta, MetaKey.askedCompactRev), undefined);
   assert.equal(restarted.compact(10).error, null);
   assert.equal(restarted.compact(11).error, Errors.FutureRev);
 });
 
-test("revision 0 is refused if only auto-maintenance has compacted, as it would be without auto-maintenance", () => {
+test("compacting revision 0 fails after auto-maintenance has compacted", () => {
   const s = new AppliedState();
   s.put("a");
   s.apply(RequestField.Compaction, encodeCompactionEntry({ revision: 2, autoMaintenance: true }));
@@ -89,7 +89,7 @@ test("revision 0 is refused if only auto-maintenance has compacted, as it would 
   assert.equal(s.compact(1).error, null);
 });
 
-test("a compaction that a crash interrupted runs again, and its hash is unknown", () => {
+test("a compaction interrupted by a crash resumes, but stores no hash", () => {
   const s = new AppliedState();
   for (let n = 0; n < 10; n++) s.put("a", `${n}`);
   s.compact(9);
@@ -117,7 +117,7 @@ test("a crash during a compaction to revision 0 does not undo it", () => {
   assert.equal(restarted.restarted().state.compaction.current, undefined);
 });
 
-test("after a restart the current revision is not below the compacted one", () => {
+test("after a restart the current revision is at least the compact revision", () => {
   const s = new AppliedState();
   s.put("a", "1");
   s.delete("a");
@@ -146,7 +146,7 @@ test("revision 0 can be compacted once, and its hash is then returned for the cu
   assert.deepEqual([hash.compactRevision, hash.revision], [-1, 0]);
 });
 
-test("the hash of a compaction is that of the state before it", () => {
+test("a compaction stores the hash of the state before it", () => {
   const s = new AppliedState();
   const same = new AppliedState();
   for (const state of [s, same]) {
@@ -178,7 +178,7 @@ test("the hashes of the last ten compactions are kept", () => {
   assert.deepEqual(revisions, [7, 8, 9, 10, 11, 12, 13, 14, 15, 16]);
 });
 
-test("a hash computed in steps delays compactions and describes the state at its beginning", () => {
+test("an incremental hash blocks compaction and ignores later writes", () => {
   const s = new AppliedState();
   for (let n = 0; n < 20; n++) s.put(`${n % 4}`, `${n}`);
   s.compact(10);

@@ -220,7 +220,7 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
     foundKeyStart = reader.at;
     return foundKeyStart + length;
   } catch {
-    throw new CorruptionError("the key of a record is longer than the record");
+    throw new CorruptionError("a record's key length exceeds the record size");
   }
 }
 

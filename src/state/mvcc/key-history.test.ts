@@ -84,7 +84,7 @@ const step = fc.record({
   back: fc.nat(12),
 });
 
-test("the history equals a simple implementation under puts, deletions and compactions", () => {
+test("KeyHistory matches the reference model under puts, deletes and compactions", () => {
   fc.assert(
     fc.property(fc.array(step, { maxLength: 40 }), (steps) => {
       const history = new KeyHistory();
@@ -151,7 +151,7 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
   assert.equal(history.isLive(1), naive.find(main) !== undefined);
 }
 
-test("a restored key continues with the numbers of its record", () => {
+test("a restored key continues from its record's create revision and version", () => {
   const history = new KeyHistory();
   history.ensure(0);
   history.restore(0, 40, 3, 10, 7);
@@ -177,7 +177,7 @@ test("a restored tombstone means that the key does not exist", () => {
   assert.equal(history.find(0, 41), false);
 });
 
-test("a record without a version, written by a restore with raised revisions, is a live key", () => {
+test("a record with version 0, as `snapshot restore --bump-revision` writes it, is live", () => {
   const history = new KeyHistory();
   history.ensure(0);
   history.restore(0, 1000, 0, 0, 0);
@@ -186,7 +186,7 @@ test("a record without a version, written by a restore with raised revisions, is
   assert.deepEqual([history.foundCreated, history.foundVersion], [0, 0]);
 });
 
-test("a revision that is not newer than the last one of its key is refused", () => {
+test("a put throws unless its revision is newer than the key's last revision", () => {
   const history = new KeyHistory();
   history.ensure(0);
   history.put(0, 5, 1);

@@ -72,7 +72,7 @@ const name = fc.string({
   unit: fc.constantFrom("a", "b", "\0", "\xff"),
 });
 
-test("the index equals a sorted list of keys", () => {
+test("KeyIndex matches a sorted list of keys", () => {
   const step = fc.record({ kind: fc.constantFrom("put", "put", "tombstone", "compact"), name });
   const range = fc.tuple(name, fc.option(name, { nil: undefined }));
   fc.assert(
@@ -120,7 +120,7 @@ test("leaves and groups split and merge: keys in descending and mixed order", ()
   checked.check(RANGES);
 });
 
-test("live keys are found after groups of deleted ones", () => {
+test("live keys are found after whole groups of deleted keys", () => {
   const checked = new Checked();
   for (let n = 0; n < 70_000; n++) checked.put(numbered(n));
   for (let n = 0; n < 69_990; n++) if (n !== 300) checked.tombstone(numbered(n));
@@ -138,7 +138,7 @@ test("an index emptied by compaction can be filled again", () => {
   checked.check(RANGES);
 });
 
-test("a restored index equals one that was filled by puts", () => {
+test("a restored index has the right key order and live counts", () => {
   for (const savesMemory of [false, true]) checkRestored(savesMemory);
 });
 
@@ -176,7 +176,7 @@ class CollidingTable extends KeyTable {
   }
 }
 
-test("keys are found as long as they are in the table, even if their hashes collide", () => {
+test("KeyTable finds exactly the inserted keys, even if their hashes collide", () => {
   const name = fc.string({ maxLength: 4, unit: fc.constantFrom("a", "b", "c", "\0", "\xff") });
   const steps = fc.array(fc.record({ name, isRemoval: fc.boolean() }), { maxLength: 200 });
   for (const Table of [KeyTable, CollidingTable]) {
@@ -202,7 +202,7 @@ test("keys are found as long as they are in the table, even if their hashes coll
   }
 });
 
-test("a key is found inside other bytes, and keys of different lengths are different", () => {
+test("KeyTable finds a key by byte range and distinguishes keys by length", () => {
   const keys = ["", "a", "ab", "abc", "abcd", "abcde", `${"x".repeat(1000)}y`, "x".repeat(1000)];
   const table = new KeyTable(textsOf(keys), HASH_KEY);
   for (const [slot, key] of keys.entries()) table.insert(table.hashText(key), slot);
@@ -231,9 +231,9 @@ test("the hash spreads similar keys, and depends on the hash key", () => {
   assert.ok(cells.size > 2400, `${cells.size} cells`);
 });
 
-test("keys that collided with the previous hash function under every seed are spread", () => {
-  // The hash before was a multiplication and a turn per word: bit 31 of one word and bit 12 of the
-  // next always cancelled out, so 2^n keys of 2n words had one hash.
+test("the hash resists a seed-independent collision attack", () => {
+  // With a multiply-and-rotate hash, flipping bit 31 of one word and bit 12 of the next cancels out
+  // under every seed, which yields 2^n colliding keys of 2n words.
   const table = new KeyTable(textsOf([]), HASH_KEY);
   const hashes = new Set<number>();
   const bytes = new Uint8Array(8 * 14);
@@ -254,7 +254,7 @@ function sortKeys(keys: readonly string[]): Uint32Array {
   return job.order;
 }
 
-test("the numbers are sorted by their keys", () => {
+test("KeySort orders indexes by their keys", () => {
   const key = fc.string({ maxLength: 3, unit: fc.constantFrom("\0", "a", "b", "\xff") });
   fc.assert(
     fc.property(fc.uniqueArray(key, { maxLength: 60 }), (keys) => {
@@ -264,7 +264,7 @@ test("the numbers are sorted by their keys", () => {
   );
 });
 
-test("many keys are sorted for any initial order", () => {
+test("KeySort handles ascending, descending and shuffled input", () => {
   const ascending = Array.from({ length: 3001 }, (_, n) => `key-${String(n).padStart(5, "0")}`);
   const mixed = ascending.map((_, n) => ascending[(n * 7919) % ascending.length]!);
   for (const keys of [ascending, [...ascending].reverse(), mixed]) {

@@ -287,7 +287,7 @@ export class KeyIndex {
   }
 
   #removeSlot(slot: number): void {
-    assert(this.#hashedEnd === this.#loadedEnd, "a key is removed before all are in the table");
+    assert(this.#hashedEnd === this.#loadedEnd, "key removed before the hash table was complete");
     const key = this.keyOf(slot);
     this.#order.remove(key);
     this.#table.remove(this.#table.hashText(key), slot);

@@ -61,7 +61,7 @@ const change = fc.oneof(
   fc.record({ kind: fc.constant("cut" as const), at: fc.nat() }),
 );
 
-test("a search finds the same position as a comparison with all keys, after any changes", () => {
+test("search agrees with a linear scan after any sequence of changes", () => {
   fc.assert(
     fc.property(fc.array(change, { maxLength: 90 }), fc.array(key), (changes, probes) => {
       const list = new List();
@@ -81,7 +81,7 @@ test("a search finds the same position as a comparison with all keys, after any 
   );
 });
 
-test("the common prefix of the keys is not compared again in each step", () => {
+test("search reads few full keys when all keys share a long prefix", () => {
   const list = new List();
   for (let at = 0; at < 50; at++) list.insert(`/registry/pods/default/name-${at + 100}`);
   let looks = 0;
@@ -91,5 +91,5 @@ test("the common prefix of the keys is not compared again in each step", () => {
     return keyAt(at);
   };
   for (let at = 0; at < 50; at++) list.search(`/registry/pods/default/name-${at + 100}`, false);
-  assert.ok(looks <= 50 * 3, `${looks} keys were looked at in 50 searches`);
+  assert.ok(looks <= 50 * 3, `50 searches read ${looks} keys`);
 });

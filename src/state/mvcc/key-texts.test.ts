@@ -4,7 +4,7 @@ import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
 import { KeyTexts } from "./key-texts.ts";
 
-test("keys of any length stay what they are while others come and go", () => {
+test("keys of any length stay intact while other keys are added and removed", () => {
   for (let seed = 1; seed <= 10; seed++) {
     const random = new SimRandom(seed);
     const texts = new KeyTexts();
@@ -38,7 +38,7 @@ test("keys of any length stay what they are while others come and go", () => {
   }
 });
 
-test("a prefix that keys have in common takes memory once", () => {
+test("a shared prefix is stored only once", () => {
   const texts = new KeyTexts();
   const count = 8 * 8192;
   for (let slot = 0; slot < count; slot++) {

@@ -163,7 +163,10 @@ export class KeyTexts {
   /** Appends a checkpointed block. Every block but the last must be full. */
   load({ bytes, starts, lengths, long }: SavedTexts): void {
     this.#pieces.push({
-      ...{ bytes, usedBytes: bytes.length, deadBytes: 0, slotCount: lengths.length },
+      bytes,
+      usedBytes: bytes.length,
+      deadBytes: 0,
+      slotCount: lengths.length,
       starts: fullArray(starts, Uint32Array, PIECE_SLOTS),
       lengths: fullArray(lengths, Uint16Array, PIECE_SLOTS),
     });
@@ -188,7 +191,10 @@ export class KeyTexts {
 
 function newPiece(slots = PIECE_SLOTS): Piece {
   return {
-    ...{ bytes: new Uint8Array(FIRST_BYTES), usedBytes: 0, deadBytes: 0, slotCount: 0 },
+    bytes: new Uint8Array(FIRST_BYTES),
+    usedBytes: 0,
+    deadBytes: 0,
+    slotCount: 0,
     starts: new Uint32Array(slots),
     lengths: new Uint16Array(slots),
   };

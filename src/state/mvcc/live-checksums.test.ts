@@ -22,7 +22,7 @@ test("the sum depends on the live keys only, not on history, restarts or compact
   assert.equal(sumOf(applied), 0);
 });
 
-test("stores with other values, keys or revisions have other sums", () => {
+test("the sum differs if values, keys or revisions differ", () => {
   const make = (...puts: [string, string][]): number => {
     const applied = new AppliedState();
     for (const [key, value] of puts) applied.put(key, value);

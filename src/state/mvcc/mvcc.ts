@@ -161,14 +161,14 @@ export class Mvcc {
   }
 
   begin(): void {
-    assert(!this.#isWriting, "transaction begun inside another");
+    assert(!this.#isWriting, "begin() called inside a transaction");
     this.#isWriting = true;
     this.#changes.clear(this.currentRevision + 1);
   }
 
   /** Ends the transaction. Returns true if it changed something and thus created a revision. */
   end(): boolean {
-    assert(this.#isWriting, "transaction ended without a beginning");
+    assert(this.#isWriting, "end() called without begin()");
     const changed = this.#changes.count > 0;
     if (changed) this.#onChanges(this.#changes);
     this.#isWriting = false;

@@ -60,7 +60,7 @@ export class Restore {
     const loading = this.#loading;
     if (loading === undefined || loading.isDone) return true;
     const part = this.#saved!();
-    if (part === undefined) throw new SavedIndexError("it has no end");
+    if (part === undefined) throw new SavedIndexError("the checkpoint is truncated");
     loading.add(part, (slot, lease) => this.#leases.set(slot, lease));
     return false;
   }
@@ -163,7 +163,7 @@ export class Restore {
     const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactions;
     if (loading.counted.revision < finished! || loading.counted.revision > scheduled!) {
-      throw new SavedIndexError("it belongs to another compaction");
+      throw new SavedIndexError("the checkpoint's compact revision does not match the database");
     }
     for (let n = 0; n < Math.min(SAMPLES, index.keyCount); n++) {
       this.#checkSlot(Math.floor((n * index.keyCount) / SAMPLES) % index.keyCount);
@@ -179,7 +179,7 @@ export class Restore {
       viewKeyValue(foundBytes, foundStart, foundEnd, this.#view);
       if (index.find(foundBytes, this.#view.keyStart, this.#view.keyEnd) === slot) return;
     }
-    throw new SavedIndexError(`revision ${history.foundMain} has another key in the database`);
+    throw new SavedIndexError(`the key at revision ${history.foundMain} differs in the database`);
   }
 
   #setRevisions(): void {

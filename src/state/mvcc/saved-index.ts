@@ -110,7 +110,7 @@ export class IndexSaving {
     { stepKeys = STEP_KEYS, isComplete = true }: { stepKeys?: number; isComplete?: boolean } = {},
   ) {
     this.#slots = new Uint32Array(stepKeys);
-    assert(!mvcc.isPaused, "the index is saved while a transaction is half done");
+    assert(!mvcc.isPaused, "index checkpoint started during a paused transaction");
     this.#mvcc = mvcc;
     this.#leases = leases;
     const { currentRevision: revision, index, space } = mvcc;
@@ -292,7 +292,7 @@ class PartReader {
   ): T {
     const at = this.#at;
     this.#at += length * Kind.BYTES_PER_ELEMENT;
-    if (this.#at > this.#part.length) throw new SavedIndexError("a part is too short");
+    if (this.#at > this.#part.length) throw new SavedIndexError("a section is truncated");
     return new Kind(this.#part.buffer, this.#part.byteOffset + at, length);
   }
 }
@@ -327,7 +327,7 @@ export class IndexLoading {
     const { index, space } = this.#mvcc;
     if (kind === Kind.Head) {
       this.#head = JSON.parse(textOf(reader)) as Head;
-      if (this.#head.format !== FORMAT) throw new SavedIndexError("it has another format");
+      if (this.#head.format !== FORMAT) throw new SavedIndexError("unsupported format version");
       index.expect(this.#head.keyCount, this.#head.isComplete);
     } else if (kind === Kind.Keys) this.#addKeys(reader, count!, leaseCount!, longBytes!, attach);
     else if (kind === Kind.Nodes) index.history.loadNodes(reader.take(Float64Array));
@@ -335,7 +335,7 @@ export class IndexLoading {
       const tail = JSON.parse(textOf(reader)) as Tail;
       const { keyCount, nodeCount, tree, live, totals } = tail;
       const isWhole = index.history.loaded(nodeCount) && index.keyCount === keyCount;
-      if (!isWhole) throw new SavedIndexError("parts are missing");
+      if (!isWhole) throw new SavedIndexError("sections are missing");
       space.loaded(tree, live, totals);
       this.#mvcc.checksums.loaded(tail.checksumSum);
       this.#mvcc.currentRevision = this.revision;
@@ -369,7 +369,7 @@ class PartWords {
   readonly words: Uint32Array;
 
   constructor({ buffer, byteOffset, length }: Uint8Array) {
-    if (length < WORDS * 4) throw new SavedIndexError("a part is too short");
+    if (length < WORDS * 4) throw new SavedIndexError("a section is truncated");
     this.words = new Uint32Array(buffer, byteOffset, WORDS);
   }
 }

@@ -113,7 +113,7 @@ export class TxnJob implements Job {
 
   /** Ends the job early. Only allowed for read-only transactions. */
   close(): void {
-    assert(this.#options.isReadOnly, "a transaction with changes was closed before its end");
+    assert(this.#options.isReadOnly, "a write transaction was closed before it finished");
     this.#range?.close();
   }
 

@@ -18,7 +18,9 @@ function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {
   const opening = State.opening(stateOptions(copy), () => parts[next++]?.slice());
   while (!opening.step(7));
   return Object.assign(Object.create(AppliedState.prototype) as AppliedState, {
-    ...{ store: copy, state: opening.state, onStep: () => {} },
+    store: copy,
+    state: opening.state,
+    onStep: () => {},
     who: { username: "", authRevision: 0 },
   });
 }
@@ -55,7 +57,10 @@ function contentOf({ state }: AppliedState): Record<string, unknown> {
   const hash = new KeyValueHashJob(mvcc, 0);
   while (!hash.step(1000));
   return {
-    ...{ keys, rows, hash: hash.result(), fingerprint: mvcc.checksums.sum },
+    keys,
+    rows,
+    hash: hash.result(),
+    checksum: mvcc.checksums.sum,
     live: [index.liveCount, index.countLive("/b", "/c"), index.countLive("/a", undefined)],
     revisions: [mvcc.currentRevision, mvcc.compactRevision],
     leases: [...leases.all()].map((lease) => [lease.id, state.keysOf(lease)]),
@@ -146,7 +151,7 @@ class Life {
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? 150);
 
-test("a state with a saved index equals one that was built from all records", () => {
+test("loading a checkpoint yields the same state as scanning all records", () => {
   const counts = { deleting: 0, counted: 0, counting: 0, scheduled: 0, idle: 0, without: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`saved index ${seed}`);
@@ -198,7 +203,7 @@ function interrupted(store: MemoryStore, parts: readonly Uint8Array[] | undefine
   return saved;
 }
 
-test("starts save their progress at any time, also while a compaction is unfinished", () => {
+test("startup can checkpoint its progress at any point, even with an unfinished compaction", () => {
   const counts = { idle: 0, scheduled: 0, counted: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`interrupted ${seed}`);
@@ -222,7 +227,7 @@ test("starts save their progress at any time, also while a compaction is unfinis
   assert.ok(Math.min(...Object.values(counts)) > 0, JSON.stringify(counts));
 });
 
-test("an index from before or after the compactions of the database is refused", () => {
+test("a checkpoint that does not match the database's compact revision is rejected", () => {
   const applied = new AppliedState();
   const save = (): Uint8Array[] => {
     const saving = applied.state.savingIndex()!;
@@ -239,7 +244,7 @@ test("an index from before or after the compactions of the database is refused",
   assert.throws(() => open(store, save()), SavedIndexError);
 });
 
-test("an index of many parts is saved while clients write", () => {
+test("a multi-section checkpoint is correct despite concurrent writes", () => {
   const random = new SimRandom("many parts");
   const applied = new AppliedState();
   for (let n = 0; n < 60_000; n++) {
@@ -259,7 +264,7 @@ test("an index of many parts is saved while clients write", () => {
   }
 });
 
-test("an index can be saved in the middle of a compaction's pass over the keys", () => {
+test("a checkpoint can be taken in the middle of a compaction's index pass", () => {
   for (let steps = 1; steps <= 3; steps++) {
     const random = new SimRandom(`in the pass ${steps}`);
     const applied = new AppliedState();
@@ -269,7 +274,7 @@ test("an index can be saved in the middle of a compaction's pass over the keys",
     applied.compact(mvcc.currentRevision - 500);
     compaction.current!.mayDelete = false;
     for (let n = 0; n < steps; n++) compaction.step();
-    assert.ok(compaction.current!.fromKey, "the pass has begun and not ended");
+    assert.ok(compaction.current!.fromKey, "the index pass must be in progress");
     const saving = applied.state.savingIndex()!;
     const parts: Uint8Array[] = [];
     while (!saving.isDone) {
