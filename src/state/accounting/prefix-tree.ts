@@ -1,22 +1,20 @@
-// Counts where in the key space the bytes lie: a tree of directories ("/registry/", "pods/", …)
-// with a row of counters each, in bounded memory.
+// Space usage by key prefix, in bounded memory. It is a trie of "/"-separated directories
+// ("/registry/", "pods/", …) with one row of counters per node.
 //
 //   key "/registry/pods/default/web-1"
 //        └┬┘└───┬───┘└┬──┘└──┬───┘└─┬─┘
 //        root  nodes, one per "/"   the key itself is counted in its directory
 //
-// A node counts what lies directly in it; callers add up subtrees. When there are too many nodes,
-// the lightest leaves are added to their parents, which are then *closed*: an unknown child of a
-// closed node is counted in the node itself. Later removals are subtracted at the same place, so
-// all sums stay exact, and only lightly used prefixes lose detail. An empty closed node opens
-// again.
+// A node counts only the keys directly in it, and callers sum over subtrees. When the tree is full,
+// the smallest leaves are folded into their parents, which become *closed*: a closed node counts
+// its unknown subdirectories itself instead of creating children. Later removals are subtracted
+// from the same node, so all sums stay exact and only small prefixes lose detail. A closed node
+// reopens once it is empty.
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
 
-/**
- * Limits the nodes: about 100 bytes each plus a name make half a megabyte. Ids fit into 16 bits.
- */
+/** Keeps the tree at about 0.5 MB (100 bytes plus a name per node), and node IDs within 16 bits. */
 export const PREFIX_NODES_MAX = 4096;
 /** Deeper directories are counted at this depth. */
 const DEPTH_MAX = 12;
@@ -26,7 +24,7 @@ const NAME_MAX = 128;
 const KEPT_SHARE = 0.75;
 const SLASH = "/";
 
-/** Columns of a node's row. The first five describe the present content, the others only grow. */
+/** A node's counters. The first five are gauges of the current content, the rest are cumulative. */
 export const Column = {
   LiveBytes: 0,
   HistoryBytes: 1,
@@ -37,7 +35,7 @@ export const Column = {
   Updates: 6,
   Deletes: 7,
   WrittenBytes: 8,
-  /** Keys created with a lease, and those of them whose name ends with the lease's id. */
+  /** Keys created with a lease, and the subset that are named like lock keys (`…/<lease ID>`). */
   LeasedCreates: 9,
   LockCreates: 10,
 } as const;
@@ -61,10 +59,10 @@ export class PrefixTree {
   readonly #children: (Map<string, number> | undefined)[] = [undefined];
   readonly #free: number[] = [];
   readonly #pinned = new Set<number>();
-  /** Like `#pinned`, until the next call of `hold`. */
+  /** Like `#pinned`, but replaced by each call to `hold`. */
   #held: ReadonlySet<number> = new Set<number>();
   #count = 1;
-  /** Ids keep their meaning until the next time. */
+  /** Incremented by each `prune`, which invalidates node IDs. */
   pruneCount = 0;
   readonly #scratch = new Uint8Array(NAME_MAX);
 
@@ -86,7 +84,7 @@ export class PrefixTree {
     };
   }
 
-  /** Replaces the nodes of an empty tree; the counters stay as they are. */
+  /** Loads checkpointed nodes into an empty tree. Does not touch the counters. */
   load({ names, parents, closed, free }: SavedTree): void {
     this.#pinned.clear();
     this.#free.length = this.#children.length = this.#names.length = 0;
@@ -103,7 +101,7 @@ export class PrefixTree {
     }
   }
 
-  /** All ids are smaller than this. */
+  /** An exclusive upper bound on node IDs. */
   get idEnd(): number {
     return this.#names.length;
   }
@@ -112,7 +110,7 @@ export class PrefixTree {
     return this.#count;
   }
 
-  /** True when there is no room for the directories of one more key. */
+  /** True if the directories of one more key might not fit. */
   get isFull(): boolean {
     return this.#count + DEPTH_MAX > this.#nodesMax;
   }
@@ -148,16 +146,16 @@ export class PrefixTree {
     return node;
   }
 
-  /** Gives the prefix, which ends with a slash, a permanent node of its own. */
+  /** Gives `prefix`, which must end with a slash, a node that is never pruned. */
   pin(prefix: string): void {
     const node = this.findOrAdd(prefix);
     if (this.pathOf(node) === prefix) this.#pinned.add(node);
   }
 
   /**
-   * Gives these prefixes nodes of their own, and releases those of the call before. Without the
-   * release nodes held for quotas that are long gone would fill the tree, and `prune` could not
-   * make room. `isFull` must be false before each prefix is taken, so `makeRoom` is asked for it.
+   * Protects the nodes of `prefixes` from pruning, and releases the previous call's prefixes.
+   * Without that release, the nodes of deleted quotas would eventually fill the tree. Calls `prune`
+   * whenever the tree is full.
    */
   hold(prefixes: readonly string[], makeRoom: () => void): void {
     const held = new Set<number>();
@@ -175,10 +173,7 @@ export class PrefixTree {
     return this.pathOf(node) === prefix ? node : undefined;
   }
 
-  /**
-   * Returns the sum of some columns over everything below the prefix, or undefined if it has no
-   * node of its own.
-   */
+  /** Sums `columns` over the subtree of `prefix`. Returns undefined if the prefix has no node. */
   sumBelow(prefix: string, columns: readonly number[]): number | undefined {
     const node = this.at(prefix);
     return node === undefined ? undefined : this.#sum(node, columns);
@@ -205,14 +200,14 @@ export class PrefixTree {
     return this.#children[node]?.values() ?? [];
   }
 
-  /** Reports whether some directories of the node are counted in the node itself. */
+  /** Reports whether some subdirectories have been folded into this node. */
   isClosed(node: number): boolean {
     return this.#closed[node] === 1;
   }
 
   /**
-   * Makes room by adding the lightest leaves to their parents. Returns, for every id, the node that
-   * has its counters now.
+   * Frees nodes by folding the smallest leaves into their parents. Returns a table that maps each
+   * old node ID to the node that now holds its counters.
    */
   prune(): Uint16Array {
     this.pruneCount++;
@@ -245,7 +240,7 @@ export class PrefixTree {
     }
     assert(this.#count < this.#nodesMax, "prefix tree is full: nodes", this.#count);
     const id = this.#free.pop() ?? this.#names.length;
-    // Copy the name: a substring of the key would keep the whole key in memory.
+    // Copy the name, because a V8 substring would keep the whole key alive.
     this.#names[id] = latin1(this.#scratch, 0, writeLatin1(name, this.#scratch, 0));
     this.#parents[id] = parent;
     this.#closed[id] = 0;

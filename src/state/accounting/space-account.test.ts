@@ -5,7 +5,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 import { COLUMNS, Column, PrefixTree, ROOT } from "./prefix-tree.ts";
 
-/** What a scan of all records finds in each directory, to compare the account with. */
+/** The expected counters for one directory, computed by scanning all records. */
 interface Scanned {
   liveBytes: number;
   historyBytes: number;
@@ -60,10 +60,7 @@ function rowOf(tree: PrefixTree, node: number): Scanned {
   };
 }
 
-/**
- * Adds up every directory of the scan where the account counts it, and checks that nothing else is
- * counted.
- */
+/** Checks every node's counters against a full scan, aggregating folded directories. */
 function assertEqual(applied: AppliedState): void {
   const { space } = applied.state.mvcc;
   const expected = new Map<number, Scanned>();

@@ -1,21 +1,22 @@
-// Tracks how much space each part of the key space uses, with every change. The newest record of a
-// live key is live; all others are history until compaction deletes them. A put costs a few
-// additions in typed arrays. Only a new key, or the compaction of a dead one, walks through the
-// tree of prefixes.
+// Incremental space accounting by key prefix. A live key's newest record counts as live data, and
+// all other records count as history until compaction deletes them.
 //
-//   put       live += new record     history += the one before
-//   delete    live -= it             history += it and the tombstone
-//   compact   history -= each record that goes
-//   restore   record by record, with the index: the same as put and delete
+//   put       live += new record - old record     history += old record
+//   delete    live -= old record                  history += old record + tombstone
+//   compact                                       history -= each deleted record
+//   restore   replays each record as a put or a delete
 //
-// A record counts with its size in bucket "key": 17 or 18 bytes of revision and the KeyValue. The
-// overhead of pages is not included.
+// Each slot caches its record size and prefix tree node, so a put costs only a few additions. The
+// tree is walked only for a new key, or when compacting a key that has left the index.
+//
+// A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
+// Page overhead is not included.
 
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
 import { fullArray } from "../mvcc/key-texts.ts";
 import { COLUMNS, Column, PREFIX_NODES_MAX, PrefixTree, type SavedTree } from "./prefix-tree.ts";
 
-/** Rows of keys are stored in pieces, so that growing does not copy all of them. */
+/** Per-slot data is stored in blocks, so that growing never copies all of it. */
 const PIECE_BITS = 13;
 const PIECE_SLOTS = 1 << PIECE_BITS;
 const PIECE_MASK = PIECE_SLOTS - 1;
@@ -32,12 +33,12 @@ interface Piece {
 
 export class SpaceAccount {
   readonly tree: PrefixTree;
-  /** Number of slots ever used: `sizeOf` and `nodeOf` accept smaller ones. */
+  /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
   slotCount = 0;
   readonly #pieces: Piece[] = [];
   readonly #pinnedPrefixes: readonly string[];
 
-  /** `pinnedPrefixes` always have accounts of their own. */
+  /** Each of `pinnedPrefixes` always has its own tree node. */
   constructor(pinnedPrefixes: readonly string[] = []) {
     this.#pinnedPrefixes = pinnedPrefixes;
     this.tree = new PrefixTree(PREFIX_NODES_MAX);
@@ -72,7 +73,9 @@ export class SpaceAccount {
     piece.nodes[slot & PIECE_MASK] = this.tree.findOrAdd(key);
   }
 
-  /** Records a put. `lease` 0n means none. The key is decoded only where it matters. */
+  /**
+   * Records a put. `lease` is 0n for none. The key is decoded only if it is created with a lease.
+   */
   put(
     slot: number,
     valueBytes: number,
@@ -110,10 +113,7 @@ export class SpaceAccount {
     counters[row + Column.WrittenBytes]! += TOMBSTONE_BYTES + valueBytes;
   }
 
-  /**
-   * Counts a record at start, in the order of revisions. `added` must precede the first record of a
-   * key.
-   */
+  /** Counts a record at startup, in revision order. Call `added` before a key's first record. */
   restored(slot: number, tombstone: boolean, valueBytes: number): void {
     const { sizes, nodes } = this.#pieces[slot >>> PIECE_BITS]!;
     const at = slot & PIECE_MASK;
@@ -134,10 +134,7 @@ export class SpaceAccount {
     }
   }
 
-  /**
-   * Records that compaction deleted a record. `slot` -1 means that the index has no such key any
-   * more.
-   */
+  /** Subtracts a compacted record. `slot` is -1 if the key is no longer in the index. */
   compacted(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
     const node = slot >= 0 ? this.nodeOf(slot) : this.tree.find(key);
     const row = node * COLUMNS;
@@ -148,7 +145,7 @@ export class SpaceAccount {
     if (tombstone) counters[row + Column.Tombstones]!--;
   }
 
-  /** Returns the tree's counts of all records, which `load` needs together with the keys. */
+  /** Returns each node's totals over all records, live and history, for an index checkpoint. */
   recordTotals(): Float64Array {
     const { counters, idEnd } = this.tree;
     const totals = new Float64Array(TOTALS * idEnd);
@@ -162,7 +159,7 @@ export class SpaceAccount {
     return totals;
   }
 
-  /** Uses the saved sizes and nodes of the next slots. All arrays but the last must be full. */
+  /** Appends a checkpointed block of sizes and nodes. Every block but the last must be full. */
   load(sizes: Uint32Array, nodes: Uint16Array): void {
     this.slotCount += sizes.length;
     this.#pieces.push({
@@ -172,8 +169,9 @@ export class SpaceAccount {
   }
 
   /**
-   * Ends the loading. `live` has the bytes and the number of the loaded keys in each node. `totals`
-   * may be older than the keys: then `passed` must follow for each record between the two.
+   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
+   * dates from the start of the checkpoint and may lag the keys, so the caller must then call
+   * `replayed` for each later record that the keys already include.
    */
   loaded(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
     this.tree.load(tree);
@@ -184,7 +182,7 @@ export class SpaceAccount {
       const [liveBytes, keys] = [live[2 * node]!, live[2 * node + 1]!];
       counters[row + Column.LiveBytes] = liveBytes;
       counters[row + Column.Keys] = keys;
-      // Some nodes are younger than the totals.
+      // Nodes created during the checkpoint have no totals.
       counters[row + Column.HistoryBytes] = (totals[at] ?? 0) - liveBytes;
       counters[row + Column.HistoryRecords] = (totals[at + 1] ?? 0) - keys;
       counters[row + Column.Tombstones] = totals[at + 2] ?? 0;
@@ -192,7 +190,7 @@ export class SpaceAccount {
     for (const prefix of this.#pinnedPrefixes) this.tree.pin(prefix);
   }
 
-  /** Counts a record that the loaded keys already include. */
+  /** Counts a record that the checkpointed keys include but the checkpointed totals do not. */
   passed(slot: number, tombstone: boolean, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
@@ -202,7 +200,7 @@ export class SpaceAccount {
     if (tombstone) counters[row + Column.Tombstones]!++;
   }
 
-  /** Keeps separate accounts for these prefixes, and no longer for those of the previous call. */
+  /** Tracks these prefixes separately, replacing the previous call's prefixes. */
   hold(prefixes: readonly string[]): void {
     this.tree.hold(prefixes, () => this.#prune());
   }
@@ -215,7 +213,7 @@ export class SpaceAccount {
     return sum;
   }
 
-  /** The size of all records, live ones and history. */
+  /** The size of all records, both live and history. */
   get recordBytes(): number {
     return this.total(Column.LiveBytes) + this.total(Column.HistoryBytes);
   }
@@ -236,7 +234,7 @@ export class SpaceAccount {
     counters[row + Column.Tombstones]!++;
   }
 
-  /** Takes some milliseconds per million keys and is rare, because folded nodes stay folded. */
+  /** Takes a few milliseconds per million keys. It is rare, because folded nodes stay folded. */
   #prune(): void {
     const moved = this.tree.prune();
     for (const { nodes } of this.#pieces) {
@@ -246,8 +244,7 @@ export class SpaceAccount {
 }
 
 /**
- * Reports whether the key is named like those of etcd's locks and elections: prefix, slash, lease
- * in hex.
+ * Reports whether the key is named like etcd's lock and election keys: `<prefix>/<lease in hex>`.
  */
 function endsWithLease(key: string, lease: bigint): boolean {
   return key.endsWith(`/${lease.toString(16)}`);

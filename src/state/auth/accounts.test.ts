@@ -28,7 +28,7 @@ test("users and roles are stored as in etcd", () => {
   const { store } = s;
   const hashedPassword = Buffer.from("$2a$").toString("base64");
   s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "ann", hashedPassword }));
-  // Name, password, and options that are there though empty.
+  // The name, the password, and an empty but present options message.
   assert.equal(hex(store.get(Bucket.authUsers, bytes("ann"))), "0a03616e6e1204243261242200");
   const options = { noPassword: true };
   s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "bo", options }));

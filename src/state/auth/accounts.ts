@@ -1,13 +1,15 @@
-// The replicated part of authentication: users, roles, and whether authentication is enabled. Each
-// successful change raises the auth revision by one (AuthEnable alone does not). A request made
-// under an older revision is refused when it is applied. So a request is never carried
-// out with permissions that have changed since its user was identified.
+// The replicated auth store: users, roles, and whether authentication is enabled.
+//
+// Every successful change except AuthEnable increments the auth revision. A request that was
+// authenticated at an older revision is rejected at apply time, so it never runs with permissions
+// that have changed since.
 //
 //   bucket auth        authEnabled, authRevision
 //   bucket authUsers   name ─► User { password (bcrypt), roles in order, options }
 //   bucket authRoles   name ─► Role { permissions by key }
 //
-// Bytes, order and errors are etcd's: members of both kinds write the same buckets.
+// Encodings, ordering and errors match etcd's server/auth/store.go, because Quorate and etcd
+// members must write identical buckets.
 
 import { Job } from "../../base/job.ts";
 import { type Logger, silentLogger } from "../../base/log.ts";
@@ -38,37 +40,31 @@ import {
   Role,
 } from "./role-permissions.ts";
 
-/** The user that must exist before authentication is enabled, and the role that may do anything. */
+/** The name of the user that must exist to enable authentication, and of the superuser role. */
 export const ROOT = "root";
 
-/** etcd's error for a password that does not suit the kind of user. */
+/** etcd's ErrNoPasswordUser. It is also returned for a password hash that is not valid base64. */
 export const noPasswordUser: RpcError = new RpcError(
   Code.Unknown,
   "auth: authentication failed, password was given for no password user",
 );
 
-/** Receives changes after which tokens or remembered passwords are no longer valid. */
+/** Notified of changes that affect tokens, cached passwords or open streams. */
 export interface AccountsListener {
   /** The user was deleted or has a new password. */
   userChanged(name: string): void;
-  /** Authentication was disabled, or all accounts were replaced by a leader's. */
+  /** Authentication was disabled, or the store was replaced by a snapshot from the leader. */
   allChanged(): void;
-  /** Some user has fewer permissions than before. */
+  /** Some user may have fewer permissions than before. */
   rightsLost(): void;
-  /** A user has logged in at some member; `token` is empty unless tokens are simple ones. */
+  /** A user has logged in on some member. `token` is empty unless simple tokens are in use. */
   loggedIn(name: string, token: string): void;
 }
 
-/**
- * Limits the length of names, which are keys of the database: a longer one ends a Go member's
- * process.
- */
+/** Names are bbolt keys, and exceeding bbolt's key size limit would crash a Go member. */
 const NAME_BYTES_MAX = 32_768;
 
-/**
- * Limits the roles of the users whom one step of `deleteRole` visits: it stores them again, in half
- * a millisecond.
- */
+/** The role assignments that one step of `deleteRole` visits. Rewriting them takes about 0.5 ms. */
 const ROLES_PER_STEP = 400;
 
 /** Indexed by number. */
@@ -87,10 +83,7 @@ export class Accounts {
   /** True when authentication is enabled, so that requests need a user. */
   isEnabled = false;
   revision = 0;
-  /**
-   * Grows with every change that may affect permissions, so that other parts can refresh their
-   * caches.
-   */
+  /** Incremented by every change that may affect permissions. Used to invalidate caches. */
   generation = 0;
 
   readonly #records: AccountRecords;
@@ -98,13 +91,13 @@ export class Accounts {
   #users = new Map<string, User>();
   #roles = new Map<string, Role>();
 
-  /** Every change is logged with etcd's words, because monitors of security search for them. */
+  /** Changes are logged with etcd's exact messages, because security monitoring matches on them. */
   constructor(records: AccountRecords, log: Logger = silentLogger) {
     this.#records = records;
     this.#log = log;
   }
 
-  /** Returns the job that reads all accounts from `records`. Call `restored` after it. */
+  /** Returns a job that loads all users and roles from `records`. Call `restored` afterward. */
   restoring(records: Pick<AccountRecords, "get" | "forEach"> = this.#records): Job {
     const users = visitEntries(records, Bucket.authUsers, (key, value) => {
       this.#users.set(decoder.decode(key), decodeUser(value));
@@ -122,13 +115,13 @@ export class Accounts {
   }
 
   restored(): void {
-    // A member's first start sets revision 1.
+    // A new store starts at revision 1.
     if (this.revision === 0) this.#raiseRevision();
     this.generation++;
     this.listener?.rightsLost();
   }
 
-  /** Takes over the accounts of `other`, which were a leader's. Call `restored` after it. */
+  /** Takes over the state of `other`, loaded from a snapshot. Call `restored` afterward. */
   adopt(other: Accounts): void {
     this.#users = other.#users;
     this.#roles = other.#roles;
@@ -183,9 +176,7 @@ export class Accounts {
     this.#log.info("disabled authentication");
   }
 
-  /**
-   * Records a login. The member that received it has checked the password, which is not in the log.
-   */
+  /** Applies a login. The proposing member has checked the password, which is not in the log. */
   logIn(name: string, token: string): RpcError | null {
     if (!this.isEnabled) return Errors.AuthNotEnabled;
     const user = this.#users.get(name);
@@ -335,10 +326,7 @@ export class Accounts {
     return null;
   }
 
-  /**
-   * Stores the encoded user, and keeps a decoded copy: parts of `user` may be views of the log
-   * entry.
-   */
+  /** Persists the user and caches a copy, because `user` may contain views into the log entry. */
   #saveUser(name: string, user: User): void {
     const bytes = encodeUser(user);
     this.#users.set(name, decodeUser(bytes));
@@ -357,7 +345,7 @@ export class Accounts {
   }
 }
 
-/** Returns why a user or role cannot have this name, or null. */
+/** Returns an error if the user or role name is too long, otherwise null. */
 export function refuseName(name: string): RpcError | null {
   return encoder.encode(name).length > NAME_BYTES_MAX ? Errors.RequestTooLarge : null;
 }
@@ -374,9 +362,9 @@ function without(user: User, role: string): User {
 const BASE64 = /^[A-Za-z0-9+/]*={0,2}$/;
 
 /**
- * Returns the bcrypt hash in a request, made by the member that proposed it, or undefined if it is
- * not base64. Members before 3.5 wrote the password itself into the log, and each member hashed it
- * with its own salt. Such a password is ignored, and the user needs a new one.
+ * Returns the bcrypt hash that the proposing member put in the request, or undefined if it is not
+ * valid base64. Before 3.5, etcd logged the plaintext password and each member hashed it with its
+ * own salt. We ignore such a password, so that user has to set a new password.
  */
 function passwordOf(request: { readonly hashedPassword: string }): Uint8Array | undefined {
   const text = request.hashedPassword.replace(/[\r\n]/g, "");

@@ -70,7 +70,7 @@ test("only administrators can change users, and this is checked before alarms", 
   assert.equal(s.state.accounts.user("eve"), undefined);
 });
 
-/** Everything that a transaction can do to a key, at any depth, and which right it needs. */
+/** Every way in which a transaction can access a key, and the permissions that it needs. */
 const put = (options = {}): RequestOpInit => ({ requestPut: { key: bytes("k"), ...options } });
 const cases: readonly { readonly op: RequestOpInit; readonly needs: readonly string[] }[] = [
   { op: { requestRange: { key: bytes("k") } }, needs: ["r"] },

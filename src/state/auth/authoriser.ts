@@ -1,9 +1,10 @@
-// Decides whether a user may make a request; no other code does. It checks everything in the
-// request: compares, both branches, nested transactions, requested previous values, leases and the
-// keys attached to them. Members call it when they apply an entry, and the API calls it for
-// requests that it proposes or answers itself.
+// The single place where requests are authorized. It checks everything that a request touches:
+// compares, both branches, nested transactions, prev_kv, and all keys attached to a lease. It runs
+// when an entry is applied, and also in the API layer before a request is proposed or served
+// locally.
 //
-// Go members must come to the same decisions, or the members' data would differ.
+// Its decisions must match etcd's exactly, or the members of a mixed cluster would diverge. Each
+// `check*` method returns the error to reject the request with, or null if the request is allowed.
 
 import { decodeLeaseRevokeRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -46,9 +47,9 @@ export class Authoriser {
   }
 
   /**
-   * Returns why `who` may not make a request, or null. The request is `bytes[start … end)`, field
-   * `field` of an InternalRaftRequest. Requests for administrators are not checked here; see
-   * `Rights.refuseAdmin`. If the result is a `LeaseReview`, run it and ask again.
+   * Authorizes the request `bytes[start … end)`, whose `RequestField` is `field`. Administrative
+   * requests are not covered; see `PermissionChecker.checkAdmin`. If the result is a
+   * `LeaseCheckJob`, run it and call again.
    */
   refuse(who: Who, field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
     if (!this.#accounts.isEnabled) return null;
@@ -80,10 +81,7 @@ export class Authoriser {
     );
   }
 
-  /**
-   * Returns why `who` may not attach keys to the lease, or null: it takes the permission to revoke
-   * it.
-   */
+  /** Attaching a key to a lease requires the same permission as revoking the lease. */
   refuseAttaching(who: Who, lease: bigint): RpcError | null {
     return this.#rights.refuseLease(who, this.#leases.find(lease));
   }
@@ -113,10 +111,7 @@ export class Authoriser {
     return this.#refuseSpan(who, "read", bytes, viewCompare(bytes, start, end));
   }
 
-  /**
-   * Checks an operation of a transaction. `field` is its field in RequestOp; transactions are
-   * excluded.
-   */
+  /** Checks one operation of a transaction, given its `OpField`. Ignores nested transactions. */
   refuseOp(
     who: Who,
     field: number,

@@ -12,7 +12,7 @@ const isLess = (a: Item, b: Item): boolean => a.key < b.key;
 
 test("items with equal keys have the same order as after Go 1.26's sort", () => {
   const cases = new GoCases();
-  // As permissions are granted: one more behind a sorted array, and sorted again.
+  // Mimic granting permissions: append one item to a sorted array and sort again.
   for (let round = 0; round < 300; round++) {
     const keys = cases.next(30) + 1;
     const size = cases.next(120) + 1;
@@ -25,7 +25,7 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
   }
   assert.equal(cases.takeDigest(), 1852766190);
 
-  // In any order: random, rising, falling, half rising.
+  // Various input patterns: random, ascending, descending, half ascending.
   for (let round = 0; round < 600; round++) {
     const keys = cases.next(60) + 1;
     const size = cases.next(400) + 1;

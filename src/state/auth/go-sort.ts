@@ -1,14 +1,17 @@
-// Sorts like Go's `sort.Sort` (pattern-defeating quicksort, arxiv.org/abs/2106.05123). That sort is
-// not stable, and a role's permissions are stored in the order that it produces. If two permissions
-// have the same key, a later grant changes the first one. So Go members and ours must agree on the
-// order. `Array.sort` would agree only for up to twelve permissions, which Go sorts by insertion.
+// Reproduces the exact output order of Go's `sort.Sort` (pattern-defeating quicksort,
+// arxiv.org/abs/2106.05123). etcd stores a role's permissions in the order that this unstable sort
+// produces, and if two permissions have the same key, a later grant updates the first. Quorate and
+// etcd members must therefore break ties identically. `Array.sort` would match only up to 12 items,
+// where Go uses insertion sort.
 
 const INSERTION_MAX = 12;
-/** Shorter arrays are not repaired by shifting, and their pivot is the median of three. */
+/** Shorter ranges skip partial insertion sort, and use a median-of-three pivot, not the ninther. */
 const LONG = 50;
-/** Pairs out of order that are shifted before an array counts as unsorted. */
+/** Partial insertion sort gives up after fixing this many out-of-order pairs. */
 const SHIFTS_MAX = 5;
-/** The number of falling comparisons that shows a descending array: all of those for one pivot. */
+/**
+ * The number of comparisons in a ninther. If all are inversions, the range is likely descending.
+ */
 const ALL_FALLING = 12;
 
 export function sortAsGo<Item>(items: Item[], isLess: (a: Item, b: Item) => boolean): void {
@@ -18,7 +21,7 @@ export function sortAsGo<Item>(items: Item[], isLess: (a: Item, b: Item) => bool
 class Sorter<Item> {
   readonly #items: Item[];
   readonly #isLess: (a: Item, b: Item) => boolean;
-  /** The number of pairs found in falling order while the last pivot was chosen. */
+  /** The number of inversions seen while choosing the last pivot. */
   #falling = 0;
 
   constructor(items: Item[], isLess: (a: Item, b: Item) => boolean) {
@@ -26,7 +29,7 @@ class Sorter<Item> {
     this.#isLess = isLess;
   }
 
-  /** Sorts [from, to). Changes to a heap sort after `badPivotsLeft` more bad pivots. */
+  /** Sorts [from, to). Falls back to heapsort after `badPivotsLeft` more bad pivots. */
   sort(from: number, to: number, badPivotsLeft: number): void {
     let start = from;
     let end = to;
@@ -81,7 +84,7 @@ class Sorter<Item> {
     items[b] = kept;
   }
 
-  /** Moves the item left, past all larger ones, down to `start` at most. */
+  /** Moves an item left past all larger items, but not past `start`. */
   #shiftLeft(from: number, start: number): void {
     for (let at = from; at > start && this.#less(at, at - 1); at--) this.#swap(at, at - 1);
   }
@@ -102,8 +105,8 @@ class Sorter<Item> {
   }
 
   /**
-   * Partitions a range without items smaller than the pivot: items equal to the pivot go first.
-   * Returns the position of the first larger one.
+   * Partitions a range that has no item smaller than the pivot, putting equal items first. Returns
+   * the position of the first larger item.
    */
   #partitionEqual(start: number, end: number, pivot: number): number {
     this.#swap(start, pivot);
@@ -117,10 +120,7 @@ class Sorter<Item> {
     }
   }
 
-  /**
-   * Shifts a few misplaced items of a nearly sorted array. Returns true if the array is sorted
-   * then.
-   */
+  /** Fixes a few misplaced items in a nearly sorted range. Returns true if it ends up sorted. */
   #repair(start: number, end: number): boolean {
     let at = start + 1;
     for (let shifts = 0; shifts < SHIFTS_MAX; shifts++) {
@@ -128,7 +128,7 @@ class Sorter<Item> {
       if (at === end) return true;
       if (end - start < LONG) return false;
       this.#swap(at, at - 1);
-      // As in Go, this may move the item to before `start`: all items there are smaller anyway.
+      // As in Go, the bound is 0, not `start`. No item before `start` is larger, so this is safe.
       if (at - start >= 2) this.#shiftLeft(at - 1, 0);
       for (let next = at + 1; next < end && this.#less(next, next - 1); next++) {
         this.#swap(next, next - 1);
@@ -137,7 +137,7 @@ class Sorter<Item> {
     return false;
   }
 
-  /** Swaps three items in the middle with others, chosen by the length alone. */
+  /** Swaps three middle items with pseudorandom others, using xorshift seeded with the length. */
   #scatter(start: number, end: number): void {
     const length = end - start;
     const mask = (1n << BigInt(bitLength(length))) - 1n;
@@ -200,7 +200,7 @@ class Sorter<Item> {
   }
 }
 
-/** Returns the number of bits that the number needs. */
+/** Returns the number of bits needed to represent `value`. */
 function bitLength(value: number): number {
   return 32 - Math.clz32(value);
 }

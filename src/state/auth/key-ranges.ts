@@ -1,19 +1,19 @@
-// The key ranges that a user may read, or write: a red-black tree of intervals (Cormen et al.,
-// chapters 13 and 14.3), built by insertions only.
+// An insert-only red-black interval tree (Cormen et al., chapters 13 and 14.3) of the key ranges
+// that a user may read or write.
 //
-// Any structure would do for sound requests: a range is covered when the granted ranges without a
-// gap cover it. But a request may also ask for a range that ends before it begins, and what etcd
-// answers then depends on the shape of its tree. A transaction with such a compare must be refused
-// by all members or by none, so this tree has the same shape: the same order of insertion, the same
-// ties, the same rotations.
+// For well-formed requests any structure would do: a range is covered if the granted ranges span it
+// without a gap. But a request may contain an inverted range (end before start), and etcd's result
+// then depends on the shape of its tree. All members must accept or reject such a transaction
+// alike, so this tree reproduces etcd's shape, with the same insertion order, tie-breaking and
+// rotations.
 //
-// Keys are latin1 strings; the end "" means after all keys.
+// Keys are latin1 strings. An end of "" means unbounded.
 
 export class KeyRanges {
   #root: Node | undefined;
-  /** The last node in order, because permissions are usually added in order. */
+  /** The rightmost node. It is a fast path, because permissions are usually added in order. */
   #last: Node | undefined;
-  /** True if the nodes' `maxTo` are set; they are needed only when the tree is complete. */
+  /** True if `maxTo` is up to date in all nodes. It is computed lazily, on the first query. */
   #isSearchable = true;
 
   /** Adds [from, to). */
@@ -54,7 +54,7 @@ export class KeyRanges {
     return cover.isWhole && compare(cover.to, to) >= 0 && compare(cover.from, from) <= 0;
   }
 
-  /** Returns the root of the complete tree. */
+  /** Brings `maxTo` up to date and returns the root. */
   #searchable(): Node | undefined {
     if (!this.#isSearchable) setMax(this.#root);
     this.#isSearchable = true;
@@ -86,7 +86,7 @@ export class KeyRanges {
     this.#root!.isRed = false;
   }
 
-  /** Moves `node` below its right child (`toLeft`) or below its left one. */
+  /** Rotates left around `node` if `toLeft`, otherwise right. */
   #rotate(node: Node, toLeft: boolean): void {
     const child = (toLeft ? node.right : node.left)!;
     const inner = toLeft ? child.left : child.right;
@@ -127,7 +127,7 @@ function isBefore(a: Node, b: Node): boolean {
   return (compare(a.from, b.from) || compare(a.to, b.to)) < 0;
 }
 
-/** Sets `maxTo` of the node and all below it. */
+/** Recomputes `maxTo` for the subtree. */
 function setMax(node: Node | undefined): void {
   if (node === undefined) return;
   const { left, right } = node;
@@ -139,7 +139,7 @@ function setMax(node: Node | undefined): void {
   node.maxTo = max;
 }
 
-/** Collects what the visited ranges cover together. They must come in ascending order of `from`. */
+/** Accumulates the contiguous span of ranges that are added in ascending order of `from`. */
 class Cover {
   isWhole = false;
   from = "";
@@ -166,17 +166,14 @@ function visit(node: Node | undefined, from: string, to: string, cover: Cover): 
   if (node === undefined) return true;
   const where = side(from, to, node.from, node.to);
   if (where < 0) return visit(node.left, from, to, cover);
-  // For ranges that end before they begin, the order of the arguments matters from here on.
+  // For inverted ranges, the argument order matters from here on.
   if (where > 0 && side(node.from, node.maxTo, from, to) !== 0) return true;
   if (!visit(node.left, from, to, cover)) return false;
   if (where === 0 && !cover.add(node)) return false;
   return visit(node.right, from, to, cover);
 }
 
-/**
- * Returns a negative number if the first range is left of the second, a positive one if it is right
- * of it, or 0 if they overlap.
- */
+/** Returns -1 if the first range is left of the second, 1 if it is right of it, or 0 on overlap. */
 function side(from: string, to: string, otherFrom: string, otherTo: string): number {
   if (compare(from, otherFrom) < 0 && compare(to, otherFrom) <= 0) return -1;
   return compare(from, otherTo) >= 0 ? 1 : 0;

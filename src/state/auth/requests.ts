@@ -1,5 +1,5 @@
-// The requests about users and roles in the log. All except Authenticate require an administrator.
-// As in etcd, this is checked before anything else, alarms included.
+// Apply handlers for auth log entries. All except Authenticate require the root role. As in etcd,
+// that is checked before anything else, including alarms.
 
 import type { Job } from "../../base/job.ts";
 import { decodeInternalAuthenticateRequest } from "../../wire/generated/messages/raft-internal.ts";
@@ -18,9 +18,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Accounts } from "./accounts.ts";
 
-/**
- * Carries out a change, or returns the job that does. `index` is the index of its log entry.
- */
+/** Applies a change, or returns a job that applies it. `index` is the entry's log index. */
 type AccountChange = (
   accounts: Accounts,
   bytes: Uint8Array,
@@ -37,14 +35,14 @@ const authDisable: AccountChange = (accounts) => {
 };
 
 /**
- * Returns the text of a simple token: the letters that the proposing member chose, and the index of
- * the previous entry. So all members know the token, and no two tokens are equal.
+ * Returns a simple token: the random letters that the proposing member chose, plus the previous
+ * entry's index. All members derive the same token, and the index makes it unique.
  */
 export function simpleTokenText(letters: string, entryIndex: number): string {
   return `${letters}.${entryIndex - 1}`;
 }
 
-/** Handles a login. Only simple tokens are in the log; other kinds leave `simpleToken` empty. */
+/** Only simple tokens are replicated. Other token types leave `simpleToken` empty. */
 const authenticate: AccountChange = (accounts, bytes, start, end, index) => {
   const { name, simpleToken } = decodeInternalAuthenticateRequest(bytes, start, end);
   return accounts.logIn(name, simpleToken === "" ? "" : simpleTokenText(simpleToken, index));
@@ -112,9 +110,7 @@ export const ACCOUNT_CHANGES: Readonly<Record<AccountChangeKind, AccountChange>>
   AuthRoleRevokePermission: roleRevokePermission,
 };
 
-/**
- * Includes the requests for the two lists, because etcd checks them again when it applies an entry.
- */
+/** Includes UserList and RoleList, because etcd also checks those at apply time. */
 const FOR_ADMINS: ReadonlySet<number> = new Set([
   ...Object.keys(ACCOUNT_CHANGES)
     .filter((kind) => kind !== "Authenticate")

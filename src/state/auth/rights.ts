@@ -1,5 +1,6 @@
-// Checks whether a user may read, or write, keys. The keys of a user are collected from the roles
-// when they are first needed, and again after any change of users or roles.
+// Checks a user's permissions on keys, on leases and for administration. Each `check*` method
+// returns the error to reject the request with, or null. A user's permissions are computed lazily
+// from their roles and cached until any user or role changes.
 
 import type { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -20,7 +21,7 @@ class UserRights {
     this.#roles = roles;
   }
 
-  /** Returns the keys that the user may access. They are collected when they are first needed. */
+  /** Returns the keys that the user may access, computing them on first use. */
   keysFor(access: Access): GrantedKeys {
     if (access === "read") return (this.#read ??= new GrantedKeys(this.#roles, access));
     return (this.#write ??= new GrantedKeys(this.#roles, access));
@@ -40,9 +41,7 @@ export class Rights {
     );
   }
 
-  /**
-   * Returns why `who` may not administer the cluster, or null. The auth revision is not checked.
-   */
+  /** Checks that the user has the root role. Does not check the auth revision. */
   refuseAdmin({ username }: Who): RpcError | null {
     const accounts = this.#accounts;
     if (!accounts.isEnabled) return null;
@@ -51,20 +50,14 @@ export class Rights {
     return accounts.isRoot(username) ? null : Errors.PermissionDenied;
   }
 
-  /**
-   * Returns why `who` may not access the keys, or null. If `rangeEnd` is empty, only `key` is
-   * checked.
-   */
+  /** Checks access to [key, rangeEnd), or to `key` alone if `rangeEnd` is empty. */
   refuseKeys(who: Who, access: Access, key: string, rangeEnd: string): RpcError | null {
     const rights = this.#rightsOf(who);
     if (rights === null || rights instanceof RpcError) return rights;
     return coversKeys(rights.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
   }
 
-  /**
-   * Returns why `who` may not access the keys, or null. The key is `bytes[from … to)`, the end of
-   * the range `bytes[endFrom … endTo)`.
-   */
+  /** Like `checkKeys`, for the key `bytes[from … to)` and range end `bytes[endFrom … endTo)`. */
   refuseBytes(
     who: Who,
     access: Access,
@@ -82,9 +75,9 @@ export class Rights {
   }
 
   /**
-   * Returns why `who` may not revoke a lease or attach keys to it, or null. The user must be
-   * allowed to write all keys of the lease, because revoking it deletes them.
-   * The result is a `LeaseReview` if too many keys must be checked.
+   * Checks that the user may revoke the lease or attach keys to it. That requires write access to
+   * all its keys, because revoking deletes them. Returns a `LeaseCheckJob` if there are too many
+   * keys to check in one step.
    */
   refuseLease(who: Who, lease: Lease | undefined): RpcError | null {
     if (lease === undefined || !this.#accounts.isEnabled) return null;
@@ -138,25 +131,25 @@ export function coversKeys(
   return ranges.covers(key, rangeEnd === OPEN_END ? "" : rangeEnd);
 }
 
-// Checks whether a user may write all keys of a lease: revoking a lease deletes them, so attaching
-// a key and renewing need the same permission.
+// Checks that a user may write all keys of a lease. Revoking a lease deletes its keys, so etcd
+// requires this permission to revoke it, to attach a key and to renew it.
 //
-// A lease may have a million keys, and each put of a lock's holder needs this check. So the result
-// is remembered for each user, and only keys that were attached since then are checked. If these
-// are many, nothing is decided yet:
+// A lease may have a million keys, and every put with the lease needs this check. The result is
+// therefore cached per user, and only keys attached since the last check are examined. If there are
+// many, the decision is deferred:
 //
-//   refuse() ─► null            allowed
-//            ─► RpcError        refused
-//            ─► LeaseReview     a job to run first; then ask again
+//   check() ─► null             allowed
+//           ─► RpcError         rejected
+//           ─► LeaseCheckJob    run this job, then call check() again
 
 /** Keys checked in one step: less than a millisecond. */
 const KEYS_PER_STEP = 1000;
-/** Limits the users per lease whose results are remembered. */
+/** The most users per lease whose results are cached. */
 const USERS_MAX = 100;
 
-/** The result of checking a user's permissions for the keys of a lease. */
+/** The cached result of checking one user against one lease. */
 interface LeaseCheck {
-  /** The user may write all keys that were attached when the lease had this count. */
+  /** The lease's `attachedCount` when the user was last found to have access to all its keys. */
   attachedCount: number;
   /** The slot of a key that the user may not write, or -1. */
   refusedSlot: number;
@@ -164,7 +157,9 @@ interface LeaseCheck {
 
 type RefuseSlot = (slot: number) => RpcError | null;
 
-/** Checks many keys in steps. As an error it refuses the request, if a caller does not run it. */
+/**
+ * Checks many keys incrementally. It extends RpcError so that callers that ignore it fail closed.
+ */
 export class LeaseReview extends RpcError implements Job {
   readonly #slots: Iterator<number>;
   readonly #refuse: RefuseSlot;
@@ -193,13 +188,13 @@ export class LeaseReview extends RpcError implements Job {
 class LeaseRights {
   readonly #accounts: Accounts;
   readonly #refuseSlot: (who: Who, slot: number) => RpcError | null;
-  /** Results by lease and user, valid for one generation of the accounts. */
+  /** Cached results by lease and user, valid for one `AuthStore.generation`. */
   readonly #checks = new WeakMap<
     Lease,
     { readonly generation: number; readonly users: Map<string, LeaseCheck> }
   >();
 
-  /** `refuseSlot` returns why a user may not write the key in a slot, or null. */
+  /** `checkSlot` checks a user's write access to the key in a slot. */
   constructor(accounts: Accounts, refuseSlot: (who: Who, slot: number) => RpcError | null) {
     this.#accounts = accounts;
     this.#refuseSlot = refuseSlot;
@@ -217,7 +212,7 @@ class LeaseRights {
       const error = refuse(check.refusedSlot);
       if (error !== null) return error;
     }
-    // One key is enough to notice an outdated auth revision.
+    // Always check one key, to detect an outdated auth revision.
     for (const slot of slots.keys()) {
       const error = refuse(slot);
       if (error !== null) return error;
@@ -258,11 +253,11 @@ class LeaseRights {
   }
 }
 
-/** The user who makes a request, as in the header of its log entry. */
+/** The identity behind a request, as recorded in its log entry's header. etcd's AuthInfo. */
 export interface Who {
-  /** The user's name; "" means that the request has no user. */
+  /** "" for an unauthenticated request. */
   readonly username: string;
-  /** The auth revision at which the user was identified; 0 means that the request has no user. */
+  /** The auth revision at which the user was authenticated, or 0 for an unauthenticated request. */
   readonly authRevision: number;
 }
 

@@ -35,7 +35,7 @@ const keyBytes = key.map((text) => new Uint8Array(Buffer.from(text)));
 const permission = fc.record({
   permType: fc.constantFrom(READ, WRITE, READWRITE),
   key: keyBytes,
-  // Some end before they begin, as old versions of etcd allowed.
+  // Some ranges are inverted, which old etcd versions allowed.
   rangeEnd: fc.oneof(keyBytes, fc.constant(NO_BYTES), fc.constant(new Uint8Array(1))),
 });
 const sound = permission.filter(({ key, rangeEnd }) => {

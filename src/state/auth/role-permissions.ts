@@ -1,8 +1,9 @@
-// The permissions of one role, sorted by key as in etcd. If several have the same key, a new grant
-// is only compared with the first of them.
+// A role's permissions, sorted by key as in etcd. If several have the same key, a new grant is
+// compared only with the first.
 //
-// A role may have tens of thousands of permissions, and each grant stores it again. So permissions
-// stay encoded, and their keys are strings, which take a fraction of the time to compare.
+// A role may have tens of thousands of permissions, and every grant rewrites the whole role. To
+// keep that fast, permissions stay encoded, and keys are held as strings, which compare faster than
+// bytes.
 
 import { latin1 } from "../../base/latin1.ts";
 import {
@@ -17,10 +18,10 @@ import { KeyRanges } from "./key-ranges.ts";
 
 export type Access = "read" | "write";
 
-/** The range end that means "all keys from the first one on". */
+/** The range end that means "no upper bound". */
 export const OPEN_END = "\0";
 
-/** A range of keys as in requests; the strings have one character per byte. */
+/** A key range in the API's convention, as latin1 strings. */
 interface KeyRange {
   readonly key: string;
   /** Empty for a single key. */
@@ -68,7 +69,7 @@ const TYPE_TAG = 1 << 3;
 const KEY_TAG = (2 << 3) | 2;
 const RANGE_END_TAG = (3 << 3) | 2;
 
-/** Decodes a role. The result refers to the bytes. */
+/** Decodes a role. The result holds views into `record`. */
 export function decodeRole(record: Uint8Array): Role {
   const reader = new Reader(record, 0, record.length);
   const permissions: RolePermission[] = [];
@@ -111,7 +112,9 @@ export function keyRangeOf({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd
   return { key: latin1(key), rangeEnd: latin1(rangeEnd) };
 }
 
-/** Returns the end of the range as `KeyRanges` and `RangeUnion` use it: "" if it is open. */
+/**
+ * Returns the exclusive end as `PermissionTree` and `RangeUnion` expect it, with "" for unbounded.
+ */
 export function endOf({ key, rangeEnd }: KeyRange): string {
   if (rangeEnd === "") return `${key}\0`;
   return rangeEnd === OPEN_END ? "" : rangeEnd;
@@ -122,7 +125,7 @@ export function allows({ permType }: RolePermission, access: Access): boolean {
   return permType === READWRITE || permType === (access === "read" ? READ : WRITE);
 }
 
-/** Accepts a single key, a range, or all keys from one on (range end "\0"). */
+/** Accepts a single key, a non-empty range, or an unbounded range (range end "\0"). */
 export function isValidRange({ key, rangeEnd }: KeyRange): boolean {
   return key !== "" && (rangeEnd === "" || rangeEnd === OPEN_END || key < rangeEnd);
 }
@@ -131,7 +134,9 @@ export function isSameRange(a: KeyRange, b: KeyRange): boolean {
   return a.key === b.key && a.rangeEnd === b.rangeEnd;
 }
 
-/** Returns the permissions with one added, or with the type of an equal range changed. */
+/**
+ * Returns a copy of `permissions` with `permission` added, or replacing the entry for its range.
+ */
 export function grantPermission(
   permissions: readonly RolePermission[],
   permission: Permission,
@@ -148,19 +153,19 @@ export function grantPermission(
   return all;
 }
 
-// The keys that a user may read, or write, by the permissions of all roles.
+// The keys that a user may read or write through all their roles.
 //
-// Merging tens of thousands of permissions takes too long for one step, and each change of a user
-// or role would need it again. So each role keeps the union of its own ranges until it changes, and
-// a request is compared with the unions of the user's roles:
+// Merging tens of thousands of permissions takes too long for one step, and would have to be
+// repeated after every auth change. Instead, each role caches the union of its own ranges, and a
+// request is checked against the unions of all the user's roles:
 //
 //   role a   ├────┤      ├─────────┤
 //   role b        ├──────┤                 together they cover ├──────────────┤
 //
-// Only small unions are joined to one, because users may have many roles. `KeyRanges`, the tree of
-// etcd's shape, decides about ranges that end before they begin.
+// Small unions are merged, because a user may have many roles. Inverted ranges fall back to
+// `PermissionTree`, which reproduces etcd's behavior for them.
 
-/** Maximum number of ranges that are joined: a fraction of a millisecond. */
+/** The most ranges to merge, which takes a fraction of a millisecond. */
 const JOINED_MAX = 1000;
 
 export class GrantedKeys {
@@ -231,12 +236,11 @@ function joinSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
   return small.length < 2 ? [...small, ...large] : [RangeUnion.of(small), ...large];
 }
 
-// The keys that several ranges cover together, as ranges that neither overlap nor touch.
-//
-// Ranges are [from, to) with latin1 strings; the end "" means after all keys.
+// A union of ranges, stored as sorted ranges that neither overlap nor touch. Each range is
+// [from, to) over latin1 strings, and an end of "" means unbounded.
 
 class RangeUnion {
-  /** False if a range that was added ends before it begins. */
+  /** False if an empty or inverted range was added. */
   isSound = true;
   readonly #froms: string[] = [];
   readonly #tos: string[] = [];
@@ -245,7 +249,7 @@ class RangeUnion {
     return this.#froms.length;
   }
 
-  /** Returns the union of several. */
+  /** Merges several unions. */
   static of(unions: readonly RangeUnion[]): RangeUnion {
     const ranges = unions.flatMap((union) =>
       union.#froms.map((from, at) => ({ from, to: union.#tos[at]! })),
@@ -256,7 +260,7 @@ class RangeUnion {
     return all;
   }
 
-  /** Adds a range, which must not begin before the one that was added last. */
+  /** Adds a range. Ranges must be added in ascending order of `from`. */
   add(from: string, to: string): void {
     if (from === "" || (to !== "" && from >= to)) {
       this.isSound = false;

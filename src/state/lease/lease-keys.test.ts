@@ -13,7 +13,7 @@ test("the keys of a lease are encoded in order and in steps while keys are attac
   for (const name of names) s.put(name, "", { lease: 1n });
   const job = new LeaseKeys(s.state.mvcc.index, s.state.leases.find(1n)!, 3);
   job.step();
-  // One key leaves and comes back, one leaves that was not collected yet, and one is new.
+  // Detach and reattach one key, delete a key that is not collected yet, and add a new key.
   s.put(names[0]!, "");
   s.put(names[0]!, "", { lease: 1n });
   s.delete(names.at(-1)!);

@@ -1,5 +1,5 @@
-// Encodes the keys of a lease in the order of their bytes, as the field `keys` of a
-// LeaseTimeToLiveResponse: some keys per step, because a lease may have a million.
+// Encodes a lease's keys, in byte order, as the `keys` field of a LeaseTimeToLiveResponse. It works
+// incrementally, because a lease may have a million keys.
 
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
@@ -8,7 +8,7 @@ import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { KeyIndex } from "../mvcc/key-index.ts";
 import type { Lease } from "./leases.ts";
 
-/** Keys collected or written per step: a quarter of a millisecond. */
+/** Keys collected or written per step: about 0.25 ms. */
 const KEYS_PER_STEP = 1000;
 const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
@@ -19,8 +19,8 @@ export class LeaseKeys implements Job {
   readonly #attached: Iterator<number>;
   readonly #headBytes: number;
   /**
-   * Keys as strings, because a slot may belong to another key in a later turn. Small arrays grow
-   * quickly.
+   * Keys are held as strings, because a slot may be reused between steps, and in blocks, because
+   * growing one large array is slow.
    */
   readonly #blocks: string[][] = [];
   #count = 0;
@@ -29,14 +29,14 @@ export class LeaseKeys implements Job {
   #target: Uint8Array | undefined;
   #written = 0;
 
-  /** Leaves `headBytes` free before the keys, for the caller. */
+  /** Reserves `headBytes` before the keys for the caller to fill. */
   constructor(index: KeyIndex, lease: Lease, headBytes: number) {
     this.#index = index;
     this.#attached = lease.slots.keys();
     this.#size = this.#headBytes = headBytes;
   }
 
-  /** Returns the free bytes and the encoded keys, once `step` has returned true. */
+  /** The reserved bytes followed by the encoded keys. Valid once `step` has returned true. */
   get bytes(): Uint8Array {
     return this.#target!.subarray(0, this.#size);
   }
@@ -45,15 +45,14 @@ export class LeaseKeys implements Job {
     if (this.#sort === undefined) this.#collect();
     else if (this.#target !== undefined) return this.#write();
     else if (this.#sort.step()) {
-      // Not from Buffer's pool, because the view would keep a whole pool chunk in memory. Every
-      // byte is overwritten.
+      // Bypass Buffer's pool, because a long-lived view would pin it. Every byte is overwritten.
       this.#target = Buffer.allocUnsafeSlow(this.#size);
       this.#size = this.#headBytes;
     }
     return false;
   }
 
-  /** Keys that are attached meanwhile may be missing. */
+  /** Keys that are attached during collection may be missed. */
   #collect(): void {
     for (let left = KEYS_PER_STEP; left > 0; left--) {
       const { value: slot, done } = this.#attached.next();

@@ -121,7 +121,7 @@ test("remaining times count as long as all leaders are Quorate's", () => {
   apply(s, 5, { quorateTerm: 4, quorateCheckpoints: [{ id: 1n, remainingTTL: 0 }] });
   assert.equal(left(s), 100, "a deposed leader's reset still applies");
   apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
-  // Another program serves on the database, and ignores the leases that are renewed.
+  // Simulate etcd running on this database, where it would ignore our private lease resets.
   const store = s.store.copy();
   store.put(Bucket.meta, MetaKey.consistentIndex, uint64Bytes(99));
   const later = new AppliedState({}, store);

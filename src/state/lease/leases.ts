@@ -1,8 +1,8 @@
-// The replicated state of leases: a lease has a time to live and the keys attached to it. The
-// leader decides when it expires (server/leases/clock) and has it revoked through the log.
+// Replicated lease state: each lease's TTL and attached keys. Expiry is not decided here, because
+// this layer has no clock. The leader tracks it (server/leases/) and proposes a revocation.
 //
-// Keys are slots of the key index. An attached key exists, so its slot does not change. The
-// attachments are not stored but read from the newest record of each key at start.
+// Keys are identified by their index slots, which are stable because an attached key is always
+// live. Attachments are not persisted. Startup rebuilds them from each key's newest record.
 
 import { assert } from "../../base/assert.ts";
 import { IncrementalSort } from "../../base/incremental-sort.ts";
@@ -19,31 +19,36 @@ import { visitEntries } from "../visit-entries.ts";
 /** In seconds; etcd's MaxLeaseTTL. */
 const TTL_MAX = 9_000_000_000;
 /**
- * The share of its slots that a lease remembers as the last ones attached. A user whose last check
- * is older must be checked against all keys again, so this happens after many new keys only.
+ * The fraction of a lease's slots that `lastAttached` may hold. A user whose last permission check
+ * is older than that window needs a full recheck, so the cost of rechecks is amortized over many
+ * puts.
  */
 const REMEMBERED_SHARE = 1 / 4;
-/** Leases with up to this many keys remember none, because checking all is fast. */
+/**
+ * Leases with at most this many keys do not track recent attachments, because a full check is fast.
+ */
 const SMALL_LEASE_KEYS = 64;
 
 export interface Lease {
   readonly id: bigint;
   /** Granted time to live, in seconds. */
   readonly ttl: number;
-  /** Seconds left at the last checkpoint; 0 means all of `ttl`. See `Leases.remainingSeconds`. */
+  /** Seconds left at the last checkpoint, or 0 for the full TTL. See `Leases.remainingSeconds`. */
   remainingTtl: number;
-  /** The epoch in which the checkpoint counts; 0 for one that Go members have as well. */
+  /** The epoch in which a private checkpoint is valid, or 0 for a checkpoint shared with etcd. */
   remainingEpoch: number;
   readonly slots: ShardedMap<number, true>;
-  /** The number of attachments so far, and the slots of the last ones, for permission checks. */
+  /**
+   * The total number of attachments and the most recent slots, for incremental permission checks.
+   */
   attachedCount: number;
   readonly lastAttached: number[];
-  /** Puts with the lease since this member started, and their bytes, for statistics only. */
+  /** The number and size of puts with this lease since the member started. For statistics only. */
   writes: number;
   writtenBytes: number;
 }
 
-/** Receives changes of leases, for the part that measures their time. */
+/** Notified of lease changes. The expiry tracker implements it. */
 export interface LeaseListener {
   granted(lease: Lease): void;
   revoked(lease: Lease): void;
@@ -79,7 +84,7 @@ export class Leases implements LeaseAttachments {
     });
   }
 
-  /** Takes over the leases of `other`. Does not call the listener, because no lease has changed. */
+  /** Takes over the leases of `other`, loaded from a snapshot. Does not notify the listener. */
   adopt(other: Leases): void {
     this.epoch.adopt(other.epoch);
     this.#leases = other.#leases;
@@ -96,7 +101,7 @@ export class Leases implements LeaseAttachments {
     return this.#leases.size - this.#usedCount;
   }
 
-  /** Returns all leases; a few thousand in the order in which they were granted. */
+  /** Returns all leases. They are in grant order only while there are at most a few thousand. */
   all(): Iterable<Lease> {
     return this.#leases.values();
   }
@@ -118,7 +123,7 @@ export class Leases implements LeaseAttachments {
     return lease;
   }
 
-  /** Removes a lease. Its keys must have been deleted before. */
+  /** Removes a lease. Its keys must already have been deleted. */
   remove(lease: Lease): void {
     assert(lease.slots.size === 0, "lease removed before its keys", lease.slots.size);
     this.#leases.delete(lease.id);
@@ -126,16 +131,16 @@ export class Leases implements LeaseAttachments {
     this.listener?.revoked(lease);
   }
 
-  /** Returns the least time that a lease has left, as far as the log says. */
+  /** Returns the remaining TTL according to the last valid checkpoint, or else the full TTL. */
   remainingSeconds({ ttl, remainingTtl, remainingEpoch }: Lease): number {
     const counts = remainingEpoch === 0 || remainingEpoch === this.epoch.number;
     return counts && remainingTtl > 0 ? remainingTtl : ttl;
   }
 
   /**
-   * Records the remaining time; ignores unknown leases. `isOurs` is false for a checkpoint that Go
-   * members have as well. `persist` stores it, too: true when all members have a version that does
-   * so.
+   * Records a lease's remaining TTL in seconds. Ignores unknown leases. `isPrivate` marks a
+   * checkpoint that only Quorate members apply. Pass `persist` if the cluster version persists
+   * checkpoints.
    */
   checkpoint(id: bigint, remainingTtl: number, isOurs: boolean, persist: boolean): void {
     const lease = this.#leases.get(id);
@@ -166,8 +171,8 @@ export class Leases implements LeaseAttachments {
       this.detach(slot);
     }
     const lease = id === 0n ? undefined : this.#leases.get(id);
-    // The lease may be unknown: databases exist with keys of lost leases, and a put that keeps such
-    // a key's lease names it again.
+    // The lease may be unknown. Some databases contain keys whose lease was lost, and a put with
+    // ignore_lease refers to that lease again.
     if (lease === undefined) return;
     note(lease, writtenBytes);
     if (lease.slots.size === 0) this.#usedCount++;
@@ -229,29 +234,30 @@ function newLease(id: bigint, ttl: number): Lease {
   };
 }
 
-// Whether the remaining times of leases in this state are still true.
+// Tracks whether private lease checkpoints are still valid.
 //
-// A leader writes the remaining times to the log, and before it acknowledges the renewal of such a
-// lease, it writes that the lease has its full time again. Go members ignore both, because on them
-// a lease would end early. But a renewal on a Go leader leaves no trace here. So remaining times
-// only count as long as all leaders are Quorate's. This time is an epoch:
+// A Quorate leader checkpoints remaining TTLs in the log, and resets a lease's checkpoint through
+// the log before it acknowledges a renewal. Go members ignore both entries, because they would
+// otherwise expire leases early. A renewal on a Go leader leaves no trace in the log, however, so
+// checkpoints are valid only during an unbroken run of Quorate leaders. Each such run is an epoch:
 //
-//   term 4, Quorate   declares itself; lease 7 has 30 s left        epoch 1
-//   term 5, Quorate   declares itself; lease 7 has at least 30 s    epoch 1
-//   term 6, Go        does not; it may renew lease 7                epoch 1
-//   term 7, Quorate   lease 7 has its full time, as with etcd       epoch 2
+//   term 4, Quorate   declares itself; lease 7 has 30 s left            epoch 1
+//   term 5, Quorate   declares itself; lease 7 still has 30 s           epoch 1
+//   term 6, Go        does not declare itself; may renew lease 7        epoch 1
+//   term 7, Quorate   lease 7 gets its full TTL, as in etcd             epoch 2
 //
-// A Go program may also have served on this data directory, and have ignored what others wrote.
+// The epoch also ends if etcd has run on this data directory, because it ignored the private
+// entries.
 
 const NUMBER_BYTES = 8;
 
 class LeaseEpoch {
   readonly #records: RecordStore;
-  /** Remaining times of another epoch do not count. */
+  /** The current epoch. Checkpoints from other epochs are ignored. */
   number = 1;
   /** The last term whose leader has declared itself. */
   #declaredTerm = 0;
-  /** The term of the last entry; -1 if this program has not applied it. */
+  /** The term of the last applied entry, or -1 if etcd applied it. */
   #term = 0;
 
   constructor(records: RecordStore) {
@@ -299,8 +305,8 @@ class LeaseEpoch {
   }
 }
 
-// Deletes all keys of a lease inside the open transaction, some keys per step. All members delete
-// them in byte order, so that the sub revisions are equal.
+// Incrementally deletes all keys of a lease within the open transaction. Keys are deleted in byte
+// order, so that all members assign the same sub revisions.
 
 export class DetachJob implements Job {
   readonly #mvcc: Mvcc;

@@ -1,4 +1,5 @@
-// What the options of RangeRequest mean for the keys of a range.
+// Building blocks for multi-key reads: RangeRequest option handling, the index scan, the record
+// loader, and the cursor for key order. See range.ts for an overview.
 
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";
@@ -25,16 +26,15 @@ type RangeFilter = Pick<
 >;
 
 /**
- * Reports whether keys are wanted in their own order. Another target without an order is sorted
- * ascending.
+ * Reports whether the result is in ascending key order. Any other target is sorted even for NONE.
  */
 export function isInOrder(view: RangeView): boolean {
   return view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
 }
 
 /**
- * Returns how many keys a scan must find. One more than the limit shows whether there are more;
- * sorts and filters need all keys.
+ * Returns the number of keys that a scan must select. It is normally the limit plus one, to
+ * determine `more`, but sorting requires all keys.
  */
 function selectMaxOf(view: RangeView): number {
   if (view.limit <= 0) return Number.POSITIVE_INFINITY;
@@ -48,12 +48,12 @@ function selectMaxOf(view: RangeView): number {
   return isAllNeeded ? Number.POSITIVE_INFINITY : view.limit + 1;
 }
 
-// Finds the keys of a range at one revision, some keys per step, from the index alone. It applies
-// the limit and the filters and counts the total. A subclass decides what to do with each key.
+// An incremental, index-only scan of a range at one revision. It applies the limit and the filters
+// and counts the total. Subclasses handle each selected key.
 
-/** Keys read from the index at a time. Used only within one step, so all ranges share it. */
+/** Scratch space for slots. It is used only within a step, so all scans share it. */
 const slotScratch = new Uint32Array(1024);
-/** Walking over this many revisions to an old one costs as much as looking at a key. */
+/** Walking this many history nodes costs about as much as visiting one key. */
 const COST_WALKED = 64;
 
 export abstract class KeyScan {
@@ -61,20 +61,20 @@ export abstract class KeyScan {
   protected readonly view: Readonly<RangeView>;
   protected readonly result: RangeResult;
   protected readonly revision: number;
-  /** The key where the scan continues; undefined when it has ended. */
+  /** The next key to scan, or undefined once the scan is complete. */
   protected from: string | undefined;
   readonly #to: string | undefined;
-  /** The number of keys to take; Infinity for all. */
+  /** The number of keys to select, or Infinity for all. */
   readonly #takeMax: number;
   /** True when the total is known and the scan may stop early. */
   readonly #isCounted: boolean;
   readonly #isInOrder: boolean;
   #taken = 0;
   #isPinned = false;
-  /** What it will cost to load the keys of this step, as far as `take` knows it. */
+  /** The estimated cost of loading the keys selected in this step. `take` adds to it. */
   protected weight = 0;
 
-  /** The revision must have been checked with `revisionError`; `now` is the latest. */
+  /** The caller must have checked `revisionError`. `now` is the newest revision that it may see. */
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
     this.mvcc = mvcc;
     this.view = { ...view };
@@ -90,16 +90,16 @@ export abstract class KeyScan {
         : rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#takeMax = selectMaxOf(view);
     this.#isInOrder = isInOrder(view);
-    // Counts of live keys are those of the newest revision, and not while it is being made.
+    // Live counts apply only to the newest revision, and are inconsistent during a paused write.
     this.#isCounted = this.revision === mvcc.readRevision && !mvcc.isPaused;
     if (this.#isCounted) result.total = mvcc.index.countLive(from, this.#to);
     this.from = this.#isCounted && view.countOnly ? undefined : from;
   }
 
-  /** Receives a key of the range. The found fields of `history` describe its revision. */
+  /** Handles a selected key, whose revision is in the `found*` fields of `history`. */
   protected abstract take(slot: number, history: KeyHistory): void;
 
-  /** Looks at up to `budget` keys. Returns what it has cost. */
+  /** Visits up to `budget` keys. Returns the budget used. */
   protected scan(budget: number): number {
     const { index } = this.mvcc;
     const { history } = index;
@@ -135,7 +135,7 @@ export abstract class KeyScan {
     this.mvcc.pins.add(this.revision);
   }
 
-  /** Ends the range; no further step may follow. */
+  /** Releases the pinned revision. No further steps are allowed. */
   close(): void {
     if (!this.#isPinned) return;
     this.#isPinned = false;
@@ -143,26 +143,27 @@ export abstract class KeyScan {
   }
 }
 
-// Builds the KeyValues of keys-only responses, which have no value and so are in no record.
+// Encodes the KeyValues of keys-only responses. They omit the value, so stored records cannot be
+// reused.
 
-/** Memory is allocated in pieces of at least this size; the first piece is smaller. */
+/** The minimum allocation size. The first allocation is smaller, for short responses. */
 const PIECE_BYTES = 16 * 1024;
 const FIRST_PIECE_BYTES = 512;
-/** Limits the tags, lengths and three numbers of a KeyValue without a value. */
+/** An upper bound on the tags, lengths and numbers of a KeyValue without a value. */
 const OVERHEAD_BYTES = 64;
 
 export class MadeKeyValues {
   #bytes = new Uint8Array(0);
   #at = 0;
 
-  /** Appends a KeyValue with what the index knows, which excludes the lease. */
+  /** Appends a KeyValue built from index data. The index does not store the lease. */
   push(kvs: KeyValueList, key: string, created: number, main: number, version: number): void {
-    // The key is written behind the message first, and the encoder copies it from there.
+    // Stage the key's bytes after the output area, because the encoder needs them in a buffer.
     const start = this.#makeRoom(2 * key.length + OVERHEAD_BYTES);
     const target = this.#bytes;
     const keyStart = start + key.length + OVERHEAD_BYTES;
     const keyEnd = writeLatin1(key, target, keyStart);
-    // biome-ignore format: one argument list, as the function reads it
+    // biome-ignore format: twelve arguments are easier to read on one line
     this.#at = writeKeyValueOf(
       target, start, target, keyStart, keyEnd, created, main, version, target, 0, 0, 0n,
     );
@@ -173,7 +174,7 @@ export class MadeKeyValues {
   pushWithoutValue(kvs: KeyValueList, record: Uint8Array, view: KeyValueView): void {
     const start = this.#makeRoom(view.keyEnd - view.keyStart + OVERHEAD_BYTES);
     const target = this.#bytes;
-    // biome-ignore format: one argument list, as the function reads it
+    // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
       target, start, record, view.keyStart, view.keyEnd, view.createRevision, view.modRevision,
       view.version, record, 0, 0, view.lease,
@@ -191,13 +192,12 @@ export class MadeKeyValues {
   }
 }
 
-// Loads the records of some keys in the order of their revisions, because neighbouring revisions
-// are on the same page, and returns them in the order in which they were added. It can be
-// interrupted after any record, because values may be large.
+// Loads a batch of records in revision order, for page locality, and returns them in insertion
+// order. It can pause after any record, because values may be large.
 
-/** Reading this much of a value costs as much as looking at a key. */
+/** Reading this many bytes of a value costs about as much as visiting one key. */
 const COST_BYTES = 1024;
-/** Sorting fewer records does not pay. */
+/** Smaller batches are not worth sorting. */
 const SORTED_MIN = 64;
 
 export class RecordLoader {
@@ -208,7 +208,7 @@ export class RecordLoader {
   readonly #mains: number[] = [];
   readonly #subs: number[] = [];
   #count = 0;
-  /** Positions in the order of revisions; undefined when they were added in that order. */
+  /** Indexes in revision order, or undefined to load in insertion order. */
   #sequence: number[] | undefined;
   #next = 0;
 
@@ -234,8 +234,9 @@ export class RecordLoader {
   }
 
   /**
-   * Loads records until `budget` is used up, or one has to come from the disk; an infinite budget
-   * waits for that. Returns the rest of the budget: 0 if records are missing.
+   * Loads records until `budget` is exhausted or a record is not cached. An infinite budget blocks
+   * on the disk instead. Returns the remaining budget, which is 0 exactly if records are still
+   * missing.
    */
   step(budget: number): number {
     if (budget === Number.POSITIVE_INFINITY) return this.#load(budget);
@@ -280,8 +281,8 @@ export class RecordLoader {
   }
 }
 
-// Reads a range in key order in steps, which find some keys and load their records in turn. The
-// cursor stays at its revision and protects it from compaction.
+// Reads a range in key order, alternating between scanning the index and loading records. Between
+// steps, it pins its revision against compaction.
 
 export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;
@@ -295,11 +296,7 @@ export class RangeCursor extends KeyScan {
     this.#made = view.keysOnly ? new MadeKeyValues() : null;
   }
 
-  /**
-   * Looks at and loads about `budget` keys. Returns true when the result is complete. Otherwise the
-   * result has what was loaded so far, which the caller may remove, and `step` or `close` must
-   * follow.
-   */
+  /** See `RangeReader.step`. */
   step(budget: number): boolean {
     let left = budget;
     while (left > 0) {
@@ -321,7 +318,7 @@ export class RangeCursor extends KeyScan {
     return false;
   }
 
-  /** Returns the first key that is not in the result yet, after `step` has returned false. */
+  /** The first key that is not in the result yet. Valid after `step` has returned false. */
   get nextKey(): string {
     return this.#loader.isEmpty ? this.from! : this.#loadedFrom;
   }

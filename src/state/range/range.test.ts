@@ -9,7 +9,7 @@ import { SizedRange } from "./sized-range.ts";
 
 const ALL = { key: bytes("a"), rangeEnd: bytes("\0") };
 
-/** Writes a to e with falling mod revisions, so that sorting by MOD reverses the order. */
+/** Writes keys a to e with descending mod revisions, so that sorting by MOD reverses them. */
 function five(): AppliedState {
   const s = new AppliedState();
   for (const key of ["e", "d", "c", "b", "a"]) s.put(key, `of ${key}`);

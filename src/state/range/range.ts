@@ -1,13 +1,15 @@
-// Reading keys at a revision, with every option of RangeRequest.
+// Executes RangeRequests against the MVCC store.
 //
-//   scan    finds the revisions in key order, from the index alone        range-cursor.ts
-//   load    reads their records as views, in turn with the scan           range-cursor.ts
-//   sort    for any other order: scans all keys, sorts, then loads        sorted-cursor.ts
+//   scan    find each key's revision from the index, in key order         range-cursor.ts
+//   load    read the records without copying, interleaved with the scan   range-cursor.ts
+//   sort    for any other order: scan all keys, sort, then load           sorted-cursor.ts
 //
-// `range` does it at once. `openRange` does it in steps, for ranges that would hold the thread.
+// `range` runs to completion. `openRange` is incremental, for ranges that would block the event
+// loop.
 //
-// Three quirks of etcd are kept: the limit is applied before a sort whose order is NONE; the count
-// ignores limit and filters; keys-only responses come from the index and so have no lease.
+// Three etcd quirks are preserved: the limit is applied before sorting if the sort order is NONE;
+// `count` ignores the limit and the filters; and keys-only responses come from the index, so they
+// have no lease.
 
 import type { Job } from "../../base/job.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
@@ -39,8 +41,8 @@ export function range(
 }
 
 /**
- * Reads one key without a cursor. The revision must have been checked with `revisionError`; `now`
- * is the latest.
+ * Reads a single key without a cursor. The caller must have checked `revisionError`. `now` is the
+ * newest revision that it may see.
  */
 export function rangeOne(
   mvcc: Mvcc,
@@ -66,19 +68,20 @@ export function rangeOne(
 /** Reads a range in steps. */
 export interface RangeReader {
   /**
-   * Looks at about `budget` keys. Returns true when the result is complete. Otherwise the result
-   * has what was loaded so far, which the caller may remove, and `step` or `close` must follow.
+   * Processes about `budget` keys. Returns true when the result is complete. Otherwise the result
+   * holds the KeyValues so far, which the caller may drain, and the caller must call `step` or
+   * `close` later.
    */
   step(budget: number): boolean;
-  /** Ends the range; no further step may follow. */
+  /** Releases the pinned revision. No further steps are allowed. */
   close(): void;
-  /** The size of the records that the reader keeps besides the result. */
+  /** The size of the records that the reader holds in addition to the result. */
   readonly heldBytes?: number;
 }
 
 /**
- * Starts to read a range in steps. The revision must have been checked with `revisionError`; `now`
- * is the latest.
+ * Opens an incremental reader. The caller must have checked `revisionError`. `now` is the newest
+ * revision that it may see.
  */
 export function openRange(
   mvcc: Mvcc,
@@ -93,10 +96,10 @@ export function openRange(
 
 export class RangeResult {
   readonly kvs: KeyValueList = new KeyValueList();
-  /** The number of keys in the range at the revision: field `count` of the response. */
+  /** The response's `count`: the number of keys in the range at the revision. */
   total = 0;
   more = false;
-  /** The revision for the header: the one that the reader sees, not the requested one. */
+  /** The header revision, which is the store's revision and not the requested revision. */
   revision = 0;
 
   clear(): void {
@@ -107,8 +110,8 @@ export class RangeResult {
   }
 }
 
-// Reads a range whose response may be large. Whenever many KeyValues were read, it encodes them
-// into pieces.
+// Drives a `RangeReader` whose response may be large, encoding the KeyValues into chunks as they
+// accumulate.
 
 export class RangeJob implements Job {
   readonly #reader: RangeReader;
@@ -123,7 +126,7 @@ export class RangeJob implements Job {
     this.#stepKeys = stepKeys;
   }
 
-  /** The memory of the response so far. */
+  /** The memory held by the response so far. */
   get heldBytes(): number {
     return (this.#result.kvs.pieces?.sizeBytes ?? 0) + (this.#reader.heldBytes ?? 0);
   }

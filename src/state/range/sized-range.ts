@@ -1,12 +1,12 @@
-// A range in key order whose size is known before any record is read. So its response can be sent
-// while it is read and is never in memory as a whole.
+// A key-order range that can be streamed, so that a large response is never in memory as a whole.
+// gRPC needs the message size up front, so the range is read in two passes:
 //
-//   measure  the index, some keys per step: how many keys, how many bytes, the total
-//   next     the same keys once more, as many as fit: their KeyValues, encoded as field `kvs`
+//   measure  scan the index to compute the key count, the encoded size and the total
+//   next     scan again and encode as many KeyValues as the caller has space for
 //
-// Both passes see the range at one revision, and a pin holds off compaction. The space account
-// knows the size of each key's newest record; only records of keys that changed since must be read
-// for their size.
+// Both passes read the same revision, which is pinned against compaction. Measuring rarely touches
+// the disk, because space accounting knows the size of each key's newest record. Only keys that
+// have changed since the revision need their records read.
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
@@ -19,7 +19,7 @@ import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
 import { isInOrder, passes } from "./range-cursor.ts";
 
-/** Used only within one call, so all ranges share it. */
+/** Scratch space. It is used only within a call, so all ranges share it. */
 const slots = new Uint32Array(COPIES_MAX);
 const copies = new RecordCopies();
 /** The slot of each record in `copies`. */
@@ -35,14 +35,14 @@ export class SizedRange {
   /** The field `count`, which ignores limit and filters. */
   total = 0;
   more = false;
-  /** The revision for the header: the one that the reader sees, not the requested one. */
+  /** The header revision, which is the store's revision and not the requested revision. */
   readonly headerRevision: number;
   readonly #mvcc: Mvcc;
   readonly #view: RangeView;
   readonly #revision: number;
   readonly #first: string;
   readonly #to: string | undefined;
-  /** Where the pass over the index continues; undefined when `measure` has ended. */
+  /** The next key of the current pass, or undefined at the end of the measuring pass. */
   #from: string | undefined;
   #isMeasured = false;
   #sentKeys = 0;
@@ -51,7 +51,7 @@ export class SizedRange {
   /** True when the total is known from the start, so that `measure` may end at the limit. */
   readonly #isCounted: boolean;
 
-  /** Reports whether a range is of this kind: in key order, and not only counted. */
+  /** Reports whether a request can be streamed: a multi-key range in key order, not count-only. */
   static suits(view: RangeView): boolean {
     return isInOrder(view) && !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
   }
@@ -68,7 +68,7 @@ export class SizedRange {
     this.#first = latin1(bytes, view.keyStart, view.keyEnd);
     this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#from = this.#first;
-    // Counts of live keys are those of the newest revision, and not while it is being made.
+    // Live counts apply only to the newest revision, and are inconsistent during a paused write.
     this.#isCounted = this.#revision === this.headerRevision && !mvcc.isPaused;
     if (this.#isCounted) this.total = mvcc.index.countLive(this.#first, this.#to);
     this.#onRevoked = onRevoked;
@@ -76,7 +76,7 @@ export class SizedRange {
     mvcc.pins.revocable.add(onRevoked);
   }
 
-  /** Processes about `budget` keys. Returns true when all sizes are known. An error closes it. */
+  /** Measures about `budget` keys. Returns true when done. Closes the range if it throws. */
   measure(budget: number): boolean {
     try {
       return this.#measureSome(budget);
@@ -110,7 +110,9 @@ export class SizedRange {
     return true;
   }
 
-  /** How many more keys `measure` needs: one behind the limit shows that there are more. */
+  /**
+   * Returns how many more keys `measure` needs, including one past the limit to determine `more`.
+   */
   #wanted(): number {
     if (!this.#isCounted || this.#view.limit <= 0) return Number.POSITIVE_INFINITY;
     return this.more ? 0 : this.#view.limit + 1 - this.keyCount;
@@ -121,9 +123,9 @@ export class SizedRange {
   }
 
   /**
-   * Returns the next encoded KeyValues: as many as fit into `maxBytes`, but at least one if there
-   * is one among the next keys; none if they have to come from the disk. The bytes are valid until
-   * the next call of any `next`.
+   * Returns the next encoded KeyValues that fit in `maxBytes`, or a single larger KeyValue. The
+   * result is empty if the records are not cached yet or none of the next keys match. The bytes are
+   * valid until `next` is called on any range.
    */
   next(maxBytes: number): Uint8Array {
     assert(
@@ -154,7 +156,7 @@ export class SizedRange {
     }
   }
 
-  /** Makes room in `copies` for the next KeyValues, and returns their size. */
+  /** Lays out the next KeyValues in `copies` and returns their total size. */
   #listCopies(maxBytes: number): number {
     const { index } = this.#mvcc;
     const count = index.collect(this.#from!, this.#to, slots, this.#keysFor(maxBytes));
@@ -188,10 +190,7 @@ export class SizedRange {
     this.#mvcc.pins.revocable.delete(this.#onRevoked);
   }
 
-  /**
-   * Reports whether the key is part of the range; its revision is then in the found fields of the
-   * history.
-   */
+  /** Reports whether the key matches, and leaves its revision in the history's `found*` fields. */
   #find(slot: number): boolean {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return false;
@@ -204,7 +203,8 @@ export class SizedRange {
     if (!this.more && passes(this.#view, history.foundMain, history.foundCreated)) {
       this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
       if (!this.more) {
-        // This comes first, because it may miss the record.
+        // Do this first, because a cache miss aborts the attempt and the key is then measured
+        // again.
         this.sizeBytes += 1 + sizeDelimited(this.#sizeOf(slot));
         this.keyCount++;
       }
@@ -240,7 +240,7 @@ export class SizedRange {
     const key = index.keyOf(slot);
     const keyBytes = keyScratch(key.length);
     writeLatin1(key, keyBytes, 0);
-    // biome-ignore format: one argument list, as the function reads it
+    // biome-ignore format: twelve arguments are easier to read on two lines
     writeKeyValueOf(
       bytes, start, keyBytes, 0, key.length, foundCreated, foundMain, foundVersion,
       keyBytes, 0, 0, 0n,

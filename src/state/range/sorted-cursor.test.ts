@@ -14,7 +14,7 @@ const ALL = { key: bytes("k"), rangeEnd: bytes("l") };
 const KEYS = 1000;
 const BUDGET = 100;
 
-/** Writes KEYS keys whose values, revisions and versions are each in another order. */
+/** Writes KEYS keys whose values, revisions and versions each sort in a different order. */
 function filled(valueBytes: number): AppliedState {
   const s = new AppliedState();
   for (let n = 0; n < KEYS; n++) {
@@ -26,7 +26,7 @@ function filled(valueBytes: number): AppliedState {
   return s;
 }
 
-/** Reads in steps. Returns the result and the most records that one step has loaded. */
+/** Reads incrementally. Returns the result and the most records that any one step loaded. */
 function inSteps(s: AppliedState, request: RangeRequestInit) {
   const { mvcc } = s.state;
   const encoded = encodeRangeRequest(request);

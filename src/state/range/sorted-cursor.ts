@@ -1,8 +1,8 @@
-// Reads a range in steps, in any order but that of its keys:
+// Incrementally reads a range in any order other than ascending by key:
 //
 //   scan all keys ──(by VALUE: load their records)──► sort ─► load records into the result
 //
-// With a small limit only the first keys are sorted. The result grows in its final order.
+// A small limit uses top-k selection instead of a full sort. The result is produced in final order.
 
 import { type Compare, IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
@@ -17,7 +17,7 @@ import { KeyScan, MadeKeyValues, RecordLoader } from "./range-cursor.ts";
 
 /** Keys whose records are loaded together. */
 const CHUNK_KEYS = 256;
-/** A step of a sort costs as much as looking at this many keys. */
+/** One sort step costs about as much as visiting this many keys. */
 const SORT_COST = 512;
 
 const recordView = new KeyValueView();
@@ -26,7 +26,7 @@ export class SortedCursor extends KeyScan {
   readonly #selection = new Selection();
   readonly #loader: RecordLoader;
   readonly #made = new MadeKeyValues();
-  /** The records; null unless they are sorted by value. */
+  /** The loaded records, or null unless sorting by value. */
   readonly #values: ValueColumn | null;
   readonly #one = new KeyValueList();
   #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
@@ -134,7 +134,7 @@ export class SortedCursor extends KeyScan {
       values === null
         ? (a, b) => selection.rankAt(a) - selection.rankAt(b)
         : (a, b) => values.compare(a, b, effort);
-    // The sort is stable: ties stay in the order of keys in both directions.
+    // The sort is stable, so ties stay in key order in both directions.
     const isDown = this.view.sortOrder === SortOrder.DESCEND;
     const compare: Compare = isDown ? (a, b) => ascending(b, a) : ascending;
     const isFew = this.#count <= SELECT_MAX && this.#count < selection.count;
@@ -142,7 +142,7 @@ export class SortedCursor extends KeyScan {
     return new IncrementalSort(selection.count, compare, effort);
   }
 
-  /** Returns the position in the selection of the key at this place of the response. */
+  /** Maps an index in the response to the key's position in the selection. */
   #positionOf(place: number): number {
     return this.#sorter === null ? this.#selection.count - 1 - place : this.#sorter.order[place]!;
   }
@@ -188,8 +188,8 @@ export class SortedCursor extends KeyScan {
   }
 }
 
-// The keys to sort, perhaps millions, in columns. The columns are cut into blocks, because an array
-// of a million elements takes milliseconds to grow.
+// The keys to sort, possibly millions, stored as columns. Each column is split into blocks, because
+// growing an array of a million elements blocks the event loop.
 
 const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
@@ -235,10 +235,10 @@ class Selection {
   }
 }
 
-// Finds the first `limit` of the numbers 0 … n-1 in the order of a comparison, in steps. A limit of
-// one among a million keys needs no sort of them all. The order is stable.
+// Incremental, stable top-k selection over the indexes 0 … n-1. It avoids sorting a million keys
+// for a small limit.
 
-/** Limits how many numbers are kept, because they are sorted in one step. */
+/** The largest k, because the candidates are sorted in one step. */
 const SELECT_MAX = 1000;
 
 class StepSelect implements Job {
@@ -246,7 +246,7 @@ class StepSelect implements Job {
   readonly #limit: number;
   readonly #compare: Compare;
   readonly #effort: StepBudget;
-  /** The first `limit` numbers so far in order, followed by candidates in no order. */
+  /** The best `limit` indexes so far, sorted, followed by unsorted candidates. */
   #kept: number[] = [];
   #isFull = false;
   #next = 0;
@@ -258,7 +258,7 @@ class StepSelect implements Job {
     this.#effort = effort;
   }
 
-  /** Returns up to `limit` numbers in order, once `step` has returned true. */
+  /** Up to `limit` indexes in order. Valid once `step` has returned true. */
   get order(): readonly number[] {
     return this.#kept;
   }
@@ -284,12 +284,12 @@ class StepSelect implements Job {
   }
 }
 
-// Records to be sorted by value. The head of a value is the six bytes after the common prefix of
-// all values, as a number that sorts like the bytes. Most comparisons need only the heads, which
-// are close together in memory, while values are scattered.
+// Records to sort by value, using abbreviated keys. A value's head is the six bytes after the
+// prefix shared by all values, packed into an order-preserving number. Most comparisons need only
+// the heads, which are contiguous in memory, whereas the values are scattered.
 
 const HEAD_BYTES = 6;
-/** Comparing this many bytes costs as much as a move of the sort. */
+/** Comparing this many bytes costs about as much as one move in the sort. */
 const COST_BYTES = 256;
 
 interface ValueBlock {
@@ -312,12 +312,12 @@ class ValueColumn {
   readonly #blocks: ValueBlock[] = [];
   readonly #view = new KeyValueView();
 
-  /** Appends the records. They are views, which keep their pages in memory. */
+  /** Appends the records. They are views, so they pin their pages in memory. */
   append({ buffers, starts, ends, count }: KeyValueList): void {
     for (let at = 0; at < count; at++) this.#push(buffers[at]!, starts[at]!, ends[at]!);
   }
 
-  /** Makes up to `countMax` heads, once all records are appended. Returns true after the last. */
+  /** Computes up to `maxCount` heads, after all records are appended. Returns true when done. */
   makeHeads(countMax: number): boolean {
     if (this.#headCount === 0) this.#heads = new Float64Array(this.count);
     const end = Math.min(this.count, this.#headCount + countMax);
@@ -379,7 +379,7 @@ class ValueColumn {
     return head;
   }
 
-  /** Compares values with equal heads; one may end where the other has zeros. */
+  /** Breaks a tie on the full suffix, because heads cannot distinguish padding from zero bytes. */
   #compareRest(a: number, b: number, effort: StepBudget): number {
     const one = this.#restOf(a);
     const other = this.#restOf(b);
