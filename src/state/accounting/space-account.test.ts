@@ -79,7 +79,7 @@ function assertEqual(applied: AppliedState): void {
     assert.deepEqual(
       rowOf(space.tree, node),
       expected.get(node) ?? nothing,
-      `of ${JSON.stringify(space.tree.pathOf(node))}`,
+      `counters of ${JSON.stringify(space.tree.pathOf(node))}`,
     );
   }
 }
@@ -156,7 +156,7 @@ function run(steps: readonly Step[], options: { checksEach: boolean }): void {
   assertEqual(applied);
 }
 
-test("the account equals the result of a scan of all records", () => {
+test("the incremental counters match a scan of all records", () => {
   fc.assert(
     fc.property(fc.array(step, { minLength: 1, maxLength: 60 }), (steps) =>
       run(steps, { checksEach: true }),
@@ -190,7 +190,7 @@ test("after repeated pruning, sums are exact and large prefixes keep their nodes
   applied.finishCompaction();
   applied.put("/locks/again/holder", "");
   assertEqual(applied);
-  assert.ok(space.tree.at("/locks/again/") !== undefined, "an empty node opens again");
+  assert.ok(space.tree.at("/locks/again/") !== undefined, "an empty closed node must reopen");
 });
 
 test("creations, updates, deletions and locks are counted separately", () => {

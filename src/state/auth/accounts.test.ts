@@ -45,7 +45,7 @@ test("users and roles are stored as in etcd", () => {
   assert.deepEqual(s.restarted().state.accounts.userNames, ["ann", "bo"]);
 });
 
-test("each successful change raises the revision, except enabling and repeated grants", () => {
+test("each change increments the auth revision, except enabling and repeated grants", () => {
   const s = new WithAccounts();
   const revision = (): number => s.state.accounts.revision;
   assert.equal(revision(), 1);
@@ -65,7 +65,7 @@ test("each successful change raises the revision, except enabling and repeated g
   assert.equal(s.state.accounts.isEnabled, false);
 });
 
-test("each change is logged with etcd's words, without passwords", () => {
+test("each change is logged with etcd's message and without passwords", () => {
   const lines: string[] = [];
   const info = (message: string, fields = {}): void => {
     lines.push(`${message} ${JSON.stringify(fields)}`);
@@ -102,7 +102,7 @@ test("each change is logged with etcd's words, without passwords", () => {
   ]);
 });
 
-test("refused changes have etcd's errors and no effect", () => {
+test("rejected changes return etcd's errors and have no effect", () => {
   const s = new WithAccounts();
   s.user("ann", "r a");
   const { revision } = s.state.accounts;
@@ -160,7 +160,7 @@ test("the last root user cannot be removed while authentication is enabled", () 
   assert.equal(s.state.accounts.isRoot("root"), true);
 });
 
-test("a deleted role is removed from its users, also after a restart", () => {
+test("a deleted role is removed from its users, even after a restart", () => {
   const s = new WithAccounts();
   s.user("ann", "r a");
   s.user("bo");
@@ -187,7 +187,7 @@ test("if several permissions have the same key, a grant changes only the first",
   assert.deepEqual(of(), [`${WRITE}`, `${READ}b`, `${WRITE}b`]);
 });
 
-test("a role's keys are merged again only after a change of this role", () => {
+test("a role's merged ranges are cached until that role changes", () => {
   const s = new WithAccounts();
   s.user("ann", "rw a b", "r b c");
   const keys = () => s.state.accounts.role("ann")!.keysFor("read");
@@ -200,7 +200,7 @@ test("a role's keys are merged again only after a change of this role", () => {
   assert.equal(keys().endAt("a"), "d");
 });
 
-test("all members know a login's token, which ends when the password changes", () => {
+test("the listener is notified of logins and of changes that invalidate tokens", () => {
   const s = new WithAccounts();
   const events: string[] = [];
   s.state.accounts.listener = {

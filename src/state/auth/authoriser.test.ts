@@ -44,7 +44,7 @@ test("a user can access exactly the keys that the roles allow", () => {
   assert.equal(erase(false), null);
 });
 
-test("requests without a user, from a deleted one or with an old auth revision are refused", () => {
+test("a request with no user, an unknown user or an old auth revision is rejected", () => {
   const s = withAnn();
   const { revision } = s.state.accounts;
   s.who = { username: "", authRevision: 0 };
@@ -105,7 +105,7 @@ test("a transaction needs the permissions of all its operations, in both branche
   }
 });
 
-test("giving a lease to a key, or revoking it, needs write permission for all keys of the lease", () => {
+test("attaching to or revoking a lease needs write permission for all its keys", () => {
   const s = withAnn();
   s.as("root");
   s.grant(1n);
@@ -126,7 +126,7 @@ test("giving a lease to a key, or revoking it, needs write permission for all ke
   assert.equal(s.as("root").revoke(2n).error, null);
 });
 
-test("if users attach keys to a lease in turn, only new keys are checked", () => {
+test("when users alternate in attaching keys to a lease, only the new keys are checked", () => {
   const s = withAnn();
   s.as("root").user("bo", "rw a b", "rw x");
   s.as("ann").grant(1n);
@@ -155,7 +155,7 @@ test("if users attach keys to a lease in turn, only new keys are checked", () =>
   assert.equal(put("ann", "a"), null);
 });
 
-test("to revoke a lease, a user needs the current auth revision, but root does not, as in etcd", () => {
+test("revoking a lease needs the current auth revision except for root, as in etcd", () => {
   const s = withAnn();
   s.grant(1n);
   s.put("a1", "", { lease: 1n });
@@ -167,7 +167,7 @@ test("to revoke a lease, a user needs the current auth revision, but root does n
   assert.equal(s.revoke(1n).error, null);
 });
 
-test("members without a waiting client come to the same decision about an entry", () => {
+test("a member with no waiting client reaches the same authorization decision", () => {
   const s = new WithAccounts({ isAwaited: () => false });
   s.user("ann", "rw a");
   s.enable();

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { GoCases } from "../../../test/integration/auth/go-cases.ts";
 import { KeyRanges } from "./key-ranges.ts";
 
-test("adjacent ranges cover a range across them, ranges with a gap do not", () => {
+test("adjacent ranges jointly cover a range, but ranges with a gap do not", () => {
   const ranges = new KeyRanges();
   ranges.add("a", "c");
   ranges.add("c", "e");
@@ -17,7 +17,7 @@ test("adjacent ranges cover a range across them, ranges with a gap do not", () =
   assert.equal(new KeyRanges().covers("a", "b"), false);
 });
 
-test("any request gets the result of etcd's interval tree, even if it ends before it begins", () => {
+test("results match etcd's interval tree, even for inverted ranges", () => {
   const cases = new GoCases();
   const key = (): string => {
     const length = cases.next(3) + 1;

@@ -44,7 +44,7 @@ const sound = permission.filter(({ key, rangeEnd }) => {
 const range = fc.tuple(key, fc.oneof(key, fc.constant("")));
 
 for (const [kind, granted] of Object.entries({ sound, any: permission })) {
-  test(`the roles of a user together allow what etcd's tree allows, ${kind} permissions`, () => {
+  test(`GrantedKeys agrees with etcd's interval tree for ${kind} permissions`, () => {
     const roles = fc.array(fc.array(granted, { maxLength: 8 }), { maxLength: 4 });
     const isEqual = fc.property(roles, fc.array(range), (permissions, ranges) => {
       const all = permissions.map(roleWith);
@@ -61,7 +61,7 @@ for (const [kind, granted] of Object.entries({ sound, any: permission })) {
   });
 }
 
-test("ranges of two roles with thousands of permissions together cover a range", () => {
+test("thousands of interleaved ranges from two roles jointly cover a range", () => {
   const every = (begin: number): Role => {
     const permissions = Array.from({ length: 1500 }, (_, at): RolePermission => {
       const [key = "", rangeEnd = ""] = [begin + 2 * at, begin + 2 * at + 1].map((n) =>

@@ -6,7 +6,7 @@ import { LeaseKeys } from "./lease-keys.ts";
 
 const KEYS = 5000;
 
-test("the keys of a lease are encoded in order and in steps while keys are attached and detached", () => {
+test("a lease's keys are encoded in order even if they change between steps", () => {
   const s = new AppliedState();
   s.grant(1n);
   const names = Array.from({ length: KEYS }, (_, n) => `key ${(n * 2003) % KEYS}`);

@@ -22,7 +22,7 @@ function checkpoint(s: AppliedState, id: bigint, remainingTTL: number): void {
   s.apply(RequestField.LeaseCheckpoint, request);
 }
 
-test("a lease needs a valid time to live and an unused id", () => {
+test("a grant needs a valid TTL and an unused ID, and short TTLs are raised to the minimum", () => {
   const s = new AppliedState({ minLeaseTtl: 5 });
   const ttlOf = (id: bigint, ttl: number): number => s.grant(id, ttl).leaseTtl;
   assert.deepEqual([ttlOf(1n, 10), ttlOf(2n, 1), ttlOf(3n, 0), ttlOf(4n, -7)], [10, 5, 5, 5]);
@@ -82,7 +82,7 @@ test("revoking a lease deletes its keys in order under one revision", () => {
   assert.deepEqual(attached(s.restarted()), {});
 });
 
-test("checkpoints are kept, and stored once all members support that", () => {
+test("checkpoints are persisted only once the cluster version is 3.6", () => {
   const s = new AppliedState();
   s.grant(1n, 100);
   checkpoint(s, 1n, 30);
@@ -94,7 +94,7 @@ test("checkpoints are kept, and stored once all members support that", () => {
   assert.equal(s.restarted().state.leases.find(1n)?.remainingTtl, 20);
 });
 
-test("remaining times count as long as all leaders are Quorate's", () => {
+test("private checkpoints stay valid only while every leader is a Quorate member", () => {
   const s = new AppliedState();
   const left = (from: AppliedState): number =>
     from.state.leases.remainingSeconds(from.state.leases.find(1n)!);
@@ -113,9 +113,9 @@ test("remaining times count as long as all leaders are Quorate's", () => {
   apply(s, 4);
   assert.equal(left(s), 30, "the leader of term 3 was Quorate");
   apply(s, 5);
-  assert.deepEqual([left(s), left(s.restarted())], [100, 100], "that of term 4 was not");
+  assert.deepEqual([left(s), left(s.restarted())], [100, 100], "the leader of term 4 was etcd");
   apply(s, 5, { quorateTerm: 4, quorateCheckpoints: checkpoints });
-  assert.equal(left(s), 100, "a leader that was replaced has measured this");
+  assert.equal(left(s), 100, "a deposed leader's checkpoint must be ignored");
   apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
   assert.equal(left(s), 30);
   apply(s, 5, { quorateTerm: 4, quorateCheckpoints: [{ id: 1n, remainingTTL: 0 }] });
@@ -129,7 +129,7 @@ test("remaining times count as long as all leaders are Quorate's", () => {
   assert.deepEqual([left(later), left(later.restarted())], [100, 100]);
 });
 
-test("at start, too short times to live are raised, and keys without a lease are kept", () => {
+test("at startup, short TTLs are raised and keys whose lease is missing are kept", () => {
   const s = new AppliedState({ minLeaseTtl: 2 });
   s.grant(1n, 3);
   s.grant(2n, 3);

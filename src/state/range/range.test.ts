@@ -47,7 +47,7 @@ test("the count ignores limit and filters, and `more` depends on the limit only"
   assert.deepEqual([huge.kvs.count, huge.more], [5, false]);
 });
 
-test("a page of a range costs as much as its keys, not as all keys behind it", () => {
+test("measuring a page visits only the page's keys, not the rest of the range", () => {
   const s = new AppliedState();
   for (let at = 0; at < 1000; at++) s.put(`key-${1000 + at}`, "");
   const request = encodeRangeRequest({ key: bytes("key-"), rangeEnd: bytes("key."), limit: 5 });
@@ -107,7 +107,7 @@ test("a range reads the current or a past revision; compacted and future ones ar
   assert.equal(s.value("c", 4), "of c");
 });
 
-test("a range whose end is not after its beginning is empty", () => {
+test("a range whose end is not after its start is empty", () => {
   const s = five();
   for (const rangeEnd of ["c", "a", "b"]) {
     const result = found(s, { key: bytes("c"), rangeEnd: bytes(rangeEnd) });
@@ -115,7 +115,7 @@ test("a range whose end is not after its beginning is empty", () => {
   }
 });
 
-test("a range in steps stays at its revision and delays compaction", () => {
+test("an incremental range keeps its revision and blocks compaction", () => {
   const s = five();
   const request = encodeRangeRequest(ALL);
   const view = new RangeView();

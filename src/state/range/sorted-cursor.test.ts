@@ -53,7 +53,7 @@ function inSteps(s: AppliedState, request: RangeRequestInit) {
   return { result, atOnce, steps, mostLoads };
 }
 
-test("a sorted range is read in steps of limited work, with the result of a single step", () => {
+test("a sorted range does bounded work per step and matches a single-step read", () => {
   const s = filled(10);
   const targets = [SortTarget.VALUE, SortTarget.CREATE, SortTarget.MOD, SortTarget.VERSION];
   for (const sortTarget of [SortTarget.KEY, ...targets]) {
