@@ -1,5 +1,5 @@
-// Alarms: facts about members that restrict what the cluster accepts. With NOSPACE it refuses
-// requests that need space, with CORRUPT all changes of keys.
+// The replicated alarm store. While NOSPACE is active, the cluster rejects requests that need
+// space. While CORRUPT is active, it rejects all KV requests and lease grants and revocations.
 
 import { Bucket } from "../storage/schema.ts";
 import {
@@ -16,7 +16,7 @@ export class Alarms {
   readonly #records: RecordStore;
   /** Alarms by member and type. Clients can also raise alarms for members that do not exist. */
   readonly #active = new Map<string, AlarmMember>();
-  /** The number of alarms of each type, which every applied entry looks up. */
+  /** Counts by type, so that the check for every applied entry is O(1). */
   readonly #counts = new Map<number, number>();
 
   constructor(records: RecordStore) {
@@ -43,7 +43,7 @@ export class Alarms {
     return this.#active.size > 0 && (this.#counts.get(alarm) ?? 0) > 0;
   }
 
-  /** Returns the alarms of a type; of all types for NONE. */
+  /** Returns the alarms of one type, or all alarms for NONE. */
   list(alarm: number): AlarmMember[] {
     const all = [...this.#active.values()];
     return alarm === AlarmType.NONE ? all : all.filter((active) => active.alarm === alarm);

@@ -73,7 +73,7 @@ test("a request that this version does not know stops the member before it", () 
   assert.equal(s.state.appliedIndex, 0);
 });
 
-/** Encodes an entry of the v2 store as etcd 3.5 does; all parts are short. */
+/** Encodes a v2 store entry as etcd 3.5 does. Each argument must be shorter than 128 bytes. */
 function legacyRequest(method: string, path: string): Uint8Array {
   const [m, p] = [method, path].map((text) => `${String.fromCharCode(text.length)}${text}`);
   return bytes(`\x08\x07\x12${m}\x1a${p}\x22\x02{}\x28\x00\x32\x00`);

@@ -1,9 +1,15 @@
-// Applies one log entry, with the same effect on every member and at every replay.
+// Applies committed log entries to the state machine.
 //
-// The effect depends on the log alone, not on a clock, randomness or a file. Only the size of the
-// database file differs between members, and it affects just the response: a request that does not
-// fit is applied and still answered with ErrNoSpace. Refusing requests before they are applied is
-// the task of the alarm, which comes through the log.
+// Apply is deterministic: an entry has the same effect on every member and on every replay,
+// whatever the clock, the configuration or the files on disk. The database size does differ between
+// members, so it may affect only the response. As in etcd, a request that exceeds the quota is
+// applied anyway and returns ErrNoSpace. Requests are rejected only once the NOSPACE alarm has been
+// replicated.
+//
+// Each entry is checked in this order: admin permission, CORRUPT alarm, NOSPACE alarm, key
+// permissions. Its handler then runs. A handler that would block the event loop returns a job,
+// which is applied in slices. Later entries wait for it, reads see the previous revision, and the
+// backend does not commit until it finishes, so the entry remains atomic.
 
 import { assert } from "../base/assert.ts";
 import type { Job } from "../base/job.ts";
@@ -56,17 +62,16 @@ import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./quota.ts";
 import { RangeResult, range } from "./range/range.ts";
 import type { State } from "./state.ts";
 
-/**
- * Texts of errors for requests that Go members cannot read either: such an entry ends their
- * process.
- */
+/** Parse errors that Go members hit too. Such an entry would crash them, so it is safe to skip. */
 const UNREADABLE: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);
 
 const proposal = new Proposal();
 
 /**
- * Applies an entry, or the first slice of one that takes long: then `outcome.rest` is set, and
- * `applySlice` must be called until it returns true, before anything else of the log is applied.
+ * Applies an entry, or the first slice of a large entry. If `outcome.continuation` is set, the
+ * caller must call `applySlice` until it returns true before it applies the next entry.
+ *
+ * @throws UnsupportedEntry if the entry requires a newer version
  */
 export function apply(state: State, index: number, term: number, data: Uint8Array): Outcome {
   const outcome = new Outcome(index, term);
@@ -115,8 +120,7 @@ export function applySlice(state: State, outcome: Outcome): boolean {
 }
 
 /**
- * Skips an entry that cannot be read. This is safe because a request is read before it changes
- * anything.
+ * Skips a malformed entry. This is safe because requests are parsed before they change anything.
  */
 function skipUnreadable(error: unknown, outcome: Outcome): void {
   if (!(error instanceof ProtoError)) throw error;
@@ -166,7 +170,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: Outcome): void {
   outcome.rest = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
 
-/** Checks the many keys of a lease in steps, then begins again. */
+/** Returns a job that finishes a lease permission check and then retries the request. */
 function applyAfter(review: LeaseReview, state: State, data: Uint8Array, outcome: Outcome): Job {
   const step = (): boolean => {
     if (!review.step()) return false;
@@ -208,9 +212,7 @@ function refuseIfNoSpace(
   return costOf(field, data, start, end) > 0 ? Errors.NoSpace : null;
 }
 
-/**
- * Returns how much the request may add to the file; deletions, compactions and others cost nothing.
- */
+/** Estimates the bytes that a request adds to the database. Requests that add no data cost 0. */
 export function costOf(field: number, data: Uint8Array, start: number, end: number): number {
   switch (field) {
     case RequestField.Put:
@@ -224,10 +226,7 @@ export function costOf(field: number, data: Uint8Array, start: number, end: numb
   }
 }
 
-/**
- * Returns an upper bound of `costOf` without reading the request: usually there is room for that as
- * well.
- */
+/** Returns an upper bound on `costOf` without parsing the request, as a fast path. */
 function costBoundOf(field: number, length: number): number {
   switch (field) {
     case RequestField.Put:
@@ -239,20 +238,13 @@ function costBoundOf(field: number, length: number): number {
   }
 }
 
-// The effect of each kind of request that passed the checks. A handler stores its result in the
-// outcome, or an error after having changed nothing.
+// One handler per request type. A handler stores either a result or an error in the outcome, and
+// must not change any state if it fails.
 
 interface Handler {
-  /**
-   * True for requests that only read: they are skipped when no client of this member waits for the
-   * answer.
-   */
+  /** Read-only requests are skipped unless a client of this member is waiting for the response. */
   readonly readsOnly: boolean;
-  /**
-   * Carries out the request. If that takes longer than half a millisecond, it returns a job, which
-   * is then done in slices. Later entries of the log wait for it, and clients read the previous
-   * state.
-   */
+  /** Executes the request. Returns a job to finish it if it would take more than about 0.5 ms. */
   handle(
     state: State,
     bytes: Uint8Array,
@@ -269,7 +261,9 @@ const deleteView = new DeleteView();
 const AWAITED: TxnOptions = { isAwaited: true, isReadOnly: false };
 const UNAWAITED: TxnOptions = { isAwaited: false, isReadOnly: false };
 
-/** Returns a job that repeats a handler which has changed nothing, until it has its record. */
+/**
+ * Returns a job that retries a handler after a cache miss. The handler must have changed nothing.
+ */
 function again(handle: Handler["handle"], ...request: Parameters<Handler["handle"]>): Job {
   return { step: () => handle(...request) === undefined };
 }
@@ -447,7 +441,7 @@ function accountChange(kind: AccountChangeKind): Handler {
   };
 }
 
-/** The kinds of requests in logs of this version, without those of the v2 store. */
+/** The request types that this version can apply. */
 type Kind = Exclude<keyof typeof RequestField, "None" | "V2">;
 
 const BY_KIND: Record<Kind, Handler> = {
@@ -467,7 +461,7 @@ const BY_KIND: Record<Kind, Handler> = {
   AuthEnable: accountChange("AuthEnable"),
   AuthDisable: accountChange("AuthDisable"),
   Authenticate: accountChange("Authenticate"),
-  // Only Go members write read requests about users and roles into the log.
+  // Only Go members put read-only auth requests in the log.
   AuthStatus: { readsOnly: true, handle: nothing },
   AuthUserAdd: accountChange("AuthUserAdd"),
   AuthUserDelete: accountChange("AuthUserDelete"),
@@ -489,10 +483,10 @@ export const HANDLERS: ReadonlyMap<number, Handler> = new Map(
   Object.entries(BY_KIND).map(([kind, handler]) => [RequestField[kind as Kind], handler]),
 );
 
-// An entry that other members can apply and this version cannot, such as a kind of request from a
-// later version. A member that skipped it would serve another state than the others, and might
-// grant what was forbidden. The member stops before the entry; a version that supports it continues
-// from there, on the same data directory.
+// Thrown for an entry that other members can apply but this version cannot, such as a request type
+// from a later release. Skipping it would make this member diverge, and might grant access that has
+// been revoked. The member therefore stops before the entry, and a newer version can resume from
+// there.
 
 export class UnsupportedEntry extends Error {
   override name = "UnsupportedEntry";

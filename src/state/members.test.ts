@@ -39,7 +39,7 @@ const update = (id: bigint, url: string): ConfChange =>
   change("ConfChangeUpdateNode", id, `{"id":${id},"peerURLs":["${url}"]}`);
 const remove = (id: bigint): ConfChange => change("ConfChangeRemoveNode", id);
 
-/** Applies a change; raft receives the resulting members. */
+/** Applies a change, checks what is passed on to raft, and returns the error. */
 function apply(s: AppliedState, given: ConfChange): RpcError | null {
   const toRaft: bigint[] = [];
   const outcome = s.state.applyConfChange(s.state.appliedIndex + 1, 1, given, ({ nodeId }) => {
@@ -115,7 +115,7 @@ test("the last voter cannot be removed", () => {
   const s = new AppliedState();
   apply(s, add(ONE, "http://1"));
   apply(s, addLearner(TWO, "http://2"));
-  // Two members of two were asked to remove each other: the second request comes too late.
+  // Both members of a two-member cluster try to remove each other, and the second request loses.
   assert.equal(apply(s, remove(ONE)), Errors.MemberNotEnoughStarted);
   assert.equal(apply(s, promote(TWO)), null);
   assert.equal(apply(s, remove(ONE)), null);

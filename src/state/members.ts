@@ -1,6 +1,6 @@
-// The cluster's membership according to the log: members and their URLs, ids that were removed for
-// ever, and the agreed version. The buckets are written in the batch of the entry, so after a
-// restart they are correct, and raft's configuration is built from them.
+// Replicated cluster membership: the members and their URLs, permanently removed IDs, and the
+// cluster version. The buckets are written atomically with the entry that changes them, so after a
+// restart they match the applied index and raft's configuration can be rebuilt from them.
 
 import { InvariantError } from "../base/assert.ts";
 import { goJson } from "../base/go-strings.ts";
@@ -41,17 +41,17 @@ interface DowngradeInfo {
   readonly targetVersion: string;
 }
 
-/** A difference between the members in the database and those according to the log. */
+/** A difference between the membership in the database and the membership according to the log. */
 interface Correction {
   readonly id: bigint;
-  /** Says what is wrong in the database. */
+  /** Describes the discrepancy, as a phrase that follows the member's ID. */
   readonly what: string;
-  /** Undefined if there is no such member. */
+  /** The correct record, or undefined if the member should not exist. */
   readonly right: MemberRecord | undefined;
 }
 
 export class Members {
-  /** As "3.7.0"; undefined before the first agreement. */
+  /** For example "3.7.0". Undefined until the cluster has decided on a version. */
   clusterVersion: string | undefined;
   downgrade: DowngradeInfo = { enabled: false, targetVersion: "" };
 
@@ -116,8 +116,8 @@ export class Members {
   }
 
   /**
-   * Returns why a change is refused, or null. All members must come to the same result, even for
-   * changes that should never have been proposed, so this must not throw.
+   * Returns the error for an invalid change, or null. It must not throw, because all members have
+   * to reach the same result even for a change that should never have been proposed.
    */
   refusal(change: ConfChange): RpcError | null {
     const { nodeId } = change;
@@ -151,7 +151,7 @@ export class Members {
     return voters.length === 1 && voters[0] === id;
   }
 
-  /** Carries out a change that was not refused. */
+  /** Applies a change that `validate` has accepted. */
   apply(change: ConfChange): void {
     const { nodeId } = change;
     if (change.type === ConfChangeType.ConfChangeRemoveNode) {
@@ -165,9 +165,7 @@ export class Members {
     this.#save(known ?? added);
   }
 
-  /**
-   * Sets the name and URLs that a member has published. Returns false if the id was never a member.
-   */
+  /** Sets a member's published name and client URLs. Returns false if the ID was never a member. */
   setAttributes(id: bigint, name: string, clientUrls: readonly string[]): boolean {
     const member = this.#members.get(id);
     if (member === undefined) return this.#removed.has(id);
@@ -177,13 +175,15 @@ export class Members {
     return true;
   }
 
-  /** Compares the members with those according to the log. */
+  /**
+   * Returns the differences between this membership and `logged`, which was rebuilt from the log.
+   */
   corrections(logged: Members): Correction[] {
     const found: Correction[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const known = logged.find(id);
       const add = (what: string): void => {
-        // Names are published again at every start, so the newer one may be here.
+        // Attributes are republished at every startup, so the database may have the newer values.
         const named = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
         found.push({ id, what, right: known && { ...known, ...named } });
       };
@@ -282,21 +282,19 @@ export function encodeConfState(state: ConfState): Uint8Array {
   return encoder.encode(`{${parts.join(",")}}`);
 }
 
-/** Compares major and minor; the rest does not count. */
+/** Compares two versions by major and minor number only. */
 export function compareMinor(a: string, b: string): number {
   const [aMajor = 0, aMinor = 0] = a.split(".").map(Number);
   const [bMajor = 0, bMinor = 0] = b.split(".").map(Number);
   return aMajor - bMajor || aMinor - bMinor;
 }
 
-/** Reports whether a text is a version as members write it: "3.7.0". */
+/** Reports whether `text` is a semantic version such as "3.7.0". */
 export function isVersion(text: string): boolean {
   return /^\d{1,9}\.\d{1,9}\.\d{1,9}(?:[-+].*)?$/.test(text);
 }
 
-/**
- * Returns the context of a change, or undefined if it cannot be read or describes another member.
- */
+/** Decodes a change's context. Returns undefined if it is malformed or describes another member. */
 function contextOf(change: ConfChange): MemberChange | undefined {
   try {
     const context = decodeMember(change.context);
@@ -318,13 +316,14 @@ function decodeDowngrade(bytes: Uint8Array): DowngradeInfo {
   return { enabled: parsed.enabled === true, targetVersion: parsed["target-version"] ?? "" };
 }
 
-// The JSON that members of all versions write into the log and the members bucket:
+// etcd's JSON encoding of a member, used in the log and in the members bucket:
 //
 //   {"id":13195394291058371180,"peerURLs":["http://…"],"isLearner":true,"name":"m1",
 //    "clientURLs":["http://…"]}
 //
-// Ids use all 64 bits, which JSON.parse would round: they are read and written as text. Empty
-// optional fields are left out, and characters are escaped as by Go. Keys are read in any case.
+// IDs use all 64 bits, which JSON.parse would round, so they are converted as text. As in Go, empty
+// optional fields are omitted, HTML characters are escaped, and keys are matched
+// case-insensitively.
 
 export interface MemberRecord {
   readonly id: bigint;
@@ -340,7 +339,7 @@ interface MemberChange extends MemberRecord {
 }
 const decoder = new TextDecoder("utf-8", { fatal: true });
 
-/** An id as a bare number, which can only follow its key. */
+/** Matches an "id" key followed by an unquoted number. */
 const ID_NUMBER = /"(id)"(\s*:\s*)(\d+)/gi;
 
 export function encodeMember(member: MemberRecord): Uint8Array {
@@ -351,17 +350,17 @@ export function encodeMember(member: MemberRecord): Uint8Array {
   return encoder.encode(`{${parts.join(",")}}`);
 }
 
-/** @throws SyntaxError when the bytes are not such JSON */
+/** @throws SyntaxError if the bytes are not a JSON-encoded member */
 export function decodeMember(bytes: Uint8Array): MemberChange {
   return decodeMemberValue(parseWithIds(bytes));
 }
 
-/** Parses JSON with ids as texts. @throws SyntaxError when the bytes are not JSON */
+/** Parses JSON, returning each "id" as a string. @throws SyntaxError if the bytes are not JSON */
 export function parseWithIds(bytes: Uint8Array): unknown {
   return JSON.parse(decoder.decode(bytes).replace(ID_NUMBER, '"$1"$2"$3"'));
 }
 
-/** Decodes a result of `parseWithIds`. @throws SyntaxError when it is no member */
+/** Decodes a result of `parseWithIds`. @throws SyntaxError if it is not a member */
 export function decodeMemberValue(parsed: unknown): MemberChange {
   if (typeof parsed !== "object" || parsed === null) throw new SyntaxError("not an object");
   const fields = new Map<string, unknown>();
@@ -381,7 +380,7 @@ export function encodePromotion(id: bigint): Uint8Array {
   return encoder.encode(`{"id":${id},"peerURLs":null,"isPromote":true}`);
 }
 
-/** Returns the id as the buckets' keys and logs have it. */
+/** Formats a member ID in hex, as in bucket keys and log messages. */
 export function idText(id: bigint): string {
   return id.toString(16);
 }

@@ -1,5 +1,5 @@
-// The result of one log entry: everything that its response needs, in one shape for all
-// requests.
+// The result of applying one log entry, with everything needed to build its response. All request
+// types share this one shape.
 
 import type { Job } from "../base/job.ts";
 import type { AlarmMember } from "../wire/generated/messages/rpc-maintenance.ts";
@@ -14,30 +14,28 @@ export class Outcome {
   readonly term: number;
   /** The request's field number in InternalRaftRequest (`RequestField`); 0 for an empty entry. */
   field = 0;
-  /** The request id: 16 bits of the member, 48 of time and counter. */
+  /** The request ID: 16 bits of the member ID, then 48 bits of timestamp and counter. */
   idHigh = 0;
   idLow48 = 0;
   error: RpcError | null = null;
-  /** The revision for the header of the response; valid with an error as well. */
+  /** The revision for the response header. Valid even if there is an error. */
   revision = 0;
   /**
-   * Why the entry has no effect, although it was committed. No member should have proposed it. All
-   * members skip it, so a warning is enough.
+   * The reason why a committed entry was skipped as invalid, or null. All members skip it alike, so
+   * it only merits a warning.
    */
   skipped: string | null = null;
-  /** True when the entry was applied before the restart; no other field is set then. */
+  /** True if the entry had already been applied before a restart. No other result is set then. */
   isReplay = false;
-  /** The rest of the entry, which is applied in slices; null once the entry is applied. */
+  /** The job that applies the entry's remaining slices, or null once it is fully applied. */
   rest: Job | null = null;
-  /** True if the quota had room for the request before it was applied. */
+  /** False if the request exceeded this member's quota. */
   hasRoom = true;
-  /**
-   * True when this member has run out of space and should raise the alarm, which is not active yet.
-   */
+  /** True if this member has exceeded its quota and the NOSPACE alarm is not active yet. */
   shouldRaiseNoSpace = false;
 
-  // Results that only some kinds of requests have:
-  /** The old KeyValues of a put (at most one) or a range deletion, when requested. */
+  // The remaining fields are specific to some request types.
+  /** The previous KeyValues of a put or a delete, if `prev_kv` was set. */
   previous: KeyValueList | null = null;
   deleted = 0;
   range: RangeResult | null = null;
@@ -46,8 +44,8 @@ export class Outcome {
   leaseTtl = 0;
   alarms: readonly AlarmMember[] = [];
   /**
-   * The last compaction that is still running. The response to a physical compaction waits for it,
-   * even if the response is an error.
+   * The last scheduled compaction, if any is still pending. A physical compaction request waits for
+   * it, even if the request itself failed.
    */
   compaction: CompactionJob | null = null;
 

@@ -1,27 +1,31 @@
-// Estimates how much a request adds to the file. The file's size and what can be spared differ
-// between members, so at apply they affect only the response, never the state.
+// The backend quota, and etcd's estimates of how much a request adds to the database. The file size
+// and the reclaimable space differ between members, so at apply time they may affect only the
+// response.
 
 import { PutView, readPut } from "../wire/kv-requests.ts";
 
 const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
 
-/** Cost of a lease, as etcd's leaseOverhead. */
+/** etcd's leaseOverhead. */
 export const LEASE_COST_BYTES = 64;
 
-/** Cost of a put besides its key and value, as etcd's kvOverhead. */
+/** etcd's kvOverhead: the cost of a put in addition to its key and value. */
 export const PUT_OVERHEAD_BYTES = 256;
 
 export class Quota {
   /** Infinity means no quota. */
   readonly quotaBytes: number;
   /**
-   * Returns how much of the file the member can use again by itself: free pages, and history that
-   * it may compact. 0 as in etcd, unless auto-maintenance is on.
+   * Returns the bytes that auto-maintenance can reclaim: free pages and compactable history.
+   * Without auto-maintenance it returns 0, which gives etcd's behavior.
    */
   spareBytes: () => number = () => 0;
   readonly #store: { readonly sizeBytes: number };
 
-  /** `quotaBytes` as in the flag: 0 is the default, a negative value means none. */
+  /**
+   * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
+   * it.
+   */
   constructor(quotaBytes: number, store: { readonly sizeBytes: number }) {
     if (quotaBytes < 0) this.quotaBytes = Number.POSITIVE_INFINITY;
     else this.quotaBytes = quotaBytes === 0 ? DEFAULT_QUOTA_BYTES : quotaBytes;
@@ -33,7 +37,7 @@ export class Quota {
     return Number.isFinite(this.quotaBytes) ? this.quotaBytes : 0;
   }
 
-  /** Reports whether `costBytes` more fit into the quota. */
+  /** Reports whether another `costBytes` fit within the quota. */
   isAvailable(costBytes: number): boolean {
     const leftBytes = this.quotaBytes - this.#store.sizeBytes;
     return costBytes === 0 || costBytes < leftBytes || costBytes < leftBytes + this.spareBytes();

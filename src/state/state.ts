@@ -1,13 +1,14 @@
-// The state of a member: the result of applying the log. It is synchronous and deterministic, so
-// two members that have applied the same entries have equal states.
+// The replicated state machine. It is synchronous and deterministic, so two members that have
+// applied the same entries have the same state. apply.ts changes it; this module assembles and
+// loads it.
 //
 //   state
 //   ├── mvcc         keys and their revisions         (bucket key)
 //   ├── compaction   deletion of old revisions        (bucket meta)
-//   ├── leases       times to live, attached keys     (bucket lease)
-//   ├── members      the members of the cluster       (buckets members, members_removed, cluster)
-//   ├── alarms       full quotas, corrupt members     (bucket alarm)
-//   └── accounts     users, roles, permissions        (buckets auth, authUsers, authRoles)
+//   ├── leases       TTLs and attached keys           (bucket lease)
+//   ├── members      cluster membership               (buckets members, members_removed, cluster)
+//   ├── alarms       NOSPACE and CORRUPT alarms       (bucket alarm)
+//   └── authStore    users, roles, permissions        (buckets auth, authUsers, authRoles)
 
 import type { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
@@ -35,27 +36,27 @@ import { Quota } from "./quota.ts";
 export interface StateOptions {
   readonly records: RecordStore;
   readonly log: Logger;
-  /** As in the flag: 0 is the default, a negative value means none. */
+  /** `--quota-backend-bytes`: 0 selects the default, and a negative value disables the quota. */
   readonly quotaBytes: number;
-  /** The shortest time to live in seconds. */
+  /** The minimum lease TTL, in seconds. */
   readonly minLeaseTtl: number;
   readonly maxLearners: number;
   /** Records that a compaction processes in one batch. */
   readonly compactionBatchLimit: number;
-  /** As "3.7.5". */
+  /** For example "3.7.5". */
   readonly serverVersion: string;
-  /** A secret that clients cannot guess; it affects no response. */
+  /** The secret key for the key index's hash table. It does not affect any response. */
   readonly hashKey: HashKey;
-  /** Reports whether a client of this member waits for the response to the request. */
+  /** Reports whether a client of this member is waiting for the request with this ID. */
   readonly isAwaited: (idHigh: number, idLow48: number) => boolean;
   readonly onChanges: ChangesHook;
   /** Called before a CorruptionError is thrown for a record that contradicts the index. */
   readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
-  /** Prefixes that always have an account of their own. */
+  /** Prefixes whose space usage is always tracked separately. */
   readonly pinnedPrefixes?: readonly string[];
-  /** Keys that a slice of a large request works on; tests make it small. */
+  /** Keys per slice of a large request. Tests set it low. */
   readonly sliceKeys?: number | undefined;
-  /** True if a restore must not take more memory than the keys. */
+  /** Trades startup time for lower peak memory. See the `KeyIndex` constructor. */
   readonly savesMemory?: boolean;
 }
 
@@ -65,7 +66,7 @@ export interface ConfChangeOutcome {
   readonly idLow48: number;
   readonly error: RpcError | null;
   readonly isReplay: boolean;
-  /** The change as raft received it, with node id 0 when it was refused. */
+  /** The change as passed to raft. Its node ID is 0 if the change was rejected. */
   readonly change: ConfChange;
 }
 
@@ -80,11 +81,10 @@ export class State {
   readonly members: Members;
   readonly alarms: Alarms;
   readonly accounts: Accounts;
-  /** The users' permissions for keys. */
   readonly rights: Rights;
   readonly authoriser: Authoriser;
   readonly quota: Quota;
-  /** Hashes of the last compactions. */
+  /** Hashes of the most recent compactions. */
   readonly hashes: StoredHashes = new StoredHashes();
   readonly isAwaited: (idHigh: number, idLow48: number) => boolean;
   readonly #options: StateOptions;
@@ -105,10 +105,7 @@ export class State {
     this.quota = new Quota(options.quotaBytes, records);
   }
 
-  /**
-   * Restores the state from the records in one go; `onProgress` receives the number of records
-   * read.
-   */
+  /** Loads the state synchronously. `onProgress` receives the number of records read so far. */
   static open(options: StateOptions, onProgress?: (recordCount: number) => void): State {
     const opening = new Opening(options, new State(options));
     while (!opening.step(RESTORE_STEP_RECORDS)) onProgress?.(opening.recordCount);
@@ -116,23 +113,22 @@ export class State {
   }
 
   /**
-   * Restores the state in steps, between which other work can run. With a saved index that belongs
-   * to the records, it reads only those behind it; a step throws SavedIndexError if that is of no
-   * use.
+   * Starts loading the state incrementally. With an index checkpoint, only the records after it are
+   * read. `step` throws SavedIndexError if the checkpoint is unusable.
    */
   static opening(options: StateOptions, saved?: SavedParts): Opening {
     return new Opening(options, new State(options), saved);
   }
 
-  /** Begins to save the index. Returns undefined while a transaction is half done. */
+  /** Starts an index checkpoint. Returns undefined while a transaction is paused. */
   savingIndex(): IndexSaving | undefined {
     if (this.mvcc.isPaused) return undefined;
     return new IndexSaving(this.mvcc, this.leases, this.compaction);
   }
 
   /**
-   * Begins to read the keys, leases and accounts that are to replace those of this state. `records`
-   * has the content that the store of this state will have then. For `saved` see `opening`.
+   * Starts loading the keys, leases and auth state of a snapshot while this state keeps serving.
+   * `records` must have the content that this state's store will have when `replace` is called.
    */
   preparing(records: RecordStore, saved?: SavedParts): KeySpace {
     const { log, minLeaseTtl } = this.#options;
@@ -142,8 +138,8 @@ export class State {
   }
 
   /**
-   * Takes over what `preparing` has read, after the records were replaced, and restores the rest.
-   * The parts stay the same objects. No reader may be active over several turns (`mvcc.pins`).
+   * Switches to the state that `prepareReplacement` loaded, after the records have been replaced.
+   * The components keep their identity. No revision may be pinned (`mvcc.pins`).
    */
   replace({ mvcc, leases, accounts, unfinished }: KeySpace): void {
     this.compaction.forget();
@@ -155,7 +151,7 @@ export class State {
     this.restoreRest(unfinished);
   }
 
-  /** Restores what is small, and continues unfinished compactions. */
+  /** Loads the small buckets and resumes unfinished compactions. */
   restoreRest(unfinished: readonly Counted[]): void {
     for (const compaction of unfinished) {
       this.compaction.resume(compaction);
@@ -167,22 +163,22 @@ export class State {
     this.accounts.restored();
   }
 
-  /** The last entry whose effect is in the state. */
+  /** The index of the last fully applied entry. */
   get appliedIndex(): number {
     return this.records.appliedIndex;
   }
 
   /**
-   * All entries up to this one are visible to reads without a revision (counts, leases, members …).
-   * -1 while an entry is half applied. Reads at a revision need not wait for that.
+   * The applied index for reads of unversioned state (counts, leases, members), or -1 while an
+   * entry is partially applied. Reads at a revision are not affected by a partially applied entry.
    */
   get readableIndex(): number {
     return this.mvcc.isPaused ? -1 : this.records.appliedIndex;
   }
 
   /**
-   * Applies a membership change: checks it, passes it to raft through `applyToRaft` (a refused one
-   * with node id 0), and stores the new configuration and the member.
+   * Validates a membership change, passes it to raft, and stores the result. As in etcd, a rejected
+   * change is still passed to `applyToRaft`, with node ID 0.
    */
   applyConfChange(
     index: number,
@@ -200,9 +196,7 @@ export class State {
     return { index, ...ids, error, isReplay: false, change: given };
   }
 
-  /**
-   * The version of members that could use this database, for example "3.7.0"; undefined before 3.6.
-   */
+  /** The database's storage version, such as "3.7.0". Undefined for databases older than 3.6. */
   get storageVersion(): string | undefined {
     const version = this.records.get(Bucket.meta, MetaKey.storageVersion);
     return version === undefined ? undefined : new TextDecoder().decode(version);
@@ -218,8 +212,8 @@ export class State {
   }
 
   /**
-   * Begins HashKV at a revision (0 for the current one). Returns the stored hash of a compaction, a
-   * job that computes the hash in steps, or an error.
+   * Starts HashKV at a revision, or at the current revision for 0. Returns a compaction's stored
+   * hash, a job that computes the hash, or an error.
    */
   hashJob(revision: number): KeyValueHash | KeyValueHashJob | RpcError {
     const stored = this.hashes.find(revision);
@@ -242,7 +236,7 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
 
 const LOW_48 = (1n << 48n) - 1n;
 
-/** `State.open` in steps. `state` is complete when `step` has returned true. */
+/** Loads a State incrementally. `state` is complete once `step` has returned true. */
 export class Opening {
   readonly state: State;
   readonly #keys: KeySpace;
@@ -256,7 +250,7 @@ export class Opening {
     return this.#keys.recordCount;
   }
 
-  /** The size of these records. */
+  /** The size of the records read so far. */
   get readBytes(): number {
     return this.#keys.readBytes;
   }
@@ -266,12 +260,12 @@ export class Opening {
     return this.#keys.recordsSum;
   }
 
-  /** See `Restore.saving`. */
+  /** See `Restore.writeCheckpoint`. */
   saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     return this.#keys.saving(write);
   }
 
-  /** Reports whether `saving` may be called now. */
+  /** True if `writeCheckpoint` may be called now. */
   get canSave(): boolean {
     return this.#keys.canSave;
   }
@@ -284,8 +278,8 @@ export class Opening {
   }
 }
 
-// Reads the keys, leases and accounts of a store in steps: at a member's start, and while a
-// follower still serves its old state and prepares the one that it has received from the leader.
+// Incrementally loads the keys, leases and auth state of a store. It is used at startup, and by a
+// follower that prepares a snapshot from the leader while it still serves its old state.
 
 export class KeySpace {
   readonly mvcc: Mvcc;
@@ -296,7 +290,7 @@ export class KeySpace {
   #phase: "first" | "records" | "rest" = "first";
   #rest: Job | undefined;
 
-  /** Reads from `mvcc.records` into the other parts and `mvcc` itself, which must be empty. */
+  /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
   constructor(mvcc: Mvcc, leases: Leases, accounts: Accounts, log: Logger, saved?: SavedParts) {
     this.mvcc = mvcc;
     this.leases = leases;
@@ -304,7 +298,7 @@ export class KeySpace {
     this.#restore = new Restore(mvcc, log, saved);
   }
 
-  /** Does a step of what needs only the saved index, not the records. Returns true at the end. */
+  /** Does one step of the work that needs only the checkpoint, not the records. True when done. */
   loadAhead(): boolean {
     return this.#restore.load() && this.mvcc.index.hashMore();
   }
@@ -326,7 +320,7 @@ export class KeySpace {
     return this.#restore.unfinished;
   }
 
-  /** See `Restore.saving`. */
+  /** See `Restore.writeCheckpoint`. */
   saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     return this.#restore.saving(write);
   }
@@ -335,7 +329,7 @@ export class KeySpace {
     return this.#phase === "records" && this.#restore.canSave;
   }
 
-  /** Reads up to `budget` records. Returns true when all parts are complete. */
+  /** Reads about `budget` records. Returns true when loading is complete. */
   step(budget: number): boolean {
     switch (this.#phase) {
       case "first":

@@ -1,12 +1,13 @@
-// Reads a bucket of the database in steps, because there may be a million leases.
+// Reads a bucket incrementally, because it may be large. For example, there may be a million
+// leases.
 
 import type { Job } from "../base/job.ts";
 import type { BucketName } from "../storage/schema.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 
-/** Limits the size of the entries that are visited in a step: half a millisecond to decode them. */
+/** Entry bytes per step: about 0.5 ms of decoding. */
 const STEP_BYTES = 50_000;
-/** An entry costs as much as this many bytes, however small it is. */
+/** The fixed cost per entry, in bytes of the step budget. */
 const ENTRY_BYTES = 100;
 
 /** Returns the job that visits all entries of the bucket in key order. */
@@ -22,7 +23,7 @@ export function visitEntries(
       visit(key, value);
       left -= ENTRY_BYTES + value.length;
       if (left > 0) return undefined;
-      // The key is a view of a page, whose memory may have other content in the next step.
+      // Copy the key, because it is a view into a page that may be reused before the next step.
       after = new Uint8Array(key);
       return false;
     };

@@ -1,4 +1,4 @@
-// A State in memory, with shorthands for requests.
+// Test fixture: an in-memory State with helpers that apply requests to it.
 
 import assert from "node:assert/strict";
 import { apply, applySlice } from "../../src/state/apply.ts";
@@ -48,15 +48,15 @@ export class AppliedState {
     this.state = State.open({ ...stateOptions(store), ...options });
   }
 
-  /** Returns the state after a restart, with everything that was written. */
+  /** Returns the state after a clean restart, in which no write is lost. */
   restarted(options: Partial<StateOptions> = {}): AppliedState {
     return new AppliedState(options, this.store.copy());
   }
 
-  /** The user who makes the following requests. */
+  /** The user for subsequent requests. */
   who: Who = NO_USER;
 
-  /** Makes the following requests as this user, as if they had just been authenticated. */
+  /** Makes subsequent requests as this user, authenticated at the current auth revision. */
   as(username: string): this {
     this.who = { username, authRevision: this.state.accounts.revision };
     return this;
@@ -103,7 +103,7 @@ export class AppliedState {
     return this.apply(RequestField.Compaction, encodeCompactionRequest({ revision }));
   }
 
-  /** Runs all scheduled work to completion. */
+  /** Runs all scheduled compactions to completion. */
   finishCompaction(): void {
     while (this.state.compaction.step() !== "idle");
   }

@@ -1,4 +1,4 @@
-// Random requests over a few keys, so that they often affect the same key.
+// fast-check generators for requests. They use few keys, so that requests often interact.
 
 import fc from "fast-check";
 import type {

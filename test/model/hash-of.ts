@@ -1,4 +1,4 @@
-// HashKV without the pauses that a member makes, for tests that compare stores.
+// Synchronous HashKV, for tests that compare stores.
 
 import assert from "node:assert/strict";
 import { type KeyValueHash, KeyValueHashJob } from "../../src/state/mvcc/hash.ts";

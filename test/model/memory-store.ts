@@ -1,4 +1,4 @@
-// The backend's interface implemented with plain Maps, for tests of the layers above it.
+// An in-memory RecordStore, for testing the layers above the backend.
 
 import { assert } from "../../src/base/assert.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
@@ -26,7 +26,7 @@ export class MemoryStore implements RecordStore {
   term = 0;
   sizeBytes = 0;
   confState: Uint8Array | undefined;
-  /** True while an entry is half applied: a commit must not save this state. */
+  /** True while an entry is partially applied, when the state must not be committed. */
   isHeld = false;
 
   /** Sorted by revision. */

@@ -1,5 +1,5 @@
-// Compares the state with the model: any sequence of requests gives the same responses and
-// revisions, whatever compactions and crashes happen in between.
+// Model-based tests: State and the reference model must return the same responses and revisions for
+// any sequence of requests, compactions and crashes.
 
 import { test } from "node:test";
 import fc from "fast-check";

@@ -1,6 +1,6 @@
-// Defines the right answers: etcd's keys and values, implemented as naively as possible. Each
-// revision is a complete copy of all keys; nothing is indexed, cached or shared. Requests and
-// answers are the decoded messages; keys are latin1 strings.
+// A reference model of etcd's key-value semantics, kept as simple as possible. Each revision is a
+// full copy of all keys, with no indexing or caching. Requests and responses are decoded messages,
+// and keys are latin1 strings.
 
 import { Errors } from "../../src/wire/errors.ts";
 import type { KeyValue } from "../../src/wire/generated/messages/kv.ts";

@@ -1,4 +1,5 @@
-// Runs every step on a State and on the Model, and compares every response.
+// Differential test driver: runs each step on both a State and the Model, and compares the
+// responses.
 
 import assert from "node:assert/strict";
 import { crc32c } from "../../src/base/crc32c.ts";
@@ -74,11 +75,11 @@ export interface TestStorage {
   readonly store: RecordStore;
   /** Lets time pass, so that written data may become durable. */
   save(): void;
-  /** Ends the process; afterwards `store` is what a new process finds. */
+  /** Simulates a crash. Afterward, `store` holds what a restarted process would find. */
   crash(): void;
 }
 
-/** Keeps the data of the last `save` over a crash. */
+/** In-memory storage that reverts to the last `save` on a crash. */
 export class MemoryStorage implements TestStorage {
   store: MemoryStore = new MemoryStore();
   #saved = new MemoryStore();
@@ -104,8 +105,8 @@ export class Pair {
   #slices = 0;
 
   /**
-   * With `sliceKeys`, other requests read the state between the slices of each request and must
-   * find it unchanged. The member is killed once between two slices, at `crashesAtSlice`.
+   * With `sliceKeys`, the driver reads the state between the slices of each request and checks that
+   * it is unchanged. With `crashesAtSlice`, it crashes the member once, after that many slices.
    */
   constructor(storage: TestStorage, sliceKeys?: number, crashesAtSlice = 0) {
     this.#storage = storage;
@@ -153,7 +154,7 @@ export class Pair {
     }
   }
 
-  /** Opens what the crash left behind and replays the rest of the log. */
+  /** Crashes, recovers by replaying the log, and compares the whole state. */
   crash(): void {
     this.#restart();
     this.checkAll();
@@ -277,7 +278,7 @@ export class Pair {
     );
   }
 
-  /** Compares HashKV as it is computed now with the model's straightforward computation. */
+  /** Compares HashKV with the model's naive computation. */
   hash(revision: number): void {
     const { model, state } = this;
     if (revision > model.revision || (revision > 0 && revision < model.compactRevision)) {
@@ -290,8 +291,8 @@ export class Pair {
     const job = new KeyValueHashJob(state.mvcc, revision);
     while (!job.step(2));
     const at = revision === 0 ? model.revision : revision;
-    // If compaction keeps nothing, the hash depends on what was already deleted. etcd does the
-    // same.
+    // As in etcd, if the keep set is empty, the hash depends on which records have been deleted so
+    // far.
     const { crc } = modelHash(model, at, model.compactRevision, false, this.#recordNames());
     assert.deepEqual(job.result(), {
       hash: crc,

@@ -1,4 +1,4 @@
-// Shorthands to create users, roles and permissions for a state in memory.
+// Test fixture: an AppliedState with helpers that create users, roles and permissions.
 
 import assert from "node:assert/strict";
 import type { Outcome } from "../../src/state/outcome.ts";

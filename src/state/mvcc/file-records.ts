@@ -1,4 +1,4 @@
-// Read-only access to the records of a database file. Changes are refused or ignored.
+// Read-only access to the records of a database file. Writes throw or are ignored.
 
 import { InvariantError } from "../../base/assert.ts";
 import type { ScanMemory } from "../../storage/bolt/scan.ts";
@@ -49,7 +49,7 @@ export class FileRecords implements RecordStore {
     return findRecord(this.#store.db.view, [], main, sub, found) && !found.tombstone;
   }
 
-  /** Waits for the disk: tools have nothing else to do. */
+  /** Blocks on the disk, which is fine for offline tools. */
   attempt(read: () => void): boolean {
     read();
     return true;
@@ -76,8 +76,7 @@ export class FileRecords implements RecordStore {
   }
 
   /**
-   * Ignored. It would only store the mark of an unfinished compaction, which the file already
-   * contains.
+   * Ignored. The only write would be the scheduled compact revision, which the file already has.
    */
   put(): void {}
 

@@ -1,14 +1,14 @@
-// Revisions that readers continue to read in a later turn. A compaction deletes nothing that a
-// reader at its revision or above needs, so it waits only for older readers, and new ones cannot
-// delay it.
+// Reference counts for the revisions that multi-step readers are using. A compaction deletes
+// nothing that is visible at or above its revision, so it waits only for older pins, and new
+// readers cannot starve it.
 
-/** For `add`: a reader that every compaction would affect. */
+/** A pin that blocks every compaction. */
 export const ALL_REVISIONS = -1;
 
 export class Pins {
   readonly #counts = new Map<number, number>();
   count = 0;
-  /** Functions that end long readers when the records are about to be replaced. */
+  /** Callbacks that abort long-running readers when the store is about to be replaced. */
   readonly revocable: Set<() => void> = new Set<() => void>();
 
   add(revision: number): void {
@@ -23,7 +23,7 @@ export class Pins {
     this.count--;
   }
 
-  /** Ends the readers that depend on the speed of their clients; all others end by themselves. */
+  /** Aborts the readers that are paced by their clients. All other readers finish on their own. */
   revoke(): void {
     for (const end of [...this.revocable]) end();
   }

@@ -1,21 +1,23 @@
-// Lagging watchers read history in slices. A round serves every watcher whose stream accepts more,
-// ordered by revision, with one slice each. So no watcher waits for one that is far behind, and
-// watchers at nearly the same revision share a slice.
+// Catches up unsynced watchers by reading history from the store, like etcd's syncWatchers.
+//
+// Scheduling is round-robin. A round takes the unsynced watchers whose streams are not blocked,
+// sorts them by revision, and gives each one slice of history. No watcher has to wait for another
+// that is far behind, and watchers at nearby revisions share a single read.
 //
 //   nextRevision   17   17   18 │ 9000 9002 │ 500000            one round, three slices
 //                  └─ slice 1 ──┘ └slice 2─┘ └slice 3┘
 //
-// A slice ends at the first whole revision after a thousand records or a megabyte of events. It is
-// for as many watchers as can be sent a small response in one step. So it is usually read and sent
-// in the same step, and no revision is added meanwhile: a watcher that has reached the current one
-// is synced again. A watcher whose next revision was compacted is cancelled with that reason.
+// A slice ends at the first revision boundary after 1000 records or 1 MiB of events. It serves only
+// as many watchers as fit in one step's budget, so it is usually read and sent before any new
+// revision is applied. A watcher that reaches the current revision becomes synced. A watcher whose
+// next revision has been compacted is canceled.
 //
-// As in etcd, the header of a catch-up response carries the store's current revision, from which
-// clients can tell how far behind they are. Only a progress notification promises that all events
-// up to its revision were sent.
+// As in etcd, a catch-up response's header carries the store's current revision, which shows
+// clients how far behind they are. Only a progress notification guarantees that all events up to
+// its revision have been sent.
 //
-// A revision with thousands of records is read in several steps (`LargeRevision`), in turn with
-// slices for the other watchers.
+// A revision with thousands of records is read over several steps (`LargeRevision`), which
+// alternate with the other watchers' slices.
 
 import type { RecordVisitor } from "../../storage/overlay.ts";
 import { keyOfRecord } from "../mvcc/hash.ts";
@@ -26,10 +28,10 @@ import { FanOut, type Gate } from "./fan-out.ts";
 import { type Watcher, type WatchLimits, type WatchStream, WRITE_COST } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
-/** Watchers that are sent a large revision in one step: each is some thousand pieces. */
+/** Watchers that are sent a large revision per step. Each response may have thousands of chunks. */
 const LARGE_SENDS = 16;
 
-/** Limits the watchers of a round: sorting them takes two milliseconds. */
+/** The most watchers per round. Sorting them takes about 2 ms. */
 const ROUND_WATCHERS = 10_000;
 
 /** A slice that is being sent. */
@@ -39,18 +41,18 @@ interface Slice {
 }
 
 interface CatchUpHooks {
-  /** Reports whether the watcher's stream accepts more. */
+  /** Reports whether the watcher's stream can accept another response. */
   canTake(watcher: Watcher): boolean;
   /** The watcher has received everything up to the current revision. */
   caughtUp(watcher: Watcher): void;
   /** The watcher's next revision was compacted. */
   compacted(watcher: Watcher): void;
-  /** History that the watchers need cannot be read. Must close their streams. */
+  /** Reading history for these watchers failed. The hook must close their streams. */
   failed(watchers: readonly Watcher[], error: unknown): void;
 }
 
 export class CatchUp implements Gate {
-  /** Streams that accept more and have lagging watchers. */
+  /** Unblocked streams that have unsynced watchers. */
   readonly ready: Set<WatchStream> = new Set();
   readonly #mvcc: Mvcc;
   readonly #sender: EventSender;
@@ -61,9 +63,9 @@ export class CatchUp implements Gate {
   #round: Watcher[] = [];
   #at = 0;
   #slice: Slice | null = null;
-  /** The lagging watchers that are not in this round; they come first in the next one. */
+  /** The unsynced watchers that did not fit in this round. They go first in the next round. */
   #others: Iterator<Watcher> = this.#laggingWatchers();
-  /** True if the revision after the last slice is a large one. */
+  /** True if the last slice stopped because the next revision is large. */
   #isBeforeLarge = false;
   #large: LargeRevision[] = [];
   #isLargeNext = false;
@@ -111,7 +113,7 @@ export class CatchUp implements Gate {
       this.#advance(watcher, through);
     }
     if (this.#isBeforeLarge) this.#beginLarge(through + 1, members);
-    // Watchers that the slice did not reach begin the next one.
+    // Watchers whose start the slice did not reach go first in the next slice.
     while (this.#at > 0 && this.#round[this.#at - 1]!.nextRevision > through + 1) this.#at--;
   }
 
@@ -125,7 +127,7 @@ export class CatchUp implements Gate {
     return members;
   }
 
-  /** Forgets the slice, so that the other watchers can go on. */
+  /** Abandons the slice after an error, so that the other watchers can continue. */
   #giveUp(members: readonly Watcher[], error: unknown): void {
     for (const watcher of members) if (watcher.group !== null) this.#fanOut.index.remove(watcher);
     this.#slice = null;
@@ -168,7 +170,7 @@ export class CatchUp implements Gate {
     this.#large.push(large);
   }
 
-  /** For `deliver`: a watcher whose stream is full stays at the beginning of the response. */
+  /** Implements `DeliveryGate`. A watcher with a blocked stream stays at `revision`. */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canTake(watcher)) return true;
     watcher.nextRevision = revision;
@@ -200,7 +202,9 @@ export class CatchUp implements Gate {
     }
   }
 
-  /** Takes the next watcher of the round and all that are close enough to share its slice. */
+  /**
+   * Takes the round's next watcher, and all watchers close enough in revision to share its slice.
+   */
   #takeMembers(): Watcher[] {
     const { sliceRecords, stepCost } = this.#limits;
     const members: Watcher[] = [];
@@ -222,13 +226,13 @@ export class CatchUp implements Gate {
     return members;
   }
 
-  /** Offers records from the first member's revision on. Returns the last complete revision. */
+  /** Offers one slice of records to the fan-out. Returns the last revision that was fully read. */
   #read(members: readonly Watcher[]): number {
     const fanOut = this.#fanOut;
     const { sliceBytes, revisionRecords } = this.#limits;
     const from = members[0]!.nextRevision;
     const before = members.some((watcher) => watcher.wantsPrevious) ? this.#previous : null;
-    // Each event with its previous value takes twice as long.
+    // An event takes twice as long if it needs its previous value.
     const sliceRecords = this.#limits.sliceRecords / (before === null ? 1 : 2);
     before?.continueAt(from);
     let last = from - 1;
@@ -239,8 +243,7 @@ export class CatchUp implements Gate {
     this.#isBeforeLarge = false;
     const { currentRevision } = this.#mvcc;
     const visit: RecordVisitor = (main, _sub, tombstone, bytes, start, end) => {
-      // A transaction that is being applied in slices has records already; watchers must not see
-      // them yet.
+      // A paused transaction has already written records, which watchers must not see yet.
       if (main > currentRevision) return false;
       if (main !== last) {
         if (records >= sliceRecords || bytesRead >= sliceBytes) {
@@ -263,7 +266,7 @@ export class CatchUp implements Gate {
     const store = this.#mvcc.records;
     const isRead = store.attempt(() => store.scanRecords(from, 0, visit));
     if (this.#isBeforeLarge || !isRead) {
-      // The last revision is incomplete, or may be.
+      // The last revision may be incomplete.
       isPartial = true;
       if (last >= from) fanOut.forget(last--);
     }
@@ -284,12 +287,10 @@ export class CatchUp implements Gate {
   }
 }
 
-// Reads a revision that is too large for one step, for instance the deletion of a million keys. Its
-// events are encoded once, some per step, into pieces that all watchers share. Clients receive a
-// revision as a whole, so responses are sent when the last piece is complete.
-//
-//   records of the revision ─step─► piece │ piece │ piece …     per group of watchers
-//                    header, id ──► one response, or fragments of whole pieces
+// Reads a revision that is too large for one step, such as the deletion of a million keys. Its
+// events are encoded incrementally, once per watcher group, into shared chunks. Clients must
+// receive a revision atomically, so nothing is sent until the last chunk is complete. Each watcher
+// then gets one response, or a series of fragments that split at chunk boundaries.
 
 class LargeRevision {
   readonly revision: number;
@@ -304,7 +305,7 @@ class LargeRevision {
   #next = 0;
   #isOpen = true;
 
-  /** `members` are the watchers whose next revision this is. */
+  /** `members` are the watchers whose next revision is `revision`. */
   constructor(mvcc: Mvcc, limits: WatchLimits, revision: number, members: readonly Watcher[]) {
     this.revision = revision;
     this.members = members;
@@ -323,7 +324,7 @@ class LargeRevision {
     return this.#isOffered && this.#fanOut.isEmpty;
   }
 
-  /** True when reading was aborted, because the records are being removed. */
+  /** True once closed, for example because a snapshot is replacing the store. */
   get isClosed(): boolean {
     return !this.#isOpen;
   }
@@ -367,8 +368,8 @@ class LargeRevision {
   }
 
   /**
-   * Calls `send` for the next member and releases it. Returns the member, null if `send` returned
-   * false, or undefined when no member is left.
+   * Calls `send` for the next member and releases it. Returns the member, or null if `send`
+   * returned false, or undefined if no member is left.
    */
   takeMember(send: (watcher: Watcher) => boolean): Watcher | null | undefined {
     const watcher = this.members[this.#next++];
@@ -389,7 +390,7 @@ class LargeRevision {
     sender.sendChunks(watcher, events, this.#mvcc.currentRevision);
   }
 
-  /** Releases all members. Those that were not sent the revision stay before it. */
+  /** Releases all remaining members. They have not been sent the revision and do not advance. */
   readonly close = (): void => {
     if (!this.#isOpen) return;
     this.#isOpen = false;

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { PreviousRecords } from "./event-sender.ts";
 
-/** Returns how many of 1,000 records are remembered when `perArray` share a megabyte. */
+/** Returns how many of 1000 records stay cached when every `perArray` records share 1 MiB. */
 function remembered(perArray: number): number {
   const previous = new PreviousRecords();
   const memory = new ArrayBuffer(1 << 20);

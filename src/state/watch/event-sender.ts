@@ -1,5 +1,5 @@
-// Builds WatchResponses: a header, the id of the watcher, and encoded events that are shared. For
-// several watchers of a group the response is built once, and each gets a copy with its own id.
+// Encodes and sends WatchResponses. For a group with several watchers, the response is encoded once
+// as a template, and each watcher gets a copy with its own watch ID patched in.
 //
 //   │ header: the same for all │ 0x10 id │ events: the same for the group │
 
@@ -19,12 +19,9 @@ import { type Watcher, type WatchLimits, type WatchSink, WRITE_COST } from "./wa
 const WATCH_ID_TAG = 2 << 3;
 const FRAGMENT_TAG = 7 << 3;
 const FRAGMENT_BYTES = 2;
-/** Copying this many bytes takes about as long as all else that a small response needs. */
+/** Copying this many bytes takes about as long as the fixed work for a small response. */
 const COST_BYTES = 512;
-/**
- * A response that lies before this place is the first in an output buffer, which will be written to
- * its connection.
- */
+/** A response below this offset starts a new output buffer, and therefore costs a socket write. */
 const BUFFER_BEGIN = 64;
 
 /** Encoded events that all watchers of a group share. */
@@ -39,7 +36,7 @@ export class EventSender {
   readonly #header: HeaderTemplate;
   readonly #term: () => number;
   readonly #limits: WatchLimits;
-  /** Templates by the size of the id. */
+  /** Response templates, indexed by the encoded size of the watch ID. */
   readonly #templates: (Uint8Array | undefined)[] = [];
   #batch: EventBatch | undefined;
   #column: EncodedColumn | undefined;
@@ -58,7 +55,7 @@ export class EventSender {
     this.#limits = parts.limits;
   }
 
-  /** Sets what `sendTo` sends: the encoded events at `places[from, to)` of the batch. */
+  /** Selects the events for `sendTo`: the batch entries listed in `eventIndexes[from … to)`. */
   prepare(
     batch: EventBatch,
     column: EncodedColumn,
@@ -84,7 +81,7 @@ export class EventSender {
     this.#templates.length = 0;
   }
 
-  /** Returns the cost of the response: see `WatchLimits.stepCost`. */
+  /** Sends the prepared response and returns its cost. See `WatchLimits.stepCost`. */
   sendTo(watcher: Watcher): number {
     const { sink } = watcher.stream;
     const idSize = sizeOfId(watcher.id);
@@ -108,8 +105,8 @@ export class EventSender {
   }
 
   /**
-   * Sends events of one revision that were encoded before, in one response or, where that is too
-   * large and the watcher allows it, in several of whole pieces.
+   * Sends one revision's pre-encoded events. If they exceed the fragment size and the watcher
+   * allows fragmentation, the response is split at chunk boundaries.
    */
   sendChunks(watcher: Watcher, { pieces, count }: EventPieces, revision: number): void {
     this.eventsSent += count;
@@ -138,10 +135,7 @@ export class EventSender {
     return template;
   }
 
-  /**
-   * Sends pieces below the limit, each with at least one event; all but the last are marked as
-   * fragments.
-   */
+  /** Splits the response at event boundaries, and sets `fragment` on all parts but the last. */
   #sendFragments(watcher: Watcher, idSize: number): number {
     const { sink } = watcher.stream;
     const { fragmentBytes } = this.#limits;
@@ -204,7 +198,7 @@ export class EventSender {
     const places = this.#places;
     let i = from;
     while (i < to) {
-      // Events that were encoded one after the other are adjacent.
+      // Copy each run of adjacent events in one call.
       const start = starts[places[i]!]!;
       let end = ends[places[i]!]!;
       for (i++; i < to && starts[places[i]!] === end; i++) end = ends[places[i]!]!;
@@ -236,14 +230,14 @@ function sizeOfId(id: number): number {
   return id === 0 ? 0 : 1 + sizeNumber(id);
 }
 
-// Events on their way to watchers, in columns: views of the store's records, and the bytes of field
-// 11 of WatchResponse, which are encoded when first needed and then shared.
+// A batch of events awaiting delivery, stored as columns of views into the store's records. Each
+// event is encoded lazily as WatchResponse field 11, and the bytes are shared by all its watchers.
 //
 //   WatchResponse.events, of a put:            0x5a length │ 0x12 length KeyValue │ 0x1a len prev
 //                         of a deletion: 0x5a length │ 08 01 │ 0x12 length key 18 mod │ 0x1a …
 //
-// Each event has at most two forms, without and with the previous KeyValue. They lie in an arena in
-// the order of encoding, so the events of one group are usually adjacent.
+// An event has at most two encodings, without and with prev_kv. They are appended to an arena, so
+// one group's events are usually contiguous.
 
 const EVENTS_TAG = (11 << 3) | 2;
 const TYPE_TAG = 1 << 3;
@@ -254,7 +248,9 @@ const MOD_REVISION_TAG = 3 << 3;
 
 const ARENA_BYTES = 64 * 1024;
 const largerArenas = new BufferPool();
-/** Up to this many references to small records may stay until the next batch overwrites them. */
+/**
+ * `clear` may leave this many stale references to small records for the next batch to overwrite.
+ */
 const KEPT_MAX = 64;
 
 /** Positions of the encoded events in the arena; -1 means not encoded yet. */
@@ -265,7 +261,7 @@ class EncodedColumn {
 
 export class EventBatch {
   count = 0;
-  /** Size of the records. */
+  /** The total size of the records. */
   sizeBytes = 0;
   readonly revisions: number[] = [];
   readonly plain: EncodedColumn = new EncodedColumn();
@@ -278,7 +274,7 @@ export class EventBatch {
   readonly #starts: number[] = [];
   readonly #ends: number[] = [];
   readonly #tombstones: boolean[] = [];
-  /** null: there is none; undefined: not looked up yet. */
+  /** Each event's previous record: null if there is none, undefined if not looked up yet. */
   readonly #previous: (RecordView | null | undefined)[] = [];
   readonly #view = new KeyValueView();
   #used = 0;
@@ -287,10 +283,7 @@ export class EventBatch {
     this.#mvcc = mvcc;
   }
 
-  /**
-   * Adds an event and returns its position. `before` is the previous record, if reading in order
-   * has passed it.
-   */
+  /** Adds an event and returns its index. `before` is an optional cache of previous records. */
   add(
     revision: number,
     key: string,
@@ -327,7 +320,7 @@ export class EventBatch {
     this.arena = this.#usualArena;
   }
 
-  /** What was encoded so far, in memory that is not used again. */
+  /** Returns a copy of the bytes encoded so far. */
   takeArena(): Uint8Array {
     return this.arena.slice(0, this.#used);
   }
@@ -407,9 +400,9 @@ export class EventBatch {
   }
 }
 
-// The last record of each key that a reader of history has passed. Without it each previous
-// KeyValue would be searched from the newest revision of the key backwards: for a watcher half a
-// million revisions of one key behind, that is half a million steps for every event.
+// Caches each key's last record during a history scan, for prev_kv. Without it, each lookup would
+// walk the key's history from the newest revision, so catching up on n revisions of one key would
+// be O(n²).
 
 interface RecordView {
   readonly bytes: Uint8Array;
@@ -425,15 +418,15 @@ interface Passed {
   before: RecordView | null | undefined;
 }
 
-/** Limits the remembered keys; above it all are dropped and looked up again. */
+/** The cache is cleared when it reaches this many keys. */
 const KEYS_MAX = 4096;
-/** The same for the memory that their records lie in, which stays as long as one is remembered. */
+/** The cache is also cleared when the buffers that its records keep alive exceed this size. */
 const PASSED_BYTES_MAX = 16 * 1024 * 1024;
 
 export class PreviousRecords {
   readonly #passed = new Map<string, Passed>();
   #throughRevision = 0;
-  /** The size of all arrays that records have come from, and the last of them. */
+  /** The total size of the buffers that cached records refer to, and the most recent buffer. */
   #passedBytes = 0;
   #lastBytes: Uint8Array | undefined;
 
@@ -443,7 +436,7 @@ export class PreviousRecords {
     this.#lastBytes = undefined;
   }
 
-  /** Keeps what is remembered only if reading continues where it ended. */
+  /** Clears the cache unless the scan continues exactly where it stopped. */
   continueAt(fromRevision: number): void {
     if (fromRevision !== this.#throughRevision + 1) this.clear();
   }
@@ -453,14 +446,14 @@ export class PreviousRecords {
     this.#throughRevision = revision;
   }
 
-  /** Returns the KeyValue before `revision`: null for none, undefined if it is unknown here. */
+  /** Returns the key's record before `revision`, null if there is none, or undefined on a miss. */
   find(key: string, revision: number): RecordView | null | undefined {
     const passed = this.#passed.get(key);
     if (passed === undefined) return undefined;
     return passed.revision < revision ? passed.record : passed.before;
   }
 
-  /** Remembers a record that was read; call it after `find` for its event. */
+  /** Caches a scanned record. Call it after `find` for the same event. */
   note(key: string, revision: number, record: RecordView | null): void {
     if (record !== null && record.bytes !== this.#lastBytes) {
       if (this.#passedBytes > PASSED_BYTES_MAX) this.clear();

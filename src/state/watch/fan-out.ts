@@ -1,24 +1,23 @@
-// Distributes events to watchers. `offer` matches an event against the groups of an index and keeps
-// it in the batch if a group wants it; `deliver` sends each group its events. One instance serves
-// the synced watchers, another the lagging ones.
+// Fans events out to watchers. `offer` matches an event against the watcher groups in an index, and
+// adds it to the batch if any group wants it. `deliver` then sends each group its events. Synced
+// and unsynced watchers use separate instances.
 //
-// A response contains whole revisions, several if they are small: one response with fifty changes
-// costs a client less than fifty responses.
+// A response always contains whole revisions. Small revisions are batched, because one response
+// with 50 events is cheaper for a client than 50 responses.
 //
-// A delivery may take several calls, between which watchers may leave, but not join, and no event
-// may be offered. A paused delivery remembers the group, the response, and the members that still
-// need it.
+// A delivery may span several calls. In between, watchers may leave, but none may join and no event
+// may be offered.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { EventBatch, type EventSender, type PreviousRecords } from "./event-sender.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
-/** Decides before each response whether a watcher gets it. */
+/** Applies backpressure. It is consulted before each response. */
 export interface Gate {
   /**
-   * Reports whether the watcher's stream accepts more. If not, the gate must remove the watcher
-   * from the index; `revision` is the first that it has not received.
+   * Reports whether the watcher's stream can accept a response. If not, the gate must remove the
+   * watcher from the index. `revision` is the first revision that the watcher has not received.
    */
   admit(watcher: Watcher, revision: number): boolean;
 }
@@ -30,7 +29,9 @@ export class FanOut {
   readonly #limits: WatchLimits;
   readonly #found: WatcherGroup[] = [];
   #dirty: WatcherGroup[] = [];
-  /** The group in `#dirty` that is being served, and the response: some of its pending events. */
+  /**
+   * The delivery cursor: the current group in `#dirty`, and the response's range in its `pending`.
+   */
   #at = 0;
   #from = 0;
   #to = 0;
@@ -45,7 +46,7 @@ export class FanOut {
     return this.#dirty.length === 0;
   }
 
-  /** Events that a watcher wants and has not been sent. */
+  /** The number of pending events. */
   get count(): number {
     return this.#batch.count;
   }
@@ -62,8 +63,7 @@ export class FanOut {
   }
 
   /**
-   * Returns true if a watcher wants the event. `before` is the previous record, if reading in order
-   * has passed it.
+   * Returns true if any watcher wants the event. `before` is an optional cache of previous records.
    */
   offer(
     revision: number,
@@ -89,9 +89,9 @@ export class FanOut {
   }
 
   /**
-   * Sends the pending events, until the responses have cost more than `budget`. Returns what is
-   * left of it; call this again while `isEmpty` is false. Response headers carry
-   * `headerRevision`, or the revision of their last event if that is 0.
+   * Sends pending events until `budget` is exhausted, and returns the remaining budget. Call it
+   * again until `isEmpty`. Each response header carries `headerRevision`, or the revision of the
+   * response's last event if `headerRevision` is 0.
    */
   deliver(sender: EventSender, gate: Gate, headerRevision: number, budget: number): number {
     const dirty = this.#dirty;
@@ -123,9 +123,9 @@ export class FanOut {
   }
 
   /**
-   * Encodes the pending events into immutable pieces, instead of sending them. A piece has at most
-   * `pieceBytes`, unless it is a single event. Events stay pending if previous KeyValues have to
-   * come from the disk.
+   * Encodes the pending events into immutable chunks instead of sending them. A chunk is at most
+   * `chunkBytes` unless it holds a single event. The events stay pending if a previous KeyValue is
+   * not cached.
    */
   encode(
     pieceBytes: number,
@@ -135,7 +135,7 @@ export class FanOut {
     if (dirty.length === 0) return;
     const batch = this.#batch;
     const isEncoded = this.#records.attempt(() => {
-      // Encode in the order of events, so that those of a group are usually adjacent.
+      // Encode in event order, so that each group's events are usually contiguous.
       for (const wantsPrevious of [false, true]) {
         if (!dirty.some((group) => group.wantsPrevious === wantsPrevious)) continue;
         for (let place = 0; place < batch.count; place++) batch.encode(place, wantsPrevious);
@@ -165,7 +165,7 @@ export class FanOut {
     batch.clear();
   }
 
-  /** Clears the group's pending events when all members were sent them. */
+  /** Sends one group its events, and clears them once all its members have been served. */
   #deliverTo(
     group: WatcherGroup,
     sender: EventSender,
@@ -181,7 +181,7 @@ export class FanOut {
     while (this.#from < pendingCount && members.length > 0) {
       const from = this.#from;
       if (this.#to === from) {
-        // Previous KeyValues may have to come from the disk.
+        // Loading a previous KeyValue may miss the cache.
         this.#records.attempt(() => {
           this.#to = this.#endOfResponse(group, from);
         });
@@ -209,7 +209,7 @@ export class FanOut {
     return left;
   }
 
-  /** Encodes whole revisions from `from` on until a response is full. */
+  /** Encodes whole revisions starting at `from` until a response is full. Returns the end index. */
   #endOfResponse(group: WatcherGroup, from: number): number {
     const { pending, pendingCount, wantsPrevious } = group;
     const { responseBytes, responseRevisions } = this.#limits;

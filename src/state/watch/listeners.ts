@@ -1,6 +1,6 @@
-// Parts of the server that wait for changes of keys: locks and elections. Thousands of clients may
-// observe one election, so listeners are called in steps. After too many events they read their
-// keys again instead.
+// In-process subscriptions to key changes, used by the Lock and Election services. Thousands of
+// clients may observe one election, so listeners are called incrementally. If the queue overflows,
+// its events are dropped and all listeners are told to re-read their keys.
 
 import { IntervalTree } from "../../base/interval-tree.ts";
 
@@ -14,19 +14,21 @@ export interface KeyEvent {
   readonly end: number;
 }
 
-/** `null` means that events may have been missed: read the keys again. */
+/** A null event means that events may have been missed, so the listener must re-read its keys. */
 export type Listener = (event: KeyEvent | null) => void;
 
-/** Listeners called per step: each may search the queue of a lock, a fraction of a millisecond. */
+/** Listeners called per step. Each may search a lock's queue, which takes under a millisecond. */
 const CALLS_PER_STEP = 16;
-/** Limits the events that wait for their listeners. */
+/** The maximum length of the notification queue. */
 const EVENTS_MAX = 10_000;
 
-/** An event and those that wait for it. */
+/** A queued event and the listeners to call for it. */
 interface Notice {
   readonly set: ReadonlySet<Listener>;
   readonly event: KeyEvent | null;
-  /** The listeners when the first of them is called: they may come and go meanwhile. */
+  /**
+   * A snapshot of `set`, taken at the first call, because callbacks may add and remove listeners.
+   */
   listeners: readonly Listener[] | undefined;
   next: number;
 }
@@ -44,8 +46,7 @@ export class Listeners {
   }
 
   /**
-   * Listens to the range [from, to), or to one key if `to` equals `from`. Returns a function that
-   * ends this.
+   * Subscribes to [from, to), or to one key if `to` equals `from`. Returns an unsubscribe function.
    */
   add(from: string, to: string | undefined, listener: Listener): () => void {
     let set = from === to ? this.#exact.get(from) : this.#ranges.get(from, to);
@@ -63,12 +64,12 @@ export class Listeners {
     };
   }
 
-  /** True when listeners wait for events. */
+  /** True if there are queued notifications. */
   get isBehind(): boolean {
     return this.#first < this.#notices.length;
   }
 
-  /** Keeps the event for its listeners until `step`. */
+  /** Queues the event for its listeners, which `step` calls. */
   offer(event: KeyEvent): void {
     const found = this.#found;
     found.length = 0;
@@ -80,14 +81,14 @@ export class Listeners {
     else for (const set of found) this.#notices.push(newNotice(set, event));
   }
 
-  /** Tells all listeners that events may have been missed, instead of what they wait for. */
+  /** Replaces the queue with a null event for every listener. */
   offerAll(): void {
     const sets = [...this.#exact.values(), ...this.#ranges.values()];
     this.#notices = sets.map((set) => newNotice(set, null));
     this.#first = 0;
   }
 
-  /** Calls some of the listeners that wait; they may add and end listeners. */
+  /** Calls some of the notified listeners. They may subscribe and unsubscribe during the call. */
   step(): void {
     if (this.#isCalling) return;
     this.#isCalling = true;

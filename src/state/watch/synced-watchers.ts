@@ -1,17 +1,17 @@
-// Sends changes to synced watchers. One change may go to a hundred thousand of them, which takes
-// half a second, so a delivery has steps. Later changes wait in a queue, so that no watcher has to
-// read them from history.
+// Delivers changes to synced watchers. Sending one change to 100,000 watchers takes about 500 ms,
+// so delivery is incremental. Changes applied in the meantime are queued, which keeps the watchers
+// synced.
 //
-//   changes ─ usually ───────────────► fan-out ──► responses, some thousand per step
+//   changes ─ usually ───────────────► fan-out ──► responses, a few thousand per step
 //      └───── during a delivery ─► queue ──┘ ▲
-//                                            └─ watchers that were created meanwhile join here
+//                                            └─ watchers created during the delivery join here
 //
-// So all synced watchers are at the same place: they have been sent everything up to
-// `sentRevision`, and the fan-out knows who has received the events after it. A watcher created
-// during a delivery waits, as one of the future, until `sentRevision` is the one before its first.
+// Invariant: all synced watchers share one position. They have been sent everything up to
+// `sentRevision`, except for the events pending in the fan-out. A watcher created during a delivery
+// is treated as a future watcher until its start revision is next.
 //
-// When the queue is full, or a transaction has too many changes for it, the list of events ends at
-// that revision. All synced watchers are sent what is before it and read the rest from history.
+// If the queue overflows, or a transaction has too many changes to list, all synced watchers are
+// sent the events before that revision and then become unsynced.
 
 import { assert } from "../../base/assert.ts";
 import { Heap } from "../../base/heap.ts";
@@ -23,9 +23,9 @@ import type { KeyEvent } from "./listeners.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
 
 interface SyncedHooks {
-  /** Reports whether the watcher's stream accepts more. */
+  /** Reports whether the watcher's stream can accept another response. */
   canTake(watcher: Watcher): boolean;
-  /** The watcher is no longer synced and has to read history from this revision on. */
+  /** The watcher has become unsynced and must read history starting at `nextRevision`. */
   fellBehind(watcher: Watcher, nextRevision: number): void;
   /** Returns the watchers of all streams. */
   all(): Iterator<Watcher>;
@@ -45,9 +45,9 @@ export class SyncedWatchers implements Gate {
   #queue: KeyEvent[] = [];
   #queueAt = 0;
   #queuedBytes = 0;
-  /** The first revision that neither the fan-out nor the queue has; 0 if they have all. */
+  /** The first revision whose events were dropped, or 0 if none were. */
   #missingFrom = 0;
-  /** Watchers that may still have to leave because events are missing. */
+  /** The watchers still to be marked unsynced after events were dropped. */
   #leaving: Iterator<Watcher> | undefined;
 
   constructor(parts: {
@@ -82,7 +82,7 @@ export class SyncedWatchers implements Gate {
     return this.isDelivering ? this.#offeredRevision : this.#mvcc.currentRevision;
   }
 
-  /** The oldest revision that a watcher may not have received; Infinity if all have all. */
+  /** The oldest revision that some watcher has not received, or Infinity. */
   get oldestNeeded(): number {
     const next = this.isDelivering ? this.#offeredRevision + 1 : Number.POSITIVE_INFINITY;
     return Math.min(this.#fanOut.firstRevision, next);
@@ -93,13 +93,13 @@ export class SyncedWatchers implements Gate {
     return watcher.state === "synced" && watcher.group!.pendingCount === 0;
   }
 
-  /** Adds a watcher that needs nothing before `nextRevision`, which is in the future. */
+  /** Adds a watcher whose `nextRevision` is greater than the current revision. */
   add(watcher: Watcher, nextRevision: number): void {
     if (!this.isDelivering && nextRevision === this.#mvcc.currentRevision + 1) this.#join(watcher);
     else this.#future.add(watcher, nextRevision);
   }
 
-  /** Removes a watcher that is synced or waits for the future. */
+  /** Removes a synced or future watcher. */
   remove(watcher: Watcher): void {
     const { state } = watcher;
     watcher.state = "gone";
@@ -130,7 +130,7 @@ export class SyncedWatchers implements Gate {
     }
   }
 
-  /** Handles the replacement of the store by a newer one, which was at revision `before`. */
+  /** Handles a snapshot having replaced the store, which was at revision `before`. */
   replaced(before: number): void {
     if (!this.isDelivering) {
       this.isDelivering = true;
@@ -140,7 +140,7 @@ export class SyncedWatchers implements Gate {
     this.step();
   }
 
-  /** Delivers the pending events, or begins to: `isDelivering` is true if there is more to do. */
+  /** Starts delivering the pending events. If `isDelivering` is true afterward, call `step`. */
   flush(): void {
     if (this.isDelivering) return;
     this.isDelivering = true;
@@ -168,7 +168,7 @@ export class SyncedWatchers implements Gate {
     }
   }
 
-  /** For `deliver`: a watcher whose stream is full is no longer synced. */
+  /** Implements `DeliveryGate`. A watcher with a blocked stream becomes unsynced. */
   admit(watcher: Watcher, revision: number): boolean {
     if (this.#hooks.canTake(watcher)) return true;
     this.#fanOut.index.remove(watcher);
@@ -187,12 +187,12 @@ export class SyncedWatchers implements Gate {
     return this.#queue.length - this.#queueAt >= queuedEvents || this.#queuedBytes >= queuedBytes;
   }
 
-  /** The last revision that the fan-out and the queue have together. */
+  /** The last revision whose events are in the fan-out or the queue. */
   get #lastRevision(): number {
     return this.#missingFrom > 0 ? this.#missingFrom - 1 : this.#mvcc.currentRevision;
   }
 
-  /** Lets watchers join whose first revision is next. Returns what is left of the budget. */
+  /** Admits the future watchers whose start revision is next. Returns the remaining budget. */
   #admitFuture(budget: number): number {
     let left = budget;
     const next = this.#offeredRevision + 1;
@@ -206,7 +206,7 @@ export class SyncedWatchers implements Gate {
     return left;
   }
 
-  /** Makes synced watchers read history, because events are missing. */
+  /** Marks all synced watchers unsynced after events were dropped. Returns the remaining budget. */
   #leaveAll(budget: number): number {
     this.#leaving ??= this.#hooks.all();
     for (let left = budget; left > 0; left--) {
@@ -226,8 +226,8 @@ export class SyncedWatchers implements Gate {
   }
 
   /**
-   * Offers queued events to the fan-out, in whole revisions: until a response is full, or a watcher
-   * has to join. Returns their number.
+   * Moves whole revisions from the queue to the fan-out, until a response is full or a future
+   * watcher is due. Returns the number of events moved.
    */
   #offerQueued(): number {
     const firstAt = this.#queueAt;
@@ -250,7 +250,7 @@ export class SyncedWatchers implements Gate {
       this.#queueAt++;
     }
     const count = this.#queueAt - firstAt;
-    // Keeps the array at most twice as long as its content.
+    // Compact the array once more than half of it has been consumed.
     if (this.#queueAt > this.#queue.length / 2) {
       this.#queue = this.#queue.slice(this.#queueAt);
       this.#queueAt = 0;
@@ -259,9 +259,11 @@ export class SyncedWatchers implements Gate {
   }
 }
 
-// Watchers that wait until their first revision is next, in the order of these revisions.
+// A min-heap of the watchers whose start revision is in the future.
 
-/** Limits the cancelled watchers that stay in the heap. */
+/**
+ * Canceled watchers are deleted lazily. The heap is purged only once it has more than this many.
+ */
 const GONE_MAX = 1000;
 
 class FutureWatchers {
@@ -279,7 +281,7 @@ class FutureWatchers {
     this.#heap.push(watcher);
   }
 
-  /** Removes and returns a watcher that waits for a revision up to this one, or undefined. */
+  /** Removes and returns a watcher whose start is at or before `revision`, if there is any. */
   takeDue(revision: number): Watcher | undefined {
     for (;;) {
       const watcher = this.#heap.peek();
@@ -292,7 +294,9 @@ class FutureWatchers {
     }
   }
 
-  /** Called for each cancelled watcher. They stay in the heap until they are due, or too many. */
+  /**
+   * Called for each canceled watcher. It stays in the heap until it is due or the heap is purged.
+   */
   noteGone(): void {
     const isMany = ++this.#goneCount > GONE_MAX;
     if (!isMany || this.#goneCount < this.#heap.size / 2) return;

@@ -1,17 +1,18 @@
-// Serves watchers. The store itself is the log of events: its records are immutable, and a watcher
-// is a position in them. A synced watcher gets each change when it is applied. A lagging one, which
-// asked for the past or whose client does not read, reads the store's history.
+// The watch subsystem's entry point, equivalent to etcd's watchableStore.
 //
-//               create(now)                         end of a batch: flush()
-//   client ──────────────────► synced ◄── onChanges ── state.apply
-//     │  create(past)            │  ▲
-//     ├──────────► lagging ◄─────┘  │   its stream is over its budget
-//     │              └── step() ────┘   slices of history, in rounds
-//     └──────────► future ───────► synced            when its revision is next
-//       create(later)
+// The MVCC store doubles as the event log, and a watcher is just a position in it, so no events are
+// buffered for slow watchers. A watcher is in one of three states:
 //
-// All synced watchers are at the same place; see synced-watchers.ts. The queues of streams are
-// bounded and a change for very many watchers is sent in steps, so watchers never delay apply.
+//   synced     receives each change after it is applied (synced-watchers.ts)
+//   unsynced   reads history from the store until it catches up (catch-up.ts)
+//   future     waits until its start revision is next, and then becomes synced
+//
+// A watcher starts out unsynced if it asks for a past revision. A synced watcher becomes unsynced
+// when its stream exceeds its byte budget because the client is not reading.
+//
+// Each watcher receives every matching event exactly once and in revision order, or is canceled
+// because its next revision was compacted. Stream queues are bounded and large fan-outs are
+// incremental, so watchers never block apply.
 
 import { assert } from "../../base/assert.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
@@ -48,8 +49,8 @@ export class WatchableStore {
   readonly #closed = new Set<WatchStream>();
   readonly limits: WatchLimits;
   /**
-   * Called with the next revision of a watcher that was cancelled while it was lagging: its client
-   * will probably reconnect and continue from there.
+   * Called with the next revision of an unsynced watcher that is removed, because its client is
+   * likely to reconnect and resume from that revision.
    */
   onLeftBehind: (nextRevision: number) => void = () => {};
   readonly #parts: WatchableStoreParts;
@@ -58,7 +59,7 @@ export class WatchableStore {
   readonly #synced: SyncedWatchers;
   readonly #catchUp: CatchUp;
   readonly #listeners = new Listeners();
-  /** True when `callListeners` must call the rest of the listeners. */
+  /** True if `callListeners` has work to do. */
   areListenersBehind = false;
   #watcherCount = 0;
 
@@ -112,20 +113,20 @@ export class WatchableStore {
     return this.#sender.responsesSent;
   }
 
-  /** True when events have to be delivered by `continueDelivery`. */
+  /** True if `continueDelivery` has work to do. */
   get isDelivering(): boolean {
     return this.#synced.isDelivering;
   }
 
   /**
-   * Watchers that are in step have been sent everything up to this revision. It is the current one,
-   * except during a delivery.
+   * Watchers for which `isUpToDate` holds have been sent everything up to this revision. It equals
+   * the current revision, except during a delivery.
    */
   get sentRevision(): number {
     return this.#synced.sentRevision;
   }
 
-  /** True when watchers can catch up, or have to be removed. */
+  /** True if `step` has work to do. */
   get hasWork(): boolean {
     return this.#catchUp.hasWork || this.#closed.size > 0;
   }
@@ -137,7 +138,7 @@ export class WatchableStore {
     return stream;
   }
 
-  /** Ends a stream whose client has gone: its watchers receive no more. `step` removes them. */
+  /** Closes a stream whose client has disconnected. `step` removes its watchers incrementally. */
   closeStream(stream: WatchStream): void {
     if (stream.isClosed) return;
     stream.isClosed = true;
@@ -148,7 +149,7 @@ export class WatchableStore {
     this.#parts.onWork();
   }
 
-  /** Removes watchers of closed streams, as many as one step allows. */
+  /** Removes one step's worth of watchers from closed streams. */
   #leaveClosed(): void {
     let left = this.limits.stepCost;
     for (const stream of this.#closed) {
@@ -161,9 +162,9 @@ export class WatchableStore {
     }
   }
 
-  /** Creates a watcher. The id in the options, if it is not 0, must be unused. */
+  /** Creates a watcher. A nonzero `options.id` must not be in use on the stream. */
   create(stream: WatchStream, options: WatcherOptions): Watcher {
-    // Deliver pending events first: they are older than what the new watcher may see.
+    // Flush first, because the pending events predate the new watcher.
     this.flush();
     const { startRevision } = options;
     const id = options.id === 0 ? stream.takeId() : options.id;
@@ -177,9 +178,7 @@ export class WatchableStore {
     return watcher;
   }
 
-  /**
-   * Removes a watcher, which receives nothing more. Returns false when there is no such watcher.
-   */
+  /** Removes a watcher, which receives no further events. Returns false if it does not exist. */
   cancel(stream: WatchStream, id: number): boolean {
     this.flush();
     const watcher = stream.watchers.get(id);
@@ -190,23 +189,24 @@ export class WatchableStore {
   }
 
   /**
-   * Reports whether the watcher has received everything up to `sentRevision` and its stream accepts
-   * more. Never true before its start revision: a client that continued after the reported revision
-   * would see events that it did not ask for.
+   * Reports whether a progress notification at `sentRevision` may be sent: the watcher has received
+   * everything up to it, and its stream is not blocked. This is never true before the watcher's
+   * start revision, because a client resuming from the notification would get events that it did
+   * not request.
    */
   isInStep(watcher: Watcher): boolean {
     if (!this.#synced.isServed(watcher) || this.sentRevision < watcher.startRevision) return false;
     return this.#canTake(watcher.stream);
   }
 
-  /** Reports the same for all watchers of a stream, which must have at least one. */
+  /** Reports whether the stream has watchers and `isUpToDate` holds for all of them. */
   isStreamInStep(stream: WatchStream): boolean {
     if (stream.watchers.size === 0) return false;
     for (const watcher of stream.watchers.values()) if (!this.isInStep(watcher)) return false;
     return true;
   }
 
-  /** Calls the listener for each event in [from, to) that is flushed from now on. */
+  /** Calls `listener` for each future event in [from, to). Returns an unsubscribe function. */
   listen(from: string, to: string | undefined, listener: Listener): () => void {
     this.flush();
     return this.#listeners.add(from, to, listener);
@@ -244,14 +244,14 @@ export class WatchableStore {
     return this.#synced.canHold;
   }
 
-  /** Keeps the pending events of watchers for a later `flush`; only listeners receive theirs. */
+  /** Notifies in-process listeners, but holds the watchers' events for a later `flush`. */
   hold(): void {
     this.#serveListeners();
   }
 
   /**
-   * Delivers the pending events. Called after each batch of entries. Events for very many watchers
-   * are delivered in steps: `isDelivering` is then true until `continueDelivery` has sent the rest.
+   * Delivers the pending events. Call it after each batch of entries. If there are too many
+   * watchers for one step, `isDelivering` stays true until `continueDelivery` has sent the rest.
    */
   flush(): void {
     if (!this.isDelivering) {
@@ -261,12 +261,12 @@ export class WatchableStore {
     this.#serveListeners();
   }
 
-  /** Sends the next responses of a delivery, a few milliseconds' worth. */
+  /** Continues a delivery for a few milliseconds. */
   continueDelivery(): void {
     this.#synced.step();
   }
 
-  /** Calls the next listeners that wait for events. Returns true when none is left. */
+  /** Calls some of the notified listeners. Returns true when none are left. */
   callListeners(): boolean {
     this.#listeners.step();
     this.areListenersBehind = this.#listeners.isBehind;
@@ -279,8 +279,8 @@ export class WatchableStore {
   }
 
   /**
-   * Handles the replacement of the store by a newer one. Watchers that were synced at revision
-   * `before` read what they have missed from history.
+   * Handles a snapshot having replaced the store. Watchers that were synced at revision `before`
+   * read the events that they missed from history.
    */
   replaced(before: number): void {
     if (this.revision > before) this.#synced.replaced(before);
@@ -300,8 +300,8 @@ export class WatchableStore {
   }
 
   /**
-   * Returns how far lagging watchers are behind: their number, the sum of their revisions, and the
-   * maximum.
+   * Returns the number of unsynced watchers, their total and maximum lag in revisions, and the
+   * bytes queued on all streams.
    */
   lag(): { watchers: number; revisions: number; revisionsMax: number; queuedBytes: number } {
     const lag = { watchers: 0, revisions: 0, revisionsMax: 0, queuedBytes: 0 };
@@ -319,7 +319,7 @@ export class WatchableStore {
     return lag;
   }
 
-  /** Returns the oldest revision that a watcher has not received; Infinity if all have all. */
+  /** Returns the oldest revision that some watcher has not received, or Infinity. */
   oldestNeeded(): number {
     let oldest = this.#synced.oldestNeeded;
     for (const stream of this.streams) {
@@ -373,10 +373,7 @@ export class WatchableStore {
     this.#parts.onWork();
   }
 
-  /**
-   * Returns false when the stream is over its budget. Its watchers continue when the client has
-   * read most of the queue.
-   */
+  /** Returns false, and blocks the stream until it has mostly drained, if it is over its budget. */
   #canTake(stream: WatchStream): boolean {
     if (stream.isClosed || stream.isBlocked) return false;
     const budgetBytes = streamBudgetBytes(this.limits, this.streams.size);

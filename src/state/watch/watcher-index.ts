@@ -1,7 +1,7 @@
-// Finds the watchers of a key. Watchers with the same range, flags and first revision form a group:
-// an event is matched against groups, and its bytes are encoded once for all members.
+// Maps a key to its watchers. Watchers with the same range, flags and start revision form a group,
+// so that matching and encoding are done once per group instead of once per watcher.
 //
-//   key ──► exact: Map ──────────► group ──next──► group …     same key, other flags
+//   key ──► exact: Map ──────────► group ──next──► group …     same key, different flags
 //     └───► ranges: IntervalTree ► group ──next──► group …
 
 import { assert } from "../../base/assert.ts";
@@ -11,8 +11,8 @@ import { EVENT_FLAGS, type Watcher, WatchFlag } from "./watcher.ts";
 /** A longer list of pending events is released after use. */
 const KEPT_PENDING_MAX = 256;
 
-// Shared by new groups. Most groups have one member and few events, and there are as many as
-// watchers: this saves 200 bytes each.
+// Shared empty arrays for new groups. Most groups have a single watcher, so this saves about 200
+// bytes per watcher.
 const noMembers: Watcher[] = [];
 const nothingPending: number[] = [];
 
@@ -26,7 +26,7 @@ export class WatcherGroup {
   next: WatcherGroup | null = null;
   /** The first `unserved` members have not been sent the response that is being delivered. */
   unserved = 0;
-  /** The first `pendingCount` are positions of events in the batch, in order. */
+  /** The first `pendingCount` elements are the batch indexes of this group's events, in order. */
   pending: number[] = nothingPending;
   pendingCount = 0;
 
@@ -52,7 +52,7 @@ export class WatcherGroup {
 
   /** Adds a member and returns its position in the group. */
   join(watcher: Watcher): number {
-    // An array literal, because a push into an empty array reserves room for seventeen.
+    // Use a literal, because V8 grows an empty array to a capacity of 17 on the first push.
     if (this.members === noMembers) this.members = [watcher];
     else this.members.push(watcher);
     return this.members.length - 1;
@@ -90,8 +90,8 @@ export class WatcherIndex {
     const { group } = watcher;
     assert(group !== null, "watcher removed from an index that does not have it");
     const { members } = group;
-    // The last member takes its place. If that one was served and this watcher was not, the last
-    // unserved member moves here and the last member takes that place.
+    // Swap-remove, keeping the unserved members at the front. An unserved watcher first trades
+    // places with the last unserved member.
     if (watcher.at < group.unserved) {
       const lastUnserved = members[--group.unserved]!;
       members[watcher.at] = lastUnserved;

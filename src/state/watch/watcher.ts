@@ -1,63 +1,65 @@
-// One watcher: what it watches, and its position. A synced watcher needs no position, because its
-// stream has received everything up to the current revision. Only lagging and future ones have a
-// cursor.
+// Watchers, watch streams and their limits. Only unsynced and future watchers have their own
+// cursor, because all synced watchers share one position.
 
 import type { StreamCall } from "../../wire/rpc.ts";
 import type { WatcherGroup } from "./watcher-index.ts";
 
 /**
- * PrevKv     events come with the KeyValue before
- * NoPut      … without those of puts
- * NoDelete   … without those of deletions
- * Fragments  a revision may come in several responses
- * Progress   the client wants a response from time to time even without events
+ * The options of a WatchCreateRequest, as bits:
+ *
+ * - PrevKv: include the previous KeyValue in events.
+ * - NoPut, NoDelete: filter out put or delete events.
+ * - Fragments: allow a revision to be split across responses.
+ * - Progress: send periodic progress notifications while there are no events.
  */
 export const WatchFlag = { PrevKv: 1, NoPut: 2, NoDelete: 4, Fragments: 8, Progress: 16 } as const;
 
-/** The flags that make the events of two watchers of a range, or their bytes, differ. */
+/** The flags that affect which events a watcher gets or how they are encoded. */
 export const EVENT_FLAGS: number = WatchFlag.PrevKv | WatchFlag.NoPut | WatchFlag.NoDelete;
 
 /**
- * synced    gets each event as it happens
- * lagging   reads history from `nextRevision` on
- * future    waits until `nextRevision` is next
- * gone      cancelled, or its stream is closed
+ * - synced: receives each event after it is applied.
+ * - unsynced: reads history starting at `nextRevision`.
+ * - future: waits until `nextRevision` is the next revision.
+ * - inactive: canceled, or between two of the other states.
  */
 type WatcherState = "synced" | "lagging" | "future" | "gone";
 
-/** A client's request after checks and defaults. */
+/** A validated WatchCreateRequest. */
 export interface WatcherOptions {
   /**
-   * The range [from, to) as latin1 strings. `to` equal to `from` means one key, undefined means no
-   * end.
+   * The range [from, to) as latin1 strings. If `to` equals `from`, it is a single key. If `to` is
+   * undefined, there is no upper bound.
    */
   readonly from: string;
   readonly to: string | undefined;
   /** Bits of WatchFlag. */
   readonly flags: number;
-  /** 0 means from now on. */
+  /** 0 starts after the current revision. */
   readonly startRevision: number;
-  /** 0 means any unused id. */
+  /** 0 assigns an unused ID. */
   readonly id: number;
 }
 
 export class Watcher {
   readonly stream: WatchStream;
   readonly id: number;
-  /** Shared with the group, once the watcher has one: of a thousand equal strings one is kept. */
+  /** Replaced by the group's strings on joining, so that equal ranges are stored only once. */
   from: string;
   to: string | undefined;
   readonly flags: number;
-  /** The requested start; 0 means from the creation on. */
+  /** The requested start revision, or 0 to start at creation. */
   readonly startRevision: number;
   state: WatcherState = "gone";
   /** The first revision that the watcher has not received; unused while it is synced. */
   nextRevision = 0;
   /** True when the watcher has received events since its last progress notification was due. */
   hasNews = false;
-  /** True when the stream accepted no more during this slice; `nextRevision` tells where. */
+  /**
+   * True if the stream became blocked during the current slice, so the watcher must not advance.
+   */
   isHeld = false;
-  /** The group of the watcher in the index. */
+  /** The watcher's group, and its position in the group's `members`. */
   group: WatcherGroup | null = null;
   at = -1;
 
@@ -83,11 +85,9 @@ export class Watcher {
   }
 }
 
-// The watchers of one client stream, and the budget of its queue.
-//
-//   open ── more queued than the budget ──► blocked: nothing more is sent, its watchers lag
-//     ▲                                        │
-//     └──── client has read most of it ────────┘   lagging watchers catch up from history
+// The watchers of one client stream, with backpressure. When more bytes are queued than the
+// stream's budget, it is blocked: nothing more is sent, and its watchers become unsynced. Once the
+// client has read most of the queue, the stream is unblocked and they catch up from history.
 
 /** The part of a call that watchers write to. */
 export type WatchSink = Pick<
@@ -99,7 +99,7 @@ export class WatchStream {
   readonly sink: WatchSink;
   readonly onCompacted: (id: number, compactRevision: number) => void;
   readonly watchers: Map<number, Watcher> = new Map();
-  /** Called when history that a watcher needs cannot be read. Must close the stream. */
+  /** Called if reading history for one of the watchers fails. It must close the stream. */
   onFault: (error: unknown) => void = (error) => {
     throw error;
   };
@@ -113,24 +113,26 @@ export class WatchStream {
     this.onCompacted = onCompacted;
   }
 
-  /** Returns the lowest unused id, from 0 on. */
+  /** Allocates the next unused watch ID, starting at 0. */
   takeId(): number {
     while (this.watchers.has(this.#nextId)) this.#nextId++;
     return this.#nextId++;
   }
 }
 
-/** A blocked stream continues when at most this fraction of its budget is in use. */
+/**
+ * Hysteresis: a blocked stream resumes only when its queue drops to this fraction of its budget.
+ */
 const DRAINED_PART = 0.25;
 
 export function drainedBytes(budgetBytes: number): number {
   return Math.floor(budgetBytes * DRAINED_PART);
 }
 
-// Limits how much is done for watchers at once, and how much may wait. All parts share one object,
-// so that a simulation can make every limit small.
+// Limits on work per step and on queued data. All components share one object, so that a simulation
+// can lower every limit.
 
-/** The cost of a write to a connection, its buffer included, in small responses. */
+/** The cost of a socket write, including its buffer, in `stepCost` units. */
 export const WRITE_COST = 40;
 
 export interface WatchLimits {
@@ -138,35 +140,35 @@ export interface WatchLimits {
   streamBytesMax: number;
   /** Limits the bytes queued for all streams together. */
   totalBytes: number;
-  /** Each stream may always have this many bytes queued, whatever `totalBytes` says. */
+  /** The minimum budget per stream, even if that exceeds `totalBytes`. */
   streamBytesMin: number;
   /**
-   * Limits what is sent in one step, to some milliseconds. The unit is a small response, about half
-   * a microsecond; large ones cost more, and so do writes (see `WRITE_COST`).
+   * Limits one step to a few milliseconds. The unit is one small response, about 0.5 µs. Large
+   * responses cost more, and so do socket writes (see `WRITE_COST`).
    */
   stepCost: number;
   /**
-   * Limits the events that wait while older ones are being delivered. Above it watchers read them
-   * from history, in slices. A change for a hundred thousand watchers may take half a second, and
-   * the member applies up to thirty thousand others meanwhile.
+   * Limits the events queued during a delivery. Beyond it, all watchers become unsynced. Delivering
+   * one change to 100,000 watchers can take 500 ms, during which up to 30,000 more changes are
+   * applied.
    */
   queuedEvents: number;
-  /** Limits the records of these events, which stay in memory so long. */
+  /** Limits the size of the records that the queued events keep in memory. */
   queuedBytes: number;
-  /** A response of this size gets no further revision. */
+  /** No further revision is added to a response that has reached this size. */
   responseBytes: number;
-  /** Limits the events of a response, as etcd does: clients may not expect more. */
+  /** Limits the revisions per response, as etcd does, because clients may rely on it. */
   responseRevisions: number;
-  /** Size of a slice of history: about a millisecond, and never more revisions than a response. */
+  /** The size of a history slice: about 1 ms of work, and no more revisions than one response. */
   sliceRecords: number;
   sliceBytes: number;
   /** A revision with more records is read in several steps. */
   revisionRecords: number;
   /** Larger responses are split for watchers that allow it. */
   fragmentBytes: number;
-  /** After sending responses, the member pauses for this long per response and gathers changes. */
+  /** After a delivery, events are batched for this long per response sent. */
   pauseMsPerResponse: number;
-  /** The member does not make a pause that would be shorter than this. */
+  /** Shorter pauses are skipped. */
   pauseMsMin: number;
   /** Limits the pause. */
   pauseMsMax: number;
@@ -177,7 +179,7 @@ const MIB = 1024 * KIB;
 
 export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
   return {
-    // As much as a hundred watchers of a stream receive at once after changes were gathered.
+    // Enough for one batched delivery to 100 watchers on the same stream.
     streamBytesMax: MIB,
     totalBytes: 256 * MIB,
     streamBytesMin: 16 * KIB,
@@ -190,18 +192,18 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     sliceBytes: MIB,
     revisionRecords: 4000,
     fragmentBytes,
-    // A response costs its client ten times as much as an event in it (measured: 9 µs and 1 µs with
-    // etcd's Go client). When one change goes to a thousand watchers, the next one would arrive
-    // before the client has handled the first: so later ones come together.
+    // A response costs a client about ten times as much as an event (9 µs versus 1 µs, measured
+    // with etcd's Go client). With 1000 watchers, the next change would arrive before the client
+    // had handled the previous responses, so it is better to batch.
     pauseMsPerResponse: 0.02,
     // A shorter pause is not worth a timer.
     pauseMsMin: 4,
-    // Limits how much later a watcher may receive a change because others have much to receive.
+    // Bounds the latency that batching adds for any watcher.
     pauseMsMax: 25,
   };
 }
 
-/** Returns the budget of a stream when there are `streamCount`. */
+/** Returns each stream's byte budget when `streamCount` streams are open. */
 export function streamBudgetBytes(limits: WatchLimits, streamCount: number): number {
   const share = Math.floor(limits.totalBytes / Math.max(1, streamCount));
   return Math.min(limits.streamBytesMax, Math.max(limits.streamBytesMin, share));

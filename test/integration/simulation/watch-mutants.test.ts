@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { mutants } from "../../simulation/watch/mutants.ts";
 import { WatchSimulation } from "../../simulation/watch/simulation.ts";
 
-/** The first seed detects most mutants; none needs half as many as this. */
+/** The first seed detects most mutants, and no mutant needs more than half this many seeds. */
 const SEEDS_MAX = 60;
 
 for (const { name, plant } of mutants) {

@@ -1,4 +1,4 @@
-// What clients observed: each operation with its start, its end and its result.
+// A client-observed history: operations with their invocation times, response times and results.
 
 /** The value of a key; null if the key does not exist. */
 export type Value = string | null;

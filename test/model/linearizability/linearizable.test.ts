@@ -1,5 +1,5 @@
-// Tests the checker with histories that are known to be right or wrong, and with random ones: they
-// come from a correct store, and are then corrupted in one place.
+// Tests the linearizability checker with known valid and invalid histories, and with random
+// histories that are generated from a correct store and then corrupted in one place.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -126,7 +126,7 @@ test("faulty revisions are detected", () => {
 });
 
 /**
- * Runs operations on a correct store, with each call before the operation and each return after it.
+ * Runs operations on a correct store, and widens each to a random interval around its execution.
  */
 const historyOf = fc
   .array(

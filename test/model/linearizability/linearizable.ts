@@ -1,24 +1,24 @@
-// Checks whether there is an order of the operations, each between its call and its return, in
-// which every response is right. This is the search of Wing and Gong (1993) with the cache of Lowe
-// (2017). The next operation is one of those that were called before the first return. Each
-// configuration, that is, a set of completed operations and the value they led to, is tried only
-// once.
+// A linearizability checker for a register per key. It searches for a total order of the operations
+// that respects real time and explains every response. It uses the backtracking search of Wing and
+// Gong (1993), with the memoization of Lowe (2017): each configuration (the set of linearized
+// operations and the resulting value) is visited only once. The candidates for the next operation
+// are those called before the earliest remaining return.
 //
 //   events  call a · call b · return b · call c · return a · return c
-//           └─ a or b may be first ─┘   then, say after b: a; c not before b
+//           └─ a or b may be first ─┘   c must come after b
 //
-// Keys are independent, so each is searched separately. An operation without a response returns at
-// the end of time. It is left out if no other operation could have seen its effect.
+// Keys are independent, so each is checked separately. An operation without a response is treated
+// as returning at infinity, and is dropped if no other operation could have observed it.
 
 import { isAnswered, type Operation, type Value } from "./history.ts";
 
 /**
- * Limits the search per key, which grows exponentially with the operations without a response. A
- * key with more configurations remains undecided, which is no violation.
+ * Limits the search per key, which is exponential in the number of operations without a response. A
+ * key that exceeds the limit is undecided and is not reported as a violation.
  */
 const CONFIGURATIONS_MAX = 2_000_000;
 
-/** Why there is no such order: the key and the operations that could not be placed. */
+/** A key whose operations have no valid linearization. */
 interface Violation {
   readonly key: string;
   readonly operations: readonly Operation[];
@@ -61,10 +61,7 @@ function withoutUnnoticed(operations: readonly Operation[]): Operation[] {
   });
 }
 
-/**
- * An event in the linked list from which the search removes operations and to which it restores
- * them.
- */
+/** A node in a doubly linked list. The search unlinks nodes and relinks them when it backtracks. */
 interface Event {
   readonly at: number;
   readonly operation: number;
@@ -82,7 +79,7 @@ function isLinearizable(operations: readonly Operation[], configurationsMax: num
   let event = head.next;
   while (head.next !== null && event !== null && tried.size < configurationsMax) {
     if (!event.isCall) {
-      // The operation that returns here was not placed in time, so undo the last choice.
+      // The operation that returns here has not been linearized, so backtrack.
       const last = placed.pop();
       if (last === undefined) return false;
       value = last.valueBefore;
@@ -143,7 +140,7 @@ function eventsOf(operations: readonly Operation[]): { head: Event; returns: Eve
     returns.push(end);
     events.push(end);
   });
-  // At equal times calls come before returns, which only allows more orders.
+  // Break ties with calls first, which treats touching operations as concurrent.
   events.sort((a, b) => (a.at === b.at ? Number(b.isCall) - Number(a.isCall) : a.at - b.at));
   const head: Event = { at: -Infinity, operation: -1, isCall: true, previous: null, next: null };
   let last = head;

@@ -1,15 +1,15 @@
-// Checks the store's revision, which etcd returns with every response. All writes are ordered by
-// revision, and a request sent after another one was answered must not see an older revision. This
-// finds wrong orders across keys, without a search.
+// Checks the revisions in response headers. Revisions totally order all writes, and a request sent
+// after another has completed must not see an older revision. This detects ordering violations
+// across keys without a search.
 
 import { describe, isAnswered, type Operation } from "./history.ts";
 
-/** Returns a sentence that describes the fault, or undefined. */
+/** Returns a description of the first violation, or undefined. */
 export function findRevisionFault(history: readonly Operation[]): string | undefined {
   return findBackwardStep(history) ?? findDouble(history) ?? findUnknownVersion(history);
 }
 
-/** A response must not be older than one that arrived before the request was sent. */
+/** A response must not have an older revision than any response received before its request. */
 function findBackwardStep(history: readonly Operation[]): string | undefined {
   const answered = history.filter(isAnswered);
   const byReturn = [...answered].sort((a, b) => a.returnedAt - b.returnedAt);
@@ -43,7 +43,7 @@ function findDouble(history: readonly Operation[]): string | undefined {
   return undefined;
 }
 
-/** A value read at a revision must be the one written there, if the write is known. */
+/** A value read with a given mod revision must match the write at that revision, if it is known. */
 function findUnknownVersion(history: readonly Operation[]): string | undefined {
   const writes = new Map<number, Operation>();
   for (const operation of history) {
@@ -62,10 +62,7 @@ function findUnknownVersion(history: readonly Operation[]): string | undefined {
   return undefined;
 }
 
-/**
- * Reports whether the operation surely made a new revision. A delete does not if the key is
- * missing.
- */
+/** Reports whether the operation definitely created a revision. Deleting a missing key does not. */
 function changes({ action }: Operation): boolean {
   if (action.kind === "write") return action.value !== null;
   return action.kind === "swap" && action.succeeded === true && action.value !== null;

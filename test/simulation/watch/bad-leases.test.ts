@@ -1,4 +1,4 @@
-// Lease problems: invalid requests, races, a client that dies, a clock that is changed, a restart.
+// Lease edge cases: invalid requests, races, dead clients, clock jumps and restarts.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -165,7 +165,7 @@ test("a change of the wall clock neither ends nor extends a lease", () => {
   for (const jumpMs of [86_400_000, -2 * 86_400_000]) {
     member.world.machine(1n).clock.skewMs += jumpMs;
     member.world.runFor(1);
-    // The TTL is reported in whole seconds, and a part of the last one has passed.
+    // The TTL is reported in whole seconds, so it may have dropped by one.
     assert.ok(before - ttlOf(member, 1n) <= 1);
   }
   member.world.runFor(11_000);
@@ -195,7 +195,7 @@ test("after a restart, 100,000 leases have their keys and expire in time", () =>
   assert.equal(count(second), 10);
   world.runFor(599_000);
   assert.equal(count(second), 10);
-  // Members limit how fast leases expire, so that other requests are served in between.
+  // Lease expiry is rate-limited, so that other requests are served in between.
   world.runFor(300_000);
   assert.equal(count(second), 0);
   assert.equal([...second.member.state.leases.all()].length, 0);

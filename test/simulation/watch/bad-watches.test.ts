@@ -1,5 +1,5 @@
-// Errors of Watch clients, and problems that they run into: each client gets a clear answer, and no
-// other client is affected.
+// Watch edge cases and misbehaving clients. Each client must get a clear response, and no other
+// client may be affected.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -43,7 +43,7 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   const value = new Uint8Array(64 * 1024);
   const written = Array.from({ length: 200 }, () => {
     const revision = put(member, value);
-    // The event arrives in the turn of the put, whatever the other watcher does.
+    // The event arrives immediately, despite the stuck watcher.
     member.world.runFor(1);
     assert.equal(revisions(early.received).at(-1), revision);
     return revision;
@@ -151,7 +151,7 @@ test("invalid watchers are created and cancelled at once, as in etcd", () => {
   const revision = put(member);
   member.world.runFor(100);
   assert.deepEqual(revisions(first.received), [revision]);
-  // Cancelling an unknown id has no effect; a cancelled id may be used again.
+  // Canceling an unknown ID has no effect, and a canceled ID may be reused.
   stream.cancel(99);
   stream.cancel(7);
   assert.equal(stream.watch({ key, watchId: 7 }).id, 7);

@@ -1,5 +1,5 @@
-// Calls without a transport: sent messages wait here until the client takes them, immediately or
-// when the test says so.
+// Fake calls without a transport. A stream queues its messages until the test lets the client read
+// them.
 
 import assert from "node:assert/strict";
 import { ClientInfo, type StreamCall, type UnaryCall } from "../../../src/wire/rpc.ts";
@@ -13,7 +13,7 @@ export class FakeStream implements StreamCall {
   queuedBytes = 0;
   heldBytes = 0;
   isCanceled = false;
-  /** True if the client takes messages immediately. */
+  /** True if the client reads messages immediately. */
   isFast = true;
   error: RpcError | undefined;
   hasEnded = false;
@@ -75,7 +75,7 @@ export class FakeStream implements StreamCall {
     this.heldBytes += bytes;
   }
 
-  /** Lets the client take up to `count` messages. */
+  /** Lets the client read up to `count` messages. */
   take(count: number): void {
     for (let left = count; left > 0 && this.#queue.length > 0; left--) {
       const message = this.#queue.shift()!;

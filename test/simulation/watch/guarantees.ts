@@ -1,6 +1,6 @@
-// The guarantees of a watch, as checks that compare what one watcher received with the history.
-// Nine of them are etcd's own (from its API guarantees and robustness tests). The others are what
-// clients also rely on: the order of responses, and that no event is missing at the end.
+// The watch guarantees, as checks of one watcher's responses against the true history. Nine come
+// from etcd's API guarantees and robustness tests. The other two, which clients also rely on, are
+// that responses follow the protocol and that no trailing events are missing.
 
 import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { EventType } from "../../../src/wire/generated/messages/kv.ts";
@@ -31,9 +31,7 @@ export interface WatchRecord {
 /** A record, with derived values that several checks need. */
 interface Case {
   readonly record: WatchRecord;
-  /**
-   * The received events. Fragments without their last part are left out, because clients drop them.
-   */
+  /** The received events. An incomplete series of fragments is omitted, because clients drop it. */
   readonly events: readonly Event[];
   /** The first revision that the watcher asks for. */
   readonly start: number;
@@ -95,7 +93,7 @@ const atomic: Check = ({ record, events }) => {
   return undefined;
 };
 
-/** No event is missing between the first and the last one, and each equals the stored change. */
+/** No event is missing between the first and the last, and each event matches the stored change. */
 const reliable: Check = ({ record, events, known }) => {
   if (events.length === 0) return undefined;
   const [first, last] = [events[0]!.revision, events.at(-1)!.revision];
@@ -113,7 +111,7 @@ const reliable: Check = ({ record, events, known }) => {
   return undefined;
 };
 
-/** The first event is the first one that the watcher asked for. */
+/** The first event received is the first matching event at or after the start revision. */
 const resumable: Check = ({ record, events, start, known }) => {
   const first = events[0];
   if (first === undefined) return undefined;
@@ -184,7 +182,7 @@ const compactionTold: Check = ({ record, events, start }) => {
     : undefined;
 };
 
-/** `created` comes first and once, with the requested id, and nothing follows the end. */
+/** `created` comes first and only once, the ID is as requested, and nothing follows `canceled`. */
 const protocol: Check = ({ record: { received, request } }) => {
   for (const [at, { response }] of received.entries()) {
     if (response.created !== (at === 0)) return `answer ${at} has created=${response.created}`;

@@ -1,5 +1,5 @@
-// The real history: every change in the order of revisions. It is read from the store's records
-// right after they are applied, not through the code that watchers use.
+// The ground-truth history: every change in revision order. It is read directly from the store's
+// records after each apply, independently of the watch code under test.
 
 import assert from "node:assert/strict";
 import type { RecordStore } from "../../../src/state/mvcc/record-store.ts";

@@ -1,4 +1,5 @@
-// Queries on the history as watchers make them: by range and filter, between two revisions.
+// Computes the events that a watcher should receive, given its range, filters and revision
+// interval.
 
 import {
   FilterType,

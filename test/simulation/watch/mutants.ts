@@ -1,5 +1,5 @@
-// Bugs planted into the watchers to test the simulation: an undetected one reveals a gap in the
-// workload or in the checks. Each replaces a method for one run.
+// Mutation testing for the watch simulation. Each mutant injects a bug by replacing a method for
+// one run. An undetected mutant reveals a gap in the workload or in the checks.
 
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
 import { CatchUp } from "../../../src/state/watch/catch-up.ts";

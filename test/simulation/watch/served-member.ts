@@ -1,4 +1,4 @@
-// A single member in the simulated world with its API, for tests that call services.
+// A single simulated member with its API, for tests that call gRPC services.
 
 import assert from "node:assert/strict";
 import { Api } from "../../../src/api/api.ts";
@@ -37,7 +37,9 @@ export class ServedMember {
     this.methods = new Api(this.member, silentLogger).methods;
   }
 
-  /** Starts the member; `look` is called before each event. */
+  /**
+   * Starts the member and waits until it is ready. Calls `observe` before each simulation event.
+   */
   start(look: () => void = () => {}): this {
     this.member.start();
     const isReady = (): boolean => {
@@ -48,7 +50,7 @@ export class ServedMember {
     return this;
   }
 
-  /** Starts a call; the world has to run until it is answered. */
+  /** Starts a unary call. The caller must run the simulation until it completes. */
   call(path: string, request: Uint8Array, call: FakeUnary = new FakeUnary()): FakeUnary {
     const method = this.methods.get(path);
     assert.ok(method?.kind === "unary", path);
@@ -56,7 +58,7 @@ export class ServedMember {
     return call;
   }
 
-  /** Makes a call and returns the decoded answer. */
+  /** Makes a call that must succeed and returns the decoded response. */
   ask<Response>(
     path: string,
     request: Uint8Array,

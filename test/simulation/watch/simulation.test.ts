@@ -1,4 +1,4 @@
-// Runs the simulation of watchers; see simulation.ts.
+// Runs the watch simulation. See simulation.ts.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

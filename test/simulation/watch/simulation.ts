@@ -1,7 +1,7 @@
-// A member in the simulated world, clients that change keys, and watchers of all kinds: from past,
-// current and future revisions, with fast, slow and stuck readers, across compactions and crashes.
-// Limits are small, so that a few hundred changes reach every path. At the end all clients read
-// everything, and every watch is compared with the history.
+// Deterministic simulation of the watch subsystem. Clients change keys on one member while watchers
+// start from past, current and future revisions, with fast, slow and stuck readers, across
+// compactions and crashes. Limits are small, so that a few hundred changes reach every code path.
+// At the end, all clients drain their streams and every watch is checked against the history.
 
 import assert from "node:assert/strict";
 import type { World } from "../../../src/io/io.ts";
@@ -93,7 +93,7 @@ export class WatchSimulation {
     const delivery = random.fork("deliveries");
     this.#turnMs = delivery.pick([0, 0.5, 3]);
     this.#limits = {
-      // In a simulation each response costs about forty.
+      // Each simulated response costs about 40, because it has its own buffer.
       stepCost: delivery.pick([1, 50, 200, 4000]),
       queuedEvents: delivery.pick([1, 5, 50, 50_000]),
       queuedBytes: delivery.pick([200, 64_000_000]),
@@ -289,7 +289,7 @@ export class WatchSimulation {
       progressNotify: random.oneIn(3),
       filters: random.pick([[], [], [], [FilterType.NOPUT], [FilterType.NODELETE]]),
     };
-    // Equal watchers form a group, which is served in several steps.
+    // Identical watchers form a group, whose delivery can span several steps.
     const count = random.oneIn(6) ? 5 : 1;
     for (let i = 0; i < count; i++) this.#watch(this.#pickClient(), options);
   }
@@ -317,7 +317,7 @@ export class WatchSimulation {
     this.#connect();
   }
 
-  /** Lets all clients read: no watcher may stay behind, and no event may be missing. */
+  /** Drains all streams, and checks that every watcher catches up and no event is missing. */
   #finish(): void {
     const isCaughtUp = (): boolean => {
       this.#look();
@@ -329,7 +329,7 @@ export class WatchSimulation {
       return pendingProposals === 0 && !watch.isDelivering && watch.lag().watchers === 0;
     };
     assert.ok(this.world.runUntil(isCaughtUp, LIMIT_MS), "a watcher never catches up");
-    // Watchers are notified of a compaction in slices, too.
+    // Compaction cancellations are also sent incrementally.
     this.#run(100);
     assert.ok(isCaughtUp(), "a watcher is behind again");
     for (const client of this.#clients) {

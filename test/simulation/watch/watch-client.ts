@@ -1,6 +1,5 @@
-// A Watch client that behaves like client libraries: several watchers share a stream, each response
-// goes to the watcher that it names, and after a lost connection each watcher continues after its
-// last event.
+// A Watch client that behaves like the client libraries: several watchers share a stream, responses
+// are routed by watch ID, and after a disconnect each watcher resumes after its last event.
 
 import assert from "node:assert/strict";
 import type { Member } from "../../../src/server/member.ts";
