@@ -25,7 +25,7 @@ test("every entry advances the applied index, even if its request fails", () => 
   assert.equal(s.state.appliedIndex, 3);
 });
 
-test("an entry that was applied before the restart is only replayed", () => {
+test("an entry that was applied before the restart is skipped as a replay", () => {
   const s = new AppliedState();
   s.put("a", "1");
   const outcome = s.applyEntry(1, 1, bytes("not even read"));
@@ -33,7 +33,7 @@ test("an entry that was applied before the restart is only replayed", () => {
   assert.equal(s.state.mvcc.currentRevision, 2);
 });
 
-test("an entry that no member can read is skipped", () => {
+test("an entry that no member can parse is skipped", () => {
   const s = new AppliedState();
   assert.throws(() => s.applyEntry(2, 1, new Uint8Array(0)), InvariantError);
   const outcome = s.applyEntry(1, 1, bytes("\x22\x7f"));
@@ -65,7 +65,7 @@ function assertUnchanged(s: AppliedState, apply: () => Outcome): void {
   assert.equal(s.state.appliedIndex, appliedIndex + 1);
 }
 
-test("a request that this version does not know stops the member before it", () => {
+test("an unknown request type stops the member before the entry is applied", () => {
   const s = new AppliedState();
   const unknown = { name: "UnsupportedEntry", message: /entry 1 .* unknown kind 5000.*stops/ };
   assert.throws(() => s.apply(5000, new Uint8Array(0)), unknown);
@@ -98,7 +98,7 @@ test("requests that etcd 3.5 wrote for its v2 store are ignored", () => {
   assert.equal(s.put("a", "1").revision, 2);
 });
 
-test("reads in the log are skipped if no client of this member waits, but a txn is still checked", () => {
+test("reads in the log are skipped without a local waiter, but a txn is still validated", () => {
   const awaited = new AppliedState();
   const other = new AppliedState({ isAwaited: () => false });
   const everything = { key: bytes(""), rangeEnd: bytes("\0") };
@@ -119,7 +119,7 @@ test("reads in the log are skipped if no client of this member waits, but a txn 
   }
 });
 
-test("without room in the quota, a change is made and answered with NoSpace", () => {
+test("a write that exceeds the quota is applied but returns NoSpace", () => {
   const s = new AppliedState({ quotaBytes: 600 });
   assert.equal(s.put("a", "1").error, null);
   const outcome = s.put("b", "x".repeat(400));
@@ -139,7 +139,7 @@ test("without room in the quota, a change is made and answered with NoSpace", ()
   assert.equal(s.put("c", "", { lease: 77n }).error, Errors.LeaseNotFound);
 });
 
-test("under the NOSPACE alarm, requests that need space are refused", () => {
+test("under the NOSPACE alarm, requests that need space are rejected", () => {
   const s = new AppliedState({ quotaBytes: 100 });
   s.put("a", "1");
   s.alarm(noSpace);
@@ -162,7 +162,7 @@ test("under the NOSPACE alarm, requests that need space are refused", () => {
   assert.equal(s.value("c"), "");
 });
 
-test("under the CORRUPT alarm, all requests for keys are refused with its error", () => {
+test("under the CORRUPT alarm, KV and lease requests are rejected", () => {
   const s = new AppliedState();
   s.put("a", "1");
   s.grant(1n);
@@ -208,7 +208,7 @@ test("a large entry is applied in steps that each change a limited number of key
   assert.ok(mostChanged <= 64, `${mostChanged}`);
 });
 
-test("a transaction in the log may have more operations than members propose today", () => {
+test("a committed transaction is applied even if it exceeds the API's operation limit", () => {
   const s = new AppliedState();
   const put = { requestPut: { key: bytes("a"), value: bytes("1") } };
   const get = { requestRange: { key: bytes("a") } };
@@ -221,7 +221,7 @@ test("a transaction in the log may have more operations than members propose tod
   assert.equal(s.txn({ success }).error, Errors.NoSpace);
 });
 
-test("the outcome of a compaction has the job that its response waits for", () => {
+test("a compaction's outcome includes the job that a physical compaction waits for", () => {
   const s = new AppliedState();
   for (const value of ["1", "2", "3"]) s.put("a", value);
   const first = s.compact(3);

@@ -81,7 +81,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
   }
   assert(
     index === state.appliedIndex + 1,
-    "applied entry does not follow the last: index, applied",
+    "gap in applied entries: index, last applied index",
     index,
     state.appliedIndex,
   );
@@ -104,7 +104,7 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
 /** Applies the next slice of an entry. Returns true when the entry is applied. */
 export function applySlice(state: State, outcome: Outcome): boolean {
   const { mvcc } = state;
-  assert(outcome.rest !== null, "an entry was continued after its end: index", outcome.index);
+  assert(outcome.rest !== null, "applySlice called for a finished entry: index", outcome.index);
   mvcc.resume();
   try {
     if (!outcome.rest.step()) {
@@ -125,10 +125,10 @@ export function applySlice(state: State, outcome: Outcome): boolean {
 function skipUnreadable(error: unknown, outcome: Outcome): void {
   if (!(error instanceof ProtoError)) throw error;
   if (!UNREADABLE.has(error.message)) {
-    const what = `a request of an unusual form (${error.message})`;
+    const what = `a request with an unsupported encoding (${error.message})`;
     throw new UnsupportedEntry(outcome.index, what);
   }
-  outcome.skip(`the request cannot be read (${error.message})`);
+  outcome.skip(`malformed request (${error.message})`);
 }
 
 function finish(state: State, outcome: Outcome): void {
@@ -148,7 +148,7 @@ function applyRequest(state: State, data: Uint8Array, outcome: Outcome): void {
   outcome.idLow48 = proposal.idLow48;
   const handler = HANDLERS.get(field);
   if (handler === undefined) {
-    throw new UnsupportedEntry(outcome.index, `a request of the unknown kind ${field}`);
+    throw new UnsupportedEntry(outcome.index, `a request of unknown type ${field}`);
   }
   const isAwaited = state.isAwaited(proposal.idHigh, proposal.idLow48);
   if (!isAwaited && handler.readsOnly) return;
@@ -402,7 +402,7 @@ const alarm: Handler["handle"] = (state, bytes, start, end, outcome) => {
 
 const clusterVersionSet: Handler["handle"] = (state, bytes, start, end, outcome) => {
   const { ver } = decodeClusterVersionSetRequest(bytes, start, end);
-  if (!isVersion(ver)) outcome.skip(`"${ver}" is not a cluster version`);
+  if (!isVersion(ver)) outcome.skip(`invalid cluster version "${ver}"`);
   else if (state.members.isAhead(ver)) {
     throw new UnsupportedEntry(outcome.index, `the cluster version ${ver}`);
   } else state.members.setClusterVersion(ver);
@@ -413,7 +413,7 @@ const clusterMemberAttrSet: Handler["handle"] = (state, bytes, start, end, outco
   const { name = "", clientUrls = [] } = request.memberAttributes ?? {};
   const checkpoint = request.quorateLeaseCheckpoint;
   if (!state.members.setAttributes(request.memberID, name, clientUrls)) {
-    outcome.skip(`the attributes are of ${idText(request.memberID)}, which never was a member`);
+    outcome.skip(`cannot set attributes of unknown member ${idText(request.memberID)}`);
   } else if (checkpoint.length > 0) {
     leaseCheckpoint(state, checkpoint, 0, checkpoint.length, outcome, false);
   }
@@ -421,7 +421,7 @@ const clusterMemberAttrSet: Handler["handle"] = (state, bytes, start, end, outco
 
 const downgradeInfoSet: Handler["handle"] = (state, bytes, start, end, outcome) => {
   const { enabled, ver } = decodeDowngradeInfoSetRequest(bytes, start, end);
-  if (enabled && !isVersion(ver)) outcome.skip(`"${ver}" is not a version to downgrade to`);
+  if (enabled && !isVersion(ver)) outcome.skip(`invalid downgrade target version "${ver}"`);
   else state.members.setDowngrade({ enabled, targetVersion: enabled ? ver : "" });
 };
 
@@ -493,8 +493,8 @@ export class UnsupportedEntry extends Error {
 
   constructor(index: number, what: string) {
     super(
-      `entry ${index} of the log holds ${what}, which this version cannot carry out: the member stops ` +
-        "before it; start a version that can, with the same data directory",
+      `log entry ${index} contains ${what}, which this version cannot apply; the member is ` +
+        "stopping: restart it with a newer version and the same data directory",
     );
   }
 }

@@ -75,7 +75,7 @@ test("members can be added, promoted, updated and removed", () => {
   assert.deepEqual(restarted.removed(), [ONE]);
 });
 
-test("impossible changes are refused with etcd's errors", () => {
+test("invalid changes are rejected with etcd's errors", () => {
   const s = new AppliedState({ maxLearners: 1 });
   apply(s, add(ONE, "http://1"));
   assert.equal(apply(s, add(ONE, "http://other")), Errors.MemberExist);
@@ -93,7 +93,7 @@ test("impossible changes are refused with etcd's errors", () => {
   assert.equal(s.state.appliedIndex, 13);
 });
 
-test("changes that no member would propose are refused", () => {
+test("malformed changes are rejected", () => {
   const s = new AppliedState();
   apply(s, add(ONE, "http://1"));
   for (const given of [
@@ -126,12 +126,12 @@ test("a change from before the restart is not passed to raft again", () => {
   const s = new AppliedState();
   apply(s, add(ONE, "http://1"));
   const outcome = s.state.applyConfChange(1, 1, add(ONE, "http://1"), () => {
-    throw new Error("raft has it from the members bucket");
+    throw new Error("raft already has this change from the members bucket");
   });
   assert.equal(outcome.isReplay, true);
 });
 
-test("raft's configuration is stored with exact ids", () => {
+test("raft's configuration is stored without rounding 64-bit IDs", () => {
   const s = new AppliedState();
   s.state.applyConfChange(1, 1, add(ONE, "http://1"), () => confState([ONE]));
   assert.equal(text(s.store.confState), '{"voters":[13195394291058371180],"auto_leave":false}');
@@ -197,7 +197,7 @@ test("the cluster version and downgrades are stored", () => {
   assert.throws(() => s.restarted({ serverVersion: "3.6.9" }), /invalid downgrade/);
 });
 
-test("the JSON of members keeps 64-bit ids, ignores unknown keys, and escapes names", () => {
+test("member JSON keeps 64-bit IDs, ignores unknown keys, and escapes names", () => {
   const member = {
     id: 2n ** 64n - 1n,
     peerUrls: ["http://a", "http://b"],

@@ -10,11 +10,8 @@ import { type ConfChange, ConfChangeType } from "../wire/generated/messages/raft
 import { Code, RpcError } from "../wire/status.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 
-/**
- * The error for a change that cannot be read. No member proposes one; it would end a Go member's
- * process.
- */
-const UnreadableChange = new RpcError(Code.Unknown, "membership: the change cannot be read");
+/** The error for a malformed change. No member proposes such a change, which would crash etcd. */
+const UnreadableChange = new RpcError(Code.Unknown, "membership: malformed configuration change");
 
 type MemberStore = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
 
@@ -386,12 +383,12 @@ export function idText(id: bigint): string {
 }
 
 function stringOf(value: unknown): string {
-  if (typeof value !== "string") throw new SyntaxError("a string is expected");
+  if (typeof value !== "string") throw new SyntaxError("expected a string");
   return value;
 }
 
 function stringsOf(value: unknown): readonly string[] {
   if (value === undefined || value === null) return [];
-  if (!Array.isArray(value)) throw new SyntaxError("a list of strings is expected");
+  if (!Array.isArray(value)) throw new SyntaxError("expected an array of strings");
   return value.map(stringOf);
 }

@@ -36,7 +36,7 @@ test("opening in steps reports its progress", () => {
   assert.equal(opening.state.mvcc.index.liveCount, 7);
 });
 
-test("a received database is read in small steps, and reads see the old state until the end", () => {
+test("a received snapshot is loaded in small steps while reads see the old state", () => {
   const leader = new WithAccounts();
   for (let n = 1; n <= 3000; n++) leader.grant(BigInt(n));
   for (let n = 0; n < 3000; n++) leader.put(`new ${(n * 7919) % 3000}`, "", { lease: 1n });
@@ -73,7 +73,7 @@ test("a received database is read in small steps, and reads see the old state un
   assert.equal(s.state.mvcc.currentRevision, 3001);
 });
 
-test("a restored backup with raised revisions has an empty record and a pending compaction", () => {
+test("a backup restored with --bump-revision has an empty record and a pending compaction", () => {
   const s = new AppliedState();
   s.put("a", "1");
   s.put("a", "2");
@@ -114,7 +114,7 @@ test("the quota flag accepts 0 for the default and negative values for none", ()
   assert.deepEqual([quota.isAvailable(0), quota.isAvailable(1)], [true, false]);
 });
 
-test("the cost of a transaction is that of its more expensive branch", () => {
+test("a transaction costs as much as its more expensive branch", () => {
   const put = (length: number) => ({
     requestPut: { key: bytes("k"), value: new Uint8Array(length) },
   });

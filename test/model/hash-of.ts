@@ -11,6 +11,6 @@ export function hashOf(state: State, revision = 0): KeyValueHash {
     while (!found.step(Number.POSITIVE_INFINITY));
     return found.result();
   }
-  assert.ok("hash" in found, `no hash of revision ${revision}`);
+  assert.ok("hash" in found, `failed to hash revision ${revision}`);
   return found;
 }

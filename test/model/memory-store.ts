@@ -36,7 +36,7 @@ export class MemoryStore implements RecordStore {
 
   /** Returns what a crash now would leave behind if everything had been synced. */
   copy(): MemoryStore {
-    assert(!this.isHeld, "half an entry is saved");
+    assert(!this.isHeld, "copied the store while an entry was partially applied");
     const copy = new MemoryStore();
     copy.appliedIndex = this.appliedIndex;
     copy.term = this.term;
@@ -59,7 +59,7 @@ export class MemoryStore implements RecordStore {
     const last = this.#records.at(-1);
     assert(
       last === undefined || main > last.main || (main === last.main && sub > last.sub),
-      "revisions only grow",
+      "records must be appended in revision order",
     );
     if (this.#used + valueBytes > this.recordBuffer.length) {
       this.recordBuffer = new Uint8Array(Math.max(PAGE_BYTES, valueBytes));
@@ -113,7 +113,7 @@ export class MemoryStore implements RecordStore {
     const record = this.#records[at];
     assert(
       record?.main === main && record.sub === sub && record.tombstone === tombstone,
-      "only records that exist are deleted",
+      "deleted a record that does not exist",
     );
     this.#records.splice(at, 1);
   }

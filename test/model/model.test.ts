@@ -76,7 +76,7 @@ test("state and model agree after a crash at any point", () => {
   );
 });
 
-test("state and model agree on the backend, on a disk that crashes", () => {
+test("state and model agree when the real backend crashes on a simulated disk", () => {
   fc.assert(
     fc.property(steps, fc.nat(), (all, seed) => {
       runAll(new SimStorage(seed), [...all, { kind: "crash" }]);
@@ -85,7 +85,7 @@ test("state and model agree on the backend, on a disk that crashes", () => {
   );
 });
 
-test("a request that is applied in slices is visible completely or not at all", () => {
+test("a request that is applied in slices is atomic to readers", () => {
   fc.assert(
     fc.property(steps, (all) => play(new Pair(new MemoryStorage(), 1), all)),
     { numRuns: RUNS },

@@ -396,7 +396,7 @@ export class Pair {
       this.hash(revision);
     }
     this.range({ key: Buffer.from("a") });
-    assert.ok(isBlocked(state), "a compaction goes on beside half a change");
+    assert.ok(isBlocked(state), "compaction ran during a partially applied entry");
     this.#storage.save();
   }
 

@@ -106,5 +106,5 @@ export class FileRecords implements RecordStore {
 }
 
 function refuseChange(): never {
-  throw new InvariantError("change to a database that is open for reading only");
+  throw new InvariantError("attempted to write to a read-only database");
 }

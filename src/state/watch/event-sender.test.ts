@@ -15,7 +15,7 @@ function remembered(perArray: number): number {
   return keys.filter((key) => previous.find(key, 2000) !== undefined).length;
 }
 
-test("the records that a lagging watcher has passed take a few megabytes at most", () => {
+test("the cache of previous records retains a bounded amount of memory", () => {
   assert.equal(remembered(500), 1000);
-  assert.ok(remembered(1) <= 17, `${remembered(1)} records of a megabyte`);
+  assert.ok(remembered(1) <= 17, `${remembered(1)} records of 1 MiB are cached`);
 });

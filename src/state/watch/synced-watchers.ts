@@ -177,7 +177,7 @@ export class SyncedWatchers implements Gate {
   }
 
   #join(watcher: Watcher): void {
-    assert(this.#fanOut.isEmpty, "watcher joins while older events are pending: id", watcher.id);
+    assert(this.#fanOut.isEmpty, "watcher joined while older events were pending: ID", watcher.id);
     watcher.state = "synced";
     this.#fanOut.index.add(watcher, 0);
   }
@@ -212,7 +212,7 @@ export class SyncedWatchers implements Gate {
     for (let left = budget; left > 0; left--) {
       const { done, value: watcher } = this.#leaving.next();
       if (done === true) {
-        assert(this.#fanOut.index.count === 0, "synced watchers without their events");
+        assert(this.#fanOut.index.count === 0, "watchers are still synced after dropped events");
         this.#leaving = undefined;
         this.#missingFrom = 0;
         this.#offeredRevision = this.#mvcc.currentRevision;

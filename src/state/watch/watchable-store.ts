@@ -168,7 +168,7 @@ export class WatchableStore {
     this.flush();
     const { startRevision } = options;
     const id = options.id === 0 ? stream.takeId() : options.id;
-    assert(!stream.watchers.has(id), "watcher id is in use", id);
+    assert(!stream.watchers.has(id), "watch ID is already in use", id);
     const watcher = new Watcher(stream, id, options);
     stream.watchers.set(id, watcher);
     this.#watcherCount++;
@@ -345,7 +345,7 @@ export class WatchableStore {
     const { stream } = watcher;
     assert(
       nextRevision <= this.revision,
-      "watcher lags behind nothing: next revision",
+      "unsynced watcher is ahead of the store: next revision",
       nextRevision,
     );
     watcher.state = "lagging";
@@ -356,7 +356,7 @@ export class WatchableStore {
 
   #endLag(watcher: Watcher): void {
     const { stream } = watcher;
-    assert(watcher.state === "lagging", "watcher caught up without lagging: state", watcher.state);
+    assert(watcher.state === "lagging", "expected an unsynced watcher: state", watcher.state);
     watcher.state = "gone";
     if (--stream.laggingCount === 0) this.#catchUp.ready.delete(stream);
   }

@@ -31,7 +31,7 @@ test("thousands of listeners are called in steps, each once per event and in ord
   assert.deepEqual(heard, new Array(count).fill([2, 3]));
 });
 
-test("a listener that ends is not called, and one that adds itself again gets later events", () => {
+test("an unsubscribed listener is not called, and a resubscribed one gets later events", () => {
   const listeners = new Listeners();
   const heard: string[] = [];
   const add = (): void => {
@@ -51,7 +51,7 @@ test("a listener that ends is not called, and one that adds itself again gets la
   assert.deepEqual(heard, ["one 2", "one 3"]);
 });
 
-test("after too many events, listeners read their keys again", () => {
+test("when the queue overflows, listeners get a null event", () => {
   const listeners = new Listeners();
   const heard: (number | undefined)[] = [];
   listeners.add("a", undefined, (event) => heard.push(event?.revision));

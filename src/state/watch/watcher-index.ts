@@ -88,7 +88,7 @@ export class WatcherIndex {
 
   remove(watcher: Watcher): void {
     const { group } = watcher;
-    assert(group !== null, "watcher removed from an index that does not have it");
+    assert(group !== null, "removed a watcher that is not in any index");
     const { members } = group;
     // Swap-remove, keeping the unserved members at the front. An unserved watcher first trades
     // places with the last unserved member.
@@ -142,7 +142,7 @@ export class WatcherIndex {
   #drop(group: WatcherGroup): void {
     const { from, to, isSingleKey } = group;
     const first = isSingleKey ? this.#exact.get(from) : this.#ranges.get(from, to);
-    assert(first !== undefined, "group of watchers is missing in its index");
+    assert(first !== undefined, "watcher group is missing from its index");
     if (first !== group) {
       let before = first;
       while (before.next !== group) before = before.next!;

@@ -20,6 +20,6 @@ for (const { name, plant } of mutants) {
         takeOut();
       }
     }
-    assert.fail(`not found by ${SEEDS_MAX} seeds`);
+    assert.fail(`not detected in ${SEEDS_MAX} seeds`);
   });
 }

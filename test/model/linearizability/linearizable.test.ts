@@ -25,7 +25,7 @@ const RIGHT: Record<string, Operation[]> = {
   nothing: [],
   "a read of a missing key": [at(0, 1, read(null))],
   "a read after a write": [at(0, 1, write("a")), at(2, 3, read("a"))],
-  "reads on both sides during a write": [
+  "reads of the old and then the new value during a write": [
     at(0, 9, write("a")),
     at(1, 2, read(null)),
     at(3, 4, read("a")),
@@ -56,7 +56,7 @@ const RIGHT: Record<string, Operation[]> = {
     at(0, 5, swap(null, "b", false)),
     at(6, 7, read("a")),
   ],
-  "keys do not meet": [
+  "keys are independent": [
     at(0, 1, write("a"), "x"),
     at(2, 3, read(null), "y"),
     at(4, 5, read("a"), "x"),
@@ -65,13 +65,13 @@ const RIGHT: Record<string, Operation[]> = {
 
 const WRONG: Record<string, Operation[]> = {
   "an acknowledged write is lost": [at(0, 1, write("a")), at(2, 3, read(null))],
-  "a value comes back": [
+  "an overwritten value reappears": [
     at(0, 1, write("a")),
     at(2, 3, write("b")),
     at(4, 5, read("b")),
     at(6, 7, read("a")),
   ],
-  "a stale read during a write that another has seen": [
+  "a stale read after another read has seen the concurrent write": [
     at(0, 9, write("a")),
     at(1, 2, read("a")),
     at(3, 4, read(null)),
@@ -83,7 +83,7 @@ const WRONG: Record<string, Operation[]> = {
     at(0, 5, swap(null, "b", true)),
   ],
   "a swap fails without a reason": [at(0, 1, write("a")), at(2, 3, swap("a", "b", false))],
-  "a write without response happens and unhappens": [
+  "a write without response is observed and then reverted": [
     at(0, Infinity, write("a")),
     at(1, 2, read("a")),
     at(3, 4, read(null)),
@@ -97,13 +97,13 @@ for (const [name, history] of Object.entries(WRONG)) {
   test(`not linearizable: ${name}`, () => assert.notEqual(findViolation(history), undefined));
 }
 
-test("a key whose search would take too long remains undecided", () => {
-  const history = WRONG["a value comes back"]!;
+test("a key that exceeds the search limit is not reported as a violation", () => {
+  const history = WRONG["an overwritten value reappears"]!;
   assert.equal(findViolation(history, 2), undefined);
   assert.notEqual(findViolation(history, 20), undefined);
 });
 
-test("faulty revisions are detected", () => {
+test("revision violations are detected", () => {
   const put = (from: number, to: number, revision: number, value: string, key = "k") => ({
     ...at(from, to, write(value), key),
     revision,
@@ -166,7 +166,7 @@ test("histories of a correct store are linearizable", () => {
   );
 });
 
-test("the search has the same result as trying all orders", () => {
+test("the search agrees with brute-force enumeration of all orders", () => {
   const short = fc.tuple(historyOf, fc.nat(), fc.integer({ min: 0, max: 4 }));
   let wrong = 0;
   fc.assert(
@@ -183,7 +183,7 @@ test("the search has the same result as trying all orders", () => {
     }),
     { numRuns: 1000 },
   );
-  assert.ok(wrong > 50, `${wrong} of them were wrong`);
+  assert.ok(wrong > 50, `only ${wrong} histories were not linearizable`);
 });
 
 function isRightInSomeOrder(rest: readonly Operation[], value: Value = null): boolean {

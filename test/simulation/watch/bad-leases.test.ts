@@ -66,7 +66,7 @@ function renewer(member: Served): { renew: (id: bigint) => void; ttls: number[] 
   return { renew, ttls };
 }
 
-test("invalid ids and times to live are refused or corrected, as in etcd", () => {
+test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
   const member = served();
   assert.deepEqual([grant(member, 1n, 0), grant(member, 2n, -5), grant(member, 3n, 1)], [2, 2, 2]);
   assert.equal(grant(member, 4n, 9_000_000_000), 9_000_000_000);
@@ -78,7 +78,7 @@ test("invalid ids and times to live are refused or corrected, as in etcd", () =>
   assert.ok(ttlOf(member, 4n) > 8_999_999_990);
 });
 
-test("clients that send renewals without reading end nobody else's lease, and pay for theirs", () => {
+test("clients that renew without reading are charged and do not block other renewals", () => {
   const member = served();
   grant(member, 1n, 30);
   const request = encodeLeaseKeepAliveRequest({ id: 7n });
@@ -134,7 +134,7 @@ test("a renewal between expiry and its revoke does not bring the lease back", ()
 });
 
 function lease(member: Served): Parameters<Served["member"]["leaseClock"]["remainingSeconds"]>[0] {
-  return member.member.state.leases.find(1n) ?? assert.fail("the lease has gone early");
+  return member.member.state.leases.find(1n) ?? assert.fail("the lease expired early");
 }
 
 test("the lock of a dead client is released after the TTL, not before", () => {
@@ -158,7 +158,7 @@ test("the lock of a dead client is released after the TTL, not before", () => {
   assert.equal(Buffer.from(decodeLockResponse(waiting.response).key).toString(), "l/2");
 });
 
-test("a change of the wall clock neither ends nor extends a lease", () => {
+test("a wall clock jump neither expires nor extends a lease", () => {
   const member = served();
   grant(member, 1n, 10);
   const before = ttlOf(member, 1n);

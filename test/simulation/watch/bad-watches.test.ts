@@ -56,7 +56,7 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
   assert.deepEqual(revisions(late.received), written);
 });
 
-test("a watcher of a compacted revision is cancelled with the first available one", () => {
+test("a watcher of a compacted revision is canceled with the compact revision", () => {
   const member = served();
   for (let i = 0; i < 5; i++) put(member);
   const request = encodeCompactionRequest({ revision: 4 });
@@ -84,7 +84,7 @@ test("a watcher of a future revision gets no earlier events", () => {
   assert.deepEqual(revisions(watch.received), [5, 6]);
 });
 
-test("a stream reports progress only when each of its watchers has begun", () => {
+test("a stream reports progress only once all its watchers have reached their start", () => {
   const member = served();
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
@@ -100,7 +100,7 @@ test("a stream reports progress only when each of its watchers has begun", () =>
   assert.deepEqual([revisions(now.received), revisions(later.received)], [[2], [2]]);
 });
 
-test("a stream with many watchers reports progress once for all requests of a turn", () => {
+test("a stream with many watchers coalesces simultaneous progress requests", () => {
   const member = served();
   const stream = client(member);
   const watches = Array.from({ length: 1000 }, () => stream.watch({ key }));
@@ -110,7 +110,7 @@ test("a stream with many watchers reports progress once for all requests of a tu
   for (const { received } of watches) assert.equal(received.length, 2);
 });
 
-test("one stream can have 10,000 watchers with ids of their own", () => {
+test("one stream can have 10,000 watchers with distinct IDs", () => {
   const member = served();
   const stream = client(member);
   const watches = Array.from({ length: 10_000 }, () => stream.watch({ key }));
@@ -127,7 +127,7 @@ test("one stream can have 10,000 watchers with ids of their own", () => {
   for (const watch of watches) assert.equal(watch.received.at(-1)?.response.canceled, true);
 });
 
-test("invalid watchers are created and cancelled at once, as in etcd", () => {
+test("an invalid watcher gets one response with both created and canceled set, as in etcd", () => {
   const member = served();
   const stream = client(member);
   const first = stream.watch({ key, watchId: 7 });

@@ -39,7 +39,7 @@ export class FakeStream implements StreamCall {
   }
 
   reserve(sizeBytes: number): number {
-    assert.ok(!this.#isReserved, "a reserved message is sent before the next");
+    assert.ok(!this.#isReserved, "reserve was called before the previous message was sent");
     this.#isReserved = true;
     // Place the message inside a larger buffer, as the transport does.
     this.buffer = new Uint8Array(sizeBytes + 7);
@@ -67,7 +67,7 @@ export class FakeStream implements StreamCall {
   }
 
   whenDrained(belowBytes: number, task: () => void): void {
-    assert.equal(this.#drained, undefined, "one waits at a time");
+    assert.equal(this.#drained, undefined, "whenDrained already has a pending callback");
     this.#drained = { belowBytes, task };
   }
 

@@ -67,14 +67,14 @@ function startOf({ request, revisionAtCreate }: WatchRecord): number {
 
 const ordered: Check = ({ events }) => {
   const at = events.findIndex((event, i) => i > 0 && event.revision < events[i - 1]!.revision);
-  return at < 0 ? undefined : `revision ${events[at]!.revision} comes late`;
+  return at < 0 ? undefined : `revision ${events[at]!.revision} is out of order`;
 };
 
 const unique: Check = ({ events }) => {
   const seen = new Set<string>();
   for (const { revision, key, isDelete } of events) {
     const name = `${nameOf(revision, key)}${isDelete ? "-" : "+"}`;
-    if (seen.has(name)) return `${name} comes twice`;
+    if (seen.has(name)) return `${name} was delivered twice`;
     seen.add(name);
   }
   return undefined;
@@ -117,7 +117,7 @@ const resumable: Check = ({ record, events, start, known }) => {
   if (first === undefined) return undefined;
   if (first.revision < start) return `${nameOf(first.revision, first.key)} is before ${start}`;
   const missed = known.wantedBy(record.request, start, first.revision - 1)[0];
-  return missed === undefined ? undefined : `${nameOf(missed.revision, missed.key)} is left out`;
+  return missed === undefined ? undefined : `${nameOf(missed.revision, missed.key)} is missing`;
 };
 
 /**
@@ -136,7 +136,7 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
     if (sent < due) return `${last ?? revision} is promised after ${sent} of ${due} events`;
     const isProgress = last === undefined;
     if (isProgress && revision < start - 1) return `progress ${revision} before the start`;
-    if (isProgress && sent > due) return `progress ${revision} comes late`;
+    if (isProgress && sent > due) return `progress ${revision} arrived after later events`;
   }
   return undefined;
 };
@@ -158,7 +158,7 @@ const prevKvRight: Check = ({ record, events, known }) => {
 const filterRight: Check = ({ record: { request }, events }) => {
   const isInRange = rangeOf(request);
   const wrong = events.find(({ key, isDelete }) => !isInRange(key) || !passes(request, isDelete));
-  return wrong && `${nameOf(wrong.revision, wrong.key)} was not asked for`;
+  return wrong && `${nameOf(wrong.revision, wrong.key)} does not match the range or filters`;
 };
 
 /** A watcher is notified of a compaction if it needs compacted revisions, and only then. */
@@ -171,22 +171,22 @@ const compactionTold: Check = ({ record, events, start }) => {
     if (!canceled) return "compacted but not canceled";
     if (compactRevision > end.compactRevision) return `${compactRevision} is not compacted`;
     if (start >= compactRevision)
-      return `cancelled at ${compactRevision} although it began at ${start}`;
-    return last >= compactRevision ? `cancelled at ${compactRevision} after ${last}` : undefined;
+      return `canceled at ${compactRevision} although it started at ${start}`;
+    return last >= compactRevision ? `canceled at ${compactRevision} after ${last}` : undefined;
   }
   const isAsked = record.request.startRevision > 0 && start < record.compactRevisionAtCreate;
   if (!isAsked) return undefined;
   if (last >= start) return `got ${last} although ${start} was compacted`;
   return record.completeThrough > 0
-    ? `was not cancelled although ${start} was compacted`
+    ? `was not canceled although ${start} was compacted`
     : undefined;
 };
 
 /** `created` comes first and only once, the ID is as requested, and nothing follows `canceled`. */
 const protocol: Check = ({ record: { received, request } }) => {
   for (const [at, { response }] of received.entries()) {
-    if (response.created !== (at === 0)) return `answer ${at} has created=${response.created}`;
-    if (response.canceled && at < received.length - 1) return "it goes on after its end";
+    if (response.created !== (at === 0)) return `response ${at} has created=${response.created}`;
+    if (response.canceled && at < received.length - 1) return "got a response after cancellation";
     const isOwn = request.watchId === 0 || response.watchId === request.watchId;
     if (!isOwn && response.watchId !== -1) return `the id is ${response.watchId}`;
   }
@@ -199,7 +199,7 @@ const complete: Check = ({ record, events, start, known }) => {
   const { request, completeThrough } = record;
   const due = known.countWantedBy(request, Math.max(start, 0), completeThrough);
   const sent = events.length;
-  return sent < due ? `${due - sent} events never came` : undefined;
+  return sent < due ? `${due - sent} events were never delivered` : undefined;
 };
 
 const guarantees: Readonly<Record<string, Check>> = {
@@ -229,7 +229,7 @@ function describe({ request, received }: WatchRecord): string {
   const { key, rangeEnd, startRevision, filters, prevKv, fragment } = request;
   const range = `[${text(key)}, ${text(rangeEnd)})`;
   const flags = `filters ${filters} prevKv ${prevKv} fragment ${fragment}`;
-  return `watch ${range} from ${startRevision}, ${flags}, ${received.length} answers`;
+  return `watch ${range} from ${startRevision}, ${flags}, ${received.length} responses`;
 }
 
 function isTombstone(kv: KeyValue): boolean {

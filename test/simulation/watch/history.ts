@@ -22,13 +22,13 @@ export class History {
 
   /** Reads the changes since the last call. */
   look(records: RecordStore, currentRevision: number): void {
-    assert.ok(currentRevision >= this.revision, `the store went back from ${this.revision}`);
+    assert.ok(currentRevision >= this.revision, `the revision regressed from ${this.revision}`);
     if (currentRevision === this.revision) return;
     let main = 0;
     records.scanRecords(this.revision + 1, 0, (revision, _sub, tombstone, bytes, start, end) => {
       if (revision > currentRevision) return false;
       if (revision !== main) {
-        assert.equal(revision, main === 0 ? this.revision + 1 : main + 1, "revisions are dense");
+        assert.equal(revision, main === 0 ? this.revision + 1 : main + 1, "gap in revisions");
         main = revision;
         this.#before = new Map(this.#keys);
       }
@@ -37,7 +37,8 @@ export class History {
       const previous = this.#before.get(key);
       const isCreation = !tombstone && kv.createRevision === revision;
       this.changes.push({
-        ...{ revision, key },
+        revision,
+        key,
         kv: tombstone ? undefined : kv,
         previous: isCreation ? undefined : previous,
       });
@@ -45,7 +46,7 @@ export class History {
       else this.#keys.set(key, kv);
       return true;
     });
-    assert.equal(main, currentRevision, "the newest revision has a record");
+    assert.equal(main, currentRevision, "the newest revision has no record");
     this.revision = currentRevision;
   }
 }

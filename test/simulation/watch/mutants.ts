@@ -87,7 +87,7 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "a watcher that leaves during a delivery confuses who was served",
+    name: "removing a watcher during a delivery corrupts the set of unserved watchers",
     plant: () =>
       replace(WatcherIndex.prototype, "remove", (remove) => {
         return function (this: WatcherIndex, watcher) {
@@ -165,7 +165,7 @@ export const mutants: readonly Mutant[] = [
       }),
   },
   {
-    name: "watchers of compacted revisions are not cancelled",
+    name: "watchers of compacted revisions are not canceled",
     plant: () =>
       replace(store, "openStream", (open) => {
         return function (this: WatchableStore, sink) {

@@ -46,7 +46,7 @@ export class ServedMember {
       look();
       return this.#isReady;
     };
-    assert.ok(this.#world.runUntil(isReady, LIMIT_MS), "the member becomes ready");
+    assert.ok(this.#world.runUntil(isReady, LIMIT_MS), "the member did not become ready");
     return this;
   }
 
@@ -66,7 +66,7 @@ export class ServedMember {
   ): Response {
     const call = this.call(path, request);
     this.#world.runUntil(() => call.isDone, LIMIT_MS);
-    assert.ok(call.response !== undefined, call.error?.message ?? `${path} is not answered`);
+    assert.ok(call.response !== undefined, call.error?.message ?? `${path} did not respond`);
     return decode(call.response);
   }
 
@@ -74,7 +74,7 @@ export class ServedMember {
   refusal(path: string, request: Uint8Array): string {
     const call = this.call(path, request);
     this.#world.runUntil(() => call.isDone, LIMIT_MS);
-    assert.ok(call.error !== undefined, `${path} succeeds`);
+    assert.ok(call.error !== undefined, `${path} did not fail`);
     return `${call.error.code} ${call.error.message}`;
   }
 

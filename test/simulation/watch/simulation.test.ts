@@ -29,7 +29,7 @@ test("all guarantees hold under slow readers, compactions and crashes", () => {
   for (const [name, count] of Object.entries(total)) assert.ok(count > SEEDS, `${name}: ${count}`);
 });
 
-test("a seed replays to the last event", () => {
+test("the same seed produces an identical run", () => {
   const first = new WatchSimulation(FIRST_SEED);
   first.play();
   const second = new WatchSimulation(FIRST_SEED);

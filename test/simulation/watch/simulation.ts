@@ -269,14 +269,12 @@ export class WatchSimulation {
     const [key, rangeEnd] = random.pick(RANGES);
     const { revision } = this.member;
     const startRevision = random.pick([
-      ...[
-        0,
-        0,
-        revision + 1,
-        revision,
-        revision + 2 + random.below(10),
-        1 + random.below(revision),
-      ],
+      0,
+      0,
+      revision + 1,
+      revision,
+      revision + 2 + random.below(10),
+      1 + random.below(revision),
       Math.max(1, this.member.mvcc.compactRevision),
       Math.max(1, revision - random.below(20)),
     ]);

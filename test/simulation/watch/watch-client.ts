@@ -101,13 +101,13 @@ export class WatchClient {
       watch.receive(response, compactRevision);
       if (response.canceled) return;
       watch.id = response.watchId;
-      assert.ok(!this.live.has(watch.id), `the id ${watch.id} is taken`);
+      assert.ok(!this.live.has(watch.id), `duplicate watch ID ${watch.id}`);
       this.live.set(watch.id, watch);
     } else if (response.watchId === -1) {
       for (const watch of this.live.values()) watch.receive(response, compactRevision);
     } else {
       const watch = this.live.get(response.watchId);
-      assert.ok(watch !== undefined, `a response for ${response.watchId}, which is not there`);
+      assert.ok(watch !== undefined, `a response for unknown watch ID ${response.watchId}`);
       watch.receive(response, compactRevision);
       if (response.canceled) this.live.delete(response.watchId);
     }
