@@ -1,22 +1,23 @@
-// Compaction: deletes the revisions before a given one in small steps, with requests in between.
+// Incremental MVCC compaction. It deletes superseded revisions in small steps, so that requests
+// keep being served in between. A job goes through these phases:
 //
-//   schedule  readers see the new limit at once; meta/scheduledCompactRev is written
-//   index     the whole key index, some keys per step; this decides which records are kept
-//   records   slices of records from the first on: hash each, list what is not kept
-//   delete    what is listed: with each slice, or after all, when the key index is saved
-//   finished  meta/finishedCompactRev is written with the last deletions
+//   schedule  reads below the revision start to fail; meta/scheduledCompactRev is written
+//   index     compact the key index, some keys per step; this determines the keep set
+//   records   scan the records in order: hash each, and queue those outside the keep set
+//   delete    delete the queued records, during the scan or after the next index checkpoint
+//   finished  meta/finishedCompactRev is written together with the last deletions
 //
-// A saved index (saved-index.ts) needs the records behind it. So the server may hold the deletions
-// back until a new one is saved, which needs them no more: then a start has one at any time.
+// Loading an index checkpoint (saved-index.ts) replays the records written after it, so deleting
+// them would invalidate the checkpoint. The server can therefore defer the deletions until it has
+// written a new checkpoint. That way a usable checkpoint exists at all times.
 //
-// Jobs run one after the other, in the order of scheduling. After a crash the two marks differ, and
-// the job runs again from its beginning, which is harmless. The server calls `step`, and after each
-// slice of records it pauses; this file has no clock.
+// Jobs run one at a time, in FIFO order. After a crash the two meta keys differ and the job runs
+// again, which is safe because it is idempotent. This module has no clock: the server calls `step`
+// and paces the record scan.
 //
-// Scripts compact to a revision and stop at an error. So if auto-maintenance has compacted a
-// revision, a client's request to compact it still succeeds once, as it would without
-// auto-maintenance. While auto-maintenance is ahead of the clients, meta has the highest revision
-// that they have asked for.
+// Scripts typically compact to a revision and abort on an error. So a client's first request for a
+// revision succeeds even if auto-maintenance has already compacted past it. While auto-maintenance
+// is ahead, the meta bucket stores the highest revision that clients have requested.
 
 import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";

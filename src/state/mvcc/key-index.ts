@@ -426,13 +426,12 @@ function place(cells: Int32Array, hash: number, cell: number): void {
   cells[at + 1] = hash;
 }
 
-// Sorts the numbers 0 … n-1 by the keys that they stand for, in steps. `Array.sort` would sort the
-// keys as fast but lose their numbers, and looking these up takes three times as long as the sort.
+// Incremental argsort: orders the indexes 0 … n-1 by their keys. `Array.sort` would sort the keys
+// as fast, but looking up their indexes afterward takes three times as long as the sort.
 //
-// This is a bottom-up merge sort: short runs by insertion, then pairs of runs between two arrays.
-// Runs that are in order already are copied, so sorted keys cost one pass per doubling. It is
-// `IncrementalSort` (base) without a function call per comparison, because it sorts all keys of a
-// store.
+// This is a bottom-up merge sort, with insertion sort for the initial runs. Runs that are already
+// in order are just copied. It duplicates `StepSort` in base/ to avoid a function call per
+// comparison, which matters when sorting every key in the store.
 
 const RUN = 8;
 /** Moves per step: about 0.5 ms if every comparison misses the cache. */
