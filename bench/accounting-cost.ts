@@ -2,7 +2,7 @@
 // alternately with and without it, and returns the median difference.
 
 import { WriteKind, Writers } from "../src/server/usage/writers.ts";
-import { SpaceAccount } from "../src/state/accounting/space-account.ts";
+import { SpaceUsage } from "../src/state/accounting/space-account.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";
 import { ClientInfo } from "../src/wire/rpc.ts";
@@ -14,7 +14,7 @@ const KEYS = 20_000;
 const ROUNDS = 15;
 
 /** Replaces the account and does nothing. */
-class NoAccount extends SpaceAccount {
+class NoAccount extends SpaceUsage {
   override added(): void {}
   override put(): void {}
 }
@@ -24,7 +24,7 @@ class NoAccount extends SpaceAccount {
  */
 export function accountingMicros(): number {
   const measure = (isWith: boolean): number =>
-    isWith ? putMicros(new SpaceAccount(), new Writers()) : putMicros(new NoAccount(), undefined);
+    isWith ? putMicros(new SpaceUsage(), new Writers()) : putMicros(new NoAccount(), undefined);
   // Warm up both variants: late compilation would favour the second one.
   for (const isWith of [true, false]) measure(isWith);
   const differences = Array.from({ length: ROUNDS }, (_, round) => {
@@ -35,7 +35,7 @@ export function accountingMicros(): number {
   return median(differences);
 }
 
-function putMicros(space: SpaceAccount, writers: Writers | undefined): number {
+function putMicros(space: SpaceUsage, writers: Writers | undefined): number {
   const leases = { isAnyAttached: false, attach() {}, detach() {} };
   const index = new KeyIndex({ low: 1, high: 0 });
   const mvcc = new Mvcc({ records: new MemoryStore(), leases, index, onChanges() {} });

@@ -48,24 +48,24 @@ class Bench {
 
   put(key: string, value: string, lease = 0n): void {
     const request = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value), lease });
-    this.served.ask("/etcdserverpb.KV/Put", request, decodePutResponse);
+    this.served.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
   }
 
   delete(key: string): void {
     const request = encodeDeleteRangeRequest({ key: Buffer.from(key) });
-    this.served.ask("/etcdserverpb.KV/DeleteRange", request, decodeDeleteRangeResponse);
+    this.served.invoke("/etcdserverpb.KV/DeleteRange", request, decodeDeleteRangeResponse);
   }
 
   grant(id: bigint): void {
     const request = encodeLeaseGrantRequest({ id, ttl: 600 });
-    this.served.ask("/etcdserverpb.Lease/LeaseGrant", request, decodeLeaseGrantResponse);
+    this.served.invoke("/etcdserverpb.Lease/LeaseGrant", request, decodeLeaseGrantResponse);
   }
 
   usage(prefix = "", depth = 0) {
     const request = encodeUsageRequest({ prefix: Buffer.from(prefix), depth });
     // An earlier survey is cached for a few seconds.
     this.world.runFor(6000);
-    return this.served.ask("/quoratepb.Admin/Usage", request, decodeUsageResponse);
+    return this.served.invoke("/quoratepb.Admin/Usage", request, decodeUsageResponse);
   }
 }
 
@@ -95,7 +95,7 @@ test("usage reports the space by prefix, the largest values and the most written
   assert.equal(bench.usage("", 1).prefixes.length, 2);
   assert.equal(bench.usage("/registry/").prefixes[0]!.keys, 4);
   assert.equal(
-    bench.served.refusal(
+    bench.served.invokeForError(
       "/quoratepb.Admin/Usage",
       encodeUsageRequest({ prefix: Buffer.from("/registry/pods/p") }),
     ),
@@ -143,7 +143,7 @@ test("writers reports the clients that write and their leases", () => {
   for (let i = 0; i < 3; i++) bench.put("a", "value", 5n);
   bench.put("b", "value");
   bench.delete("b");
-  const response = bench.served.ask("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
+  const response = bench.served.invoke("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
   const sums = { puts: 0, deletes: 0, leases: 0 };
   for (const { address, puts, deletes, leases } of response.writers) {
     assert.equal(address, "127.0.0.1");
@@ -163,7 +163,7 @@ test("writers reports the clients that write and their leases", () => {
 test("writers counts the writes that the members refused while the alarm NOSPACE was raised", () => {
   const bench = new Bench();
   const alarm = { action: AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE };
-  bench.served.ask(
+  bench.served.invoke(
     "/etcdserverpb.Maintenance/Alarm",
     encodeAlarmRequest(alarm),
     decodeAlarmResponse,
@@ -174,9 +174,13 @@ test("writers counts the writes that the members refused while the alarm NOSPACE
     "/etcdserverpb.KV/Txn": encodeTxnRequest({ success: [{ requestPut: put }] }),
   };
   for (const [path, request] of Object.entries(requests)) {
-    assert.match(bench.served.refusal(path, request), /database space exceeded/);
+    assert.match(bench.served.invokeForError(path, request), /database space exceeded/);
   }
-  const { writers } = bench.served.ask("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
+  const { writers } = bench.served.invoke(
+    "/quoratepb.Admin/Writers",
+    NOTHING,
+    decodeWritersResponse,
+  );
   assert.deepEqual(
     writers.map(({ rejected }) => rejected),
     [2],
@@ -189,7 +193,11 @@ test("the forecast uses the growth of the last hour", () => {
     for (let i = 0; i < 10; i++) bench.put(`/data/${minute}.${i}`, "x".repeat(10_000));
     bench.world.runFor(60_000);
   }
-  const response = bench.served.ask("/quoratepb.Admin/Forecast", NOTHING, decodeForecastResponse);
+  const response = bench.served.invoke(
+    "/quoratepb.Admin/Forecast",
+    NOTHING,
+    decodeForecastResponse,
+  );
   // 100 KB a minute fill 100 MiB in about seventeen hours.
   const hours = response.exhaustedInMs / 3600_000;
   assert.ok(hours > 10 && hours < 18, `${hours}`);
@@ -251,11 +259,11 @@ test("a write over the quota of a prefix fails with the name of the prefix", () 
   bench.put("/jobs/1", "");
   const request = encodePutRequest({ key: Buffer.from("/jobs/2") });
   assert.equal(
-    bench.served.refusal("/etcdserverpb.KV/Put", request),
+    bench.served.invokeForError("/etcdserverpb.KV/Put", request),
     '8 etcdserver: quota of prefix "/jobs/" exceeded: 1 of 1 keys',
   );
   bench.put("/other", "");
-  const { quotas } = bench.served.ask("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
+  const { quotas } = bench.served.invoke("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
   assert.deepEqual(
     quotas.map(({ prefix, maxBytes, maxKeys, keys, problem }) => [
       ...[text(prefix), maxBytes, maxKeys, keys, problem],

@@ -5,7 +5,7 @@
 
 import type { Member } from "../server/member.ts";
 import type { Waiter } from "../server/replication/proposals.ts";
-import { LeaseReview } from "../state/auth/rights.ts";
+import { LeaseCheckJob } from "../state/auth/rights.ts";
 import { Errors } from "../wire/errors.ts";
 import type { Caller, UnaryCall } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";
@@ -31,9 +31,9 @@ export function proposeFor(
   hasCaughtUp = false,
 ): void {
   const who = member.auth.whoIs(call);
-  const refusal = member.state.authoriser.refuse(who, field, bytes, start, end);
+  const refusal = member.state.authorizer.check(who, field, bytes, start, end);
   // The check of a lease with many keys is left to the members, which do it in steps.
-  if (refusal !== null && !(refusal instanceof LeaseReview)) {
+  if (refusal !== null && !(refusal instanceof LeaseCheckJob)) {
     if (hasCaughtUp || !mayBeOutdated(member)) {
       waiter.fail(refusal);
       return;

@@ -27,7 +27,7 @@ function filled(count: number) {
   const value = Buffer.alloc(4000, "v");
   for (let i = 0; i < count; i++) {
     const request = encodePutRequest({ key: Buffer.from("key"), value });
-    one.ask("/etcdserverpb.KV/Put", request, decodePutResponse);
+    one.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
   }
   return one;
 }
@@ -54,11 +54,11 @@ for (const physical of [false, true]) {
     const { revision } = one.member;
     compactAsAutoMaintenance(one, revision);
     const request = encodeCompactionRequest({ revision, physical });
-    const { header } = one.ask(COMPACT, request, decodeCompactionResponse);
+    const { header } = one.invoke(COMPACT, request, decodeCompactionResponse);
     assert.equal(header?.revision, revision);
     if (physical) assert.equal(one.member.state.compaction.current, undefined);
     assert.equal(
-      one.refusal(COMPACT, request),
+      one.invokeForError(COMPACT, request),
       "11 etcdserver: mvcc: required revision has been compacted",
     );
   });
@@ -69,8 +69,8 @@ test("defrag frees what was compacted, also when the disk is full", () => {
   const { member } = one;
   one.world.machine(1n).disk.roomBytes = 1000;
   const request = encodeCompactionRequest({ revision: member.revision, physical: true });
-  one.ask(COMPACT, request, decodeCompactionResponse);
-  const response = one.ask(DEFRAGMENT, NOTHING, decodeDefragmentResponse);
+  one.invoke(COMPACT, request, decodeCompactionResponse);
+  const response = one.invoke(DEFRAGMENT, NOTHING, decodeDefragmentResponse);
   assert.deepEqual(response, { header: undefined });
   const { sizeBytes } = member.backend;
   assert.ok(sizeBytes < 150_000, `nearly nothing is left of 2 MB: ${sizeBytes}`);

@@ -3,7 +3,7 @@
 import type { Member } from "../server/member.ts";
 import { faultOf } from "../server/replication/fault.ts";
 import type { Waiter } from "../server/replication/proposals.ts";
-import type { Outcome } from "../state/outcome.ts";
+import type { ApplyOutcome } from "../state/outcome.ts";
 import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
 import {
   type Caller,
@@ -89,14 +89,14 @@ export class ProposalWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
   readonly #call: UnaryCall;
-  readonly #answer: (outcome: Outcome) => void;
+  readonly #answer: (outcome: ApplyOutcome) => void;
 
-  constructor(call: UnaryCall, answer: (outcome: Outcome) => void) {
+  constructor(call: UnaryCall, answer: (outcome: ApplyOutcome) => void) {
     this.#call = call;
     this.#answer = answer;
   }
 
-  settle(outcome: Outcome): void {
+  settle(outcome: ApplyOutcome): void {
     if (outcome.error !== null) this.#call.fail(outcome.error);
     else this.#answer(outcome);
   }

@@ -25,7 +25,7 @@ for (const [what, message] of UNREADABLE) {
       if (method.kind !== "unary") continue;
       let refusal: string;
       try {
-        refusal = bench.refusal(path, message);
+        refusal = bench.invokeForError(path, message);
       } catch (error) {
         // The transport converts this error to a response.
         assert.ok(error instanceof ProtoError, `${path}: ${error}`);
@@ -34,7 +34,7 @@ for (const [what, message] of UNREADABLE) {
       assert.match(refusal, new RegExp(`^${Code.Internal} .*unmarshalling`), path);
     }
     const put = encodePutRequest({ key: Buffer.from("k") });
-    const { header } = bench.ask("/etcdserverpb.KV/Put", put, decodePutResponse);
+    const { header } = bench.invoke("/etcdserverpb.KV/Put", put, decodePutResponse);
     assert.equal(header?.revision, 2);
   });
 }

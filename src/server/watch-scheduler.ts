@@ -104,7 +104,7 @@ export class WatchScheduler {
   };
 
   #flush(beganMs: number): void {
-    const gathered = this.#store.gatheredCount;
+    const gathered = this.#store.pendingEventCount;
     const responses = this.#send("flush", beganMs);
     if (responses === 0) return;
     // Only responses beyond one per event count: many changes that each go to a different watcher
@@ -114,9 +114,13 @@ export class WatchScheduler {
   }
 
   #pauseAfterDelivery(): void {
-    const { pauseMsPerResponse, pauseMsMin, pauseMsMax } = this.#store.limits;
-    const pauseMs = Math.min(this.#responses * pauseMsPerResponse, pauseMsMax);
-    if (pauseMs >= pauseMsMin) this.#pausedUntilMs = this.#clock.monotonicMs() + pauseMs;
+    const {
+      pauseMsPerResponse,
+      minPauseMs,
+      maxPauseMs,
+    } = this.#store.limits;
+    const pauseMs = Math.min(this.#responses * pauseMsPerResponse, maxPauseMs);
+    if (pauseMs >= minPauseMs) this.#pausedUntilMs = this.#clock.monotonicMs() + pauseMs;
     this.#responses = 0;
   }
 
@@ -149,7 +153,7 @@ export class WatchScheduler {
       this.#isScheduled = true;
       this.#clock.endOfTurn(this.#step);
     }
-    if (store.areListenersBehind && !this.#isCalling) {
+    if (store.hasPendingListeners && !this.#isCalling) {
       this.#isCalling = true;
       const job = { step: () => this.#isStopped || store.callListeners() };
       this.#clock.jobs.clients.add(job, LISTENING, () => {
@@ -211,7 +215,7 @@ export class WatchScheduler {
     const nowMs = this.#clock.monotonicMs();
     if (nowMs - this.#reviewedAtMs < REVIEW_MS) return;
     this.#reviewedAtMs = nowMs;
-    const lag = this.#store.lag().revisionsMax;
+    const lag = this.#store.lag().maxRevisions;
     const factor = lag > this.#lagAtReview ? this.#pauseFactor / 2 : this.#pauseFactor * 2;
     this.#pauseFactor = Math.min(PAUSE_FACTOR_MAX, Math.max(PAUSE_FACTOR_MIN, factor));
     this.#lagAtReview = lag;

@@ -29,7 +29,7 @@ export class Alarms {
     });
   }
 
-  forget(): void {
+  clear(): void {
     this.#active.clear();
     this.#counts.clear();
   }
@@ -51,8 +51,8 @@ export class Alarms {
 
   /** Writes the alarm, unless it is active already. */
   activate(memberID: bigint, alarm: AlarmType): AlarmMember {
-    const known = this.#active.get(keyOf({ memberID, alarm }));
-    if (known !== undefined) return known;
+    const existing = this.#active.get(keyOf({ memberID, alarm }));
+    if (existing !== undefined) return existing;
     const member: AlarmMember = { memberID, alarm };
     this.#add(member);
     this.#records.put(Bucket.alarm, encodeAlarmMember(member), NO_VALUE);
@@ -60,12 +60,12 @@ export class Alarms {
   }
 
   deactivate(memberID: bigint, alarm: AlarmType): AlarmMember | undefined {
-    const known = this.#active.get(keyOf({ memberID, alarm }));
-    if (known === undefined) return undefined;
-    this.#active.delete(keyOf(known));
+    const existing = this.#active.get(keyOf({ memberID, alarm }));
+    if (existing === undefined) return undefined;
+    this.#active.delete(keyOf(existing));
     this.#counts.set(alarm, this.#counts.get(alarm)! - 1);
-    this.#records.delete(Bucket.alarm, encodeAlarmMember(known));
-    return known;
+    this.#records.delete(Bucket.alarm, encodeAlarmMember(existing));
+    return existing;
   }
 
   #add(member: AlarmMember): void {

@@ -8,8 +8,8 @@ import { AlarmAction, AlarmType } from "../wire/generated/messages/rpc-maintenan
 import { encodeRequestOp } from "../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { HANDLERS } from "./apply.ts";
-import { TxnPieces } from "./mvcc/txn-result.ts";
-import type { Outcome } from "./outcome.ts";
+import { TxnResponseEncoder } from "./mvcc/txn-result.ts";
+import type { ApplyOutcome } from "./outcome.ts";
 
 const corrupt = { action: AlarmAction.ACTIVATE, memberID: 5n, alarm: AlarmType.CORRUPT };
 const noSpace = { action: AlarmAction.ACTIVATE, memberID: 5n, alarm: AlarmType.NOSPACE };
@@ -41,7 +41,7 @@ test("an entry that no member can parse is skipped", () => {
   assert.equal(s.state.appliedIndex, 1);
   s.put("a", "1");
   for (const field of Object.values(RequestField)) {
-    if (!HANDLERS.has(field) || HANDLERS.get(field)!.readsOnly) continue;
+    if (!HANDLERS.has(field) || HANDLERS.get(field)!.isReadOnly) continue;
     // A field that is longer than the request.
     assertUnchanged(s, () => s.apply(field, bytes("\x0a\x7f")));
   }
@@ -53,7 +53,7 @@ test("an entry that no member can parse is skipped", () => {
   assert.equal(s.put("a", "3").error, null);
 });
 
-function assertUnchanged(s: AppliedState, apply: () => Outcome): void {
+function assertUnchanged(s: AppliedState, apply: () => ApplyOutcome): void {
   const { revision } = s.put("a", "1");
   const { appliedIndex } = s.state;
   const outcome = apply();
@@ -109,12 +109,12 @@ test("reads in the log are skipped without a local waiter, but a txn is still va
     assert.equal(read.range?.kvs.count ?? 0, s === awaited ? 1 : 0);
     const txn = s.txn({ success: [{ requestRange: everything }] });
     assert.equal(txn.txn!.ops[0]!.range !== null, s === awaited);
-    const response = new TxnPieces(txn.txn!);
+    const response = new TxnResponseEncoder(txn.txn!);
     while (!response.size());
     assert.ok(response.sizeBytes > 0);
     const future = { requestRange: { ...everything, revision: 100 } };
-    const refused = s.txn({ success: [{ requestPut: { key: bytes("b") } }, future] });
-    assert.equal(refused.error, Errors.FutureRev);
+    const rejected = s.txn({ success: [{ requestPut: { key: bytes("b") } }, future] });
+    assert.equal(rejected.error, Errors.FutureRev);
     assert.equal(s.state.mvcc.currentRevision, 3);
   }
 });

@@ -42,9 +42,9 @@ import {
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_TEXT, MALFORMED_TEXT, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
-import { ACCOUNT_CHANGES, type AccountChangeKind, isForAdmins } from "./auth/requests.ts";
-import { LeaseReview } from "./auth/rights.ts";
-import { DetachJob } from "./lease/leases.ts";
+import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
+import { LeaseCheckJob } from "./auth/rights.ts";
+import { DeleteLeaseKeysJob } from "./lease/leases.ts";
 import { compareMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
 import {
@@ -52,18 +52,18 @@ import {
   DeleteJob,
   deleteKey,
   executePut,
-  missesPrevious,
+  isPreviousUncached,
   TxnJob,
   type TxnOptions,
 } from "./mvcc/txn.ts";
 import { txnCostBytes } from "./mvcc/txn-plan.ts";
-import { Outcome } from "./outcome.ts";
+import { ApplyOutcome } from "./outcome.ts";
 import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./quota.ts";
 import { RangeResult, range } from "./range/range.ts";
 import type { State } from "./state.ts";
 
 /** Parse errors that Go members hit too. Such an entry would crash them, so it is safe to skip. */
-const UNREADABLE: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);
+const MALFORMED_MESSAGES: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);
 
 const proposal = new Proposal();
 
@@ -73,8 +73,8 @@ const proposal = new Proposal();
  *
  * @throws UnsupportedEntry if the entry requires a newer version
  */
-export function apply(state: State, index: number, term: number, data: Uint8Array): Outcome {
-  const outcome = new Outcome(index, term);
+export function apply(state: State, index: number, term: number, data: Uint8Array): ApplyOutcome {
+  const outcome = new ApplyOutcome(index, term);
   if (index <= state.appliedIndex) {
     outcome.isReplay = true;
     return outcome;
@@ -91,9 +91,9 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
     if (data.length > 0) applyRequest(state, data, outcome);
   } catch (error) {
     // Ignore requests that etcd 3.5 wrote for its v2 store.
-    if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipUnreadable(error, outcome);
+    if (!(error instanceof ProtoError && decodeLegacyRequest(data))) skipMalformed(error, outcome);
   }
-  if (outcome.rest === null) finish(state, outcome);
+  if (outcome.continuation === null) finish(state, outcome);
   else {
     state.records.holdBatch();
     state.mvcc.pause();
@@ -102,19 +102,23 @@ export function apply(state: State, index: number, term: number, data: Uint8Arra
 }
 
 /** Applies the next slice of an entry. Returns true when the entry is applied. */
-export function applySlice(state: State, outcome: Outcome): boolean {
+export function applySlice(state: State, outcome: ApplyOutcome): boolean {
   const { mvcc } = state;
-  assert(outcome.rest !== null, "applySlice called for a finished entry: index", outcome.index);
+  assert(
+    outcome.continuation !== null,
+    "applySlice called for a finished entry: index",
+    outcome.index,
+  );
   mvcc.resume();
   try {
-    if (!outcome.rest.step()) {
+    if (!outcome.continuation.step()) {
       mvcc.pause();
       return false;
     }
   } catch (error) {
-    skipUnreadable(error, outcome);
+    skipMalformed(error, outcome);
   }
-  outcome.rest = null;
+  outcome.continuation = null;
   finish(state, outcome);
   return true;
 }
@@ -122,17 +126,17 @@ export function applySlice(state: State, outcome: Outcome): boolean {
 /**
  * Skips a malformed entry. This is safe because requests are parsed before they change anything.
  */
-function skipUnreadable(error: unknown, outcome: Outcome): void {
+function skipMalformed(error: unknown, outcome: ApplyOutcome): void {
   if (!(error instanceof ProtoError)) throw error;
-  if (!UNREADABLE.has(error.message)) {
+  if (!MALFORMED_MESSAGES.has(error.message)) {
     const what = `a request with an unsupported encoding (${error.message})`;
     throw new UnsupportedEntry(outcome.index, what);
   }
   outcome.skip(`malformed request (${error.message})`);
 }
 
-function finish(state: State, outcome: Outcome): void {
-  if (outcome.error === null && !outcome.hasRoom) {
+function finish(state: State, outcome: ApplyOutcome): void {
+  if (outcome.error === null && !outcome.fitsQuota) {
     outcome.error = Errors.NoSpace;
     outcome.shouldRaiseNoSpace = !state.alarms.isActive(AlarmType.NOSPACE);
   }
@@ -140,7 +144,7 @@ function finish(state: State, outcome: Outcome): void {
   state.records.setApplied(outcome.index, outcome.term);
 }
 
-function applyRequest(state: State, data: Uint8Array, outcome: Outcome): void {
+function applyRequest(state: State, data: Uint8Array, outcome: ApplyOutcome): void {
   readProposal(data, proposal);
   const { field, start, end } = proposal;
   outcome.field = field;
@@ -151,41 +155,46 @@ function applyRequest(state: State, data: Uint8Array, outcome: Outcome): void {
     throw new UnsupportedEntry(outcome.index, `a request of unknown type ${field}`);
   }
   const isAwaited = state.isAwaited(proposal.idHigh, proposal.idLow48);
-  if (!isAwaited && handler.readsOnly) return;
+  if (!isAwaited && handler.isReadOnly) return;
 
   outcome.error =
-    refuseUnlessAdmin(state, field) ??
-    refuseIfCorrupt(state, field) ??
-    refuseIfNoSpace(state, field, data, start, end) ??
-    state.authoriser.refuse(proposal, field, data, start, end);
-  if (outcome.error instanceof LeaseReview) {
-    outcome.rest = applyAfter(outcome.error, state, data, outcome);
+    checkAdmin(state, field) ??
+    checkCorruptAlarm(state, field) ??
+    checkNoSpaceAlarm(state, field, data, start, end) ??
+    state.authorizer.check(proposal, field, data, start, end);
+  if (outcome.error instanceof LeaseCheckJob) {
+    outcome.continuation = applyAfter(outcome.error, state, data, outcome);
     outcome.error = null;
     return;
   }
   if (outcome.error !== null) return;
-  outcome.hasRoom =
+  outcome.fitsQuota =
     state.quota.isAvailable(costBoundOf(field, end - start)) ||
     state.quota.isAvailable(costOf(field, data, start, end));
-  outcome.rest = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
+  outcome.continuation = handler.handle(state, data, start, end, outcome, isAwaited) ?? null;
 }
 
 /** Returns a job that finishes a lease permission check and then retries the request. */
-function applyAfter(review: LeaseReview, state: State, data: Uint8Array, outcome: Outcome): Job {
+function applyAfter(
+  leaseCheck: LeaseCheckJob,
+  state: State,
+  data: Uint8Array,
+  outcome: ApplyOutcome,
+): Job {
   const step = (): boolean => {
-    if (!review.step()) return false;
-    outcome.rest = null;
+    if (!leaseCheck.step()) return false;
+    outcome.continuation = null;
     applyRequest(state, data, outcome);
-    return outcome.rest === null;
+    return outcome.continuation === null;
   };
   return { step };
 }
 
-function refuseUnlessAdmin(state: State, field: number): RpcError | null {
-  return isForAdmins(field) ? state.rights.refuseAdmin(proposal) : null;
+function checkAdmin(state: State, field: number): RpcError | null {
+  return requiresAdmin(field) ? state.permissions.checkAdmin(proposal) : null;
 }
 
-const REFUSED_IF_CORRUPT: ReadonlySet<number> = new Set([
+const REJECTED_IF_CORRUPT: ReadonlySet<number> = new Set([
   RequestField.Range,
   RequestField.Put,
   RequestField.DeleteRange,
@@ -195,13 +204,13 @@ const REFUSED_IF_CORRUPT: ReadonlySet<number> = new Set([
   RequestField.LeaseRevoke,
 ]);
 
-function refuseIfCorrupt(state: State, field: number): RpcError | null {
+function checkCorruptAlarm(state: State, field: number): RpcError | null {
   if (!state.alarms.isActive(AlarmType.CORRUPT)) return null;
-  return REFUSED_IF_CORRUPT.has(field) ? Errors.Corrupt : null;
+  return REJECTED_IF_CORRUPT.has(field) ? Errors.Corrupt : null;
 }
 
 /** Only puts, lease grants and transactions with puts need space. */
-function refuseIfNoSpace(
+function checkNoSpaceAlarm(
   state: State,
   field: number,
   data: Uint8Array,
@@ -243,14 +252,14 @@ function costBoundOf(field: number, length: number): number {
 
 interface Handler {
   /** Read-only requests are skipped unless a client of this member is waiting for the response. */
-  readonly readsOnly: boolean;
+  readonly isReadOnly: boolean;
   /** Executes the request. Returns a job to finish it if it would take more than about 0.5 ms. */
   handle(
     state: State,
     bytes: Uint8Array,
     start: number,
     end: number,
-    outcome: Outcome,
+    outcome: ApplyOutcome,
     isAwaited: boolean,
   ): Job | undefined;
 }
@@ -264,7 +273,7 @@ const UNAWAITED: TxnOptions = { isAwaited: false, isReadOnly: false };
 /**
  * Returns a job that retries a handler after a cache miss. The handler must have changed nothing.
  */
-function again(handle: Handler["handle"], ...request: Parameters<Handler["handle"]>): Job {
+function retry(handle: Handler["handle"], ...request: Parameters<Handler["handle"]>): Job {
   return { step: () => handle(...request) === undefined };
 }
 
@@ -273,8 +282,8 @@ const put: Handler["handle"] = (state, bytes, start, end, outcome, isAwaited) =>
   readPut(bytes, start, end, putView);
   outcome.error = checkPut(mvcc, leases.exists, bytes, putView);
   if (outcome.error !== null) return undefined;
-  if (missesPrevious(mvcc, bytes, putView, isAwaited))
-    return again(put, state, bytes, start, end, outcome, isAwaited);
+  if (isPreviousUncached(mvcc, bytes, putView, isAwaited))
+    return retry(put, state, bytes, start, end, outcome, isAwaited);
   if (putView.prevKv && isAwaited) outcome.previous = new KeyValueList();
   mvcc.begin();
   executePut(mvcc, bytes, putView, outcome.previous);
@@ -294,8 +303,8 @@ const deleteRange: Handler["handle"] = (state, bytes, start, end, outcome, isAwa
   const { mvcc } = state;
   readDelete(bytes, start, end, deleteView);
   const isOneKey = deleteView.rangeEndStart === deleteView.rangeEndEnd;
-  if (isOneKey && missesPrevious(mvcc, bytes, deleteView, isAwaited)) {
-    return again(deleteRange, state, bytes, start, end, outcome, isAwaited);
+  if (isOneKey && isPreviousUncached(mvcc, bytes, deleteView, isAwaited)) {
+    return retry(deleteRange, state, bytes, start, end, outcome, isAwaited);
   }
   if (deleteView.prevKv && isAwaited) outcome.previous = new KeyValueList();
   mvcc.begin();
@@ -361,7 +370,7 @@ const leaseRevoke: Handler["handle"] = (state, bytes, start, end, outcome) => {
     return undefined;
   }
   mvcc.begin();
-  const job = new DetachJob(mvcc, lease);
+  const job = new DeleteLeaseKeysJob(mvcc, lease);
   const step = (): boolean => {
     if (!job.step()) return false;
     leases.remove(lease);
@@ -395,8 +404,8 @@ const alarm: Handler["handle"] = (state, bytes, start, end, outcome) => {
   } else if (action === AlarmAction.ACTIVATE && type !== AlarmType.NONE) {
     outcome.alarms = [alarms.activate(memberID, type)];
   } else if (action === AlarmAction.DEACTIVATE) {
-    const gone = alarms.deactivate(memberID, type);
-    if (gone !== undefined) outcome.alarms = [gone];
+    const removed = alarms.deactivate(memberID, type);
+    if (removed !== undefined) outcome.alarms = [removed];
   }
 };
 
@@ -425,15 +434,15 @@ const downgradeInfoSet: Handler["handle"] = (state, bytes, start, end, outcome) 
   else state.members.setDowngrade({ enabled, targetVersion: enabled ? ver : "" });
 };
 
-const nothing: Handler["handle"] = () => {};
+const noop: Handler["handle"] = () => {};
 
 /** Handles a request that changes users or roles. */
-function accountChange(kind: AccountChangeKind): Handler {
-  const change = ACCOUNT_CHANGES[kind];
+function authChange(kind: AuthChangeKind): Handler {
+  const change = AUTH_CHANGES[kind];
   return {
-    readsOnly: false,
+    isReadOnly: false,
     handle: (state, bytes, start, end, outcome) => {
-      const result = change(state.accounts, bytes, start, end, outcome.index);
+      const result = change(state.authStore, bytes, start, end, outcome.index);
       if (result === null || result instanceof RpcError) outcome.error = result;
       else if (!result.step()) return result;
       return undefined;
@@ -445,37 +454,37 @@ function accountChange(kind: AccountChangeKind): Handler {
 type Kind = Exclude<keyof typeof RequestField, "None" | "V2">;
 
 const BY_KIND: Record<Kind, Handler> = {
-  Put: { readsOnly: false, handle: put },
-  Range: { readsOnly: true, handle: readKeys },
-  DeleteRange: { readsOnly: false, handle: deleteRange },
-  Txn: { readsOnly: false, handle: txn },
-  Compaction: { readsOnly: false, handle: compaction },
-  LeaseGrant: { readsOnly: false, handle: leaseGrant },
-  LeaseRevoke: { readsOnly: false, handle: leaseRevoke },
-  LeaseCheckpoint: { readsOnly: false, handle: leaseCheckpoint },
-  Alarm: { readsOnly: false, handle: alarm },
-  ClusterVersionSet: { readsOnly: false, handle: clusterVersionSet },
-  ClusterMemberAttrSet: { readsOnly: false, handle: clusterMemberAttrSet },
-  DowngradeInfoSet: { readsOnly: false, handle: downgradeInfoSet },
-  DowngradeVersionTest: { readsOnly: false, handle: nothing },
-  AuthEnable: accountChange("AuthEnable"),
-  AuthDisable: accountChange("AuthDisable"),
-  Authenticate: accountChange("Authenticate"),
+  Put: { isReadOnly: false, handle: put },
+  Range: { isReadOnly: true, handle: readKeys },
+  DeleteRange: { isReadOnly: false, handle: deleteRange },
+  Txn: { isReadOnly: false, handle: txn },
+  Compaction: { isReadOnly: false, handle: compaction },
+  LeaseGrant: { isReadOnly: false, handle: leaseGrant },
+  LeaseRevoke: { isReadOnly: false, handle: leaseRevoke },
+  LeaseCheckpoint: { isReadOnly: false, handle: leaseCheckpoint },
+  Alarm: { isReadOnly: false, handle: alarm },
+  ClusterVersionSet: { isReadOnly: false, handle: clusterVersionSet },
+  ClusterMemberAttrSet: { isReadOnly: false, handle: clusterMemberAttrSet },
+  DowngradeInfoSet: { isReadOnly: false, handle: downgradeInfoSet },
+  DowngradeVersionTest: { isReadOnly: false, handle: noop },
+  AuthEnable: authChange("AuthEnable"),
+  AuthDisable: authChange("AuthDisable"),
+  Authenticate: authChange("Authenticate"),
   // Only Go members put read-only auth requests in the log.
-  AuthStatus: { readsOnly: true, handle: nothing },
-  AuthUserAdd: accountChange("AuthUserAdd"),
-  AuthUserDelete: accountChange("AuthUserDelete"),
-  AuthUserGet: { readsOnly: true, handle: nothing },
-  AuthUserChangePassword: accountChange("AuthUserChangePassword"),
-  AuthUserGrantRole: accountChange("AuthUserGrantRole"),
-  AuthUserRevokeRole: accountChange("AuthUserRevokeRole"),
-  AuthUserList: { readsOnly: false, handle: nothing },
-  AuthRoleList: { readsOnly: false, handle: nothing },
-  AuthRoleAdd: accountChange("AuthRoleAdd"),
-  AuthRoleDelete: accountChange("AuthRoleDelete"),
-  AuthRoleGet: { readsOnly: true, handle: nothing },
-  AuthRoleGrantPermission: accountChange("AuthRoleGrantPermission"),
-  AuthRoleRevokePermission: accountChange("AuthRoleRevokePermission"),
+  AuthStatus: { isReadOnly: true, handle: noop },
+  AuthUserAdd: authChange("AuthUserAdd"),
+  AuthUserDelete: authChange("AuthUserDelete"),
+  AuthUserGet: { isReadOnly: true, handle: noop },
+  AuthUserChangePassword: authChange("AuthUserChangePassword"),
+  AuthUserGrantRole: authChange("AuthUserGrantRole"),
+  AuthUserRevokeRole: authChange("AuthUserRevokeRole"),
+  AuthUserList: { isReadOnly: false, handle: noop },
+  AuthRoleList: { isReadOnly: false, handle: noop },
+  AuthRoleAdd: authChange("AuthRoleAdd"),
+  AuthRoleDelete: authChange("AuthRoleDelete"),
+  AuthRoleGet: { isReadOnly: true, handle: noop },
+  AuthRoleGrantPermission: authChange("AuthRoleGrantPermission"),
+  AuthRoleRevokePermission: authChange("AuthRoleRevokePermission"),
 };
 
 /** Handlers by the field number of the request. */

@@ -11,7 +11,7 @@ import { Code, RpcError } from "../wire/status.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 
 /** The error for a malformed change. No member proposes such a change, which would crash etcd. */
-const UnreadableChange = new RpcError(Code.Unknown, "membership: malformed configuration change");
+const MalformedChange = new RpcError(Code.Unknown, "membership: malformed configuration change");
 
 type MemberStore = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
 
@@ -39,12 +39,12 @@ interface DowngradeInfo {
 }
 
 /** A difference between the membership in the database and the membership according to the log. */
-interface Correction {
+interface MemberCorrection {
   readonly id: bigint;
   /** Describes the discrepancy, as a phrase that follows the member's ID. */
-  readonly what: string;
+  readonly description: string;
   /** The correct record, or undefined if the member should not exist. */
-  readonly right: MemberRecord | undefined;
+  readonly expected: MemberRecord | undefined;
 }
 
 export class Members {
@@ -81,7 +81,7 @@ export class Members {
     if (downgrade !== undefined) this.downgrade = decodeDowngrade(downgrade);
   }
 
-  forget(): void {
+  clear(): void {
     this.#members.clear();
     this.#removed.clear();
     this.clusterVersion = undefined;
@@ -116,17 +116,17 @@ export class Members {
    * Returns the error for an invalid change, or null. It must not throw, because all members have
    * to reach the same result even for a change that should never have been proposed.
    */
-  refusal(change: ConfChange): RpcError | null {
+  validate(change: ConfChange): RpcError | null {
     const { nodeId } = change;
     if (this.#removed.has(nodeId)) return Errors.MemberNotFound;
     switch (change.type) {
       case ConfChangeType.ConfChangeAddNode:
       case ConfChangeType.ConfChangeAddLearnerNode: {
         const context = contextOf(change);
-        if (context === undefined) return UnreadableChange;
-        if (context.isPromote) return this.#refusePromotion(nodeId);
+        if (context === undefined) return MalformedChange;
+        if (context.isPromote) return this.#validatePromotion(nodeId);
         const asLearner = change.type === ConfChangeType.ConfChangeAddLearnerNode;
-        return this.#refuseAddition(context, asLearner && context.isLearner);
+        return this.#validateAddition(context, asLearner && context.isLearner);
       }
       case ConfChangeType.ConfChangeRemoveNode:
         if (!this.#members.has(nodeId)) return Errors.MemberNotFound;
@@ -134,11 +134,11 @@ export class Members {
       case ConfChangeType.ConfChangeUpdateNode: {
         if (!this.#members.has(nodeId)) return Errors.MemberNotFound;
         const context = contextOf(change);
-        if (context === undefined) return UnreadableChange;
+        if (context === undefined) return MalformedChange;
         return this.#isUrlUsed(context.peerUrls, nodeId) ? Errors.PeerURLExist : null;
       }
       default:
-        return UnreadableChange;
+        return MalformedChange;
     }
   }
 
@@ -175,31 +175,31 @@ export class Members {
   /**
    * Returns the differences between this membership and `logged`, which was rebuilt from the log.
    */
-  corrections(logged: Members): Correction[] {
-    const found: Correction[] = [];
+  corrections(logged: Members): MemberCorrection[] {
+    const found: MemberCorrection[] = [];
     for (const { id, name, isLearner, peerUrls, clientUrls } of this.all()) {
       const known = logged.find(id);
-      const add = (what: string): void => {
+      const add = (description: string): void => {
         // Attributes are republished at every startup, so the database may have the newer values.
         const named = name === "" && clientUrls.length === 0 ? {} : { name, clientUrls };
-        found.push({ id, what, right: known && { ...known, ...named } });
+        found.push({ id, description, expected: known && { ...known, ...named } });
       };
       if (known === undefined) add("was removed from the cluster");
       else if (isLearner !== known.isLearner) add(`is a ${known.isLearner ? "learner" : "voter"}`);
       else if (peerUrls.join() !== known.peerUrls.join()) add(`has the URLs ${known.peerUrls}`);
       else if (name === "" && known.name !== "") add(`has the name ${known.name}`);
     }
-    for (const right of logged.all()) {
-      if (this.#members.has(right.id) || this.#removed.has(right.id)) continue;
-      found.push({ id: right.id, what: "is missing", right });
+    for (const expected of logged.all()) {
+      if (this.#members.has(expected.id) || this.#removed.has(expected.id)) continue;
+      found.push({ id: expected.id, description: "is missing", expected });
     }
     return found;
   }
 
-  correct(corrections: readonly Correction[]): void {
-    for (const { id, right } of corrections) {
-      if (right === undefined) this.#remove(id);
-      else this.#save(right);
+  correct(corrections: readonly MemberCorrection[]): void {
+    for (const { id, expected } of corrections) {
+      if (expected === undefined) this.#remove(id);
+      else this.#save(expected);
     }
   }
 
@@ -241,13 +241,13 @@ export class Members {
     this.clusterVersion = version;
   }
 
-  #refusePromotion(id: bigint): RpcError | null {
+  #validatePromotion(id: bigint): RpcError | null {
     const member = this.#members.get(id);
     if (member === undefined) return Errors.MemberNotFound;
     return member.isLearner ? null : Errors.MemberNotLearner;
   }
 
-  #refuseAddition(added: MemberRecord, isLearner: boolean): RpcError | null {
+  #validateAddition(added: MemberRecord, isLearner: boolean): RpcError | null {
     if (this.#members.has(added.id)) return Errors.MemberExist;
     if (this.#isUrlUsed(added.peerUrls, added.id)) return Errors.PeerURLExist;
     if (!isLearner) return null;
@@ -255,10 +255,10 @@ export class Members {
     return learners.length >= this.#maxLearners ? Errors.TooManyLearners : null;
   }
 
-  #isUrlUsed(urls: readonly string[], exceptOf: bigint): boolean {
+  #isUrlUsed(urls: readonly string[], excludedId: bigint): boolean {
     const wanted = new Set(urls);
     for (const member of this.#members.values()) {
-      if (member.id === exceptOf) continue;
+      if (member.id === excludedId) continue;
       if (member.peerUrls.some((url) => wanted.has(url))) return true;
     }
     return false;

@@ -9,7 +9,7 @@ import type { KeyValueList } from "./mvcc/key-value-list.ts";
 import type { TxnResult } from "./mvcc/txn-result.ts";
 import type { RangeResult } from "./range/range.ts";
 
-export class Outcome {
+export class ApplyOutcome {
   readonly index: number;
   readonly term: number;
   /** The request's field number in InternalRaftRequest (`RequestField`); 0 for an empty entry. */
@@ -28,9 +28,9 @@ export class Outcome {
   /** True if the entry had already been applied before a restart. No other result is set then. */
   isReplay = false;
   /** The job that applies the entry's remaining slices, or null once it is fully applied. */
-  rest: Job | null = null;
+  continuation: Job | null = null;
   /** False if the request exceeded this member's quota. */
-  hasRoom = true;
+  fitsQuota = true;
   /** True if this member has exceeded its quota and the NOSPACE alarm is not active yet. */
   shouldRaiseNoSpace = false;
 

@@ -19,7 +19,7 @@ export class Quota {
    * Returns the bytes that auto-maintenance can reclaim: free pages and compactable history.
    * Without auto-maintenance it returns 0, which gives etcd's behavior.
    */
-  spareBytes: () => number = () => 0;
+  reclaimableBytes: () => number = () => 0;
   readonly #store: { readonly sizeBytes: number };
 
   /**
@@ -39,8 +39,12 @@ export class Quota {
 
   /** Reports whether another `costBytes` fit within the quota. */
   isAvailable(costBytes: number): boolean {
-    const leftBytes = this.quotaBytes - this.#store.sizeBytes;
-    return costBytes === 0 || costBytes < leftBytes || costBytes < leftBytes + this.spareBytes();
+    const remainingBytes = this.quotaBytes - this.#store.sizeBytes;
+    return (
+      costBytes === 0 ||
+      costBytes < remainingBytes ||
+      costBytes < remainingBytes + this.reclaimableBytes()
+    );
   }
 }
 

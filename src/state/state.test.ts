@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { AppliedState, bytes } from "../../test/model/applied-state.ts";
 import { MemoryStore } from "../../test/model/memory-store.ts";
 import { stateOptions } from "../../test/model/pair.ts";
-import { WithAccounts } from "../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../test/model/with-accounts.ts";
 import { AuthKey, Bucket, MetaKey, revisionBytes } from "../storage/schema.ts";
 import {
   AlarmAction,
@@ -22,7 +22,7 @@ test("a new directory has auth revision 1, and authentication stays enabled afte
   store.put(Bucket.auth, AuthKey.enabled, Uint8Array.of(0));
   State.open(stateOptions(store));
   store.put(Bucket.auth, AuthKey.enabled, Uint8Array.of(1));
-  assert.equal(State.open(stateOptions(store)).accounts.isEnabled, true);
+  assert.equal(State.open(stateOptions(store)).authStore.isEnabled, true);
 });
 
 test("opening in steps reports its progress", () => {
@@ -37,7 +37,7 @@ test("opening in steps reports its progress", () => {
 });
 
 test("a received snapshot is loaded in small steps while reads see the old state", () => {
-  const leader = new WithAccounts();
+  const leader = new AuthFixture();
   for (let n = 1; n <= 3000; n++) leader.grant(BigInt(n));
   for (let n = 0; n < 3000; n++) leader.put(`new ${(n * 7919) % 3000}`, "", { lease: 1n });
   for (let n = 0; n < 3000; n++) leader.user(`user ${n}`);
@@ -53,20 +53,20 @@ test("a received snapshot is loaded in small steps while reads see the old state
   };
   const s = new AppliedState();
   s.put("old", "1");
-  const keys = s.state.preparing(store);
+  const keys = s.state.prepareReplacement(store);
   let steps = 0;
   for (let read = 0; !keys.step(100); steps++) {
     assert.ok(keys.recordCount - read <= 100 && visited <= 500);
     read = keys.recordCount;
     visited = 0;
-    const { mvcc, leases, accounts } = s.state;
+    const { mvcc, leases, authStore } = s.state;
     assert.deepEqual([s.keys(), mvcc.currentRevision, leases.count], [["old"], 2, 0]);
-    assert.equal(accounts.userNames.length, 0);
+    assert.equal(authStore.userNames.length, 0);
   }
   assert.ok(steps > 30);
   s.state.replace(keys);
-  assert.equal(s.state.accounts.userNames.length, 3000);
-  assert.equal(s.state.accounts.revision, 3001);
+  assert.equal(s.state.authStore.userNames.length, 3000);
+  assert.equal(s.state.authStore.revision, 3001);
   assert.equal(s.state.leases.count, 3000);
   assert.deepEqual([s.state.mvcc.index.findText("old"), s.state.mvcc.index.liveCount], [-1, 3000]);
   assert.equal(s.state.leases.find(1n)?.slots.size, 3000);
@@ -154,11 +154,13 @@ test("alarms of unknown types and members are accepted", () => {
     memberID: 0n,
     alarm: alarm as AlarmType,
   }));
-  for (const one of odd) assert.deepEqual(s.alarm({ action: ACTIVATE, ...one }).alarms, [one]);
+  for (const member of odd)
+    assert.deepEqual(s.alarm({ action: ACTIVATE, ...member }).alarms, [member]);
   const { alarms } = s.restarted().state;
   assert.equal(alarms.count, 4);
   for (const { alarm } of odd) assert.equal(alarms.isActive(alarm), true);
-  for (const one of odd) assert.deepEqual(s.alarm({ action: DEACTIVATE, ...one }).alarms, [one]);
+  for (const member of odd)
+    assert.deepEqual(s.alarm({ action: DEACTIVATE, ...member }).alarms, [member]);
   assert.equal(s.restarted().state.alarms.count, 0);
 });
 

@@ -18,19 +18,19 @@ import { Bucket, MetaKey } from "../storage/schema.ts";
 import type { ConfChange } from "../wire/generated/messages/raft.ts";
 import type { RpcError } from "../wire/status.ts";
 import { Alarms } from "./alarms.ts";
-import { Accounts } from "./auth/accounts.ts";
-import { Authoriser } from "./auth/authoriser.ts";
-import { Rights } from "./auth/rights.ts";
+import { AuthStore } from "./auth/accounts.ts";
+import { Authorizer } from "./auth/authoriser.ts";
+import { PermissionChecker } from "./auth/rights.ts";
 import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
-import { Compaction, type Counted } from "./mvcc/compaction.ts";
-import { hashError, type KeyValueHash, KeyValueHashJob, StoredHashes } from "./mvcc/hash.ts";
+import { Compaction, type CompactionProgress } from "./mvcc/compaction.ts";
+import { HashStorage, hashError, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
-import { Restore, type SavedParts } from "./mvcc/restore.ts";
-import { IndexSaving } from "./mvcc/saved-index.ts";
+import { type CheckpointSource, Restore } from "./mvcc/restore.ts";
+import { IndexCheckpointWriter } from "./mvcc/saved-index.ts";
 import { Quota } from "./quota.ts";
 
 export interface StateOptions {
@@ -80,12 +80,12 @@ export class State {
   readonly leases: Leases;
   readonly members: Members;
   readonly alarms: Alarms;
-  readonly accounts: Accounts;
-  readonly rights: Rights;
-  readonly authoriser: Authoriser;
+  readonly authStore: AuthStore;
+  readonly permissions: PermissionChecker;
+  readonly authorizer: Authorizer;
   readonly quota: Quota;
   /** Hashes of the most recent compactions. */
-  readonly hashes: StoredHashes = new StoredHashes();
+  readonly hashes: HashStorage = new HashStorage();
   readonly isAwaited: (idHigh: number, idLow48: number) => boolean;
   readonly #options: StateOptions;
 
@@ -99,68 +99,79 @@ export class State {
     this.compaction = new Compaction(this.mvcc, this.hashes, options.compactionBatchLimit);
     this.members = new Members(records, options);
     this.alarms = new Alarms(records);
-    this.accounts = new Accounts(records, options.log);
-    this.rights = new Rights(this.accounts, (slot) => this.mvcc.index.keyOf(slot));
-    this.authoriser = new Authoriser(this.accounts, this.rights, this.leases);
+    this.authStore = new AuthStore(records, options.log);
+    this.permissions = new PermissionChecker(this.authStore, (slot) => this.mvcc.index.keyOf(slot));
+    this.authorizer = new Authorizer(this.authStore, this.permissions, this.leases);
     this.quota = new Quota(options.quotaBytes, records);
   }
 
   /** Loads the state synchronously. `onProgress` receives the number of records read so far. */
   static open(options: StateOptions, onProgress?: (recordCount: number) => void): State {
-    const opening = new Opening(options, new State(options));
+    const opening = new StateLoader(options, new State(options));
     while (!opening.step(RESTORE_STEP_RECORDS)) onProgress?.(opening.recordCount);
     return opening.state;
   }
 
   /**
    * Starts loading the state incrementally. With an index checkpoint, only the records after it are
-   * read. `step` throws SavedIndexError if the checkpoint is unusable.
+   * read. `step` throws IndexCheckpointError if the checkpoint is unusable.
    */
-  static opening(options: StateOptions, saved?: SavedParts): Opening {
-    return new Opening(options, new State(options), saved);
+  static opening(options: StateOptions, checkpoint?: CheckpointSource): StateLoader {
+    return new StateLoader(options, new State(options), checkpoint);
   }
 
   /** Starts an index checkpoint. Returns undefined while a transaction is paused. */
-  savingIndex(): IndexSaving | undefined {
+  startIndexCheckpoint(): IndexCheckpointWriter | undefined {
     if (this.mvcc.isPaused) return undefined;
-    return new IndexSaving(this.mvcc, this.leases, this.compaction);
+    return new IndexCheckpointWriter(this.mvcc, this.leases, this.compaction);
   }
 
   /**
    * Starts loading the keys, leases and auth state of a snapshot while this state keeps serving.
    * `records` must have the content that this state's store will have when `replace` is called.
    */
-  preparing(records: RecordStore, saved?: SavedParts): KeySpace {
+  prepareReplacement(records: RecordStore, checkpoint?: CheckpointSource): KeySpaceLoader {
     const { log, minLeaseTtl } = this.#options;
     const leases = new Leases(this.records, minLeaseTtl);
-    const accounts = new Accounts(this.records, log);
-    return new KeySpace(newMvcc(this.#options, records, leases), leases, accounts, log, saved);
+    const authStore = new AuthStore(this.records, log);
+    return new KeySpaceLoader(
+      newMvcc(this.#options, records, leases),
+      leases,
+      authStore,
+      log,
+      checkpoint,
+    );
   }
 
   /**
    * Switches to the state that `prepareReplacement` loaded, after the records have been replaced.
    * The components keep their identity. No revision may be pinned (`mvcc.pins`).
    */
-  replace({ mvcc, leases, accounts, unfinished }: KeySpace): void {
-    this.compaction.forget();
+  replace({
+    mvcc,
+    leases,
+    authStore,
+    unfinishedCompactions,
+  }: KeySpaceLoader): void {
+    this.compaction.clear();
     this.leases.adopt(leases);
     this.mvcc.adopt(mvcc);
-    this.members.forget();
-    this.alarms.forget();
-    this.accounts.adopt(accounts);
-    this.restoreRest(unfinished);
+    this.members.clear();
+    this.alarms.clear();
+    this.authStore.adopt(authStore);
+    this.restoreRest(unfinishedCompactions);
   }
 
   /** Loads the small buckets and resumes unfinished compactions. */
-  restoreRest(unfinished: readonly Counted[]): void {
-    for (const compaction of unfinished) {
+  restoreRest(unfinishedCompactions: readonly CompactionProgress[]): void {
+    for (const compaction of unfinishedCompactions) {
       this.compaction.resume(compaction);
       const fields = { "scheduled-compact-revision": compaction.revision };
       this.#options.log.info("resume scheduled compaction", fields);
     }
     this.members.restore();
     this.alarms.restore();
-    this.accounts.restored();
+    this.authStore.finishRestore();
   }
 
   /** The index of the last fully applied entry. */
@@ -188,12 +199,12 @@ export class State {
   ): ConfChangeOutcome {
     const ids = { idHigh: Number(change.id >> 48n), idLow48: Number(change.id & LOW_48) };
     if (index <= this.appliedIndex) return { index, ...ids, error: null, isReplay: true, change };
-    const error = this.members.refusal(change);
-    const given = error === null ? change : { ...change, nodeId: 0n };
-    this.records.setConfState(encodeConfState(applyToRaft(given)));
+    const error = this.members.validate(change);
+    const forRaft = error === null ? change : { ...change, nodeId: 0n };
+    this.records.setConfState(encodeConfState(applyToRaft(forRaft)));
     if (error === null) this.members.apply(change);
     this.records.setApplied(index, term);
-    return { index, ...ids, error, isReplay: false, change: given };
+    return { index, ...ids, error, isReplay: false, change: forRaft };
   }
 
   /** The database's storage version, such as "3.7.0". Undefined for databases older than 3.6. */
@@ -237,13 +248,19 @@ function newMvcc(options: StateOptions, records: RecordStore, leases: Leases): M
 const LOW_48 = (1n << 48n) - 1n;
 
 /** Loads a State incrementally. `state` is complete once `step` has returned true. */
-export class Opening {
+export class StateLoader {
   readonly state: State;
-  readonly #keys: KeySpace;
+  readonly #keys: KeySpaceLoader;
 
-  constructor(options: StateOptions, state: State, saved?: SavedParts) {
+  constructor(options: StateOptions, state: State, checkpoint?: CheckpointSource) {
     this.state = state;
-    this.#keys = new KeySpace(state.mvcc, state.leases, state.accounts, options.log, saved);
+    this.#keys = new KeySpaceLoader(
+      state.mvcc,
+      state.leases,
+      state.authStore,
+      options.log,
+      checkpoint,
+    );
   }
 
   get recordCount(): number {
@@ -261,19 +278,19 @@ export class Opening {
   }
 
   /** See `Restore.writeCheckpoint`. */
-  saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
-    return this.#keys.saving(write);
+  writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
+    return this.#keys.writeCheckpoint(write);
   }
 
   /** True if `writeCheckpoint` may be called now. */
-  get canSave(): boolean {
-    return this.#keys.canSave;
+  get canCheckpoint(): boolean {
+    return this.#keys.canCheckpoint;
   }
 
   /** Reads about `budget` records. Returns true when the state is complete. */
   step(budget: number): boolean {
     if (!this.#keys.step(budget)) return false;
-    this.state.restoreRest(this.#keys.unfinished);
+    this.state.restoreRest(this.#keys.unfinishedCompactions);
     return true;
   }
 }
@@ -281,21 +298,27 @@ export class Opening {
 // Incrementally loads the keys, leases and auth state of a store. It is used at startup, and by a
 // follower that prepares a snapshot from the leader while it still serves its old state.
 
-export class KeySpace {
+export class KeySpaceLoader {
   readonly mvcc: Mvcc;
   readonly leases: Leases;
-  readonly accounts: Accounts;
+  readonly authStore: AuthStore;
   readonly #restore: Restore;
   #first: Job | undefined;
   #phase: "first" | "records" | "rest" = "first";
   #rest: Job | undefined;
 
   /** Loads `mvcc.records` into `mvcc`, `leases` and `authStore`, which must all be empty. */
-  constructor(mvcc: Mvcc, leases: Leases, accounts: Accounts, log: Logger, saved?: SavedParts) {
+  constructor(
+    mvcc: Mvcc,
+    leases: Leases,
+    authStore: AuthStore,
+    log: Logger,
+    checkpoint?: CheckpointSource,
+  ) {
     this.mvcc = mvcc;
     this.leases = leases;
-    this.accounts = accounts;
-    this.#restore = new Restore(mvcc, log, saved);
+    this.authStore = authStore;
+    this.#restore = new Restore(mvcc, log, checkpoint);
   }
 
   /** Does one step of the work that needs only the checkpoint, not the records. True when done. */
@@ -316,17 +339,17 @@ export class KeySpace {
     return this.#restore.recordsSum;
   }
 
-  get unfinished(): readonly Counted[] {
-    return this.#restore.unfinished;
+  get unfinishedCompactions(): readonly CompactionProgress[] {
+    return this.#restore.unfinishedCompactions;
   }
 
   /** See `Restore.writeCheckpoint`. */
-  saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
+  writeCheckpoint(write: (section: Uint8Array) => void): Generator<undefined, void> {
     return this.#restore.saving(write);
   }
 
-  get canSave(): boolean {
-    return this.#phase === "records" && this.#restore.canSave;
+  get canCheckpoint(): boolean {
+    return this.#phase === "records" && this.#restore.canCheckpoint;
   }
 
   /** Reads about `budget` records. Returns true when loading is complete. */
@@ -338,7 +361,7 @@ export class KeySpace {
         return false;
       case "records":
         if (!this.#restore.step(budget)) return false;
-        this.#rest = this.#restore.finishing(this.leases, this.leases.exists);
+        this.#rest = this.#restore.finish(this.leases, this.leases.exists);
         this.#phase = "rest";
         return false;
       case "rest":
@@ -347,11 +370,11 @@ export class KeySpace {
   }
 
   #beforeRecords(): Job {
-    const leases = this.leases.restoring(this.mvcc.records);
-    const accounts = this.accounts.restoring(this.mvcc.records);
+    const leases = this.leases.startRestore(this.mvcc.records);
+    const authStore = this.authStore.startRestore(this.mvcc.records);
     return Job.of([
       () => leases.step(),
-      () => accounts.step(),
+      () => authStore.step(),
       () => this.#restore.load(),
       () => void this.#restore.checkLoaded(),
     ]);

@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { apply, applySlice } from "../../src/state/apply.ts";
-import { NO_USER, type Who } from "../../src/state/auth/rights.ts";
-import type { Outcome } from "../../src/state/outcome.ts";
+import { type AuthInfo, NO_USER } from "../../src/state/auth/rights.ts";
+import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { State, type StateOptions } from "../../src/state/state.ts";
 import { decodeKeyValue, type KeyValue } from "../../src/wire/generated/messages/kv.ts";
@@ -54,20 +54,20 @@ export class AppliedState {
   }
 
   /** The user for subsequent requests. */
-  who: Who = NO_USER;
+  authInfo: AuthInfo = NO_USER;
 
   /** Makes subsequent requests as this user, authenticated at the current auth revision. */
   as(username: string): this {
-    this.who = { username, authRevision: this.state.accounts.revision };
+    this.authInfo = { username, authRevision: this.state.authStore.revision };
     return this;
   }
 
   /** Called after each step of an entry. */
   onStep: () => void = () => {};
 
-  apply(field: number, request: Uint8Array = new Uint8Array(0), term = 1): Outcome {
+  apply(field: number, request: Uint8Array = new Uint8Array(0), term = 1): ApplyOutcome {
     const index = this.state.appliedIndex + 1;
-    const { username, authRevision } = this.who;
+    const { username, authRevision } = this.authInfo;
     const size = sizeOfProposal(1, index, field, request.length, username, authRevision);
     const data = new Uint8Array(size);
     const { length } = request;
@@ -75,31 +75,31 @@ export class AppliedState {
     return this.applyEntry(index, term, data);
   }
 
-  applyEntry(index: number, term: number, data: Uint8Array): Outcome {
+  applyEntry(index: number, term: number, data: Uint8Array): ApplyOutcome {
     const outcome = apply(this.state, index, term, data);
     this.onStep();
-    while (outcome.rest !== null) {
+    while (outcome.continuation !== null) {
       applySlice(this.state, outcome);
       this.onStep();
     }
     return outcome;
   }
 
-  put(key: string, value = "", options: Omit<PutRequestInit, "key" | "value"> = {}): Outcome {
+  put(key: string, value = "", options: Omit<PutRequestInit, "key" | "value"> = {}): ApplyOutcome {
     const request = { key: bytes(key), value: bytes(value), ...options };
     return this.apply(RequestField.Put, encodePutRequest(request));
   }
 
-  delete(key: string, rangeEnd = ""): Outcome {
+  delete(key: string, rangeEnd = ""): ApplyOutcome {
     const request = { key: bytes(key), rangeEnd: bytes(rangeEnd), prevKv: true };
     return this.apply(RequestField.DeleteRange, encodeDeleteRangeRequest(request));
   }
 
-  txn(request: TxnRequestInit): Outcome {
+  txn(request: TxnRequestInit): ApplyOutcome {
     return this.apply(RequestField.Txn, encodeTxnRequest(request));
   }
 
-  compact(revision: number): Outcome {
+  compact(revision: number): ApplyOutcome {
     return this.apply(RequestField.Compaction, encodeCompactionRequest({ revision }));
   }
 
@@ -108,15 +108,15 @@ export class AppliedState {
     while (this.state.compaction.step() !== "idle");
   }
 
-  grant(id: bigint, ttl = 10): Outcome {
+  grant(id: bigint, ttl = 10): ApplyOutcome {
     return this.apply(RequestField.LeaseGrant, encodeLeaseGrantRequest({ id, ttl }));
   }
 
-  revoke(id: bigint): Outcome {
+  revoke(id: bigint): ApplyOutcome {
     return this.apply(RequestField.LeaseRevoke, encodeLeaseRevokeRequest({ id }));
   }
 
-  alarm(request: AlarmRequestInit): Outcome {
+  alarm(request: AlarmRequestInit): ApplyOutcome {
     return this.apply(RequestField.Alarm, encodeAlarmRequest(request));
   }
 

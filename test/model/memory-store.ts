@@ -74,7 +74,7 @@ export class MemoryStore implements RecordStore {
   }
 
   findRecord(main: number, sub: number): boolean {
-    const record = this.#records[this.#place(main, sub)];
+    const record = this.#records[this.#lowerBound(main, sub)];
     if (record === undefined || record.main !== main || record.sub !== sub) return false;
     if (record.tombstone) return false;
     this.foundBytes = record.bytes;
@@ -101,7 +101,7 @@ export class MemoryStore implements RecordStore {
   }
 
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor): void {
-    for (let at = this.#place(fromMain, fromSub); at < this.#records.length; at++) {
+    for (let at = this.#lowerBound(fromMain, fromSub); at < this.#records.length; at++) {
       const record = this.#records[at]!;
       const { main, sub, tombstone, bytes, start, end } = record;
       if (!visit(main, sub, tombstone, bytes, start, end)) return;
@@ -109,7 +109,7 @@ export class MemoryStore implements RecordStore {
   }
 
   deleteRecord(main: number, sub: number, tombstone: boolean): void {
-    const at = this.#place(main, sub);
+    const at = this.#lowerBound(main, sub);
     const record = this.#records[at];
     assert(
       record?.main === main && record.sub === sub && record.tombstone === tombstone,
@@ -154,7 +154,7 @@ export class MemoryStore implements RecordStore {
   }
 
   /** Returns the index of the first record at or after the revision. */
-  #place(main: number, sub: number): number {
+  #lowerBound(main: number, sub: number): number {
     let low = 0;
     let high = this.#records.length;
     while (low < high) {

@@ -7,17 +7,17 @@ import { silentLogger } from "../../src/base/log.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { SimWorld } from "../simulation/world.ts";
 import { type Step, steps } from "./arbitraries.ts";
-import { MemoryStorage, Pair, type TestStorage } from "./pair.ts";
+import { MemoryStorage, ModelChecker, type TestStorage } from "./pair.ts";
 
 const RUNS = 300;
 
 function runAll(storage: TestStorage, all: readonly Step[]): void {
-  play(new Pair(storage), all);
+  play(new ModelChecker(storage), all);
 }
 
-function play(pair: Pair, all: readonly Step[]): void {
-  for (const step of all) pair.run(step);
-  pair.checkAll();
+function play(checker: ModelChecker, all: readonly Step[]): void {
+  for (const step of all) checker.run(step);
+  checker.checkAll();
 }
 
 /** The production backend on a simulated disk: a crash loses what was not synced. */
@@ -87,7 +87,7 @@ test("state and model agree when the real backend crashes on a simulated disk", 
 
 test("a request that is applied in slices is atomic to readers", () => {
   fc.assert(
-    fc.property(steps, (all) => play(new Pair(new MemoryStorage(), 1), all)),
+    fc.property(steps, (all) => play(new ModelChecker(new MemoryStorage(), 1), all)),
     { numRuns: RUNS },
   );
 });
@@ -95,7 +95,7 @@ test("a request that is applied in slices is atomic to readers", () => {
 test("after a crash between two slices, the request is applied again from the log", () => {
   fc.assert(
     fc.property(steps, fc.nat(), fc.integer({ min: 1, max: 9 }), (all, seed, slice) => {
-      play(new Pair(new SimStorage(seed), 1, slice), [...all, { kind: "crash" }]);
+      play(new ModelChecker(new SimStorage(seed), 1, slice), [...all, { kind: "crash" }]);
     }),
     { numRuns: RUNS / 3 },
   );

@@ -9,8 +9,8 @@ import { apply, applySlice } from "../../src/state/apply.ts";
 import { KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
 import type { KeyValueList } from "../../src/state/mvcc/key-value-list.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
-import { TxnPieces, writeTxnBody } from "../../src/state/mvcc/txn-result.ts";
-import type { Outcome } from "../../src/state/outcome.ts";
+import { TxnResponseEncoder, writeTxnBody } from "../../src/state/mvcc/txn-result.ts";
+import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { openRange, RangeResult, range } from "../../src/state/range/range.ts";
 import { SizedRange } from "../../src/state/range/sized-range.ts";
 import { State, type StateOptions } from "../../src/state/state.ts";
@@ -94,7 +94,7 @@ export class MemoryStorage implements TestStorage {
   }
 }
 
-export class Pair {
+export class ModelChecker {
   readonly model: Model = new Model();
   state: State;
   readonly #storage: TestStorage;
@@ -171,7 +171,7 @@ export class Pair {
     const appliedIndex = this.state.appliedIndex;
     for (const { index, data } of this.#log) {
       const outcome = apply(this.state, index, 1, data);
-      while (outcome.rest !== null) applySlice(this.state, outcome);
+      while (outcome.continuation !== null) applySlice(this.state, outcome);
       assert.equal(outcome.isReplay, index <= appliedIndex);
     }
   }
@@ -253,7 +253,7 @@ export class Pair {
     while (!cursor.step(1)) assert.equal(pins.count, others + 1);
     assert.equal(pins.count, others);
     this.#compareRange(sliced, expected);
-    if (!SizedRange.suits(view)) return;
+    if (!SizedRange.supports(view)) return;
     this.#compareSized(new SizedRange(this.state.mvcc, bytes, view, () => {}), expected);
   }
 
@@ -317,10 +317,10 @@ export class Pair {
     const request = encodePutRequest(init);
     const outcome = this.#propose(RequestField.Put, request);
     const expected = this.model.put(decodePutRequest(request));
-    const isRefused = expected instanceof RpcError;
-    assert.equal(outcome.error, isRefused ? expected : null);
+    const isRejected = expected instanceof RpcError;
+    assert.equal(outcome.error, isRejected ? expected : null);
     assert.equal(outcome.revision, this.model.revision);
-    const hasPrevious = !isRefused && expected !== undefined && init.prevKv === true;
+    const hasPrevious = !isRejected && expected !== undefined && init.prevKv === true;
     assert.deepEqual(decoded(outcome.previous), hasPrevious ? [expected] : []);
   }
 
@@ -339,12 +339,12 @@ export class Pair {
     const expected = this.model.txn(decodeTxnRequest(request));
     assert.equal(outcome.error, expected instanceof RpcError ? expected : null);
     if (expected instanceof RpcError) return;
-    const pieces = new TxnPieces(outcome.txn!);
-    while (!pieces.size());
-    const body = new Uint8Array(pieces.sizeBytes);
+    const encoder = new TxnResponseEncoder(outcome.txn!);
+    while (!encoder.size());
+    const body = new Uint8Array(encoder.sizeBytes);
     assert.equal(writeTxnBody(outcome.txn!, body, 0), body.length);
-    Job.finish(pieces);
-    assert.deepEqual(new Uint8Array(Buffer.concat(pieces.pieces)), body);
+    Job.finish(encoder);
+    assert.deepEqual(new Uint8Array(Buffer.concat(encoder.chunks)), body);
     assert.deepEqual(plain(decodeTxnResponse(body)), plain(expected.response));
     assert.equal(outcome.revision, expected.revision);
   }
@@ -375,10 +375,10 @@ export class Pair {
     return Math.max(0, this.model.revision - back);
   }
 
-  #apply(index: number, data: Uint8Array): Outcome {
+  #apply(index: number, data: Uint8Array): ApplyOutcome {
     let outcome = apply(this.state, index, 1, data);
-    while (outcome.rest !== null) {
-      this.#lookBetweenSlices();
+    while (outcome.continuation !== null) {
+      this.#checkBetweenSlices();
       if (++this.#slices === this.#crashesAtSlice) {
         this.#restart();
         outcome = apply(this.state, index, 1, data);
@@ -387,7 +387,7 @@ export class Pair {
     return outcome;
   }
 
-  #lookBetweenSlices(): void {
+  #checkBetweenSlices(): void {
     const { model, state } = this;
     assert.equal(state.mvcc.currentRevision, model.revision);
     for (const revision of [0, model.revision, Math.max(1, model.compactRevision)]) {
@@ -400,7 +400,7 @@ export class Pair {
     this.#storage.save();
   }
 
-  #propose(field: number, request: Uint8Array): Outcome {
+  #propose(field: number, request: Uint8Array): ApplyOutcome {
     const index = this.state.appliedIndex + 1;
     const data = new Uint8Array(sizeOfProposal(7, index, field, request.length));
     writeProposal(data, 0, 7, index, field, request, 0, request.length);

@@ -1,7 +1,7 @@
 // Test fixture: an AppliedState with helpers that create users, roles and permissions.
 
 import assert from "node:assert/strict";
-import type { Outcome } from "../../src/state/outcome.ts";
+import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { PermissionType } from "../../src/wire/generated/messages/auth.ts";
 import {
   encodeAuthRoleAddRequest,
@@ -17,23 +17,23 @@ const TYPES = { r: PermissionType.READ, w: PermissionType.WRITE, rw: PermissionT
 /** "rw a b": read and write [a, b); "r a": read a; "w a \0": write all keys from a on. */
 type PermissionText = string;
 
-export class WithAccounts extends AppliedState {
+export class AuthFixture extends AppliedState {
   /** Adds a user with a role of the same name that has these permissions. */
   user(name: string, ...permissions: PermissionText[]): void {
-    done(this.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name })));
-    if (name === "root") done(this.grantRole(name, name));
+    assertOk(this.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name })));
+    if (name === "root") assertOk(this.grantRole(name, name));
     if (permissions.length === 0) return;
-    done(this.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest({ name })));
-    for (const permission of permissions) done(this.permit(name, permission));
-    done(this.grantRole(name, name));
+    assertOk(this.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest({ name })));
+    for (const permission of permissions) assertOk(this.permit(name, permission));
+    assertOk(this.grantRole(name, name));
   }
 
-  grantRole(user: string, role: string): Outcome {
+  grantRole(user: string, role: string): ApplyOutcome {
     const request = encodeAuthUserGrantRoleRequest({ user, role });
     return this.apply(RequestField.AuthUserGrantRole, request);
   }
 
-  permit(name: string, permission: PermissionText): Outcome {
+  permit(name: string, permission: PermissionText): ApplyOutcome {
     const [type, key = "", rangeEnd = ""] = permission.split(" ");
     const permType = TYPES[type as keyof typeof TYPES];
     const perm = { permType, key: bytes(key), rangeEnd: bytes(rangeEnd) };
@@ -44,10 +44,10 @@ export class WithAccounts extends AppliedState {
   /** Adds the user root and enables authentication. */
   enable(): void {
     this.user("root");
-    done(this.apply(RequestField.AuthEnable));
+    assertOk(this.apply(RequestField.AuthEnable));
   }
 }
 
-function done({ error }: Outcome): void {
+function assertOk({ error }: ApplyOutcome): void {
   assert.equal(error, null);
 }

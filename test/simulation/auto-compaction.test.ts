@@ -9,7 +9,7 @@ import { AutoMaintenance } from "../../src/server/maintenance/auto-maintenance.t
 import { Member } from "../../src/server/member.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
 import type { Waiter } from "../../src/server/replication/proposals.ts";
-import type { Outcome } from "../../src/state/outcome.ts";
+import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import type { State } from "../../src/state/state.ts";
 import type { Backend } from "../../src/storage/backend.ts";
 import { Errors } from "../../src/wire/errors.ts";
@@ -84,7 +84,7 @@ class Bench {
     const minutes = this.schedule.nowMs / MINUTE_MS;
     this.compacted.push(`${minutes}m ${revision}${failure === undefined ? "" : " failed"}`);
     if (failure === Errors.Timeout) waiter.fail(Errors.Timeout);
-    else waiter.settle({ error: failure ?? null } as Outcome);
+    else waiter.settle({ error: failure ?? null } as ApplyOutcome);
   }
 }
 

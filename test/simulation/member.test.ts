@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
 import { Member } from "../../src/server/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
-import type { Outcome } from "../../src/state/outcome.ts";
+import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { decodeKeyValue } from "../../src/wire/generated/messages/kv.ts";
 import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
@@ -105,7 +105,7 @@ class Run {
     known.unknown.push(value);
     const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value) });
     member.propose(RequestField.Put, body, 0, body.length, {
-      settle: (outcome: Outcome) => {
+      settle: (outcome: ApplyOutcome) => {
         assert.equal(outcome.error, null);
         assert.ok(outcome.revision > known.revision, "revisions grow");
         const at = known.unknown.indexOf(value);

@@ -12,7 +12,7 @@ import { Code } from "../../wire/status.ts";
 
 test("a client with a user name learns that authentication is not enabled", () => {
   const request = encodeAuthenticateRequest({ name: "root", password: "x" });
-  const refusal = served().refusal(Paths.Auth.Authenticate, request);
+  const refusal = served().invokeForError(Paths.Auth.Authenticate, request);
   // Clients continue without a token only if the message is exactly this one.
   assert.equal(refusal, `${Code.FailedPrecondition} etcdserver: authentication is not enabled`);
 });
@@ -25,14 +25,14 @@ test("a user name that would crash Go members is rejected before it enters the l
     [Paths.Auth.RoleAdd, encodeAuthRoleAddRequest({ name })],
     [Paths.Auth.UserAdd, encodeAuthUserAddRequest({ name, options: { noPassword: true } })],
   ] as const) {
-    assert.match(bench.refusal(path, request), /request is too large/);
+    assert.match(bench.invokeForError(path, request), /request is too large/);
   }
   assert.equal(bench.member.appliedIndex, appliedIndex);
 });
 
 test("AuthStatus returns the revision of users and roles", () => {
   const nothing = new Uint8Array(0);
-  const status = served().ask(Paths.Auth.AuthStatus, nothing, decodeAuthStatusResponse);
+  const status = served().invoke(Paths.Auth.AuthStatus, nothing, decodeAuthStatusResponse);
   assert.equal(status.enabled, false);
   assert.equal(status.authRevision, 1);
   assert.equal(status.header?.revision, 1);

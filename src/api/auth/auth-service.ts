@@ -4,7 +4,7 @@
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { Member } from "../../server/member.ts";
-import { ROOT, refuseName } from "../../state/auth/accounts.ts";
+import { checkName, ROOT } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
@@ -54,7 +54,7 @@ type Handle = Extract<Method, { kind: "unary" }>["handle"];
 
 export function authMethods(member: AuthServiceMember): [string, Method][] {
   const unary = (handle: Handle): Method => ({ kind: "unary", handle });
-  const { accounts } = member.state;
+  const { authStore } = member.state;
   return [
     ...changes(member),
     [Paths.Auth.UserAdd, unary((call, ...request) => addUser(member, call, ...request))],
@@ -67,7 +67,7 @@ export function authMethods(member: AuthServiceMember): [string, Method][] {
       Paths.Auth.AuthStatus,
       withoutFields((call) =>
         whenCurrent(member, call, () => {
-          const { isEnabled: enabled, revision: authRevision } = accounts;
+          const { isEnabled: enabled, revision: authRevision } = authStore;
           sendBytes(
             call,
             encodeAuthStatusResponse({ header: member.headerAt(), enabled, authRevision }),
@@ -75,15 +75,15 @@ export function authMethods(member: AuthServiceMember): [string, Method][] {
         }),
       ),
     ],
-    listOf(member, Paths.Auth.UserList, () => accounts.userNames),
-    listOf(member, Paths.Auth.RoleList, () => accounts.roleNames),
+    listOf(member, Paths.Auth.UserList, () => authStore.userNames),
+    listOf(member, Paths.Auth.RoleList, () => authStore.roleNames),
     [
       Paths.Auth.UserGet,
       unary((call, bytes, start, end) => {
         const { name } = decodeAuthUserGetRequest(bytes, start, end);
         whenCurrent(member, call, () => {
           const refusal = refuseOthers(member, call, (username) => username === name);
-          const user = accounts.user(name);
+          const user = authStore.user(name);
           if (refusal !== null) call.fail(refusal);
           else if (user === undefined) call.fail(Errors.UserNotFound);
           else sendNames({ member, call, method: Paths.Auth.UserGet }, user.roles);
@@ -146,7 +146,7 @@ function addUser(
   end: number,
 ): void {
   const { name, password, options } = decodeAuthUserAddRequest(bytes, start, end);
-  const refusal = refuseName(name);
+  const refusal = checkName(name);
   if (refusal !== null) {
     call.fail(refusal);
     return;
@@ -203,11 +203,11 @@ function authenticate(
 }
 
 function sendRole(member: AuthServiceMember, call: UnaryCall, name: string): void {
-  const { accounts } = member.state;
+  const { authStore } = member.state;
   const refusal = refuseOthers(member, call, (username) => {
-    return accounts.user(username)?.roles.includes(name) === true;
+    return authStore.user(username)?.roles.includes(name) === true;
   });
-  const role = accounts.role(name);
+  const role = authStore.role(name);
   if (refusal !== null) call.fail(refusal);
   else if (role === undefined) call.fail(Errors.RoleNotFound);
   else {
@@ -280,7 +280,7 @@ const ACCOUNT_REQUESTS: readonly AccountRequest[] = [
 ];
 
 function checkRoleAdd(bytes: Uint8Array, start: number, end: number): void {
-  const refusal = refuseName(decodeAuthRoleAddRequest(bytes, start, end).name);
+  const refusal = checkName(decodeAuthRoleAddRequest(bytes, start, end).name);
   if (refusal !== null) throw refusal;
 }
 

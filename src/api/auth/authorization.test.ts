@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes, GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
 import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
-import { Accounts } from "../../state/auth/accounts.ts";
+import { AuthStore } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";
 import {
@@ -51,13 +51,13 @@ test("a watch ends however its user loses the permission", () => {
 test("installing a snapshot ends all tokens, and watches that lost their permission", () => {
   const guarded = new GuardedMember();
   const { call } = guarded.watch("ann", { key: bytes("a") });
-  const { accounts } = guarded.served.member.state;
+  const { authStore } = guarded.served.member.state;
   const records = { get: () => undefined, put() {}, delete() {}, forEach() {} };
-  const installed = new Accounts(records as never);
+  const installed = new AuthStore(records as never);
   installed.isEnabled = true;
-  installed.revision = accounts.revision + 1;
-  accounts.adopt(installed);
-  accounts.restored();
+  installed.revision = authStore.revision + 1;
+  authStore.adopt(installed);
+  authStore.finishRestore();
   assert.notEqual(call.error, undefined);
   assert.equal(guarded.put("ann", "a"), Errors.InvalidAuthToken.message);
 });
@@ -71,11 +71,11 @@ test("an administrator's token with an outdated auth revision is rejected", () =
 
 test("a login fails if the password changes before its log entry is applied", () => {
   const { served } = new GuardedMember();
-  const { accounts } = served.member.state;
-  const { logIn } = accounts;
-  accounts.logIn = (name, token) => {
-    accounts.changePassword({ name, password: "", hashedPassword: btoa("$2a$04$changed") });
-    return logIn.call(accounts, name, token);
+  const { authStore } = served.member.state;
+  const { logIn } = authStore;
+  authStore.logIn = (name, token) => {
+    authStore.changePassword({ name, password: "", hashedPassword: btoa("$2a$04$changed") });
+    return logIn.call(authStore, name, token);
   };
   const request = encodeAuthenticateRequest({ name: "ann", password: "ann-password" });
   const call = served.call(Auth.Authenticate, request, new FakeUnary());

@@ -5,7 +5,7 @@
 // without permission are rejected at that point.
 
 import type { Member } from "../../server/member.ts";
-import type { Who } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/rights.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /** What this needs of a member. */
@@ -71,11 +71,11 @@ export class JudgedCalls {
   };
 
   #mayGoOn({ ranges, username }: JudgedCall): boolean {
-    const { accounts, rights } = this.#member.state;
-    const who: Who = { username, authRevision: username === "" ? 0 : accounts.revision };
+    const { authStore, permissions } = this.#member.state;
+    const who: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
     for (const { from, to } of ranges.values()) {
       const rangeEnd = to === undefined ? "\0" : to === from ? "" : to;
-      if (rights.refuseKeys(who, "read", from, rangeEnd) !== null) return false;
+      if (permissions.checkKeys(who, "read", from, rangeEnd) !== null) return false;
     }
     return true;
   }

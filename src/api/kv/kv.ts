@@ -6,7 +6,7 @@ import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { putCostOf } from "../../state/quota.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -238,7 +238,7 @@ class PutWaiter implements Waiter {
     this.#requestBytes = requestBytes;
   }
 
-  settle(outcome: Outcome): void {
+  settle(outcome: ApplyOutcome): void {
     if (outcome.error !== null) {
       this.fail(outcome.error);
       return;
@@ -302,10 +302,10 @@ const encoder: Encoder<DeleteRangeResponseInit> = {
 function sendDeleted(
   member: KvMember,
   call: UnaryCall,
-  { revision, deleted, previous }: Outcome,
+  { revision, deleted, previous }: ApplyOutcome,
 ): void {
   const header = member.headerAt(revision);
-  const encoded = previous?.pieces ?? null;
+  const encoded = previous?.chunks ?? null;
   if (previous === null || encoded === null) {
     send(call, encoder, { header, deleted, prevKvs: previous?.views() });
     return;

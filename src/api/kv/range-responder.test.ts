@@ -284,10 +284,10 @@ for (const [when, readable] of [
       return { requestPut: { key: Buffer.from(`key ${at}`), value: Buffer.alloc(100) } };
     });
     const write = encodeTxnRequest({ success: puts });
-    member.ask(Paths.KV.Txn, write, decodeTxnResponse);
+    member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     const revision = mvcc.currentRevision;
     // The sizes of older records are not in the index.
-    member.ask(Paths.KV.Txn, write, decodeTxnResponse);
+    member.invoke(Paths.KV.Txn, write, decodeTxnResponse);
     let left = readable;
     mvcc.loadRecord = (main, sub) => {
       if (left-- === 0) throw new Error("read db: input/output error");

@@ -62,7 +62,7 @@ export class RangeResponder {
 
   /** Sends a large response while it is read; returns false if the range is not suited for that. */
   #flows(bytes: Uint8Array, view: RangeView): boolean {
-    if (this.#call.sendFrom === undefined || !SizedRange.suits(view)) return false;
+    if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
     const sized = new SizedRange(this.#member.mvcc, bytes, view, () => flow.revoke());
     const isMeasured = sized.measure(KEYS_MEASURED);
     if (isMeasured && sized.sizeBytes <= IN_PLACE_BYTES) {
@@ -86,7 +86,7 @@ export class RangeResponder {
 
   #send(): void {
     const member = this.#member;
-    const { count: keptCount, pieces } = this.#result.kvs;
+    const { count: keptCount, chunks: pieces } = this.#result.kvs;
     const count = (pieces?.count ?? 0) + keptCount;
     const send = pieces === null ? sendRange : sendRangePieces;
     const sizeBytes = send(member, this.#call, this.#result);
@@ -263,7 +263,7 @@ function sendRangePieces(
   header.write(head, 0, revision, term);
   const tail = new Uint8Array(sizeKeyValues(kvs, 0, kvs.count) + sizeRangeEnd(more, total));
   writeRangeEnd(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
-  const { chunks: pieces, sizeBytes: piecesBytes } = kvs.pieces!;
+  const { chunks: pieces, sizeBytes: piecesBytes } = kvs.chunks!;
   const sizeBytes = head.length + piecesBytes + tail.length;
   sendChunks(call, [head, ...pieces, tail], sizeBytes);
   return sizeBytes;

@@ -77,7 +77,7 @@ test("a transaction with repeated fields is proposed with each field once, and i
   member.world.runUntil(() => call.isDone, 10_000);
   assert.equal(decodeTxnResponse(call.response!).responses.length, 3);
   const range = encodeRangeRequest({ key: bytes("d") });
-  const [found] = member.ask(Paths.KV.Range, range, decodeRangeResponse).kvs;
+  const [found] = member.invoke(Paths.KV.Range, range, decodeRangeResponse).kvs;
   assert.deepEqual(found!.value, bytes("2"));
 });
 

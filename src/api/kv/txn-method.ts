@@ -9,10 +9,10 @@ import { latin1 } from "../../base/latin1.ts";
 import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import { READ_BYTES_MAX, TxnJob, type TxnOptions } from "../../state/mvcc/txn.ts";
+import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/mvcc/txn.ts";
 import { hasKey, txnCostBytes } from "../../state/mvcc/txn-plan.ts";
-import { TxnPieces, type TxnResult, writeTxnBody } from "../../state/mvcc/txn-result.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import { TxnResponseEncoder, type TxnResult, writeTxnBody } from "../../state/mvcc/txn-result.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { putCostOf } from "../../state/quota.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { DeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
@@ -141,7 +141,7 @@ class TxnWaiter implements Waiter {
     this.#requestBytes = requestBytes;
   }
 
-  settle({ error, txn }: Outcome): void {
+  settle({ error, txn }: ApplyOutcome): void {
     if (error !== null) {
       this.fail(error);
       return;
@@ -398,7 +398,7 @@ function readTxn(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
     call.fail(who);
     return;
   }
-  const refusal = state.authoriser.refuse(who, RequestField.Txn, bytes, 0, bytes.length);
+  const refusal = state.authorizer.check(who, RequestField.Txn, bytes, 0, bytes.length);
   if (refusal === null) read(member, call, bytes);
   else call.fail(refusal);
 }
@@ -435,7 +435,7 @@ function read(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
 
 const tooLarge = new RpcError(
   Code.ResourceExhausted,
-  `grpc: trying to send message larger than max (more than ${READ_BYTES_MAX})`,
+  `grpc: trying to send message larger than max (more than ${MAX_TXN_READ_BYTES})`,
 );
 
 /** Sends the response, perhaps in a later turn; then calls `sent` with its size in bytes. */
@@ -451,7 +451,7 @@ function sendTxn(
   }
   const { header, term } = member;
   const headBytes = header.size(result.revision, term);
-  const body = new TxnPieces(result);
+  const body = new TxnResponseEncoder(result);
   if (body.size() && body.sizeBytes <= IN_PLACE_BYTES) {
     const at = call.reserve(headBytes + body.sizeBytes);
     writeTxnBody(result, call.buffer, header.write(call.buffer, at, result.revision, term));
@@ -465,7 +465,7 @@ function sendTxn(
     runForCall(member, call, METHOD, body, () => {
       const head = new Uint8Array(headBytes);
       header.write(head, 0, result.revision, term);
-      sendChunks(call, [head, ...body.pieces], sizeBytes);
+      sendChunks(call, [head, ...body.chunks], sizeBytes);
       sent(sizeBytes);
     });
   });

@@ -21,7 +21,7 @@ import type { Renewal } from "../../server/leases/clock.ts";
 import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
 import type { Member } from "../../server/member.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
-import { LeaseReview } from "../../state/auth/rights.ts";
+import { LeaseCheckJob } from "../../state/auth/rights.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../wire/generated/services.ts";
@@ -176,7 +176,7 @@ export class KeepAliveCall implements StreamHandler {
     const renewal = this.#window.first;
     if (renewal?.result === undefined || this.#isReviewing) return false;
     const { result } = renewal;
-    if (result instanceof LeaseReview) {
+    if (result instanceof LeaseCheckJob) {
       this.#review(result);
     } else if (typeof result !== "number") {
       this.onCancel();
@@ -190,10 +190,10 @@ export class KeepAliveCall implements StreamHandler {
   }
 
   /** Checks the user's permissions on a lease with many keys, one lease per stream at a time. */
-  #review(review: LeaseReview): void {
+  #review(review: LeaseCheckJob): void {
     this.#isReviewing = true;
     runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, review, () => {
-      this.#restart(({ result }) => result instanceof LeaseReview);
+      this.#restart(({ result }) => result instanceof LeaseCheckJob);
       this.#isReviewing = false;
       this.#pump();
     });

@@ -5,9 +5,9 @@ import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
 import type { Member } from "../../server/member.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
-import { LeaseKeys } from "../../state/lease/lease-keys.ts";
+import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import {
   decodeLeaseGrantRequest,
@@ -126,7 +126,7 @@ class GrantWaiter extends ProposalWaiter {
     this.#grant = grant;
   }
 
-  override settle(outcome: Outcome): void {
+  override settle(outcome: ApplyOutcome): void {
     this.#grant.isPending = false;
     super.settle(outcome);
   }
@@ -231,7 +231,7 @@ function answerTimeToLive(
     send(call, timeToLiveResponse, response);
     return;
   }
-  const keys = new LeaseKeys(state.mvcc.index, lease, 0);
+  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, 0);
   const job = { step: () => keys.step() };
   runForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
     sendTwo(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);

@@ -9,10 +9,10 @@ import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { txnCostBytes } from "../../state/mvcc/txn-plan.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
-import type { Listener } from "../../state/watch/listeners.ts";
+import type { KeyListener } from "../../state/watch/listeners.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeDeleteRangeRequest,
@@ -150,7 +150,7 @@ export class LockQueue {
     this.proposeEncoded(RequestField.LeaseGrant, body, call, () => then(id));
   }
 
-  propose(txn: TxnRequestInit, call: UnaryCall, then: (outcome: Outcome) => void): void {
+  propose(txn: TxnRequestInit, call: UnaryCall, then: (outcome: ApplyOutcome) => void): void {
     const body = encodeTxnRequest(txn);
     const refusal = this.member.refuseOverQuota(txnCostBytes(body, 0, body.length));
     if (refusal === null) this.proposeEncoded(RequestField.Txn, body, call, then);
@@ -166,7 +166,7 @@ export class LockQueue {
     field: number,
     body: Uint8Array,
     call: UnaryCall,
-    then: (outcome: Outcome) => void,
+    then: (outcome: ApplyOutcome) => void,
   ): void {
     const waiter: Waiter = {
       settle: (outcome) => {
@@ -223,7 +223,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   readonly #call: Awaited;
   readonly #prefix: string;
   readonly #stops: (() => void)[] = [];
-  #awaited: Listener | undefined;
+  #awaited: KeyListener | undefined;
   /** True if an event has come since the search began, which may take several turns. */
   #hasChanged = false;
 
@@ -275,7 +275,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
     this.stopListening();
   }
 
-  protected listen(from: string, to: string, listener: Listener = this.#onEvent): void {
+  protected listen(from: string, to: string, listener: KeyListener = this.#onEvent): void {
     this.#stops.push(this.queue.member.watch.listen(from, to, listener));
   }
 
@@ -283,7 +283,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
     for (const stop of this.#stops.splice(0)) stop();
   }
 
-  readonly #onEvent: Listener = (event) => {
+  readonly #onEvent: KeyListener = (event) => {
     this.#hasChanged = true;
     this.#awaited?.(event);
   };
@@ -309,7 +309,7 @@ class Contender extends QueueCall {
     queue: LockQueue,
     call: UnaryCall,
     { prefix, lease, sinceMs }: { prefix: string; lease: bigint; sinceMs: number },
-    joined: Outcome,
+    joined: ApplyOutcome,
   ) {
     super(queue, call, prefix);
     this.call = call;

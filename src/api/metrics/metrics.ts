@@ -92,7 +92,7 @@ function storeMetrics(member: Member): Metric[] {
     ...gauges({
       etcd_debugging_auth_revision: [
         "Current revision of the auth store.",
-        () => member.state.accounts.revision,
+        () => member.state.authStore.revision,
       ],
       etcd_debugging_mvcc_keys_total: ["Number of keys.", () => mvcc.index.liveCount],
       etcd_debugging_mvcc_current_revision: [
@@ -400,7 +400,7 @@ function watchMetrics({ watch, watchScheduler }: Member): Metric[] {
       ],
       quorate_watch_lag_revisions: [
         "Lag of the slowest watcher, in revisions.",
-        () => watch.lag().revisionsMax,
+        () => watch.lag().maxRevisions,
       ],
       quorate_watch_queued_bytes: [
         "Bytes of watch responses that clients have not read yet.",

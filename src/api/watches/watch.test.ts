@@ -20,7 +20,7 @@ for (const readable of [0, 1]) {
     const success = Array.from({ length: KEYS }, (_, at) => {
       return { requestPut: { key: Buffer.from(`key ${at}`) } };
     });
-    member.ask(Paths.KV.Txn, encodeTxnRequest({ success }), decodeTxnResponse);
+    member.invoke(Paths.KV.Txn, encodeTxnRequest({ success }), decodeTxnResponse);
     const events: number[] = [];
     const begin = (startRevision: number): FakeStream => {
       const call = new FakeStream((bytes) => events.push(decodeWatchResponse(bytes).events.length));

@@ -109,7 +109,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       // Without a revision, as in etcd.
       this.#send({ header: member.headerAt(0), watchId: id, canceled: true, compactRevision });
     });
-    this.stream.onFault = (error) => {
+    this.stream.onError = (error) => {
       const fields = { method: Paths.Watch.Watch, "remote-addr": call.remoteAddress };
       this.fail(faultOf(member.log, error, fields));
     };
@@ -211,7 +211,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.username = who.username;
     const from = key.length === 0 ? "\0" : latin1(key);
     const to = latin1(rangeEnd);
-    return auth.refuseAnonymous(who) ?? state.rights.refuseKeys(who, "read", from, to);
+    return auth.refuseAnonymous(who) ?? state.permissions.checkKeys(who, "read", from, to);
   }
 
   #create(request: WatchCreateRequest, forbidden: RpcError | null): void {
@@ -267,7 +267,7 @@ class WatchCall implements StreamHandler, JudgedCall {
   #reportStream(): void {
     const { watch } = this.#member;
     watch.flush();
-    if (watch.isStreamInStep(this.stream)) this.#reportProgress(NO_WATCHER);
+    if (watch.isStreamUpToDate(this.stream)) this.#reportProgress(NO_WATCHER);
   }
 
   #scheduleProgress(): void {
@@ -304,8 +304,9 @@ class WatchCall implements StreamHandler, JudgedCall {
   #notify(watcher: Watcher): void {
     if (!watcher.wantsProgress) return;
     this.#isProgressWanted = true;
-    if (!watcher.hasNews && this.#member.watch.isInStep(watcher)) this.#reportProgress(watcher.id);
-    watcher.hasNews = false;
+    if (!watcher.hasRecentEvents && this.#member.watch.isUpToDate(watcher))
+      this.#reportProgress(watcher.id);
+    watcher.hasRecentEvents = false;
   }
 
   #reportProgress(watchId: number): void {

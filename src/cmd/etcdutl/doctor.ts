@@ -557,7 +557,7 @@ function examineMembers(
     });
     if (logged === undefined) return;
     const corrections = members.corrections(logged);
-    for (const { id, what } of corrections) {
+    for (const { id, description: what } of corrections) {
       const text = `member ${idText(id)} is wrong here: according to the log it ${what}`;
       report.bad(database, text, ADVICE);
     }

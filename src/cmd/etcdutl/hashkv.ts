@@ -6,10 +6,10 @@ import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
 import { loadFile } from "../../state/mvcc/content-summary.ts";
 import {
+  HashStorage,
   hashError,
   type KeyValueHash,
   KeyValueHashJob,
-  StoredHashes,
 } from "../../state/mvcc/hash.ts";
 import { BackupError } from "../../storage/snapshot/backup.ts";
 import { DatabaseDamagedError, type Store } from "../../storage/store.ts";
@@ -24,7 +24,7 @@ const COMPACTION_BATCH = 1000;
 
 function hashAt(store: Store, revision: number): KeyValueHash | RpcError {
   const { mvcc, unfinished } = loadFile(store, drawHashKey(new NodeRandom()));
-  const compaction = new Compaction(mvcc, new StoredHashes(), COMPACTION_BATCH);
+  const compaction = new Compaction(mvcc, new HashStorage(), COMPACTION_BATCH);
   for (const counted of unfinished) {
     if (counted.revision > 0) compaction.resume(counted);
   }

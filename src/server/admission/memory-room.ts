@@ -24,7 +24,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { type Mvcc, rangeEndText } from "../../state/mvcc/mvcc.ts";
-import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
+import { OpField, TxnWalker } from "../../state/mvcc/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, readDelete, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -148,7 +148,7 @@ export class MemoryRoom {
   measure(): MemoryUse | undefined {
     const { memory, mvcc } = this.#parts;
     const use = memory?.read();
-    const spareBytes = mvcc.index.spareShare * mvcc.memoryBytes;
+    const spareBytes = mvcc.index.freeSlotFraction * mvcc.memoryBytes;
     return use && { ...use, usedBytes: Math.max(0, use.usedBytes - spareBytes) };
   }
 
@@ -258,7 +258,7 @@ export class MemoryRoom {
     if (field === RequestField.Put) return this.#refusePut(bytes, start, end);
     if (field !== RequestField.Txn) return null;
     let error: RpcError | null = null;
-    new TxnParts(bytes, start, end).visit({
+    new TxnWalker(bytes, start, end).visit({
       compare: () => true,
       op: (op, ...part) => {
         if (op === OpField.Put) error = this.#refusePut(...part);
@@ -271,7 +271,7 @@ export class MemoryRoom {
   #deletesTooMuch(isDeletion: boolean, bytes: Uint8Array, start: number, end: number): boolean {
     if (isDeletion) return this.#deletionBytes(bytes, start, end) > this.#freeBytes;
     let neededBytes = 0;
-    new TxnParts(bytes, start, end).visit({
+    new TxnWalker(bytes, start, end).visit({
       compare: () => true,
       op: (op, ...part) => {
         if (op === OpField.DeleteRange) neededBytes += this.#deletionBytes(...part);

@@ -16,8 +16,8 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { OpField, TxnParts } from "../../state/mvcc/txn-plan.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import { OpField, TxnWalker } from "../../state/mvcc/txn-plan.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -136,7 +136,7 @@ export class Admission implements Waiter {
   check(field: number, bytes: Uint8Array, start: number, end: number): void {
     if (field === RequestField.Put) this.#hold(bytes, start, end);
     else if (field === RequestField.Txn) {
-      new TxnParts(bytes, start, end).visit({
+      new TxnWalker(bytes, start, end).visit({
         compare: () => true,
         op: (op, ...part) => op !== OpField.Put || this.#hold(...part),
       });
@@ -157,7 +157,7 @@ export class Admission implements Waiter {
     this.#waiter.proposedAtMs = proposedAtMs;
   }
 
-  settle(outcome: Outcome): void {
+  settle(outcome: ApplyOutcome): void {
     this.#release(outcome.error === null);
     this.#waiter.settle(outcome);
   }
@@ -332,7 +332,7 @@ export class QuotaRoom {
 
   /** Returns undefined if the prefix has no account of its own. */
   #exactBytes(): number | undefined {
-    return this.#mvcc.space.tree.sumBelow(this.#prefix, [Column.LiveBytes]);
+    return this.#mvcc.space.tree.sumUnder(this.#prefix, [Column.LiveBytes]);
   }
 
   /** Returns the size of the key's newest record; 0 if the key does not exist. */

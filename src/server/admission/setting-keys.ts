@@ -5,7 +5,7 @@
 
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceAccount } from "../../state/accounting/space-account.ts";
+import type { SpaceUsage } from "../../state/accounting/space-account.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 
@@ -25,10 +25,10 @@ export class SettingKeys {
   readonly #prefix: string;
   readonly #maxCount: number;
   /** Replaced, together with its counters, when a snapshot is installed. */
-  #space: SpaceAccount | undefined;
+  #space: SpaceUsage | undefined;
   #changeCount = -1;
 
-  /** `prefix` must end with a slash and be pinned in the store's `SpaceAccount`. */
+  /** `prefix` must end with a slash and be pinned in the store's `SpaceUsage`. */
   constructor(mvcc: Mvcc, prefix: string, maxCount: number) {
     this.#mvcc = mvcc;
     this.#prefix = prefix;
@@ -38,7 +38,7 @@ export class SettingKeys {
   /** Returns the first `maxCount` settings, or undefined if none changed since the last call. */
   readIfChanged(): Setting[] | undefined {
     const mvcc = this.#mvcc;
-    const changeCount = mvcc.space.tree.sumBelow(this.#prefix, CHANGE_COLUMNS) ?? 0;
+    const changeCount = mvcc.space.tree.sumUnder(this.#prefix, CHANGE_COLUMNS) ?? 0;
     if (changeCount === this.#changeCount && mvcc.space === this.#space) return undefined;
     this.#changeCount = changeCount;
     this.#space = mvcc.space;

@@ -48,7 +48,7 @@ export class StoreRoom {
     this.#backend = backend;
     this.#isManaged = options.autoMaintenance === "on";
     this.#hasRetention = options.autoCompaction !== undefined;
-    state.quota.spareBytes = () => this.#spareBytes();
+    state.quota.reclaimableBytes = () => this.#spareBytes();
   }
 
   /** The size of what is in the database or about to be written to it. */

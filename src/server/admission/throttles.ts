@@ -13,7 +13,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
 import type { Clock } from "../../io/io.ts";
-import type { Who } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/rights.ts";
 import type { State } from "../../state/state.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 import {
@@ -40,7 +40,7 @@ interface ThrottlesDeps {
   readonly log: Logger;
   readonly state: Pick<State, "mvcc">;
   /** The identity of the member's own requests. */
-  readonly systemUser: () => Who;
+  readonly systemUser: () => AuthInfo;
   readonly proposals: Pick<Proposals, "propose">;
 }
 

@@ -9,9 +9,9 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import { networkOf } from "../../net/remote-address.ts";
-import type { AccountsListener } from "../../state/auth/accounts.ts";
+import type { AuthStoreListener } from "../../state/auth/accounts.ts";
 import { simpleTokenText } from "../../state/auth/requests.ts";
-import { NO_USER, type Who } from "../../state/auth/rights.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
 import type { Access } from "../../state/auth/role-permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -51,7 +51,7 @@ interface AuthenticationParts {
   readonly hasher: PasswordHasher | undefined;
 }
 
-export class Authentication implements AccountsListener {
+export class Authentication implements AuthStoreListener {
   /** Called when a user has lost permissions. */
   onRightsLost: () => void = () => {};
   readonly #parts: AuthenticationParts;
@@ -70,43 +70,43 @@ export class Authentication implements AccountsListener {
     this.#simple = new SimpleTokens(simpleTokenTtlMs);
     if (typeof tokens === "object") this.#jwt = new JwtTokens(tokens);
     this.#passwords = new Passwords({
-      accounts: state.accounts,
+      authStore: state.authStore,
       random: this.#random,
       hasher: parts.hasher ?? noHasher,
       cost: bcryptCost,
     });
-    state.accounts.listener = this;
+    state.authStore.listener = this;
   }
 
   /** True when authentication is enabled and calls need a user. */
   get isEnabled(): boolean {
-    return this.#parts.state.accounts.isEnabled;
+    return this.#parts.state.authStore.isEnabled;
   }
 
   /**
    * The identity for the member's own requests that need all permissions, such as revoking a lease.
    */
-  get self(): Who {
-    const { accounts } = this.#parts.state;
-    return accounts.isEnabled ? { username: "root", authRevision: accounts.revision } : NO_USER;
+  get self(): AuthInfo {
+    const { authStore } = this.#parts.state;
+    return authStore.isEnabled ? { username: "root", authRevision: authStore.revision } : NO_USER;
   }
 
   /**
    * Returns the user who makes the call, NO_USER if it has no credentials, or an error if its token
    * is invalid.
    */
-  identify(call: Identified): Who | RpcError {
-    const { accounts } = this.#parts.state;
-    if (!accounts.isEnabled) return NO_USER;
+  identify(call: Identified): AuthInfo | RpcError {
+    const { authStore } = this.#parts.state;
+    if (!authStore.isEnabled) return NO_USER;
     const token = call.metadata("token") ?? call.metadata("authorization");
     if (token !== undefined) return this.#find(token) ?? Errors.InvalidAuthToken;
     const { commonName } = call.origin;
     if (!this.#options.clientCertAuth || commonName === "" || isForwarded(call)) return NO_USER;
-    return { username: commonName, authRevision: accounts.revision };
+    return { username: commonName, authRevision: authStore.revision };
   }
 
   /** Like `identify`, for the header of a log entry. An invalid token counts as none. */
-  whoIs(call: Identified): Who {
+  whoIs(call: Identified): AuthInfo {
     const who = this.identify(call);
     return who instanceof RpcError ? NO_USER : who;
   }
@@ -126,7 +126,7 @@ export class Authentication implements AccountsListener {
     const who = this.identify(call);
     return who instanceof RpcError
       ? who
-      : this.#parts.state.authoriser.refuse(who, field, bytes, start, end);
+      : this.#parts.state.authorizer.check(who, field, bytes, start, end);
   }
 
   /**
@@ -137,22 +137,22 @@ export class Authentication implements AccountsListener {
     if (!this.isEnabled) return null;
     const who = this.identify(call);
     if (who instanceof RpcError) return who;
-    return this.#parts.state.rights.refuseKeys(who, access, key, rangeEnd);
+    return this.#parts.state.permissions.checkKeys(who, access, key, rangeEnd);
   }
 
   /** Returns an error if `who` is not a valid user, or null. */
-  refuseAnonymous(who: Who): RpcError | null {
-    const { accounts } = this.#parts.state;
-    if (!accounts.isEnabled) return null;
+  refuseAnonymous(who: AuthInfo): RpcError | null {
+    const { authStore } = this.#parts.state;
+    if (!authStore.isEnabled) return null;
     if (who.username === "") return Errors.UserEmpty;
     // A JWT remains valid after its user's password has changed, but its auth revision is then too
     // old. It is higher than the cluster's if the token is older than a restored backup.
-    return who.authRevision === accounts.revision ? null : Errors.AuthOldRevision;
+    return who.authRevision === authStore.revision ? null : Errors.AuthOldRevision;
   }
 
   /** Returns an error if `who` is not an administrator, or null. */
-  refuseNonAdmin(who: Who): RpcError | null {
-    return this.#parts.state.rights.refuseAdmin(who) ?? this.refuseAnonymous(who);
+  refuseNonAdmin(who: AuthInfo): RpcError | null {
+    return this.#parts.state.permissions.checkAdmin(who) ?? this.refuseAnonymous(who);
   }
 
   /** Like `refuseNonAdmin`, for a call whose user is not identified yet. */
@@ -168,10 +168,10 @@ export class Authentication implements AccountsListener {
    */
   refuseRenewal(call: Identified, lease: bigint): RpcError | null {
     if (!this.isEnabled) return null;
-    const { leases, rights } = this.#parts.state;
+    const { leases, permissions } = this.#parts.state;
     const who = this.identify(call);
     if (who instanceof RpcError) return who;
-    return this.refuseAnonymous(who) ?? rights.refuseLease(who, leases.find(lease));
+    return this.refuseAnonymous(who) ?? permissions.checkLease(who, leases.find(lease));
   }
 
   /** Hashes a new password. The result is base64, as requests carry it. */
@@ -195,8 +195,8 @@ export class Authentication implements AccountsListener {
     attempt = 1,
   ): void {
     const { state, proposals, log, clock } = this.#parts;
-    const { accounts } = state;
-    if (!accounts.isEnabled) {
+    const { authStore } = state;
+    if (!authStore.isEnabled) {
       done(Errors.AuthNotEnabled);
       return;
     }
@@ -212,7 +212,7 @@ export class Authentication implements AccountsListener {
       const body = encodeInternalAuthenticateRequest({ name, simpleToken });
       proposals.propose(RequestField.Authenticate, body, 0, body.length, {
         settle: ({ error: refusal, index, revision }) => {
-          const who = { username: name, authRevision: accounts.revision };
+          const who = { username: name, authRevision: authStore.revision };
           if (refusal !== null) done(refusal);
           else if (this.#hashOf(name) !== checked) {
             if (attempt === LOGIN_ATTEMPTS_MAX) done(Errors.AuthFailed);
@@ -245,21 +245,21 @@ export class Authentication implements AccountsListener {
     this.#simple.clear();
   }
 
-  rightsLost(): void {
+  permissionsReduced(): void {
     this.onRightsLost();
   }
 
   // ---
 
-  #find(text: string): Who | undefined {
+  #find(text: string): AuthInfo | undefined {
     const { state, clock } = this.#parts;
     const token = text.startsWith(BEARER) ? text.slice(BEARER.length) : text;
     if (this.#jwt !== undefined) return this.#jwt.find(token, clock.wallMs());
-    return this.#simple.find(token, state.accounts.revision, clock.monotonicMs());
+    return this.#simple.find(token, state.authStore.revision, clock.monotonicMs());
   }
 
   #hashOf(name: string): string {
-    const { password = [] } = this.#parts.state.accounts.user(name) ?? {};
+    const { password = [] } = this.#parts.state.authStore.user(name) ?? {};
     return Buffer.from(password).toString("latin1");
   }
 

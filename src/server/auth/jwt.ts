@@ -15,7 +15,7 @@ import {
   timingSafeEqual,
   verify,
 } from "node:crypto";
-import type { Who } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/rights.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /**
@@ -47,7 +47,7 @@ interface Signature {
 }
 
 interface Remembered {
-  readonly who: Who;
+  readonly who: AuthInfo;
   readonly beginsMs: number;
   readonly expiresMs: number;
 }
@@ -77,7 +77,7 @@ export class JwtTokens {
     this.#ttlMs = options.ttlMs;
   }
 
-  issue({ username, authRevision }: Who, wallMs: number): string | RpcError {
+  issue({ username, authRevision }: AuthInfo, wallMs: number): string | RpcError {
     if (!this.#canSign) return verifyOnly;
     const exp = Math.floor((wallMs + this.#ttlMs) / 1000);
     const claims = encode({ exp, revision: authRevision, username });
@@ -90,7 +90,7 @@ export class JwtTokens {
   }
 
   /** Returns the token's user, or undefined if the token is invalid or expired. */
-  find(text: string, wallMs: number): Who | undefined {
+  find(text: string, wallMs: number): AuthInfo | undefined {
     let known = this.#remembered.get(text);
     if (known === undefined) {
       known = this.#read(text);

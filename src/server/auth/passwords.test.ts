@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { WithAccounts } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/with-accounts.ts";
 import { SimHasher } from "../../../test/simulation/sim-hasher.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
@@ -17,14 +17,14 @@ import { Passwords } from "./passwords.ts";
 class Bench {
   readonly clock: ManualClock = new ManualClock();
   readonly hasher: SimHasher = new SimHasher(this.clock);
-  readonly state: WithAccounts = new WithAccounts();
+  readonly state: AuthFixture = new AuthFixture();
   readonly passwords: Passwords;
   readonly responses: string[] = [];
 
   constructor() {
-    const { accounts } = this.state.state;
+    const { authStore } = this.state.state;
     const random = new SimRandom(1);
-    this.passwords = new Passwords({ accounts, random, hasher: this.hasher, cost: 10 });
+    this.passwords = new Passwords({ authStore, random, hasher: this.hasher, cost: 10 });
   }
 
   /** Runs the hasher until every request has its response. */

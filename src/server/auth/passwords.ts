@@ -12,7 +12,7 @@
 import { createHmac } from "node:crypto";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Random } from "../../io/io.ts";
-import { type Accounts, noPasswordUser } from "../../state/auth/accounts.ts";
+import { type AuthStore, noPasswordUser } from "../../state/auth/accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
@@ -50,7 +50,7 @@ interface Job {
 }
 
 interface PasswordsParts {
-  readonly accounts: Accounts;
+  readonly accounts: AuthStore;
   readonly random: Random;
   readonly hasher: PasswordHasher;
   readonly cost: number;

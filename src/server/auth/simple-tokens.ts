@@ -3,7 +3,7 @@
 // password changes. A restart forgets all tokens, as in etcd.
 
 import { Heap } from "../../base/heap.ts";
-import { NO_USER, type Who } from "../../state/auth/rights.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
 
 /**
  * Maximum number of tokens, so that endless logins cannot fill the memory. One user may have as
@@ -34,7 +34,7 @@ interface Token {
   /** When the heap returns the token. Using the token only changes `expiresMs`. */
   dueMs: number;
   /** The identity that `find` returned last. */
-  who: Who;
+  who: AuthInfo;
 }
 
 export class SimpleTokens {
@@ -76,7 +76,7 @@ export class SimpleTokens {
   }
 
   /** Returns the token's user with the given auth revision, and extends the token's life. */
-  find(text: string, authRevision: number, nowMs: number): Who | undefined {
+  find(text: string, authRevision: number, nowMs: number): AuthInfo | undefined {
     // Most calls carry the same token as the call before, often even the same string object.
     const token = this.#last?.text === text ? this.#last : this.#byText.get(text);
     if (token === undefined || token.session.isOver || token.expiresMs <= nowMs) return undefined;

@@ -24,7 +24,7 @@ import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
 import { encodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import type { ChangesHook } from "../../state/mvcc/changes.ts";
-import type { SavedParts } from "../../state/mvcc/restore.ts";
+import type { CheckpointSource } from "../../state/mvcc/restore.ts";
 import { State, type StateOptions } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { DamagedError } from "../../storage/damaged-error.ts";
@@ -354,7 +354,7 @@ function* restore(parts: Restoring): Generator<undefined, StateRead> {
 
 function* restoreWith(
   parts: Restoring,
-  saved: SavedParts | undefined,
+  saved: CheckpointSource | undefined,
 ): Generator<undefined, StateRead> {
   const { world, log, backend, state, memory } = parts;
   const { clock, disk, random } = world;
@@ -382,7 +382,7 @@ function* restoreWith(
     }
     // Save only if that is quicker than the rest. Small keys take as long to save as to read.
     const savingMs = Math.min(tookMs, SAVING_MS_PER_KEY * opening.state.mvcc.index.keyCount);
-    if (tookMs >= saveAtMs && leftMs > savingMs && opening.canSave) {
+    if (tookMs >= saveAtMs && leftMs > savingMs && opening.canCheckpoint) {
       yield* savingPart(opening, { ...parts, disk, random });
       saveAtMs = SAVED_AGAIN_FACTOR * (clock.monotonicMs() - beganMs);
     }

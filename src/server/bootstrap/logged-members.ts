@@ -56,7 +56,7 @@ export function correctMembers({
   if (logged === undefined) return;
   const corrections = state.members.corrections(logged);
   state.members.correct(corrections);
-  for (const { id, what } of corrections) {
+  for (const { id, description: what } of corrections) {
     const fields = { "member-id": idText(id), "according-to-the-log": what };
     log.warn("corrected a member that an older etcd left wrong in the database", fields);
   }
@@ -91,7 +91,7 @@ export function loggedMembers(parts: LoggedMembersParts): Members | undefined {
     if (entry.type === EntryType.EntryNormal) publish(members, entry.data);
     else {
       const change = changeOf(entry);
-      if (members.refusal(change) === null) members.apply(change);
+      if (members.validate(change) === null) members.apply(change);
     }
   }
   return members.confState().voters.length > 0 ? members : undefined;

@@ -10,8 +10,8 @@ import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { COLUMNS, Column, PREFIX_NODES_MAX } from "../../state/accounting/prefix-tree.ts";
-import type { Who } from "../../state/auth/rights.ts";
+import { COLUMNS, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
+import type { AuthInfo } from "../../state/auth/rights.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
@@ -81,7 +81,7 @@ interface CareParts extends BackupSourceDeps {
   readonly watch: WatchableStore;
   readonly network: Pick<Network, "ask">;
   readonly proposals: Pick<Proposals, "propose">;
-  readonly systemUser: () => Who;
+  readonly systemUser: () => AuthInfo;
   readonly memberId: bigint;
   readonly options: MemberOptions;
   readonly disk: Disk;
@@ -108,8 +108,8 @@ export class Care {
   readonly #parts: CareParts;
   readonly #startedMs: number;
   readonly #window: HistoryWindow;
-  readonly #createsBefore = new Float64Array(PREFIX_NODES_MAX);
-  readonly #intervals = new Uint16Array(PREFIX_NODES_MAX);
+  readonly #createsBefore = new Float64Array(MAX_PREFIX_NODES);
+  readonly #intervals = new Uint16Array(MAX_PREFIX_NODES);
   readonly #pressureBytes: number;
   #timer: Timer | undefined;
   /** The next check under pressure. */
@@ -126,7 +126,7 @@ export class Care {
     this.#pressureBytes = FIRST_WATERMARK * parts.state.quota.quotaBytes;
     this.#window = new HistoryWindow(parts.state.quota.quotaBytes);
     this.backups = newBackups(parts);
-    parts.watch.onLeftBehind = (nextRevision) => this.noteRead(nextRevision);
+    parts.watch.onUnsyncedRemoved = (nextRevision) => this.noteRead(nextRevision);
     this.quotas = new PrefixQuotas(parts.state.mvcc, parts.log, parts.clock);
     this.quotas.refresh();
     this.throttles = new Throttles(parts);

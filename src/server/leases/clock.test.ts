@@ -4,7 +4,7 @@ import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
 import { NO_USER } from "../../state/auth/rights.ts";
-import { Outcome } from "../../state/outcome.ts";
+import { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import {
@@ -180,7 +180,7 @@ test("a renewal is acknowledged only when the log has it, if the log has a check
   checkpoints[1].waiter.fail(proposalDropped);
   assert.deepEqual(renewed, [60]);
   clock.pass(1000);
-  checkpoints[2]!.waiter.settle(new Outcome(1, 1));
+  checkpoints[2]!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual(renewed, [60, 60]);
   leases.renew(ID, renewal);
   assert.deepEqual(renewed, [60, 60, 60]);
@@ -205,7 +205,7 @@ test("a lease that was renewed in time does not end while the log is written", (
   // The disk is slow: the old time is over before the log has the renewal.
   clock.pass(5000);
   assert.deepEqual([renewedSeconds, revokes.length], [-1, 0]);
-  checkpoints.at(-1)!.waiter.settle(new Outcome(1, 1));
+  checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual([renewedSeconds, revokes.length], [60, 0]);
 });
 
@@ -222,10 +222,10 @@ test("a renewal also resets a checkpoint that Go members have applied", () => {
   // A deposed leader's shared checkpoint is applied before the private reset.
   state.leases.checkpoint(ID, 20, false, true);
   state.leases.checkpoint(ID, 0, true, true);
-  checkpoints.at(-1)!.waiter.settle(new Outcome(1, 1));
+  checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(1, 1));
   assert.deepEqual(renewed, []);
   assert.deepEqual(checkpoints.at(-1)!.checkpoints, [{ id: ID, remainingTTL: 0 }]);
   state.leases.checkpoint(ID, 0, false, true);
-  checkpoints.at(-1)!.waiter.settle(new Outcome(2, 1));
+  checkpoints.at(-1)!.waiter.settle(new ApplyOutcome(2, 1));
   assert.deepEqual(renewed, [60]);
 });

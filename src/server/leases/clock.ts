@@ -21,7 +21,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import type { Who } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/rights.ts";
 import {
   hasSharedCheckpoint,
   type Lease,
@@ -76,7 +76,7 @@ interface LeaseClockParts extends CheckpointParts {
   readonly isLeader: () => boolean;
   readonly propose: Proposals["propose"];
   /** Returns the member's own identity, which may revoke any lease. */
-  readonly self: () => Who;
+  readonly self: () => AuthInfo;
 }
 
 export class LeaseClock implements LeaseListener {

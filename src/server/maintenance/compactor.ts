@@ -135,7 +135,7 @@ export class Compactor {
         return;
       case "records":
         this.metrics.pauseMs.observe(tookMs);
-        this.#continueAfter(this.#pauseMs(tookMs, this.#sleepMs * compaction.stepShare));
+        this.#continueAfter(this.#pauseMs(tookMs, this.#sleepMs * compaction.batchFraction));
         return;
       case "finished":
         this.metrics.pauseMs.observe(tookMs);

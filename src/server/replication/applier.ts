@@ -12,7 +12,7 @@ import { stallMeter } from "../../io/stall-meter.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { type Entry, EntryType } from "../../raft/ready.ts";
 import { apply, applySlice, UnsupportedEntry } from "../../state/apply.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
@@ -50,7 +50,9 @@ export class Applier {
   /** The term in which this member was last promoted to primary. */
   #leadsInTerm = 0;
   /** The entry that is partly applied, if any. */
-  #half: { readonly entry: Entry; readonly outcome: Outcome; readonly beganMs: number } | undefined;
+  #half:
+    | { readonly entry: Entry; readonly outcome: ApplyOutcome; readonly beganMs: number }
+    | undefined;
 
   constructor(parts: ApplierParts) {
     this.#parts = parts;
@@ -100,14 +102,14 @@ export class Applier {
   #applyNormal(entry: Entry): boolean {
     const { clock, state } = this.#parts;
     const beganMs = clock.monotonicMs();
-    let outcome: Outcome;
+    let outcome: ApplyOutcome;
     try {
       outcome = apply(state, entry.index, entry.term, entry.data);
     } catch (error) {
       this.#stopBefore(error);
       return true;
     }
-    if (outcome.rest === null) {
+    if (outcome.continuation === null) {
       this.#applied(entry, outcome, beganMs);
       return true;
     }
@@ -115,7 +117,7 @@ export class Applier {
     return false;
   }
 
-  #applied(entry: Entry, outcome: Outcome, beganMs: number): void {
+  #applied(entry: Entry, outcome: ApplyOutcome, beganMs: number): void {
     const { clock, state } = this.#parts;
     const nowMs = clock.monotonicMs();
     this.nowMs = nowMs;
@@ -158,7 +160,7 @@ export class Applier {
     publisher.checkVersion();
   }
 
-  #observe(outcome: Outcome, entry: Entry, tookMs: number): void {
+  #observe(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
     const { metrics, log, warningApplyMs } = this.#parts;
     const isOk = outcome.error === null;
     if (outcome.skipped !== null) {

@@ -13,8 +13,8 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { costOf } from "../../state/apply.ts";
-import { NO_USER, type Who } from "../../state/auth/rights.ts";
-import type { Outcome } from "../../state/outcome.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField, sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
@@ -31,7 +31,7 @@ export interface Waiter {
   proposedAtMs?: number;
   /** The size of the entry while it is proposed. Set by `propose`, like the time. */
   entryBytes?: number;
-  settle(outcome: Outcome): void;
+  settle(outcome: ApplyOutcome): void;
   fail(error: RpcError): void;
 }
 
@@ -205,7 +205,7 @@ export class Proposals {
     start: number,
     end: number,
     waiter: Waiter,
-    who: Who = NO_USER,
+    who: AuthInfo = NO_USER,
   ): void => {
     const low = this.#ids.nextLow();
     const { high } = this.#ids;
@@ -339,7 +339,7 @@ export class Proposals {
   /**
    * Passes the result to the waiting caller. Entries that other members proposed have none here.
    */
-  settle(outcome: Outcome, nowMs: number): void {
+  settle(outcome: ApplyOutcome, nowMs: number): void {
     if (outcome.idHigh !== this.#ids.high) return;
     const waiter = this.#take(outcome.idLow48);
     if (waiter === undefined) return;

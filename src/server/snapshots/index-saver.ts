@@ -64,7 +64,7 @@ export class IndexSaver {
   #savedBytes: number;
   #isSaving = false;
   /** How much of a compaction the saved index includes. */
-  #counted: Counted;
+  #counted: CompactionProgress;
   /** The last compaction that has waited for the index. */
   #triedRevision = 0;
   /** The last compaction that has asked whether it may change keys. */
@@ -132,11 +132,11 @@ export class IndexSaver {
    * Reports whether a compaction may delete records: the saved index can do without them, or there
    * is none. Ask again later; meanwhile it is saved. An urgent compaction does not wait for that.
    */
-  mayDelete({ revision, isCounted }: CompactionJob, isUrgent: boolean): boolean {
+  mayDelete({ revision, isScanned: isCounted }: CompactionJob, isUrgent: boolean): boolean {
     const { backend } = this.#parts;
     const counted = this.#counted;
     if (this.#isSaving && !isUrgent) return false;
-    if (backend.savedIndex === 0 || hasCounted(counted, revision)) return true;
+    if (backend.savedIndex === 0 || hasScanned(counted, revision)) return true;
     if (!isUrgent && !isCounted) return false;
     const isWorthwhile = backend.sizeInUseBytes >= this.#dueBytes;
     const isRested = counted.revision === revision || this.#isRested(COMPACTION_PAUSE_FACTOR);
@@ -194,7 +194,7 @@ export class IndexSaver {
 
   #save(): void {
     const { clock, disk, state, dataDir, log } = this.#parts;
-    const saving = state.savingIndex();
+    const saving = state.startIndexCheckpoint();
     if (saving === undefined || !hasRoom(disk, dataDir, state)) return;
     this.#isSaving = true;
     const { writtenBytes } = this.#parts.backend;
@@ -219,7 +219,7 @@ export class IndexSaver {
 
   /** Copies some keys in each turn, and waits for each part to be written. */
   #write(
-    saving: IndexSaving,
+    saving: IndexCheckpointWriter,
     writer: PartsWriter,
     parts: Uint8Array[],
     end: (error: Error | null) => void,
@@ -246,7 +246,7 @@ export class IndexSaver {
     }
   }
 
-  #use(number: number, writtenBytes: number, counted: Counted): void {
+  #use(number: number, writtenBytes: number, counted: CompactionProgress): void {
     const { backend, disk, dataDir } = this.#parts;
     const before = backend.savedIndex;
     backend.setSavedIndex(number);
@@ -280,7 +280,7 @@ export function discardSavedIndex({
  * would begin at the first record each time.
  */
 export function* savingPart(
-  opening: Opening,
+  opening: StateLoader,
   parts: Pick<IndexSaverParts, "disk" | "random" | "log" | "backend" | "dataDir">,
 ): Generator<undefined, void> {
   const { disk, random, log, backend, dataDir } = parts;
@@ -291,7 +291,7 @@ export function* savingPart(
     if (!hasRoom(disk, dataDir, opening.state)) throw new Error("the disk has too little room");
     writer = new PartsWriter(disk, path);
     const { writeNow } = writer;
-    yield* opening.saving(writeNow.bind(writer));
+    yield* opening.writeCheckpoint(writeNow.bind(writer));
     writer.finishNow();
     const before = backend.savedIndex;
     backend.setSavedIndex(number);

@@ -22,7 +22,7 @@ import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Done, removeQuietly, type Timer } from "../../io/io.ts";
 import type { HardState } from "../../raft/ready.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
-import type { KeySpace, State } from "../../state/state.ts";
+import type { KeySpaceLoader, State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
@@ -63,14 +63,14 @@ interface SnapshotInstallParts {
 
 interface Prepared {
   readonly store: Store;
-  readonly keys: KeySpace;
+  readonly keys: KeySpaceLoader;
   /** True if the leader's saved index was used. */
   readonly isSaved: boolean;
 }
 
 /** The keys of a database from the leader, which need not be there until `keys.step` is called. */
 class LeaderKeys {
-  readonly keys: KeySpace;
+  readonly keys: KeySpaceLoader;
   readonly savedIndex: number;
   /** The database, as soon as it is there. */
   store: Store | undefined;
@@ -79,7 +79,7 @@ class LeaderKeys {
   constructor(state: State, savedIndex: number, saved: PartsReader | undefined) {
     this.savedIndex = saved === undefined ? 0 : savedIndex;
     this.#saved = saved;
-    this.keys = state.preparing(new FileRecords(this), saved && (() => saved.next()));
+    this.keys = state.prepareReplacement(new FileRecords(this), saved && (() => saved.next()));
   }
 
   get db(): Store["db"] {

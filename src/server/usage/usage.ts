@@ -2,8 +2,8 @@
 
 import { Heap } from "../../base/heap.ts";
 import { humanSize } from "../../base/human-size.ts";
-import { COLUMNS, Column, PREFIX_NODES_MAX, ROOT } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceAccount } from "../../state/accounting/space-account.ts";
+import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/prefix-tree.ts";
+import type { SpaceUsage } from "../../state/accounting/space-account.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { percent } from "../maintenance/policy.ts";
 
@@ -27,7 +27,7 @@ export interface PrefixRow {
  * subtrees are included in their parents' sums. Returns undefined if the prefix is unknown.
  */
 export function usageOf(
-  space: SpaceAccount,
+  space: SpaceUsage,
   prefix: string,
   depthMax: number,
   survey: KeySurvey | undefined,
@@ -51,7 +51,7 @@ export function usageOf(
 
 /** Returns a row with the figures of the keys directly in the node. */
 function newRow(
-  { tree }: SpaceAccount,
+  { tree }: SpaceUsage,
   node: number,
   prefix: string,
   depth: number,
@@ -80,7 +80,7 @@ function addTo(row: PrefixRow, below: PrefixRow): void {
  * Names the prefixes with most of the live data, largest first: "/registry/pods/ (120 MB), /jobs/
  * (3.0 MB)".
  */
-export function fullestText(space: SpaceAccount): string {
+export function fullestText(space: SpaceUsage): string {
   const { tree } = space;
   const liveOf = ({ node }: PrefixRow): number => tree.counters[node * COLUMNS + Column.LiveBytes]!;
   const rows = usageOf(space, "", Number.POSITIVE_INFINITY, undefined)!;
@@ -114,8 +114,8 @@ interface Candidate {
 
 export class KeySurvey {
   /** For each node of the prefix tree: size of the largest value directly in it, and its slot. */
-  readonly largestBytes: Uint32Array = new Uint32Array(PREFIX_NODES_MAX);
-  readonly #largestSlot = new Uint32Array(PREFIX_NODES_MAX);
+  readonly largestBytes: Uint32Array = new Uint32Array(MAX_PREFIX_NODES);
+  readonly #largestSlot = new Uint32Array(MAX_PREFIX_NODES);
   readonly #mvcc: Mvcc;
   readonly #largest = new Heap<Candidate>((a, b) => a.weight < b.weight);
   readonly #mostWritten = new Heap<Candidate>((a, b) => a.weight < b.weight);
@@ -237,7 +237,7 @@ const EVENTS_OTHER_SHARE = 0.05;
 const EVENTS_INTERVALS_MIN = 30;
 
 interface PatternInput {
-  readonly space: SpaceAccount;
+  readonly space: SpaceUsage;
   readonly currentRevision: number;
   readonly compactRevision: number;
   readonly mostWritten: readonly SurveyedKey[];

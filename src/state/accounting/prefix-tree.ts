@@ -15,13 +15,13 @@ import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { pushAll } from "../../base/lists.ts";
 
 /** Keeps the tree at about 0.5 MB (100 bytes plus a name per node), and node IDs within 16 bits. */
-export const PREFIX_NODES_MAX = 4096;
+export const MAX_PREFIX_NODES = 4096;
 /** Deeper directories are counted at this depth. */
-const DEPTH_MAX = 12;
+const MAX_DEPTH = 12;
 /** Directories with longer names are counted in their parent. */
-const NAME_MAX = 128;
+const MAX_NAME_BYTES = 128;
 /** Fraction of the limit that remains after pruning. */
-const KEPT_SHARE = 0.75;
+const PRUNE_TARGET_FRACTION = 0.75;
 const SLASH = "/";
 
 /** A node's counters. The first five are gauges of the current content, the rest are cumulative. */
@@ -52,7 +52,7 @@ export interface SavedTree {
 export class PrefixTree {
   /** The row of node `id` begins at `id * COLUMNS`. */
   readonly counters: Float64Array;
-  readonly #nodesMax: number;
+  readonly #maxNodes: number;
   readonly #names: string[] = [""];
   readonly #parents: Uint16Array;
   readonly #closed: Uint8Array;
@@ -64,13 +64,13 @@ export class PrefixTree {
   #count = 1;
   /** Incremented by each `prune`, which invalidates node IDs. */
   pruneCount = 0;
-  readonly #scratch = new Uint8Array(NAME_MAX);
+  readonly #scratch = new Uint8Array(MAX_NAME_BYTES);
 
-  constructor(nodesMax: number = PREFIX_NODES_MAX) {
-    this.#nodesMax = nodesMax;
-    this.counters = new Float64Array(nodesMax * COLUMNS);
-    this.#parents = new Uint16Array(nodesMax);
-    this.#closed = new Uint8Array(nodesMax);
+  constructor(maxNodes: number = MAX_PREFIX_NODES) {
+    this.#maxNodes = maxNodes;
+    this.counters = new Float64Array(maxNodes * COLUMNS);
+    this.#parents = new Uint16Array(maxNodes);
+    this.#closed = new Uint8Array(maxNodes);
   }
 
   /** Returns the nodes without their counters. */
@@ -112,14 +112,14 @@ export class PrefixTree {
 
   /** True if the directories of one more key might not fit. */
   get isFull(): boolean {
-    return this.#count + DEPTH_MAX > this.#nodesMax;
+    return this.#count + MAX_DEPTH > this.#maxNodes;
   }
 
   /** Returns the node that counts `key`. */
   find(key: string): number {
     let node = ROOT;
     let from = 0;
-    for (let depth = 0; depth < DEPTH_MAX; depth++) {
+    for (let depth = 0; depth < MAX_DEPTH; depth++) {
       const slash = key.indexOf(SLASH, from);
       if (slash < 0) break;
       const child = this.#children[node]?.get(key.slice(from, slash + 1));
@@ -134,9 +134,9 @@ export class PrefixTree {
   findOrAdd(key: string): number {
     let node = ROOT;
     let from = 0;
-    for (let depth = 0; depth < DEPTH_MAX; depth++) {
+    for (let depth = 0; depth < MAX_DEPTH; depth++) {
       const slash = key.indexOf(SLASH, from);
-      if (slash < 0 || slash - from >= NAME_MAX) break;
+      if (slash < 0 || slash - from >= MAX_NAME_BYTES) break;
       const name = key.slice(from, slash + 1);
       const child = this.#children[node]?.get(name) ?? this.#add(node, name);
       if (child === undefined) break;
@@ -157,11 +157,11 @@ export class PrefixTree {
    * Without that release, the nodes of deleted quotas would eventually fill the tree. Calls `prune`
    * whenever the tree is full.
    */
-  hold(prefixes: readonly string[], makeRoom: () => void): void {
+  hold(prefixes: readonly string[], prune: () => void): void {
     const held = new Set<number>();
     this.#held = held;
     for (const prefix of prefixes) {
-      if (this.isFull) makeRoom();
+      if (this.isFull) prune();
       const node = this.findOrAdd(prefix);
       if (this.pathOf(node) === prefix) held.add(node);
     }
@@ -174,7 +174,7 @@ export class PrefixTree {
   }
 
   /** Sums `columns` over the subtree of `prefix`. Returns undefined if the prefix has no node. */
-  sumBelow(prefix: string, columns: readonly number[]): number | undefined {
+  sumUnder(prefix: string, columns: readonly number[]): number | undefined {
     const node = this.at(prefix);
     return node === undefined ? undefined : this.#sum(node, columns);
   }
@@ -211,8 +211,8 @@ export class PrefixTree {
    */
   prune(): Uint16Array {
     this.pruneCount++;
-    const moved = Uint16Array.from({ length: this.#nodesMax }, (_, id) => id);
-    const target = Math.floor(this.#nodesMax * KEPT_SHARE);
+    const moved = Uint16Array.from({ length: this.#maxNodes }, (_, id) => id);
+    const target = Math.floor(this.#maxNodes * PRUNE_TARGET_FRACTION);
     while (this.#count > target) {
       const leaves = this.#leaves();
       const pinnedCount = this.#pinned.size + this.#held.size;
@@ -238,7 +238,7 @@ export class PrefixTree {
       if (this.#holdsRecords(parent)) return undefined;
       this.#closed[parent] = 0;
     }
-    assert(this.#count < this.#nodesMax, "prefix tree is full: nodes", this.#count);
+    assert(this.#count < this.#maxNodes, "prefix tree is full: nodes", this.#count);
     const id = this.#free.pop() ?? this.#names.length;
     // Copy the name, because a V8 substring would keep the whole key alive.
     this.#names[id] = latin1(this.#scratch, 0, writeLatin1(name, this.#scratch, 0));

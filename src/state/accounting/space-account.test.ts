@@ -124,24 +124,24 @@ const step: fc.Arbitrary<Step> = fc.oneof(
 function run(steps: readonly Step[], options: { checksEach: boolean }): void {
   let applied = new AppliedState({ compactionBatchLimit: 3 });
   let lease = 0n;
-  for (const one of steps) {
-    switch (one.do) {
+  for (const step of steps) {
+    switch (step.do) {
       case "put":
-        if (one.lease && !applied.state.leases.exists(lease)) applied.grant(++lease);
-        applied.put(one.key, "v".repeat(one.bytes), one.lease ? { lease } : {});
+        if (step.lease && !applied.state.leases.exists(lease)) applied.grant(++lease);
+        applied.put(step.key, "v".repeat(step.bytes), step.lease ? { lease } : {});
         break;
       case "delete":
-        applied.delete(one.key, one.end > one.key ? one.end : "");
+        applied.delete(step.key, step.end > step.key ? step.end : "");
         break;
       case "compact":
-        applied.compact(Math.floor(one.share * applied.state.mvcc.currentRevision));
-        for (let i = 0; i < one.steps; i++) applied.state.compaction.step();
+        applied.compact(Math.floor(step.share * applied.state.mvcc.currentRevision));
+        for (let i = 0; i < step.steps; i++) applied.state.compaction.step();
         break;
       case "revoke":
         applied.revoke(lease);
         break;
       case "reopen": {
-        const keys = applied.state.preparing(applied.store);
+        const keys = applied.state.prepareReplacement(applied.store);
         while (!keys.step(7));
         applied.state.replace(keys);
         break;

@@ -13,64 +13,64 @@
 // Page overhead is not included.
 
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
-import { fullArray } from "../mvcc/key-texts.ts";
-import { COLUMNS, Column, PREFIX_NODES_MAX, PrefixTree, type SavedTree } from "./prefix-tree.ts";
+import { padArray } from "../mvcc/key-texts.ts";
+import { COLUMNS, Column, MAX_PREFIX_NODES, PrefixTree, type SavedTree } from "./prefix-tree.ts";
 
 /** Per-slot data is stored in blocks, so that growing never copies all of it. */
-const PIECE_BITS = 13;
-const PIECE_SLOTS = 1 << PIECE_BITS;
-const PIECE_MASK = PIECE_SLOTS - 1;
+const BLOCK_BITS = 13;
+const BLOCK_SLOTS = 1 << BLOCK_BITS;
+const BLOCK_MASK = BLOCK_SLOTS - 1;
 
 /** Values per node in `recordTotals`: bytes, records, tombstones. */
 const TOTALS = 3;
 
-interface Piece {
+interface Block {
   /** Size of the newest record; 0 when the key is deleted. */
   readonly sizes: Uint32Array;
   /** The node that counts the key. */
   readonly nodes: Uint16Array;
 }
 
-export class SpaceAccount {
+export class SpaceUsage {
   readonly tree: PrefixTree;
   /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
   slotCount = 0;
-  readonly #pieces: Piece[] = [];
+  readonly #blocks: Block[] = [];
   readonly #pinnedPrefixes: readonly string[];
 
   /** Each of `pinnedPrefixes` always has its own tree node. */
   constructor(pinnedPrefixes: readonly string[] = []) {
     this.#pinnedPrefixes = pinnedPrefixes;
-    this.tree = new PrefixTree(PREFIX_NODES_MAX);
+    this.tree = new PrefixTree(MAX_PREFIX_NODES);
     for (const prefix of pinnedPrefixes) this.tree.pin(prefix);
   }
 
   get memoryBytes(): number {
-    return this.#pieces.length * PIECE_SLOTS * 6 + this.tree.counters.byteLength;
+    return this.#blocks.length * BLOCK_SLOTS * 6 + this.tree.counters.byteLength;
   }
 
   /** Returns the size of a key's newest record, or 0 when it is deleted. */
   sizeOf(slot: number): number {
-    return this.#pieces[slot >>> PIECE_BITS]!.sizes[slot & PIECE_MASK]!;
+    return this.#blocks[slot >>> BLOCK_BITS]!.sizes[slot & BLOCK_MASK]!;
   }
 
   nodeOf(slot: number): number {
-    return this.#pieces[slot >>> PIECE_BITS]!.nodes[slot & PIECE_MASK]!;
+    return this.#blocks[slot >>> BLOCK_BITS]!.nodes[slot & BLOCK_MASK]!;
   }
 
   /** Records that the index has a new key in this slot. */
   added(slot: number, key: string): void {
     if (slot >= this.slotCount) this.slotCount = slot + 1;
-    while (slot >>> PIECE_BITS >= this.#pieces.length) {
-      this.#pieces.push({
-        sizes: new Uint32Array(PIECE_SLOTS),
-        nodes: new Uint16Array(PIECE_SLOTS),
+    while (slot >>> BLOCK_BITS >= this.#blocks.length) {
+      this.#blocks.push({
+        sizes: new Uint32Array(BLOCK_SLOTS),
+        nodes: new Uint16Array(BLOCK_SLOTS),
       });
     }
-    const piece = this.#pieces[slot >>> PIECE_BITS]!;
-    piece.sizes[slot & PIECE_MASK] = 0;
+    const block = this.#blocks[slot >>> BLOCK_BITS]!;
+    block.sizes[slot & BLOCK_MASK] = 0;
     if (this.tree.isFull) this.#prune();
-    piece.nodes[slot & PIECE_MASK] = this.tree.findOrAdd(key);
+    block.nodes[slot & BLOCK_MASK] = this.tree.findOrAdd(key);
   }
 
   /**
@@ -82,8 +82,8 @@ export class SpaceAccount {
     lease: bigint,
     keyOf: { keyOf(slot: number): string },
   ): void {
-    const { sizes, nodes } = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
+    const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     const row = nodes[at]! * COLUMNS;
     const { counters } = this.tree;
     const sizeBytes = REVISION_BYTES + valueBytes;
@@ -108,18 +108,18 @@ export class SpaceAccount {
   deleted(slot: number, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
-    this.#bury(slot, row, valueBytes);
+    this.#countTombstone(slot, row, valueBytes);
     counters[row + Column.Deletes]!++;
     counters[row + Column.WrittenBytes]! += TOMBSTONE_BYTES + valueBytes;
   }
 
   /** Counts a record at startup, in revision order. Call `added` before a key's first record. */
   restored(slot: number, tombstone: boolean, valueBytes: number): void {
-    const { sizes, nodes } = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
+    const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     const row = nodes[at]! * COLUMNS;
     if (tombstone) {
-      this.#bury(slot, row, valueBytes);
+      this.#countTombstone(slot, row, valueBytes);
       return;
     }
     const { counters } = this.tree;
@@ -162,9 +162,9 @@ export class SpaceAccount {
   /** Appends a checkpointed block of sizes and nodes. Every block but the last must be full. */
   load(sizes: Uint32Array, nodes: Uint16Array): void {
     this.slotCount += sizes.length;
-    this.#pieces.push({
-      sizes: fullArray(sizes, Uint32Array, PIECE_SLOTS),
-      nodes: fullArray(nodes, Uint16Array, PIECE_SLOTS),
+    this.#blocks.push({
+      sizes: padArray(sizes, Uint32Array, BLOCK_SLOTS),
+      nodes: padArray(nodes, Uint16Array, BLOCK_SLOTS),
     });
   }
 
@@ -173,7 +173,7 @@ export class SpaceAccount {
    * dates from the start of the checkpoint and may lag the keys, so the caller must then call
    * `replayed` for each later record that the keys already include.
    */
-  loaded(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
+  finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
     this.tree.load(tree);
     const { counters } = this.tree;
     for (let node = 0; node < tree.names.length; node++) {
@@ -191,7 +191,7 @@ export class SpaceAccount {
   }
 
   /** Counts a record that the checkpointed keys include but the checkpointed totals do not. */
-  passed(slot: number, tombstone: boolean, valueBytes: number): void {
+  replayed(slot: number, tombstone: boolean, valueBytes: number): void {
     const row = this.nodeOf(slot) * COLUMNS;
     const { counters } = this.tree;
     counters[row + Column.HistoryBytes]! +=
@@ -218,9 +218,9 @@ export class SpaceAccount {
     return this.total(Column.LiveBytes) + this.total(Column.HistoryBytes);
   }
 
-  #bury(slot: number, row: number, valueBytes: number): void {
-    const { sizes } = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
+  #countTombstone(slot: number, row: number, valueBytes: number): void {
+    const { sizes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     const { counters } = this.tree;
     const previousBytes = sizes[at]!;
     sizes[at] = 0;
@@ -237,7 +237,7 @@ export class SpaceAccount {
   /** Takes a few milliseconds per million keys. It is rare, because folded nodes stay folded. */
   #prune(): void {
     const moved = this.tree.prune();
-    for (const { nodes } of this.#pieces) {
+    for (const { nodes } of this.#blocks) {
       for (let i = 0; i < nodes.length; i++) nodes[i] = moved[nodes[i]!]!;
     }
   }

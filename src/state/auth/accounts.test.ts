@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes } from "../../../test/model/applied-state.ts";
-import { WithAccounts } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/with-accounts.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { AuthKey, Bucket } from "../../storage/schema.ts";
@@ -18,13 +18,13 @@ import {
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { Accounts, noPasswordUser } from "./accounts.ts";
+import { AuthStore, noPasswordUser } from "./accounts.ts";
 
 const hex = (value: Uint8Array | undefined): string => Buffer.from(value!).toString("hex");
 const named = (name: string) => ({ name });
 
 test("users and roles are stored as in etcd", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   const { store } = s;
   const hashedPassword = Buffer.from("$2a$").toString("base64");
   s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest({ name: "ann", hashedPassword }));
@@ -42,12 +42,12 @@ test("users and roles are stored as in etcd", () => {
   );
   assert.equal(hex(store.get(Bucket.auth, AuthKey.revision)), "0000000000000006");
   assert.equal(store.get(Bucket.auth, AuthKey.enabled), undefined);
-  assert.deepEqual(s.restarted().state.accounts.userNames, ["ann", "bo"]);
+  assert.deepEqual(s.restarted().state.authStore.userNames, ["ann", "bo"]);
 });
 
 test("each change increments the auth revision, except enabling and repeated grants", () => {
-  const s = new WithAccounts();
-  const revision = (): number => s.state.accounts.revision;
+  const s = new AuthFixture();
+  const revision = (): number => s.state.authStore.revision;
   assert.equal(revision(), 1);
   assert.equal(s.apply(RequestField.AuthEnable).error, Errors.RootUserNotExist);
   s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest(named("root")));
@@ -62,7 +62,7 @@ test("each change increments the auth revision, except enabling and repeated gra
   assert.equal(s.apply(RequestField.AuthDisable).error, null);
   assert.equal(s.apply(RequestField.AuthDisable).error, null);
   assert.equal(revision(), 4);
-  assert.equal(s.state.accounts.isEnabled, false);
+  assert.equal(s.state.authStore.isEnabled, false);
 });
 
 test("each change is logged with etcd's message and without passwords", () => {
@@ -70,20 +70,20 @@ test("each change is logged with etcd's message and without passwords", () => {
   const info = (message: string, fields = {}): void => {
     lines.push(`${message} ${JSON.stringify(fields)}`);
   };
-  const accounts = new Accounts(new WithAccounts().store, { ...silentLogger, info });
-  accounts.addUser({ name: "root", password: "", options: undefined, hashedPassword: "AAAA" });
-  accounts.grantRole("root", "root");
-  accounts.enable();
-  accounts.enable();
-  accounts.addRole("r");
+  const authStore = new AuthStore(new AuthFixture().store, { ...silentLogger, info });
+  authStore.addUser({ name: "root", password: "", options: undefined, hashedPassword: "AAAA" });
+  authStore.grantRole("root", "root");
+  authStore.enable();
+  authStore.enable();
+  authStore.addRole("r");
   const [key, rangeEnd] = [bytes("a"), bytes("b")];
-  accounts.grantPermission("r", { permType: PermissionType.READWRITE, key, rangeEnd });
-  accounts.revokePermission({ role: "r", key, rangeEnd });
-  accounts.changePassword({ name: "root", password: "", hashedPassword: "AAAA" });
-  accounts.disable();
-  accounts.revokeRole("root", "root");
-  Job.finish(accounts.deleteRole("r") as Job);
-  accounts.deleteUser("root");
+  authStore.grantPermission("r", { permType: PermissionType.READWRITE, key, rangeEnd });
+  authStore.revokePermission({ role: "r", key, rangeEnd });
+  authStore.changePassword({ name: "root", password: "", hashedPassword: "AAAA" });
+  authStore.disable();
+  authStore.revokeRole("root", "root");
+  Job.finish(authStore.deleteRole("r") as Job);
+  authStore.deleteUser("root");
   assert.deepEqual(lines, [
     'added a user {"user-name":"root"}',
     'granted a role to a user {"user-name":"root","user-roles":["root"],"added-role-name":"root"}',
@@ -103,10 +103,10 @@ test("each change is logged with etcd's message and without passwords", () => {
 });
 
 test("rejected changes return etcd's errors and have no effect", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   s.user("ann", "r a");
-  const { revision } = s.state.accounts;
-  const refused = [
+  const { revision } = s.state.authStore;
+  const rejected = [
     [RequestField.AuthUserAdd, encodeAuthUserAddRequest(named("")), Errors.UserEmpty],
     [RequestField.AuthUserAdd, encodeAuthUserAddRequest(named("ann")), Errors.UserAlreadyExist],
     [
@@ -135,16 +135,17 @@ test("rejected changes return etcd's errors and have no effect", () => {
     ],
     [RequestField.AuthRoleGrantPermission, new Uint8Array(0), Errors.PermissionNotGiven],
   ] as const;
-  for (const [field, request, error] of refused) assert.equal(s.apply(field, request).error, error);
+  for (const [field, request, error] of rejected)
+    assert.equal(s.apply(field, request).error, error);
   assert.equal(s.permit("ann", "r b a").error, Errors.InvalidAuthMgmt);
   assert.equal(s.permit("x", "r a b").error, Errors.RoleNotFound);
   assert.equal(s.grantRole("ann", "x").error, Errors.RoleNotFound);
   assert.equal(s.grantRole("x", "ann").error, Errors.UserNotFound);
-  assert.equal(s.state.accounts.revision, revision);
+  assert.equal(s.state.authStore.revision, revision);
 });
 
 test("the last root user cannot be removed while authentication is enabled", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   s.enable();
   s.as("root").apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named("root")));
   for (const [field, request] of [
@@ -157,28 +158,28 @@ test("the last root user cannot be removed while authentication is enabled", () 
   ] as const) {
     assert.equal(s.apply(field, request).error, Errors.InvalidAuthMgmt);
   }
-  assert.equal(s.state.accounts.isRoot("root"), true);
+  assert.equal(s.state.authStore.isRoot("root"), true);
 });
 
 test("a deleted role is removed from its users, even after a restart", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   s.user("ann", "r a");
   s.user("bo");
   s.grantRole("bo", "ann");
   s.apply(RequestField.AuthRoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" }));
-  for (const { accounts } of [s.state, s.restarted().state]) {
-    assert.deepEqual(accounts.user("ann")!.roles, []);
-    assert.deepEqual(accounts.user("bo")!.roles, []);
-    assert.deepEqual(accounts.roleNames, []);
+  for (const { authStore } of [s.state, s.restarted().state]) {
+    assert.deepEqual(authStore.user("ann")!.roles, []);
+    assert.deepEqual(authStore.user("bo")!.roles, []);
+    assert.deepEqual(authStore.roleNames, []);
   }
 });
 
 test("if several permissions have the same key, a grant changes only the first", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   s.user("ann", "r a", "r a b");
   s.permit("ann", "w a b");
   const of = () =>
-    s.state.accounts
+    s.state.authStore
       .role("ann")!
       .permissions.map(({ permType, rangeEnd }) => `${permType}${rangeEnd}`);
   const { READ, WRITE } = PermissionType;
@@ -188,9 +189,9 @@ test("if several permissions have the same key, a grant changes only the first",
 });
 
 test("a role's merged ranges are cached until that role changes", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   s.user("ann", "rw a b", "r b c");
-  const keys = () => s.state.accounts.role("ann")!.keysFor("read");
+  const keys = () => s.state.authStore.role("ann")!.keysFor("read");
   const before = keys();
   assert.equal(before.endAt("a"), "c");
   s.user("bo", "r x");
@@ -201,13 +202,13 @@ test("a role's merged ranges are cached until that role changes", () => {
 });
 
 test("the listener is notified of logins and of changes that invalidate tokens", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   const events: string[] = [];
-  s.state.accounts.listener = {
+  s.state.authStore.listener = {
     loggedIn: (name, token) => events.push(`${name} ${token}`),
     userChanged: (name) => events.push(`${name} changed`),
     allChanged: () => events.push("all changed"),
-    rightsLost: () => {},
+    permissionsReduced: () => {},
   };
   const logIn = (name: string, simpleToken: string) => {
     const request = encodeInternalAuthenticateRequest({ name, simpleToken });
@@ -230,7 +231,7 @@ test("the listener is notified of logins and of changes that invalidate tokens",
 });
 
 test("names are limited to the length of a database key", () => {
-  const s = new WithAccounts();
+  const s = new AuthFixture();
   const add = (name: string) => [
     s.apply(RequestField.AuthUserAdd, encodeAuthUserAddRequest(named(name))).error,
     s.apply(RequestField.AuthRoleAdd, encodeAuthRoleAddRequest(named(name))).error,
@@ -242,10 +243,10 @@ test("names are limited to the length of a database key", () => {
 });
 
 test("a login entry for a user without a password yields no token", () => {
-  const s = new WithAccounts();
-  const { accounts } = s.state;
+  const s = new AuthFixture();
+  const { authStore } = s.state;
   const request = encodeAuthUserAddRequest({ name: "bo", options: { noPassword: true } });
   s.apply(RequestField.AuthUserAdd, request);
-  accounts.isEnabled = true;
-  assert.equal(accounts.logIn("bo", "token"), Errors.AuthFailed);
+  authStore.isEnabled = true;
+  assert.equal(authStore.logIn("bo", "token"), Errors.AuthFailed);
 });

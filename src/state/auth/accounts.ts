@@ -50,19 +50,19 @@ export const noPasswordUser: RpcError = new RpcError(
 );
 
 /** Notified of changes that affect tokens, cached passwords or open streams. */
-export interface AccountsListener {
+export interface AuthStoreListener {
   /** The user was deleted or has a new password. */
   userChanged(name: string): void;
   /** Authentication was disabled, or the store was replaced by a snapshot from the leader. */
   allChanged(): void;
   /** Some user may have fewer permissions than before. */
-  rightsLost(): void;
+  permissionsReduced(): void;
   /** A user has logged in on some member. `token` is empty unless simple tokens are in use. */
   loggedIn(name: string, token: string): void;
 }
 
 /** Names are bbolt keys, and exceeding bbolt's key size limit would crash a Go member. */
-const NAME_BYTES_MAX = 32_768;
+const MAX_NAME_BYTES = 32_768;
 
 /** The role assignments that one step of `deleteRole` visits. Rewriting them takes about 0.5 ms. */
 const ROLES_PER_STEP = 400;
@@ -76,29 +76,29 @@ const OFF = new Uint8Array([0]);
 const ON = new Uint8Array([1]);
 const NO_PASSWORD = new Uint8Array(0);
 
-type AccountRecords = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
+type AuthRecords = Pick<RecordStore, "get" | "put" | "delete" | "forEach">;
 
-export class Accounts {
-  listener: AccountsListener | undefined;
+export class AuthStore {
+  listener: AuthStoreListener | undefined;
   /** True when authentication is enabled, so that requests need a user. */
   isEnabled = false;
   revision = 0;
   /** Incremented by every change that may affect permissions. Used to invalidate caches. */
   generation = 0;
 
-  readonly #records: AccountRecords;
+  readonly #records: AuthRecords;
   readonly #log: Logger;
   #users = new Map<string, User>();
   #roles = new Map<string, Role>();
 
   /** Changes are logged with etcd's exact messages, because security monitoring matches on them. */
-  constructor(records: AccountRecords, log: Logger = silentLogger) {
+  constructor(records: AuthRecords, log: Logger = silentLogger) {
     this.#records = records;
     this.#log = log;
   }
 
   /** Returns a job that loads all users and roles from `records`. Call `restored` afterward. */
-  restoring(records: Pick<AccountRecords, "get" | "forEach"> = this.#records): Job {
+  startRestore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Job {
     const users = visitEntries(records, Bucket.authUsers, (key, value) => {
       this.#users.set(decoder.decode(key), decodeUser(value));
     });
@@ -114,15 +114,15 @@ export class Accounts {
     return Job.of([() => users.step(), () => roles.step(), rest]);
   }
 
-  restored(): void {
+  finishRestore(): void {
     // A new store starts at revision 1.
-    if (this.revision === 0) this.#raiseRevision();
+    if (this.revision === 0) this.#incrementRevision();
     this.generation++;
-    this.listener?.rightsLost();
+    this.listener?.permissionsReduced();
   }
 
   /** Takes over the state of `other`, loaded from a snapshot. Call `restored` afterward. */
-  adopt(other: Accounts): void {
+  adopt(other: AuthStore): void {
     this.#users = other.#users;
     this.#roles = other.#roles;
     this.isEnabled = other.isEnabled;
@@ -162,7 +162,7 @@ export class Accounts {
     this.#records.put(Bucket.auth, AuthKey.enabled, ON);
     this.isEnabled = true;
     this.generation++;
-    this.listener?.rightsLost();
+    this.listener?.permissionsReduced();
     this.#log.info("enabled authentication");
     return null;
   }
@@ -171,7 +171,7 @@ export class Accounts {
     if (!this.isEnabled) return;
     this.#records.put(Bucket.auth, AuthKey.enabled, OFF);
     this.isEnabled = false;
-    this.#raiseRevision();
+    this.#incrementRevision();
     this.listener?.allChanged();
     this.#log.info("disabled authentication");
   }
@@ -188,13 +188,13 @@ export class Accounts {
   addUser(request: AuthUserAddRequest): RpcError | null {
     const { name, options = { noPassword: false } } = request;
     if (name === "") return Errors.UserEmpty;
-    const refusal = refuseName(name);
-    if (refusal !== null) return refusal;
+    const error = checkName(name);
+    if (error !== null) return error;
     if (this.#users.has(name)) return Errors.UserAlreadyExist;
     const password = options.noPassword ? NO_PASSWORD : passwordOf(request);
     if (password === undefined) return noPasswordUser;
     this.#saveUser(name, { name: encoder.encode(name), password, roles: [], options });
-    this.#raiseRevision();
+    this.#incrementRevision();
     this.#log.info("added a user", { "user-name": name });
     return null;
   }
@@ -205,8 +205,8 @@ export class Accounts {
     if (user === undefined) return Errors.UserNotFound;
     this.#users.delete(name);
     this.#records.delete(Bucket.authUsers, encoder.encode(name));
-    this.#raiseRevision();
-    this.listener?.rightsLost();
+    this.#incrementRevision();
+    this.listener?.permissionsReduced();
     this.listener?.userChanged(name);
     this.#log.info("deleted a user", { "user-name": name, "user-roles": user.roles });
     return null;
@@ -220,7 +220,7 @@ export class Accounts {
     const password = hasPassword ? passwordOf(request) : NO_PASSWORD;
     if (password === undefined) return noPasswordUser;
     this.#saveUser(name, { ...user, password });
-    this.#raiseRevision();
+    this.#incrementRevision();
     this.listener?.userChanged(name);
     const fields = { "user-name": name, "user-roles": user.roles };
     this.#log.info("changed a password of a user", fields);
@@ -234,7 +234,7 @@ export class Accounts {
     if (user.roles.includes(role)) return null;
     const roles = [...user.roles, role].sort(compareUtf8);
     this.#saveUser(name, { ...user, roles });
-    this.#raiseRevision();
+    this.#incrementRevision();
     const fields = { "user-name": name, "user-roles": roles, "added-role-name": role };
     this.#log.info("granted a role to a user", fields);
     return null;
@@ -247,8 +247,8 @@ export class Accounts {
     if (!user.roles.includes(role)) return Errors.RoleNotGranted;
     const changed = without(user, role);
     this.#saveUser(name, changed);
-    this.#raiseRevision();
-    this.listener?.rightsLost();
+    this.#incrementRevision();
+    this.listener?.permissionsReduced();
     this.#log.info("revoked a role from a user", {
       "user-name": name,
       "old-user-roles": user.roles,
@@ -260,11 +260,11 @@ export class Accounts {
 
   addRole(name: string): RpcError | null {
     if (name === "") return Errors.RoleEmpty;
-    const refusal = refuseName(name);
-    if (refusal !== null) return refusal;
+    const error = checkName(name);
+    if (error !== null) return error;
     if (this.#roles.has(name)) return Errors.RoleAlreadyExist;
     this.#saveRole(name, new Role(encoder.encode(name), []));
-    this.#raiseRevision();
+    this.#incrementRevision();
     this.#log.info("created a role", { "role-name": name });
     return null;
   }
@@ -287,8 +287,8 @@ export class Accounts {
     const remove = (): boolean => {
       this.#roles.delete(name);
       this.#records.delete(Bucket.authRoles, encoder.encode(name));
-      this.#raiseRevision();
-      this.listener?.rightsLost();
+      this.#incrementRevision();
+      this.listener?.permissionsReduced();
       this.#log.info("deleted a role", { "role-name": name });
       return true;
     };
@@ -302,8 +302,8 @@ export class Accounts {
     const role = this.#roles.get(name);
     if (role === undefined) return Errors.RoleNotFound;
     this.#saveRole(name, new Role(role.name, grantPermission(role.permissions, permission)));
-    this.#raiseRevision();
-    this.listener?.rightsLost();
+    this.#incrementRevision();
+    this.listener?.permissionsReduced();
     this.#log.info("granted/updated a permission to a user", {
       "user-name": name,
       "permission-name": PERMISSION_NAMES[permission.permType],
@@ -316,11 +316,11 @@ export class Accounts {
     const role = this.#roles.get(request.role);
     if (role === undefined) return Errors.RoleNotFound;
     const revoked = keyRangeOf(request);
-    const kept = role.permissions.filter((one) => !isSameRange(one, revoked));
-    if (kept.length === role.permissions.length) return Errors.PermissionNotGranted;
-    this.#saveRole(request.role, new Role(role.name, kept));
-    this.#raiseRevision();
-    this.listener?.rightsLost();
+    const remaining = role.permissions.filter((item) => !isSameRange(item, revoked));
+    if (remaining.length === role.permissions.length) return Errors.PermissionNotGranted;
+    this.#saveRole(request.role, new Role(role.name, remaining));
+    this.#incrementRevision();
+    this.listener?.permissionsReduced();
     const fields = { "role-name": request.role, ...rangeFields(request) };
     this.#log.info("revoked a permission on range", fields);
     return null;
@@ -338,7 +338,7 @@ export class Accounts {
     this.#records.put(Bucket.authRoles, role.name, role.encode());
   }
 
-  #raiseRevision(): void {
+  #incrementRevision(): void {
     this.revision++;
     this.generation++;
     this.#records.put(Bucket.auth, AuthKey.revision, uint64Bytes(this.revision));
@@ -346,8 +346,8 @@ export class Accounts {
 }
 
 /** Returns an error if the user or role name is too long, otherwise null. */
-export function refuseName(name: string): RpcError | null {
-  return encoder.encode(name).length > NAME_BYTES_MAX ? Errors.RequestTooLarge : null;
+export function checkName(name: string): RpcError | null {
+  return encoder.encode(name).length > MAX_NAME_BYTES ? Errors.RequestTooLarge : null;
 }
 
 function rangeFields({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd">) {
@@ -355,7 +355,7 @@ function rangeFields({ key, rangeEnd }: Pick<Permission, "key" | "rangeEnd">) {
 }
 
 function without(user: User, role: string): User {
-  return { ...user, roles: user.roles.filter((one) => one !== role) };
+  return { ...user, roles: user.roles.filter((item) => item !== role) };
 }
 
 /** Base64 as Go's standard encoding accepts it. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes } from "../../../test/model/applied-state.ts";
-import { WithAccounts } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/with-accounts.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeAuthUserAddRequest } from "../../wire/generated/messages/rpc-auth.ts";
 import {
@@ -14,8 +14,8 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 const { PermissionDenied, UserEmpty, UserNotFound, AuthOldRevision } = Errors;
 
 /** ann may read and write [a, b), read c and write d. */
-function withAnn(): WithAccounts {
-  const s = new WithAccounts();
+function withAnn(): AuthFixture {
+  const s = new AuthFixture();
   s.user("ann", "rw a b", "r c", "w d");
   for (const key of ["a1", "c", "d", "secret"]) s.put(key, "old");
   s.enable();
@@ -46,14 +46,14 @@ test("a user can access exactly the keys that the roles allow", () => {
 
 test("a request with no user, an unknown user or an old auth revision is rejected", () => {
   const s = withAnn();
-  const { revision } = s.state.accounts;
-  s.who = { username: "", authRevision: 0 };
+  const { revision } = s.state.authStore;
+  s.authInfo = { username: "", authRevision: 0 };
   assert.equal(s.put("a1").error, UserEmpty);
-  s.who = { username: "bo", authRevision: revision };
+  s.authInfo = { username: "bo", authRevision: revision };
   assert.equal(s.put("a1").error, PermissionDenied);
   s.as("root").permit("ann", "rw z");
   for (const username of ["ann", "root"]) {
-    s.who = { username, authRevision: revision };
+    s.authInfo = { username, authRevision: revision };
     assert.equal(s.put("a1").error, AuthOldRevision);
   }
   assert.equal(s.as("ann").put("z").error, null);
@@ -67,7 +67,7 @@ test("only administrators can change users, and this is checked before alarms", 
   assert.equal(s.as("bo").apply(RequestField.AuthDisable).error, UserNotFound);
   assert.equal(s.as("").apply(RequestField.AuthDisable).error, UserEmpty);
   assert.equal(s.as("root").apply(RequestField.AuthDisable).error, null);
-  assert.equal(s.state.accounts.user("eve"), undefined);
+  assert.equal(s.state.authStore.user("eve"), undefined);
 });
 
 /** Every way in which a transaction can access a key, and the permissions that it needs. */
@@ -89,16 +89,16 @@ const nestings: readonly ((op: RequestOpInit) => RequestOpInit)[] = [
 test("a transaction needs the permissions of all its operations, in both branches at any depth", () => {
   for (const { op, needs } of cases) {
     for (const nest of nestings) {
-      for (const right of ["r", "w", "rw"]) {
-        const s = new WithAccounts();
-        s.user("ann", `${right} k`);
+      for (const granted of ["r", "w", "rw"]) {
+        const s = new AuthFixture();
+        s.user("ann", `${granted} k`);
         s.enable();
         s.as("ann");
-        const isAllowed = needs.every((one) => right.includes(one));
+        const isAllowed = needs.every((access) => granted.includes(access));
         for (const branch of ["success", "failure"]) {
           const { error } = s.txn({ [branch]: [nest(op)] });
-          const what = `${JSON.stringify(nest(op))} in ${branch} with ${right}`;
-          assert.equal(error, isAllowed ? null : PermissionDenied, what);
+          const message = `${JSON.stringify(nest(op))} in ${branch} with ${granted}`;
+          assert.equal(error, isAllowed ? null : PermissionDenied, message);
         }
       }
     }
@@ -134,22 +134,22 @@ test("when users alternate in attaching keys to a lease, only the new keys are c
   for (let at = 0; at < count; at++) s.put(`a${at}`, "", { lease: 1n });
   const { index } = s.state.mvcc;
   const keyOf = index.keyOf.bind(index);
-  let looked = 0;
+  let lookups = 0;
   index.keyOf = (slot) => {
-    looked++;
+    lookups++;
     return keyOf(slot);
   };
   const put = (user: string, key: string): unknown => s.as(user).put(key, "", { lease: 1n }).error;
   assert.equal(put("bo", "a"), null);
-  assert.ok(looked >= count);
-  looked = 0;
+  assert.ok(lookups >= count);
+  lookups = 0;
   for (let at = 0; at < 20; at++) {
     assert.equal(put("ann", `aa${at}`), null);
     assert.equal(put("bo", `ab${at}`), null);
   }
   assert.equal(put("bo", "x"), null);
   for (let at = 0; at < 20; at++) assert.equal(put("ann", "a"), PermissionDenied);
-  assert.ok(looked < count, `${looked} keys`);
+  assert.ok(lookups < count, `${lookups} keys`);
   // The key that ann may not write is gone.
   s.as("bo").delete("x");
   assert.equal(put("ann", "a"), null);
@@ -159,16 +159,16 @@ test("revoking a lease needs the current auth revision except for root, as in et
   const s = withAnn();
   s.grant(1n);
   s.put("a1", "", { lease: 1n });
-  const before = s.who;
+  const before = s.authInfo;
   s.as("root").permit("ann", "rw z");
-  s.who = before;
+  s.authInfo = before;
   assert.equal(s.revoke(1n).error, AuthOldRevision);
-  s.who = { username: "root", authRevision: before.authRevision };
+  s.authInfo = { username: "root", authRevision: before.authRevision };
   assert.equal(s.revoke(1n).error, null);
 });
 
 test("a member with no waiting client reaches the same authorization decision", () => {
-  const s = new WithAccounts({ isAwaited: () => false });
+  const s = new AuthFixture({ isAwaited: () => false });
   s.user("ann", "rw a");
   s.enable();
   s.as("ann");

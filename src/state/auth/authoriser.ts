@@ -18,9 +18,9 @@ import {
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Leases } from "../lease/leases.ts";
-import { OpField, TxnParts, viewCompare } from "../mvcc/txn-plan.ts";
-import type { Accounts } from "./accounts.ts";
-import type { Rights, Who } from "./rights.ts";
+import { OpField, TxnWalker, viewCompare } from "../mvcc/txn-plan.ts";
+import type { AuthStore } from "./accounts.ts";
+import type { AuthInfo, PermissionChecker } from "./rights.ts";
 import type { Access } from "./role-permissions.ts";
 
 const put = new PutView();
@@ -35,14 +35,14 @@ interface KeySpan {
   readonly rangeEndEnd: number;
 }
 
-export class Authoriser {
-  readonly #accounts: Accounts;
-  readonly #rights: Rights;
+export class Authorizer {
+  readonly #authStore: AuthStore;
+  readonly #permissions: PermissionChecker;
   readonly #leases: Pick<Leases, "find">;
 
-  constructor(accounts: Accounts, rights: Rights, leases: Pick<Leases, "find">) {
-    this.#accounts = accounts;
-    this.#rights = rights;
+  constructor(authStore: AuthStore, permissions: PermissionChecker, leases: Pick<Leases, "find">) {
+    this.#authStore = authStore;
+    this.#permissions = permissions;
     this.#leases = leases;
   }
 
@@ -51,69 +51,75 @@ export class Authoriser {
    * requests are not covered; see `PermissionChecker.checkAdmin`. If the result is a
    * `LeaseCheckJob`, run it and call again.
    */
-  refuse(who: Who, field: number, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    if (!this.#accounts.isEnabled) return null;
+  check(
+    user: AuthInfo,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): RpcError | null {
+    if (!this.#authStore.isEnabled) return null;
     switch (field) {
       case RequestField.Put:
-        return this.refusePut(who, bytes, start, end);
+        return this.checkPut(user, bytes, start, end);
       case RequestField.Range:
-        return this.refuseRange(who, bytes, start, end);
+        return this.checkRange(user, bytes, start, end);
       case RequestField.DeleteRange:
-        return this.refuseDelete(who, bytes, start, end);
+        return this.checkDelete(user, bytes, start, end);
       case RequestField.Txn:
-        return this.#refuseTxn(who, bytes, start, end);
+        return this.#checkTxn(user, bytes, start, end);
       case RequestField.LeaseRevoke: {
         const { id } = decodeLeaseRevokeRequest(bytes, start, end);
-        return this.#rights.refuseLease(who, this.#leases.find(id));
+        return this.#permissions.checkLease(user, this.#leases.find(id));
       }
       default:
         return null;
     }
   }
 
-  refusePut(who: Who, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkPut(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
     readPut(bytes, start, end, put);
     const { keyStart, keyEnd, lease, prevKv } = put;
     return (
-      this.#rights.refuseBytes(who, "write", bytes, keyStart, keyEnd, 0, 0) ??
-      this.refuseAttaching(who, lease) ??
-      (prevKv ? this.#rights.refuseBytes(who, "read", bytes, keyStart, keyEnd, 0, 0) : null)
+      this.#permissions.checkBytes(user, "write", bytes, keyStart, keyEnd, 0, 0) ??
+      this.checkAttach(user, lease) ??
+      (prevKv ? this.#permissions.checkBytes(user, "read", bytes, keyStart, keyEnd, 0, 0) : null)
     );
   }
 
   /** Attaching a key to a lease requires the same permission as revoking the lease. */
-  refuseAttaching(who: Who, lease: bigint): RpcError | null {
-    return this.#rights.refuseLease(who, this.#leases.find(lease));
+  checkAttach(user: AuthInfo, lease: bigint): RpcError | null {
+    return this.#permissions.checkLease(user, this.#leases.find(lease));
   }
 
-  refuseRange(who: Who, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkRange(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
     readRange(bytes, start, end, range);
-    return this.#refuseSpan(who, "read", bytes, range);
+    return this.#checkSpan(user, "read", bytes, range);
   }
 
-  refuseDelete(who: Who, bytes: Uint8Array, start: number, end: number): RpcError | null {
+  checkDelete(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
     readDelete(bytes, start, end, deletion);
-    const refusal = this.#refuseSpan(who, "write", bytes, deletion);
-    if (refusal !== null || !deletion.prevKv) return refusal;
-    return this.#refuseSpan(who, "read", bytes, deletion);
+    const error = this.#checkSpan(user, "write", bytes, deletion);
+    if (error !== null || !deletion.prevKv) return error;
+    return this.#checkSpan(user, "read", bytes, deletion);
   }
 
-  #refuseTxn(who: Who, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    let refusal: RpcError | null = null;
-    new TxnParts(bytes, start, end).visit({
-      compare: (...part) => (refusal = this.refuseCompare(who, ...part)) === null,
-      op: (field, ...part) => (refusal = this.refuseOp(who, field, ...part)) === null,
+  #checkTxn(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
+    let error: RpcError | null = null;
+    new TxnWalker(bytes, start, end).visit({
+      compare: (...span) => (error = this.checkCompare(user, ...span)) === null,
+      op: (field, ...span) => (error = this.checkOp(user, field, ...span)) === null,
     });
-    return refusal;
+    return error;
   }
 
-  refuseCompare(who: Who, bytes: Uint8Array, start: number, end: number): RpcError | null {
-    return this.#refuseSpan(who, "read", bytes, viewCompare(bytes, start, end));
+  checkCompare(user: AuthInfo, bytes: Uint8Array, start: number, end: number): RpcError | null {
+    return this.#checkSpan(user, "read", bytes, viewCompare(bytes, start, end));
   }
 
   /** Checks one operation of a transaction, given its `OpField`. Ignores nested transactions. */
-  refuseOp(
-    who: Who,
+  checkOp(
+    user: AuthInfo,
     field: number,
     bytes: Uint8Array,
     start: number,
@@ -121,19 +127,27 @@ export class Authoriser {
   ): RpcError | null {
     switch (field) {
       case OpField.Put:
-        return this.refusePut(who, bytes, start, end);
+        return this.checkPut(user, bytes, start, end);
       case OpField.Range:
-        return this.refuseRange(who, bytes, start, end);
+        return this.checkRange(user, bytes, start, end);
       case OpField.DeleteRange:
-        return this.refuseDelete(who, bytes, start, end);
+        return this.checkDelete(user, bytes, start, end);
       default:
         return null;
     }
   }
 
-  #refuseSpan(who: Who, access: Access, bytes: Uint8Array, span: KeySpan): RpcError | null {
+  #checkSpan(user: AuthInfo, access: Access, bytes: Uint8Array, span: KeySpan): RpcError | null {
     const { keyStart, keyEnd, rangeEndStart, rangeEndEnd } = span;
-    const rights = this.#rights;
-    return rights.refuseBytes(who, access, bytes, keyStart, keyEnd, rangeEndStart, rangeEndEnd);
+    const permissions = this.#permissions;
+    return permissions.checkBytes(
+      user,
+      access,
+      bytes,
+      keyStart,
+      keyEnd,
+      rangeEndStart,
+      rangeEndEnd,
+    );
   }
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GoCases } from "../../../test/integration/auth/go-cases.ts";
-import { sortAsGo } from "./go-sort.ts";
+import { goSort } from "./go-sort.ts";
 
 interface Item {
   readonly key: number;
@@ -19,7 +19,7 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
     const items: Item[] = [];
     for (let id = 0; id < size; id++) {
       items.push({ key: cases.next(keys), id });
-      sortAsGo(items, isLess);
+      goSort(items, isLess);
       for (const item of items) cases.note(`${item.id}.`);
     }
   }
@@ -33,16 +33,16 @@ test("items with equal keys have the same order as after Go 1.26's sort", () => 
     const items: Item[] = [];
     for (let id = 0; id < size; id++) {
       const random = cases.next(keys);
-      const rising = Math.floor((id * keys) / size);
+      const ascending = Math.floor((id * keys) / size);
       const key =
         shape === 1 || (shape === 3 && id % 2 === 0)
-          ? rising
+          ? ascending
           : shape === 2
-            ? keys - 1 - rising
+            ? keys - 1 - ascending
             : random;
       items.push({ key, id });
     }
-    sortAsGo(items, isLess);
+    goSort(items, isLess);
     assert.ok(items.every((item, at) => at === 0 || items[at - 1]!.key <= item.key));
     for (const item of items) cases.note(`${item.id}.`);
   }

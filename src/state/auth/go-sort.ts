@@ -4,17 +4,17 @@
 // etcd members must therefore break ties identically. `Array.sort` would match only up to 12 items,
 // where Go uses insertion sort.
 
-const INSERTION_MAX = 12;
+const MAX_INSERTION_SORT = 12;
 /** Shorter ranges skip partial insertion sort, and use a median-of-three pivot, not the ninther. */
-const LONG = 50;
+const LONG_RANGE = 50;
 /** Partial insertion sort gives up after fixing this many out-of-order pairs. */
-const SHIFTS_MAX = 5;
+const MAX_SHIFTS = 5;
 /**
  * The number of comparisons in a ninther. If all are inversions, the range is likely descending.
  */
-const ALL_FALLING = 12;
+const MAX_INVERSIONS = 12;
 
-export function sortAsGo<Item>(items: Item[], isLess: (a: Item, b: Item) => boolean): void {
+export function goSort<Item>(items: Item[], isLess: (a: Item, b: Item) => boolean): void {
   new Sorter(items, isLess).sort(0, items.length, bitLength(items.length));
 }
 
@@ -22,7 +22,7 @@ class Sorter<Item> {
   readonly #items: Item[];
   readonly #isLess: (a: Item, b: Item) => boolean;
   /** The number of inversions seen while choosing the last pivot. */
-  #falling = 0;
+  #inversions = 0;
 
   constructor(items: Item[], isLess: (a: Item, b: Item) => boolean) {
     this.#items = items;
@@ -36,23 +36,24 @@ class Sorter<Item> {
     let left = badPivotsLeft;
     let wasBalanced = true;
     let wasPartitioned = true;
-    while (end - start > INSERTION_MAX) {
+    while (end - start > MAX_INSERTION_SORT) {
       if (left === 0) {
         this.#heapSort(start, end);
         return;
       }
       if (!wasBalanced) {
-        this.#scatter(start, end);
+        this.#breakPatterns(start, end);
         left--;
       }
       let pivot = this.#choosePivot(start, end);
-      let isRising = this.#falling === 0;
-      if (this.#falling === ALL_FALLING) {
+      let isAscending = this.#inversions === 0;
+      if (this.#inversions === MAX_INVERSIONS) {
         this.#reverse(start, end);
         pivot = end - 1 - (pivot - start);
-        isRising = true;
+        isAscending = true;
       }
-      if (wasBalanced && wasPartitioned && isRising && this.#repair(start, end)) return;
+      if (wasBalanced && wasPartitioned && isAscending && this.#partialInsertionSort(start, end))
+        return;
       if (start > 0 && !this.#less(start - 1, pivot)) {
         start = this.#partitionEqual(start, end, pivot);
         continue;
@@ -121,12 +122,12 @@ class Sorter<Item> {
   }
 
   /** Fixes a few misplaced items in a nearly sorted range. Returns true if it ends up sorted. */
-  #repair(start: number, end: number): boolean {
+  #partialInsertionSort(start: number, end: number): boolean {
     let at = start + 1;
-    for (let shifts = 0; shifts < SHIFTS_MAX; shifts++) {
+    for (let shifts = 0; shifts < MAX_SHIFTS; shifts++) {
       while (at < end && !this.#less(at, at - 1)) at++;
       if (at === end) return true;
-      if (end - start < LONG) return false;
+      if (end - start < LONG_RANGE) return false;
       this.#swap(at, at - 1);
       // As in Go, the bound is 0, not `start`. No item before `start` is larger, so this is safe.
       if (at - start >= 2) this.#shiftLeft(at - 1, 0);
@@ -138,7 +139,7 @@ class Sorter<Item> {
   }
 
   /** Swaps three middle items with pseudorandom others, using xorshift seeded with the length. */
-  #scatter(start: number, end: number): void {
+  #breakPatterns(start: number, end: number): void {
     const length = end - start;
     const mask = (1n << BigInt(bitLength(length))) - 1n;
     const middle = start + Math.floor(length / 4) * 2;
@@ -155,23 +156,23 @@ class Sorter<Item> {
   #choosePivot(start: number, end: number): number {
     const length = end - start;
     const quarter = Math.floor(length / 4);
-    this.#falling = 0;
+    this.#inversions = 0;
     const samples = [1, 2, 3].map((part) => {
       const at = start + quarter * part;
-      return length < LONG ? at : this.#median(at - 1, at, at + 1);
+      return length < LONG_RANGE ? at : this.#median(at - 1, at, at + 1);
     });
     return this.#median(samples[0]!, samples[1]!, samples[2]!);
   }
 
   #median(first: number, second: number, third: number): number {
     let [a, b, c] = [first, second, third];
-    if (this.#less(b, a)) [a, b] = this.#fell(b, a);
-    if (this.#less(c, b)) [b, c] = this.#fell(c, b);
-    return this.#less(b, a) ? this.#fell(a, b)[0] : b;
+    if (this.#less(b, a)) [a, b] = this.#countInversion(b, a);
+    if (this.#less(c, b)) [b, c] = this.#countInversion(c, b);
+    return this.#less(b, a) ? this.#countInversion(a, b)[0] : b;
   }
 
-  #fell(a: number, b: number): [number, number] {
-    this.#falling++;
+  #countInversion(a: number, b: number): [number, number] {
+    this.#inversions++;
     return [a, b];
   }
 

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GoCases } from "../../../test/integration/auth/go-cases.ts";
-import { KeyRanges } from "./key-ranges.ts";
+import { PermissionTree } from "./key-ranges.ts";
 
 test("adjacent ranges jointly cover a range, but ranges with a gap do not", () => {
-  const ranges = new KeyRanges();
+  const ranges = new PermissionTree();
   ranges.add("a", "c");
   ranges.add("c", "e");
   ranges.add("f", "");
@@ -14,7 +14,7 @@ test("adjacent ranges jointly cover a range, but ranges with a gap do not", () =
   assert.equal(ranges.covers("g", ""), true);
   assert.equal(ranges.has("e"), false);
   assert.equal(ranges.has("dz"), true);
-  assert.equal(new KeyRanges().covers("a", "b"), false);
+  assert.equal(new PermissionTree().covers("a", "b"), false);
 });
 
 test("results match etcd's interval tree, even for inverted ranges", () => {
@@ -25,7 +25,7 @@ test("results match etcd's interval tree, even for inverted ranges", () => {
   };
   let covered = 0;
   for (let round = 0; round < 500; round++) {
-    const ranges = new KeyRanges();
+    const ranges = new PermissionTree();
     const count = cases.next(24);
     for (let i = 0; i < count; i++) {
       const [from, to] = [key(), key()];

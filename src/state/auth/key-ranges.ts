@@ -9,7 +9,7 @@
 //
 // Keys are latin1 strings. An end of "" means unbounded.
 
-export class KeyRanges {
+export class PermissionTree {
   #root: Node | undefined;
   /** The rightmost node. It is a fast path, because permissions are usually added in order. */
   #last: Node | undefined;
@@ -49,9 +49,9 @@ export class KeyRanges {
 
   /** Reports whether the ranges together cover [from, to). */
   covers(from: string, to: string): boolean {
-    const cover = new Cover();
+    const cover = new Coverage();
     visit(this.#searchable(), from, to, cover);
-    return cover.isWhole && compare(cover.to, to) >= 0 && compare(cover.from, from) <= 0;
+    return cover.isContiguous && compare(cover.to, to) >= 0 && compare(cover.from, from) <= 0;
   }
 
   /** Brings `maxTo` up to date and returns the root. */
@@ -140,19 +140,19 @@ function setMax(node: Node | undefined): void {
 }
 
 /** Accumulates the contiguous span of ranges that are added in ascending order of `from`. */
-class Cover {
-  isWhole = false;
+class Coverage {
+  isContiguous = false;
   from = "";
   to = "";
 
   /** Returns false if there is a gap before the range. */
   add(node: Node): boolean {
-    if (!this.isWhole) {
-      this.isWhole = true;
+    if (!this.isContiguous) {
+      this.isContiguous = true;
       this.from = node.from;
       this.to = node.to;
     } else if (compare(this.to, node.from) < 0) {
-      this.isWhole = false;
+      this.isContiguous = false;
       return false;
     } else if (compare(node.to, this.to) > 0) {
       this.to = node.to;
@@ -162,7 +162,7 @@ class Cover {
 }
 
 /** Visits the ranges that overlap [from, to) in order, until there is a gap. */
-function visit(node: Node | undefined, from: string, to: string, cover: Cover): boolean {
+function visit(node: Node | undefined, from: string, to: string, cover: Coverage): boolean {
   if (node === undefined) return true;
   const where = side(from, to, node.from, node.to);
   if (where < 0) return visit(node.left, from, to, cover);

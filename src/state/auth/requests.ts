@@ -16,21 +16,21 @@ import {
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
-import type { Accounts } from "./accounts.ts";
+import type { AuthStore } from "./accounts.ts";
 
 /** Applies a change, or returns a job that applies it. `index` is the entry's log index. */
-type AccountChange = (
-  accounts: Accounts,
+type AuthChange = (
+  authStore: AuthStore,
   bytes: Uint8Array,
   start: number,
   end: number,
   index: number,
 ) => RpcError | Job | null;
 
-const authEnable: AccountChange = (accounts) => accounts.enable();
+const authEnable: AuthChange = (authStore) => authStore.enable();
 
-const authDisable: AccountChange = (accounts) => {
-  accounts.disable();
+const authDisable: AuthChange = (authStore) => {
+  authStore.disable();
   return null;
 };
 
@@ -43,45 +43,45 @@ export function simpleTokenText(letters: string, entryIndex: number): string {
 }
 
 /** Only simple tokens are replicated. Other token types leave `simpleToken` empty. */
-const authenticate: AccountChange = (accounts, bytes, start, end, index) => {
+const authenticate: AuthChange = (authStore, bytes, start, end, index) => {
   const { name, simpleToken } = decodeInternalAuthenticateRequest(bytes, start, end);
-  return accounts.logIn(name, simpleToken === "" ? "" : simpleTokenText(simpleToken, index));
+  return authStore.logIn(name, simpleToken === "" ? "" : simpleTokenText(simpleToken, index));
 };
 
-const userAdd: AccountChange = (accounts, bytes, start, end) =>
-  accounts.addUser(decodeAuthUserAddRequest(bytes, start, end));
+const userAdd: AuthChange = (authStore, bytes, start, end) =>
+  authStore.addUser(decodeAuthUserAddRequest(bytes, start, end));
 
-const userDelete: AccountChange = (accounts, bytes, start, end) =>
-  accounts.deleteUser(decodeAuthUserDeleteRequest(bytes, start, end).name);
+const userDelete: AuthChange = (authStore, bytes, start, end) =>
+  authStore.deleteUser(decodeAuthUserDeleteRequest(bytes, start, end).name);
 
-const userChangePassword: AccountChange = (accounts, bytes, start, end) =>
-  accounts.changePassword(decodeAuthUserChangePasswordRequest(bytes, start, end));
+const userChangePassword: AuthChange = (authStore, bytes, start, end) =>
+  authStore.changePassword(decodeAuthUserChangePasswordRequest(bytes, start, end));
 
-const userGrantRole: AccountChange = (accounts, bytes, start, end) => {
+const userGrantRole: AuthChange = (authStore, bytes, start, end) => {
   const { user, role } = decodeAuthUserGrantRoleRequest(bytes, start, end);
-  return accounts.grantRole(user, role);
+  return authStore.grantRole(user, role);
 };
 
-const userRevokeRole: AccountChange = (accounts, bytes, start, end) => {
+const userRevokeRole: AuthChange = (authStore, bytes, start, end) => {
   const { name, role } = decodeAuthUserRevokeRoleRequest(bytes, start, end);
-  return accounts.revokeRole(name, role);
+  return authStore.revokeRole(name, role);
 };
 
-const roleAdd: AccountChange = (accounts, bytes, start, end) =>
-  accounts.addRole(decodeAuthRoleAddRequest(bytes, start, end).name);
+const roleAdd: AuthChange = (authStore, bytes, start, end) =>
+  authStore.addRole(decodeAuthRoleAddRequest(bytes, start, end).name);
 
-const roleDelete: AccountChange = (accounts, bytes, start, end) =>
-  accounts.deleteRole(decodeAuthRoleDeleteRequest(bytes, start, end).role);
+const roleDelete: AuthChange = (authStore, bytes, start, end) =>
+  authStore.deleteRole(decodeAuthRoleDeleteRequest(bytes, start, end).role);
 
-const roleGrantPermission: AccountChange = (accounts, bytes, start, end) => {
+const roleGrantPermission: AuthChange = (authStore, bytes, start, end) => {
   const { name, perm } = decodeAuthRoleGrantPermissionRequest(bytes, start, end);
-  return accounts.grantPermission(name, perm);
+  return authStore.grantPermission(name, perm);
 };
 
-const roleRevokePermission: AccountChange = (accounts, bytes, start, end) =>
-  accounts.revokePermission(decodeAuthRoleRevokePermissionRequest(bytes, start, end));
+const roleRevokePermission: AuthChange = (authStore, bytes, start, end) =>
+  authStore.revokePermission(decodeAuthRoleRevokePermissionRequest(bytes, start, end));
 
-export type AccountChangeKind =
+export type AuthChangeKind =
   | "AuthEnable"
   | "AuthDisable"
   | "Authenticate"
@@ -95,7 +95,7 @@ export type AccountChangeKind =
   | "AuthRoleGrantPermission"
   | "AuthRoleRevokePermission";
 
-export const ACCOUNT_CHANGES: Readonly<Record<AccountChangeKind, AccountChange>> = {
+export const AUTH_CHANGES: Readonly<Record<AuthChangeKind, AuthChange>> = {
   AuthEnable: authEnable,
   AuthDisable: authDisable,
   Authenticate: authenticate,
@@ -111,15 +111,15 @@ export const ACCOUNT_CHANGES: Readonly<Record<AccountChangeKind, AccountChange>>
 };
 
 /** Includes UserList and RoleList, because etcd also checks those at apply time. */
-const FOR_ADMINS: ReadonlySet<number> = new Set([
-  ...Object.keys(ACCOUNT_CHANGES)
+const ADMIN_REQUESTS: ReadonlySet<number> = new Set([
+  ...Object.keys(AUTH_CHANGES)
     .filter((kind) => kind !== "Authenticate")
-    .map((kind) => RequestField[kind as AccountChangeKind]),
+    .map((kind) => RequestField[kind as AuthChangeKind]),
   RequestField.AuthUserList,
   RequestField.AuthRoleList,
 ]);
 
 /** Reports whether only administrators may make a request of this kind. */
-export function isForAdmins(field: number): boolean {
-  return field >= RequestField.AuthEnable && FOR_ADMINS.has(field);
+export function requiresAdmin(field: number): boolean {
+  return field >= RequestField.AuthEnable && ADMIN_REQUESTS.has(field);
 }

@@ -7,10 +7,10 @@ import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Lease } from "../lease/leases.ts";
-import { type Accounts, ROOT } from "./accounts.ts";
+import { type AuthStore, ROOT } from "./accounts.ts";
 import { type Access, GrantedKeys, OPEN_END, type Role } from "./role-permissions.ts";
 
-class UserRights {
+class UserPermissions {
   readonly isRoot: boolean;
   readonly #roles: readonly Role[];
   #read: GrantedKeys | undefined;
@@ -28,38 +28,38 @@ class UserRights {
   }
 }
 
-export class Rights {
-  readonly #accounts: Accounts;
-  #byUser = new Map<string, UserRights>();
+export class PermissionChecker {
+  readonly #authStore: AuthStore;
+  #byUser = new Map<string, UserPermissions>();
   #generation = -1;
-  readonly #leaseRights: LeaseRights;
+  readonly #leasePermissions: LeasePermissions;
 
-  constructor(accounts: Accounts, keyOf: (slot: number) => string) {
-    this.#accounts = accounts;
-    this.#leaseRights = new LeaseRights(accounts, (who, slot) =>
-      this.refuseKeys(who, "write", keyOf(slot), ""),
+  constructor(authStore: AuthStore, keyOf: (slot: number) => string) {
+    this.#authStore = authStore;
+    this.#leasePermissions = new LeasePermissions(authStore, (user, slot) =>
+      this.checkKeys(user, "write", keyOf(slot), ""),
     );
   }
 
   /** Checks that the user has the root role. Does not check the auth revision. */
-  refuseAdmin({ username }: Who): RpcError | null {
-    const accounts = this.#accounts;
-    if (!accounts.isEnabled) return null;
+  checkAdmin({ username }: AuthInfo): RpcError | null {
+    const authStore = this.#authStore;
+    if (!authStore.isEnabled) return null;
     if (username === "") return Errors.UserEmpty;
-    if (accounts.user(username) === undefined) return Errors.UserNotFound;
-    return accounts.isRoot(username) ? null : Errors.PermissionDenied;
+    if (authStore.user(username) === undefined) return Errors.UserNotFound;
+    return authStore.isRoot(username) ? null : Errors.PermissionDenied;
   }
 
   /** Checks access to [key, rangeEnd), or to `key` alone if `rangeEnd` is empty. */
-  refuseKeys(who: Who, access: Access, key: string, rangeEnd: string): RpcError | null {
-    const rights = this.#rightsOf(who);
-    if (rights === null || rights instanceof RpcError) return rights;
-    return coversKeys(rights.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
+  checkKeys(user: AuthInfo, access: Access, key: string, rangeEnd: string): RpcError | null {
+    const permissions = this.#permissionsOf(user);
+    if (permissions === null || permissions instanceof RpcError) return permissions;
+    return coversKeys(permissions.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
   }
 
   /** Like `checkKeys`, for the key `bytes[from … to)` and range end `bytes[endFrom … endTo)`. */
-  refuseBytes(
-    who: Who,
+  checkBytes(
+    user: AuthInfo,
     access: Access,
     bytes: Uint8Array,
     from: number,
@@ -67,11 +67,11 @@ export class Rights {
     endFrom: number,
     endTo: number,
   ): RpcError | null {
-    const rights = this.#rightsOf(who);
-    if (rights === null || rights instanceof RpcError) return rights;
+    const permissions = this.#permissionsOf(user);
+    if (permissions === null || permissions instanceof RpcError) return permissions;
     const key = latin1(bytes, from, to);
     const rangeEnd = latin1(bytes, endFrom, endTo);
-    return coversKeys(rights.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
+    return coversKeys(permissions.keysFor(access), key, rangeEnd) ? null : Errors.PermissionDenied;
   }
 
   /**
@@ -79,42 +79,42 @@ export class Rights {
    * all its keys, because revoking deletes them. Returns a `LeaseCheckJob` if there are too many
    * keys to check in one step.
    */
-  refuseLease(who: Who, lease: Lease | undefined): RpcError | null {
-    if (lease === undefined || !this.#accounts.isEnabled) return null;
-    return this.refuseAdmin(who) === null ? null : this.#leaseRights.refuse(who, lease);
+  checkLease(user: AuthInfo, lease: Lease | undefined): RpcError | null {
+    if (lease === undefined || !this.#authStore.isEnabled) return null;
+    return this.checkAdmin(user) === null ? null : this.#leasePermissions.check(user, lease);
   }
 
   /** Returns the user's permissions, null if everything is allowed, or an error. */
-  #rightsOf({ username, authRevision }: Who): UserRights | RpcError | null {
-    const accounts = this.#accounts;
-    if (!accounts.isEnabled) return null;
+  #permissionsOf({ username, authRevision }: AuthInfo): UserPermissions | RpcError | null {
+    const authStore = this.#authStore;
+    if (!authStore.isEnabled) return null;
     if (authRevision === 0) return Errors.UserEmpty;
-    if (authRevision < accounts.revision) return Errors.AuthOldRevision;
-    if (this.#generation !== accounts.generation) {
-      this.#generation = accounts.generation;
+    if (authRevision < authStore.revision) return Errors.AuthOldRevision;
+    if (this.#generation !== authStore.generation) {
+      this.#generation = authStore.generation;
       this.#byUser = new Map();
     }
-    let rights = this.#byUser.get(username);
-    if (rights === undefined) {
-      const made = this.#collect(username);
-      if (made === undefined) return Errors.PermissionDenied;
-      this.#byUser.set(username, made);
-      rights = made;
+    let permissions = this.#byUser.get(username);
+    if (permissions === undefined) {
+      const collected = this.#collect(username);
+      if (collected === undefined) return Errors.PermissionDenied;
+      this.#byUser.set(username, collected);
+      permissions = collected;
     }
-    return rights.isRoot ? null : rights;
+    return permissions.isRoot ? null : permissions;
   }
 
-  #collect(username: string): UserRights | undefined {
-    const accounts = this.#accounts;
-    const user = accounts.user(username);
+  #collect(username: string): UserPermissions | undefined {
+    const authStore = this.#authStore;
+    const user = authStore.user(username);
     if (user === undefined) return undefined;
     const isRoot = user.roles.includes(ROOT);
     const roles: Role[] = [];
     for (const name of isRoot ? [] : user.roles) {
-      const role = accounts.role(name);
+      const role = authStore.role(name);
       if (role !== undefined) roles.push(role);
     }
-    return new UserRights(isRoot, roles);
+    return new UserPermissions(isRoot, roles);
   }
 }
 
@@ -145,30 +145,30 @@ export function coversKeys(
 /** Keys checked in one step: less than a millisecond. */
 const KEYS_PER_STEP = 1000;
 /** The most users per lease whose results are cached. */
-const USERS_MAX = 100;
+const MAX_CACHED_USERS = 100;
 
 /** The cached result of checking one user against one lease. */
-interface LeaseCheck {
+interface LeaseCheckResult {
   /** The lease's `attachedCount` when the user was last found to have access to all its keys. */
   attachedCount: number;
   /** The slot of a key that the user may not write, or -1. */
-  refusedSlot: number;
+  deniedSlot: number;
 }
 
-type RefuseSlot = (slot: number) => RpcError | null;
+type SlotCheck = (slot: number) => RpcError | null;
 
 /**
  * Checks many keys incrementally. It extends RpcError so that callers that ignore it fail closed.
  */
-export class LeaseReview extends RpcError implements Job {
+export class LeaseCheckJob extends RpcError implements Job {
   readonly #slots: Iterator<number>;
-  readonly #refuse: RefuseSlot;
+  readonly #checkSlot: SlotCheck;
   readonly #onAllowed: () => void;
 
-  constructor(slots: Iterable<number>, refuse: RefuseSlot, onAllowed: () => void) {
+  constructor(slots: Iterable<number>, check: SlotCheck, onAllowed: () => void) {
     super(Code.Unavailable, "etcdserver: the keys of the lease are not checked yet");
     this.#slots = slots[Symbol.iterator]();
-    this.#refuse = refuse;
+    this.#checkSlot = check;
     this.#onAllowed = onAllowed;
   }
 
@@ -179,86 +179,90 @@ export class LeaseReview extends RpcError implements Job {
         this.#onAllowed();
         return true;
       }
-      if (this.#refuse(slot) !== null) return true;
+      if (this.#checkSlot(slot) !== null) return true;
     }
     return false;
   }
 }
 
-class LeaseRights {
-  readonly #accounts: Accounts;
-  readonly #refuseSlot: (who: Who, slot: number) => RpcError | null;
+class LeasePermissions {
+  readonly #authStore: AuthStore;
+  readonly #checkSlot: (user: AuthInfo, slot: number) => RpcError | null;
   /** Cached results by lease and user, valid for one `AuthStore.generation`. */
   readonly #checks = new WeakMap<
     Lease,
-    { readonly generation: number; readonly users: Map<string, LeaseCheck> }
+    { readonly generation: number; readonly users: Map<string, LeaseCheckResult> }
   >();
 
   /** `checkSlot` checks a user's write access to the key in a slot. */
-  constructor(accounts: Accounts, refuseSlot: (who: Who, slot: number) => RpcError | null) {
-    this.#accounts = accounts;
-    this.#refuseSlot = refuseSlot;
+  constructor(authStore: AuthStore, checkSlot: (user: AuthInfo, slot: number) => RpcError | null) {
+    this.#authStore = authStore;
+    this.#checkSlot = checkSlot;
   }
 
-  refuse(who: Who, lease: Lease): RpcError | null {
-    const check = this.#checkOf(who, lease);
-    const refuse: RefuseSlot = (slot) => {
-      const error = this.#refuseSlot(who, slot);
-      if (error === Errors.PermissionDenied) check.refusedSlot = slot;
+  check(user: AuthInfo, lease: Lease): RpcError | null {
+    const cached = this.#cachedResult(user, lease);
+    const check: SlotCheck = (slot) => {
+      const error = this.#checkSlot(user, slot);
+      if (error === Errors.PermissionDenied) cached.deniedSlot = slot;
       return error;
     };
     const { slots, attachedCount, lastAttached } = lease;
-    if (slots.has(check.refusedSlot)) {
-      const error = refuse(check.refusedSlot);
+    if (slots.has(cached.deniedSlot)) {
+      const error = check(cached.deniedSlot);
       if (error !== null) return error;
     }
     // Always check one key, to detect an outdated auth revision.
     for (const slot of slots.keys()) {
-      const error = refuse(slot);
+      const error = check(slot);
       if (error !== null) return error;
       break;
     }
-    const added = attachedCount - check.attachedCount;
+    const added = attachedCount - cached.attachedCount;
     const isKnown = added <= lastAttached.length;
     if (added === 0) return null;
     const left = isKnown ? lastAttached.slice(lastAttached.length - added) : slots.keys();
     const onAllowed = (): void => {
-      check.attachedCount = attachedCount;
+      cached.attachedCount = attachedCount;
     };
     if ((isKnown ? added : slots.size) > KEYS_PER_STEP) {
-      const refuseAttached: RefuseSlot = (slot) => (slots.has(slot) ? refuse(slot) : null);
-      return new LeaseReview(left, refuseAttached, onAllowed);
+      const checkAttached: SlotCheck = (slot) => (slots.has(slot) ? check(slot) : null);
+      return new LeaseCheckJob(left, checkAttached, onAllowed);
     }
     for (const slot of left) {
-      const error = slots.has(slot) ? refuse(slot) : null;
+      const error = slots.has(slot) ? check(slot) : null;
       if (error !== null) return error;
     }
     onAllowed();
     return null;
   }
 
-  #checkOf({ username }: Who, lease: Lease): LeaseCheck {
-    const { generation } = this.#accounts;
+  #cachedResult({ username }: AuthInfo, lease: Lease): LeaseCheckResult {
+    const { generation } = this.#authStore;
     let checks = this.#checks.get(lease);
-    if (checks === undefined || checks.generation !== generation || checks.users.size > USERS_MAX) {
+    if (
+      checks === undefined ||
+      checks.generation !== generation ||
+      checks.users.size > MAX_CACHED_USERS
+    ) {
       checks = { generation, users: new Map() };
       this.#checks.set(lease, checks);
     }
-    let check = checks.users.get(username);
-    if (check === undefined) {
-      check = { attachedCount: Number.NEGATIVE_INFINITY, refusedSlot: -1 };
-      checks.users.set(username, check);
+    let cached = checks.users.get(username);
+    if (cached === undefined) {
+      cached = { attachedCount: Number.NEGATIVE_INFINITY, deniedSlot: -1 };
+      checks.users.set(username, cached);
     }
-    return check;
+    return cached;
   }
 }
 
 /** The identity behind a request, as recorded in its log entry's header. etcd's AuthInfo. */
-export interface Who {
+export interface AuthInfo {
   /** "" for an unauthenticated request. */
   readonly username: string;
   /** The auth revision at which the user was authenticated, or 0 for an unauthenticated request. */
   readonly authRevision: number;
 }
 
-export const NO_USER: Who = { username: "", authRevision: 0 };
+export const NO_USER: AuthInfo = { username: "", authRevision: 0 };

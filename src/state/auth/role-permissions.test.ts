@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { type Permission, PermissionType } from "../../wire/generated/messages/auth.ts";
-import { KeyRanges } from "./key-ranges.ts";
+import { PermissionTree } from "./key-ranges.ts";
 import {
   allows,
   endOf,
@@ -22,10 +22,10 @@ function roleWith(permissions: readonly Permission[]): Role {
 }
 
 /** Returns the tree of all permissions, as a Go member builds it. */
-function treeOf(roles: readonly Role[], access: "read" | "write"): KeyRanges {
-  const tree = new KeyRanges();
+function treeOf(roles: readonly Role[], access: "read" | "write"): PermissionTree {
+  const tree = new PermissionTree();
   for (const { permissions } of roles) {
-    for (const one of permissions) if (allows(one, access)) tree.add(one.key, endOf(one));
+    for (const item of permissions) if (allows(item, access)) tree.add(item.key, endOf(item));
   }
   return tree;
 }
@@ -38,12 +38,12 @@ const permission = fc.record({
   // Some ranges are inverted, which old etcd versions allowed.
   rangeEnd: fc.oneof(keyBytes, fc.constant(NO_BYTES), fc.constant(new Uint8Array(1))),
 });
-const sound = permission.filter(({ key, rangeEnd }) => {
+const wellFormed = permission.filter(({ key, rangeEnd }) => {
   return rangeEnd.length === 0 || rangeEnd[0] === 0 || Buffer.compare(key, rangeEnd) < 0;
 });
 const range = fc.tuple(key, fc.oneof(key, fc.constant("")));
 
-for (const [kind, granted] of Object.entries({ sound, any: permission })) {
+for (const [kind, granted] of Object.entries({ wellFormed, any: permission })) {
   test(`GrantedKeys agrees with etcd's interval tree for ${kind} permissions`, () => {
     const roles = fc.array(fc.array(granted, { maxLength: 8 }), { maxLength: 4 });
     const isEqual = fc.property(roles, fc.array(range), (permissions, ranges) => {

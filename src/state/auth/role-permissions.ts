@@ -13,8 +13,8 @@ import {
   PermissionType,
 } from "../../wire/generated/messages/auth.ts";
 import { EMPTY_BYTES, Reader } from "../../wire/protobuf/reader.ts";
-import { sortAsGo } from "./go-sort.ts";
-import { KeyRanges } from "./key-ranges.ts";
+import { goSort } from "./go-sort.ts";
+import { PermissionTree } from "./key-ranges.ts";
 
 export type Access = "read" | "write";
 
@@ -149,7 +149,7 @@ export function grantPermission(
     return all;
   }
   all.push(granted);
-  sortAsGo(all, (a, b) => a.key < b.key);
+  goSort(all, (a, b) => a.key < b.key);
   return all;
 }
 
@@ -166,27 +166,27 @@ export function grantPermission(
 // `PermissionTree`, which reproduces etcd's behavior for them.
 
 /** The most ranges to merge, which takes a fraction of a millisecond. */
-const JOINED_MAX = 1000;
+const MAX_MERGED_RANGES = 1000;
 
 export class GrantedKeys {
   readonly #roles: readonly Role[];
   readonly #access: Access;
   readonly #unions: readonly RangeUnion[];
-  readonly #isSound: boolean;
-  #tree: KeyRanges | undefined;
+  readonly #isWellFormed: boolean;
+  #tree: PermissionTree | undefined;
 
   /** The order of the roles decides the shape of the tree. */
   constructor(roles: readonly Role[], access: Access) {
     this.#roles = roles;
     this.#access = access;
     const unions = roles.map((role) => role.keysFor(access));
-    this.#isSound = unions.every(({ isSound }) => isSound);
-    this.#unions = joinSmall(unions);
+    this.#isWellFormed = unions.every(({ isWellFormed }) => isWellFormed);
+    this.#unions = mergeSmall(unions);
   }
 
   /** Reports whether the user may access the key. */
   has(key: string): boolean {
-    if (!this.#isSound) return this.#asTree().has(key);
+    if (!this.#isWellFormed) return this.#asTree().has(key);
     for (const union of this.#unions) if (union.endAt(key) !== undefined) return true;
     return false;
   }
@@ -194,7 +194,7 @@ export class GrantedKeys {
   /** Reports whether the user may access all keys in [from, to). */
   covers(from: string, to: string): boolean {
     const isForward = from !== "" && (to === "" || from < to);
-    if (!isForward || !this.#isSound) return this.#asTree().covers(from, to);
+    if (!isForward || !this.#isWellFormed) return this.#asTree().covers(from, to);
     let at = from;
     for (;;) {
       let reached = at;
@@ -209,9 +209,9 @@ export class GrantedKeys {
     }
   }
 
-  #asTree(): KeyRanges {
+  #asTree(): PermissionTree {
     if (this.#tree !== undefined) return this.#tree;
-    const tree = new KeyRanges();
+    const tree = new PermissionTree();
     for (const { permissions } of this.#roles) {
       for (const permission of permissions) {
         if (allows(permission, this.#access)) tree.add(permission.key, endOf(permission));
@@ -222,15 +222,15 @@ export class GrantedKeys {
   }
 }
 
-function joinSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
+function mergeSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
   const small: RangeUnion[] = [];
   const large: RangeUnion[] = [];
-  let room = JOINED_MAX;
+  let budget = MAX_MERGED_RANGES;
   for (const union of unions) {
-    if (union.size > room) large.push(union);
+    if (union.size > budget) large.push(union);
     else if (union.size > 0) {
       small.push(union);
-      room -= union.size;
+      budget -= union.size;
     }
   }
   return small.length < 2 ? [...small, ...large] : [RangeUnion.of(small), ...large];
@@ -241,7 +241,7 @@ function joinSmall(unions: readonly RangeUnion[]): readonly RangeUnion[] {
 
 class RangeUnion {
   /** False if an empty or inverted range was added. */
-  isSound = true;
+  isWellFormed = true;
   readonly #froms: string[] = [];
   readonly #tos: string[] = [];
 
@@ -263,7 +263,7 @@ class RangeUnion {
   /** Adds a range. Ranges must be added in ascending order of `from`. */
   add(from: string, to: string): void {
     if (from === "" || (to !== "" && from >= to)) {
-      this.isSound = false;
+      this.isWellFormed = false;
       return;
     }
     const tos = this.#tos;

@@ -14,7 +14,7 @@ const BLOCK_BITS = 12;
 const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
 const KEYS_TAG = (5 << 3) | 2;
 
-export class LeaseKeys implements Job {
+export class LeaseKeysEncoder implements Job {
   readonly #index: KeyIndex;
   readonly #attached: Iterator<number>;
   readonly #headBytes: number;
@@ -58,8 +58,8 @@ export class LeaseKeys implements Job {
       const { value: slot, done } = this.#attached.next();
       if (done === true) {
         this.#sort = new IncrementalSort(this.#count, (a, b) => {
-          const [one, other] = [this.#keyAt(a), this.#keyAt(b)];
-          return one < other ? -1 : one > other ? 1 : 0;
+          const [keyA, keyB] = [this.#keyAt(a), this.#keyAt(b)];
+          return keyA < keyB ? -1 : keyA > keyB ? 1 : 0;
         });
         return;
       }

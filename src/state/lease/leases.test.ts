@@ -96,7 +96,7 @@ test("checkpoints are persisted only once the cluster version is 3.6", () => {
 
 test("private checkpoints stay valid only while every leader is a Quorate member", () => {
   const s = new AppliedState();
-  const left = (from: AppliedState): number =>
+  const remaining = (from: AppliedState): number =>
     from.state.leases.remainingSeconds(from.state.leases.find(1n)!);
   const apply = (to: AppliedState, term: number, request?: LeaseCheckpointRequestInit): void => {
     if (request === undefined) to.applyEntry(to.state.appliedIndex + 1, term, new Uint8Array(0));
@@ -106,27 +106,31 @@ test("private checkpoints stay valid only while every leader is a Quorate member
   s.grant(1n, 100);
   apply(s, 2);
   apply(s, 2, { quorateTerm: 2, quorateCheckpoints: checkpoints });
-  assert.equal(left(s), 30);
+  assert.equal(remaining(s), 30);
   apply(s, 3);
   apply(s, 3, { quorateTerm: 3 });
-  assert.deepEqual([left(s), left(s.restarted())], [30, 30]);
+  assert.deepEqual([remaining(s), remaining(s.restarted())], [30, 30]);
   apply(s, 4);
-  assert.equal(left(s), 30, "the leader of term 3 was Quorate");
+  assert.equal(remaining(s), 30, "the leader of term 3 was Quorate");
   apply(s, 5);
-  assert.deepEqual([left(s), left(s.restarted())], [100, 100], "the leader of term 4 was etcd");
+  assert.deepEqual(
+    [remaining(s), remaining(s.restarted())],
+    [100, 100],
+    "the leader of term 4 was etcd",
+  );
   apply(s, 5, { quorateTerm: 4, quorateCheckpoints: checkpoints });
-  assert.equal(left(s), 100, "a deposed leader's checkpoint must be ignored");
+  assert.equal(remaining(s), 100, "a deposed leader's checkpoint must be ignored");
   apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
-  assert.equal(left(s), 30);
+  assert.equal(remaining(s), 30);
   apply(s, 5, { quorateTerm: 4, quorateCheckpoints: [{ id: 1n, remainingTTL: 0 }] });
-  assert.equal(left(s), 100, "a deposed leader's reset still applies");
+  assert.equal(remaining(s), 100, "a deposed leader's reset still applies");
   apply(s, 5, { quorateTerm: 5, quorateCheckpoints: checkpoints });
   // Simulate etcd running on this database, where it would ignore our private lease resets.
   const store = s.store.copy();
   store.put(Bucket.meta, MetaKey.consistentIndex, uint64Bytes(99));
   const later = new AppliedState({}, store);
   apply(later, 5, {});
-  assert.deepEqual([left(later), left(later.restarted())], [100, 100]);
+  assert.deepEqual([remaining(later), remaining(later.restarted())], [100, 100]);
 });
 
 test("at startup, short TTLs are raised and keys whose lease is missing are kept", () => {
@@ -151,18 +155,18 @@ test("at startup, short TTLs are raised and keys whose lease is missing are kept
 
 test("the listener is called for every change", () => {
   const s = new AppliedState();
-  const heard: string[] = [];
+  const events: string[] = [];
   s.state.leases.listener = {
-    granted: ({ id }) => void heard.push(`granted ${id}`),
-    revoked: ({ id }) => void heard.push(`revoked ${id}`),
-    checkpointed: ({ id, remainingTtl }) => void heard.push(`checkpointed ${id} ${remainingTtl}`),
+    granted: ({ id }) => void events.push(`granted ${id}`),
+    revoked: ({ id }) => void events.push(`revoked ${id}`),
+    checkpointed: ({ id, remainingTtl }) => void events.push(`checkpointed ${id} ${remainingTtl}`),
   };
   s.grant(1n);
   s.grant(1n);
   checkpoint(s, 1n, 4);
   s.revoke(1n);
   s.revoke(1n);
-  assert.deepEqual(heard, ["granted 1", "checkpointed 1 4", "revoked 1"]);
+  assert.deepEqual(events, ["granted 1", "checkpointed 1 4", "revoked 1"]);
 });
 
 test("a put in a transaction with an unknown lease fails the whole transaction", () => {

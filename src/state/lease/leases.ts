@@ -17,13 +17,13 @@ import type { RecordStore } from "../mvcc/record-store.ts";
 import { visitEntries } from "../visit-entries.ts";
 
 /** In seconds; etcd's MaxLeaseTTL. */
-const TTL_MAX = 9_000_000_000;
+const MAX_TTL_SECONDS = 9_000_000_000;
 /**
  * The fraction of a lease's slots that `lastAttached` may hold. A user whose last permission check
  * is older than that window needs a full recheck, so the cost of rechecks is amortized over many
  * puts.
  */
-const REMEMBERED_SHARE = 1 / 4;
+const RECENT_SLOTS_FRACTION = 1 / 4;
 /**
  * Leases with at most this many keys do not track recent attachments, because a full check is fast.
  */
@@ -73,7 +73,7 @@ export class Leases implements LeaseAttachments {
   }
 
   /** Returns the job that reads all leases from `records`. */
-  restoring(records: RecordStore = this.#records): Job {
+  startRestore(records: RecordStore = this.#records): Job {
     this.epoch.restore(records);
     return visitEntries(records, Bucket.lease, (_, value) => {
       const { id, ttl, remainingTTL, quorateEpoch, quorateRemainingTTL } = decodeLease(value);
@@ -114,7 +114,7 @@ export class Leases implements LeaseAttachments {
 
   grant(id: bigint, ttl: number): Lease | RpcError {
     if (id === 0n) return Errors.LeaseNotFound;
-    if (ttl > TTL_MAX) return Errors.LeaseTTLTooLarge;
+    if (ttl > MAX_TTL_SECONDS) return Errors.LeaseTTLTooLarge;
     if (this.#leases.has(id)) return Errors.LeaseExist;
     const lease = newLease(id, Math.max(ttl, this.#minTtl));
     this.#leases.set(id, lease);
@@ -133,8 +133,8 @@ export class Leases implements LeaseAttachments {
 
   /** Returns the remaining TTL according to the last valid checkpoint, or else the full TTL. */
   remainingSeconds({ ttl, remainingTtl, remainingEpoch }: Lease): number {
-    const counts = remainingEpoch === 0 || remainingEpoch === this.epoch.number;
-    return counts && remainingTtl > 0 ? remainingTtl : ttl;
+    const isValid = remainingEpoch === 0 || remainingEpoch === this.epoch.number;
+    return isValid && remainingTtl > 0 ? remainingTtl : ttl;
   }
 
   /**
@@ -165,7 +165,7 @@ export class Leases implements LeaseAttachments {
     const old = this.#leaseOf.get(slot);
     if (old !== undefined) {
       if (old.id === id) {
-        note(old, writtenBytes);
+        countWrite(old, writtenBytes);
         return;
       }
       this.detach(slot);
@@ -174,10 +174,10 @@ export class Leases implements LeaseAttachments {
     // The lease may be unknown. Some databases contain keys whose lease was lost, and a put with
     // ignore_lease refers to that lease again.
     if (lease === undefined) return;
-    note(lease, writtenBytes);
+    countWrite(lease, writtenBytes);
     if (lease.slots.size === 0) this.#usedCount++;
     lease.slots.set(slot, true);
-    noteAttached(lease, slot);
+    trackAttachment(lease, slot);
     this.#leaseOf.set(slot, lease);
   }
 
@@ -205,16 +205,18 @@ export function hasSharedCheckpoint(lease: Lease): boolean {
 }
 
 /** Remembers an attached slot for later permission checks. */
-function noteAttached(lease: Lease, slot: number): void {
+function trackAttachment(lease: Lease, slot: number): void {
   const { slots, lastAttached } = lease;
   lease.attachedCount++;
   if (slots.size <= SMALL_LEASE_KEYS) lastAttached.length = 0;
-  else if (lastAttached.push(slot) > Math.max(SMALL_LEASE_KEYS, slots.size * REMEMBERED_SHARE)) {
+  else if (
+    lastAttached.push(slot) > Math.max(SMALL_LEASE_KEYS, slots.size * RECENT_SLOTS_FRACTION)
+  ) {
     lastAttached.splice(0, lastAttached.length >> 1);
   }
 }
 
-function note(lease: Lease, writtenBytes: number): void {
+function countWrite(lease: Lease, writtenBytes: number): void {
   if (writtenBytes === 0) return;
   lease.writes++;
   lease.writtenBytes += writtenBytes;
@@ -308,7 +310,7 @@ class LeaseEpoch {
 // Incrementally deletes all keys of a lease within the open transaction. Keys are deleted in byte
 // order, so that all members assign the same sub revisions.
 
-export class DetachJob implements Job {
+export class DeleteLeaseKeysJob implements Job {
   readonly #mvcc: Mvcc;
   readonly #slots: Uint32Array;
   readonly #attached: Iterator<number>;
@@ -341,7 +343,7 @@ export class DetachJob implements Job {
       if (!this.#isSorted) return false;
     }
     const { order } = this.#sort;
-    const end = Math.min(slots.length, this.#deleted + this.#mvcc.changedKeys);
+    const end = Math.min(slots.length, this.#deleted + this.#mvcc.writeSliceKeys);
     while (this.#deleted < end) this.#mvcc.deleteSlot(slots[order[this.#deleted++]!]!);
     return end === slots.length;
   }

@@ -2,11 +2,11 @@
 // the store, not copied.
 
 /** `clear` may leave this many stale buffer references for the next transaction to overwrite. */
-const KEPT_MAX = 64;
+const MAX_STALE_REFS = 64;
 
-export class Changes {
+export class TxnChanges {
   /** The most changes to list. Watchers read larger transactions from the store, in slices. */
-  readonly #listedMax: number;
+  readonly #maxListed: number;
 
   /** The main revision of all changes. A change's index is its sub revision. */
   revision = 0;
@@ -26,23 +26,23 @@ export class Changes {
 
   /** True if the transaction has too many changes to list them here. */
   get isTooLarge(): boolean {
-    return this.count > this.#listedMax;
+    return this.count > this.#maxListed;
   }
 
-  constructor(listedMax: number) {
-    this.#listedMax = listedMax;
+  constructor(maxListed: number) {
+    this.#maxListed = maxListed;
   }
 
   clear(revision: number): void {
     // Refilling a truncated array allocates, so keep a short array and its stale references.
-    if (this.count > KEPT_MAX) this.buffers.length = 0;
+    if (this.count > MAX_STALE_REFS) this.buffers.length = 0;
     this.revision = revision;
     this.count = 0;
   }
 
   push(bytes: Uint8Array, start: number, end: number, slot: number, tombstone: boolean): void {
     const at = this.count++;
-    if (at >= this.#listedMax) return;
+    if (at >= this.#maxListed) return;
     this.buffers[at] = bytes;
     this.starts[at] = start;
     this.ends[at] = end;
@@ -52,7 +52,7 @@ export class Changes {
   }
 
   /** Sets the revision that the last pushed change replaced. */
-  replaced(main: number, sub: number): void {
+  setPrevious(main: number, sub: number): void {
     if (this.isTooLarge) return;
     this.previousMains[this.count - 1] = main;
     this.previousSubs[this.count - 1] = sub;
@@ -64,4 +64,4 @@ export class Changes {
  * `changes` is reused afterward, so copy its arrays to retain them. The record bytes are immutable
  * and need no copy.
  */
-export type ChangesHook = (changes: Changes) => void;
+export type ChangesHook = (changes: TxnChanges) => void;

@@ -8,9 +8,9 @@ import { encodeCompactionEntry } from "../../wire/generated/messages/quorate.ts"
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { KeyValueHashJob } from "./hash.ts";
 
-function markOf(s: AppliedState, key: Uint8Array): number | undefined {
-  const mark = s.store.get(Bucket.meta, key);
-  return mark === undefined ? undefined : readRevision(mark).main;
+function metaRevision(s: AppliedState, key: Uint8Array): number | undefined {
+  const value = s.store.get(Bucket.meta, key);
+  return value === undefined ? undefined : readRevision(value).main;
 }
 
 test("a compaction passes over the index first, then over the records in batches", () => {
@@ -18,7 +18,7 @@ test("a compaction passes over the index first, then over the records in batches
   for (let n = 0; n < 6; n++) s.put("a", `${n}`);
   const { compaction } = s.compact(7);
   assert.equal(s.state.mvcc.compactRevision, 7);
-  assert.equal(markOf(s, MetaKey.scheduledCompactRev), 7);
+  assert.equal(metaRevision(s, MetaKey.scheduledCompactRev), 7);
   let isReported = false;
   compaction!.whenDone(() => {
     isReported = true;
@@ -34,7 +34,7 @@ test("a compaction passes over the index first, then over the records in batches
   }
   assert.deepEqual(steps, ["index", "records", "records", "finished"]);
   assert.deepEqual(counts, [6, 3, 1, 1]);
-  assert.equal(markOf(s, MetaKey.finishedCompactRev), 7);
+  assert.equal(metaRevision(s, MetaKey.finishedCompactRev), 7);
   assert.equal(s.state.compaction.deletedTotal, 5);
   assert.equal(s.value("a"), "5");
   compaction!.whenDone(() => {
@@ -51,7 +51,7 @@ test("compactions run in the order in which they were scheduled", () => {
   assert.deepEqual([first.previous, second.previous], [-1, 3]);
   while (!first.isDone) s.state.compaction.step();
   assert.equal(second.isDone, false);
-  assert.equal(markOf(s, MetaKey.finishedCompactRev), 3);
+  assert.equal(metaRevision(s, MetaKey.finishedCompactRev), 3);
   s.finishCompaction();
   assert.equal(second.isDone, true);
 });

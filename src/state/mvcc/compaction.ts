@@ -23,14 +23,14 @@ import { Bucket, MetaKey, readRevision, revisionBytes } from "../../storage/sche
 import { Errors } from "../../wire/errors.ts";
 import { writeNumber } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { Hasher, isRecordKept, Kept, keyOfRecord, type StoredHashes } from "./hash.ts";
+import { type HashStorage, isRecordKept, KeepSet, KeyValueHasher, keyOfRecord } from "./hash.ts";
 import type { Mvcc } from "./mvcc.ts";
 import { RecordScan, recordCost, type SliceVisitor } from "./record-store.ts";
 
 /** Index keys per step: about 0.5 ms at ten revisions per key. */
 const INDEX_STEP_KEYS = 512;
 /** Records scanned per step: about 0.5 ms. */
-const RECORD_STEP_MAX = 200;
+const MAX_RECORDS_PER_STEP = 200;
 /** A step may delete this many times as many records as it may scan. */
 const DELETED_PER_RECORD = 4;
 const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
@@ -40,19 +40,19 @@ const slotScratch = new Uint32Array(INDEX_STEP_KEYS);
  * accounting has subtracted the obsolete records before (`main`, `sub`). If `main` is 0, the
  * compaction has not started.
  */
-export interface Counted {
+export interface CompactionProgress {
   readonly revision: number;
   readonly main: number;
   readonly sub: number;
 }
 
 /** Returns the progress of a compaction that has scanned all its records. */
-export function allCounted(revision: number): Counted {
+export function fullyScanned(revision: number): CompactionProgress {
   return { revision, main: Math.max(1, revision + 1), sub: 0 };
 }
 
 /** Reports whether `progress` covers every record that a compaction to `revision` deletes. */
-export function hasCounted(counted: Counted, revision: number): boolean {
+export function hasScanned(counted: CompactionProgress, revision: number): boolean {
   return counted.revision >= revision && counted.main > revision;
 }
 
@@ -65,26 +65,26 @@ export class CompactionJob {
   /** The next key of the index pass, or undefined once that pass is complete. */
   fromKey: string | undefined = "";
   keptCount = 0;
-  kept: Kept | undefined;
-  hasher: Hasher | undefined;
+  keepSet: KeepSet | undefined;
+  hasher: KeyValueHasher | undefined;
   /** The pass over the records. */
   readonly scan: RecordScan = new RecordScan(0);
   /** True once all records are scanned. The remaining work changes only the backend. */
-  isCounted = false;
-  readonly doomed: RevisionList = new RevisionList();
+  isScanned = false;
+  readonly pendingDeletes: RevisionQueue = new RevisionQueue();
   /** False while an index checkpoint still needs the obsolete records. */
   mayDelete = true;
   /** See `CompactionProgress`. Ahead of `scan` if the job resumed from an index checkpoint. */
-  countedMain: number;
-  countedSub: number;
+  scannedMain: number;
+  scannedSub: number;
   readonly #waiting: (() => void)[] = [];
 
-  constructor({ revision, main, sub }: Counted, previous: number, storesHash: boolean) {
+  constructor({ revision, main, sub }: CompactionProgress, previous: number, storesHash: boolean) {
     this.revision = revision;
     this.previous = previous;
     this.storesHash = storesHash;
-    this.countedMain = main;
-    this.countedSub = sub;
+    this.scannedMain = main;
+    this.scannedSub = sub;
   }
 
   /** Runs `task` when the job is done, or immediately if it already is. */
@@ -112,7 +112,7 @@ type CompactionStep = "idle" | "blocked" | "index" | "records" | "finished";
 
 export class Compaction {
   readonly #mvcc: Mvcc;
-  readonly #hashes: StoredHashes;
+  readonly #hashes: HashStorage;
   readonly #batchLimit: number;
   /** The number of records that the last step processed. */
   #visited = 0;
@@ -122,15 +122,15 @@ export class Compaction {
   deletedTotal = 0;
   deletedBytes = 0;
 
-  constructor(mvcc: Mvcc, hashes: StoredHashes, batchLimit: number) {
+  constructor(mvcc: Mvcc, hashes: HashStorage, batchLimit: number) {
     this.#mvcc = mvcc;
     this.#hashes = hashes;
-    this.#stepRecords = Math.min(RECORD_STEP_MAX, batchLimit);
+    this.#stepRecords = Math.min(MAX_RECORDS_PER_STEP, batchLimit);
     this.#batchLimit = batchLimit;
   }
 
   /** The fraction of a batch that the last step processed. */
-  get stepShare(): number {
+  get batchFraction(): number {
     return this.#visited / this.#batchLimit;
   }
 
@@ -148,18 +148,18 @@ export class Compaction {
   schedule(revision: number, by: "client" | "auto-maintenance"): RpcError | null {
     const { compactRevision, currentRevision } = this.#mvcc;
     if (revision > currentRevision) return Errors.FutureRev;
-    const asked = this.#askedRevision;
-    const isFirst = by === "client" && revision > asked;
+    const requested = this.#requestedRevision;
+    const isFirst = by === "client" && revision > requested;
     if (revision <= compactRevision && !isFirst) return Errors.Compacted;
     if (revision > compactRevision) {
       this.#add(new CompactionJob({ revision, main: 0, sub: 0 }, compactRevision, true));
     }
-    this.#setAsked(isFirst ? revision : Math.max(0, asked));
+    this.#setRequested(isFirst ? revision : Math.max(0, requested));
     return null;
   }
 
   /** Resumes an unfinished compaction after a restart. It stores no hash. */
-  resume(counted: Counted): void {
+  resume(counted: CompactionProgress): void {
     this.#add(new CompactionJob(counted, this.#mvcc.compactRevision, false));
   }
 
@@ -167,16 +167,16 @@ export class Compaction {
    * The in-memory progress. An incomplete index pass counts as not started, because repeating it is
    * harmless.
    */
-  get counted(): Counted {
+  get counted(): CompactionProgress {
     const job = this.#jobs[0];
-    if (job === undefined) return allCounted(this.#mvcc.compactRevision);
-    const { revision, countedMain: main, countedSub: sub } = job;
-    if (job.isCounted) return allCounted(revision);
-    return main > 0 ? { revision, main, sub } : allCounted(job.previous);
+    if (job === undefined) return fullyScanned(this.#mvcc.compactRevision);
+    const { revision, scannedMain: main, scannedSub: sub } = job;
+    if (job.isScanned) return fullyScanned(revision);
+    return main > 0 ? { revision, main, sub } : fullyScanned(job.previous);
   }
 
   /** Drops all jobs because the store is being replaced. Their `whenDone` callbacks still run. */
-  forget(): void {
+  clear(): void {
     for (const job of this.#jobs.splice(0)) job.done();
   }
 
@@ -190,10 +190,10 @@ export class Compaction {
       if (this.#mvcc.index.hashMore()) this.#compactIndex(job, job.fromKey);
       return "index";
     }
-    if (!job.isCounted) job.isCounted = this.#countRecords(job);
+    if (!job.isScanned) job.isScanned = this.#scanRecords(job);
     else if (!job.mayDelete) return "blocked";
     if (job.mayDelete) this.#deleteRecords(job);
-    if (!job.isCounted || !job.doomed.isEmpty || !job.mayDelete) return "records";
+    if (!job.isScanned || !job.pendingDeletes.isEmpty || !job.mayDelete) return "records";
     this.#mvcc.records.put(Bucket.meta, MetaKey.finishedCompactRev, revisionBytes(job.revision, 0));
     if (job.storesHash) this.#hashes.store(job.hasher!.result());
     this.#jobs.shift();
@@ -202,13 +202,13 @@ export class Compaction {
   }
 
   /** The highest compact revision that a client has requested, or -1. */
-  get #askedRevision(): number {
+  get #requestedRevision(): number {
     const { records, compactRevision } = this.#mvcc;
-    const asked = records.get(Bucket.meta, MetaKey.askedCompactRev);
-    return asked === undefined ? compactRevision : readRevision(asked).main;
+    const requested = records.get(Bucket.meta, MetaKey.askedCompactRev);
+    return requested === undefined ? compactRevision : readRevision(requested).main;
   }
 
-  #setAsked(revision: number): void {
+  #setRequested(revision: number): void {
     const { records, compactRevision } = this.#mvcc;
     const key = MetaKey.askedCompactRev;
     if (revision < compactRevision) records.put(Bucket.meta, key, revisionBytes(revision, 0));
@@ -231,9 +231,9 @@ export class Compaction {
     job.fromKey = count < INDEX_STEP_KEYS ? undefined : `${index.keyOf(slotScratch[count - 1]!)}\0`;
     job.keptCount += index.compact(slotScratch, count, job.revision);
     if (job.fromKey !== undefined) return;
-    job.countedMain ||= 1;
-    job.kept = new Kept(index, job.revision, true);
-    job.hasher = new Hasher(job.previous, job.revision, job.keptCount === 0);
+    job.scannedMain ||= 1;
+    job.keepSet = new KeepSet(index, job.revision, true);
+    job.hasher = new KeyValueHasher(job.previous, job.revision, job.keptCount === 0);
   }
 
   #subtract(tombstone: boolean, bytes: Uint8Array, start: number, end: number): void {
@@ -243,31 +243,31 @@ export class Compaction {
   }
 
   /** Scans one slice of records. Returns true at the end, which a full slice never reports. */
-  #countRecords(job: CompactionJob): boolean {
-    const kept = job.kept!;
+  #scanRecords(job: CompactionJob): boolean {
+    const keepSet = job.keepSet!;
     const hasher = job.hasher!;
     const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
-      const isKept = isRecordKept(kept, main, sub, bytes, start, end);
+      const isKept = isRecordKept(keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
       this.#visited++;
       if (isKept) return;
-      job.doomed.push(main, sub, tombstone, end - start);
-      if (main < job.countedMain || (main === job.countedMain && sub < job.countedSub)) return;
-      job.countedMain = main;
-      job.countedSub = sub + 1;
+      job.pendingDeletes.push(main, sub, tombstone, end - start);
+      if (main < job.scannedMain || (main === job.scannedMain && sub < job.scannedSub)) return;
+      job.scannedMain = main;
+      job.scannedSub = sub + 1;
       this.#subtract(tombstone, bytes, start, end);
     };
     return job.scan.step(this.#mvcc.records, job.revision, this.#stepRecords, visit);
   }
 
-  #deleteRecords({ doomed }: CompactionJob): void {
+  #deleteRecords({ pendingDeletes }: CompactionJob): void {
     const { records } = this.#mvcc;
     const before = this.deletedTotal;
     let left = DELETED_PER_RECORD * this.#stepRecords;
-    for (; left > 0 && doomed.next(); left -= recordCost(doomed.sizeBytes)) {
-      records.deleteRecord(doomed.main, doomed.sub, doomed.tombstone);
+    for (; left > 0 && pendingDeletes.next(); left -= recordCost(pendingDeletes.sizeBytes)) {
+      records.deleteRecord(pendingDeletes.main, pendingDeletes.sub, pendingDeletes.tombstone);
       this.deletedTotal++;
-      this.deletedBytes += doomed.sizeBytes;
+      this.deletedBytes += pendingDeletes.sizeBytes;
     }
     this.#visited ||= (this.deletedTotal - before) / DELETED_PER_RECORD;
   }
@@ -275,10 +275,10 @@ export class Compaction {
 
 const CHUNK_BYTES = 1 << 16;
 /** Three 64-bit varints. */
-const ENTRY_BYTES_MAX = 30;
+const MAX_ENTRY_BYTES = 30;
 
 /** A FIFO queue of ascending revisions and record sizes, delta-encoded in about 4 bytes each. */
-class RevisionList {
+class RevisionQueue {
   /** The entry that `next` dequeued last. */
   main = 0;
   sub = 0;
@@ -296,7 +296,7 @@ class RevisionList {
   }
 
   push(main: number, sub: number, tombstone: boolean, sizeBytes: number): void {
-    if (this.#end > CHUNK_BYTES - ENTRY_BYTES_MAX) {
+    if (this.#end > CHUNK_BYTES - MAX_ENTRY_BYTES) {
       this.#chunks.push(new Uint8Array(CHUNK_BYTES));
       this.#end = 0;
     }
@@ -312,13 +312,13 @@ class RevisionList {
   next(): boolean {
     if (this.#count === 0) return false;
     const isLastChunk = this.#chunks.length === 1;
-    if (!isLastChunk && this.#at > CHUNK_BYTES - ENTRY_BYTES_MAX) {
+    if (!isLastChunk && this.#at > CHUNK_BYTES - MAX_ENTRY_BYTES) {
       this.#chunks.shift();
       this.#at = 0;
     }
-    const distance = this.#read();
-    this.main += Math.floor(distance / 2);
-    this.tombstone = distance % 2 === 1;
+    const delta = this.#read();
+    this.main += Math.floor(delta / 2);
+    this.tombstone = delta % 2 === 1;
     this.sub = this.#read();
     this.sizeBytes = this.#read();
     this.#count--;

@@ -16,10 +16,10 @@ import type { BucketName } from "../../storage/schema.ts";
 import type { Store } from "../../storage/store.ts";
 import type { RecordStore } from "./record-store.ts";
 
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 
 export class FileRecords implements RecordStore {
-  readonly recordBuffer: Uint8Array = NOTHING;
+  readonly recordBuffer: Uint8Array = EMPTY;
   readonly appliedIndex = 0;
   readonly #store: Pick<Store, "db">;
   readonly #found = newFoundRecord();
@@ -81,30 +81,30 @@ export class FileRecords implements RecordStore {
   put(): void {}
 
   delete(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 
   reserveRecord(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 
   deleteRecord(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 
   holdBatch(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 
   setApplied(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 
   setConfState(): never {
-    return refuseChange();
+    return rejectWrite();
   }
 }
 
-function refuseChange(): never {
+function rejectWrite(): never {
   throw new InvariantError("attempted to write to a read-only database");
 }

@@ -25,7 +25,7 @@ import { ALL_REVISIONS } from "./pins.ts";
 import { RecordScan, type SliceVisitor } from "./record-store.ts";
 
 /** etcd's hashStorageMaxSize. */
-const STORED_MAX = 10;
+const MAX_STORED_HASHES = 10;
 
 const KEY_TAG = (1 << 3) | 2;
 const BUCKET_NAME = latin1Bytes(Bucket.key);
@@ -38,7 +38,7 @@ export interface KeyValueHash {
 }
 
 /** Hashes records in ascending order by the rules above. */
-export class Hasher {
+export class KeyValueHasher {
   readonly #compactRevision: number;
   readonly #revision: number;
   readonly #isKeepEmpty: boolean;
@@ -82,13 +82,14 @@ export class Hasher {
 }
 
 /** The hashes of the most recent compactions. They are not persisted. */
-export class StoredHashes {
+export class HashStorage {
   #hashes: KeyValueHash[] = [];
 
   store(hash: KeyValueHash): void {
     this.#hashes.push(hash);
     this.#hashes.sort((a, b) => a.revision - b.revision);
-    if (this.#hashes.length > STORED_MAX) this.#hashes = this.#hashes.slice(-STORED_MAX);
+    if (this.#hashes.length > MAX_STORED_HASHES)
+      this.#hashes = this.#hashes.slice(-MAX_STORED_HASHES);
   }
 
   find(revision: number): KeyValueHash | undefined {
@@ -106,10 +107,10 @@ export class KeyValueHashJob {
   readonly #mvcc: Mvcc;
   readonly #compactRevision: number;
   readonly #revision: number;
-  readonly #kept: Kept;
+  readonly #keepSet: KeepSet;
   readonly #slots = new Uint32Array(1024);
   /** Undefined until we know whether the keep set is empty. */
-  #hasher: Hasher | undefined;
+  #hasher: KeyValueHasher | undefined;
   #fromKey = "";
   readonly #records = new RecordScan(1);
   #isOpen = true;
@@ -119,7 +120,7 @@ export class KeyValueHashJob {
     this.#mvcc = mvcc;
     this.#compactRevision = mvcc.compactRevision;
     this.#revision = revision === 0 ? mvcc.currentRevision : revision;
-    this.#kept = new Kept(mvcc.index, this.#revision, false);
+    this.#keepSet = new KeepSet(mvcc.index, this.#revision, false);
     // Without a compaction the keep set has no effect.
     if (this.#compactRevision <= 0) this.#begin(true);
     mvcc.pins.add(ALL_REVISIONS);
@@ -128,7 +129,7 @@ export class KeyValueHashJob {
   /** Processes about `budget` keys or records. Returns true when done. */
   step(budget: number): boolean {
     if (!this.#isOpen) return true;
-    const isDone = this.#hasher === undefined ? this.#lookForKept(budget) : this.#scan(budget);
+    const isDone = this.#hasher === undefined ? this.#probeKeepSet(budget) : this.#scan(budget);
     if (isDone) this.close();
     return isDone;
   }
@@ -143,16 +144,16 @@ export class KeyValueHashJob {
   }
 
   #begin(isKeepEmpty: boolean): void {
-    this.#hasher = new Hasher(this.#compactRevision, this.#revision, isKeepEmpty);
+    this.#hasher = new KeyValueHasher(this.#compactRevision, this.#revision, isKeepEmpty);
   }
 
-  #lookForKept(budget: number): false {
+  #probeKeepSet(budget: number): false {
     const index = this.#mvcc.index;
     const slots = this.#slots;
     for (let left = budget; left > 0; left -= slots.length) {
       const count = index.collect(this.#fromKey, undefined, slots, slots.length);
       for (let i = 0; i < count; i++) {
-        if (!this.#kept.hasAnyOf(slots[i]!)) continue;
+        if (!this.#keepSet.hasAnyOf(slots[i]!)) continue;
         this.#begin(false);
         return false;
       }
@@ -169,7 +170,7 @@ export class KeyValueHashJob {
     const hasher = this.#hasher!;
     const visit: SliceVisitor = (main, sub, tombstone, bytes, start, end) => {
       const isKept =
-        hasher.needsKept(main) && isRecordKept(this.#kept, main, sub, bytes, start, end);
+        hasher.needsKept(main) && isRecordKept(this.#keepSet, main, sub, bytes, start, end);
       hasher.add(main, sub, tombstone, bytes, start, end, isKept);
     };
     return this.#records.step(this.#mvcc.records, this.#revision, budget, visit);
@@ -186,7 +187,7 @@ const reader = new Reader(new Uint8Array(0), 0, 0);
 
 /** Calls `Kept.has` for the key inside an encoded KeyValue. */
 export function isRecordKept(
-  kept: Kept,
+  keepSet: KeepSet,
   main: number,
   sub: number,
   bytes: Uint8Array,
@@ -194,7 +195,7 @@ export function isRecordKept(
   end: number,
 ): boolean {
   const keyEnd = findKey(bytes, start, end);
-  return kept.has(bytes, foundKeyStart, keyEnd, main, sub);
+  return keepSet.has(bytes, foundKeyStart, keyEnd, main, sub);
 }
 
 /** Returns the key of an encoded KeyValue as a latin1 string. */
@@ -231,7 +232,7 @@ function findKey(bytes: Uint8Array, start: number, end: number): number {
 /** Cache the result of a history walk that visits more nodes than this. */
 const LONG_WALK = 64;
 
-export class Kept {
+export class KeepSet {
   readonly #index: KeyIndex;
   readonly #atMain: number;
   readonly #withTombstones: boolean;
@@ -251,8 +252,8 @@ export class Kept {
   has(key: Uint8Array, start: number, end: number, main: number, sub: number): boolean {
     const slot = this.#index.find(key, start, end);
     if (slot < 0) return false;
-    const known = this.#longWalks.get(slot);
-    if (known !== undefined) return known.main === main && known.sub === sub;
+    const cached = this.#longWalks.get(slot);
+    if (cached !== undefined) return cached.main === main && cached.sub === sub;
     const history = this.#index.history;
     const isAny = this.hasAnyOf(slot);
     const isThis = isAny && history.foundMain === main && history.foundSub === sub;

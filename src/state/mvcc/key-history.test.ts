@@ -51,25 +51,25 @@ class NaiveHistory {
   }
 
   /** Locates the revision that a compaction at `at` keeps. */
-  search(at: number): { generation: number; place: number; isTombstone: boolean } {
+  search(at: number): { generation: number; position: number; isTombstone: boolean } {
     const last = this.generations.length - 1;
     let generation = 0;
     while (generation < last && this.generations[generation]!.revisions.at(-1)!.main < at) {
       generation++;
     }
     const { revisions } = this.generations[generation]!;
-    const place = revisions.findLastIndex(({ main }) => main <= at);
-    const isTombstone = generation < last && place === revisions.length - 1;
-    return { generation, place, isTombstone };
+    const position = revisions.findLastIndex(({ main }) => main <= at);
+    const isTombstone = generation < last && position === revisions.length - 1;
+    return { generation, position, isTombstone };
   }
 
-  compact(at: number): { kept: Revision | undefined; isGone: boolean } {
-    const { generation, place } = this.search(at);
-    const kept = this.generations[generation]!.revisions[place];
-    if (place > 0) this.generations[generation]!.revisions.splice(0, place);
+  compact(at: number): { kept: Revision | undefined; isRemoved: boolean } {
+    const { generation, position } = this.search(at);
+    const kept = this.generations[generation]!.revisions[position];
+    if (position > 0) this.generations[generation]!.revisions.splice(0, position);
     this.generations.splice(0, generation);
-    const isGone = this.generations.length === 1 && this.generations[0]!.revisions.length === 0;
-    return { kept, isGone };
+    const isRemoved = this.generations.length === 1 && this.generations[0]!.revisions.length === 0;
+    return { kept, isRemoved };
   }
 }
 
@@ -100,10 +100,10 @@ test("KeyHistory matches the reference model under puts, deletes and compactions
           if (naive.generations.length === 0) continue;
           compacted = Math.max(compacted, main - back);
           const expected = naive.compact(compacted);
-          assert.equal(history.compact(1, compacted), expected.isGone);
+          assert.equal(history.compact(1, compacted), expected.isRemoved);
           assert.equal(history.foundMain, expected.kept?.main ?? 0);
           if (expected.kept !== undefined) assert.equal(history.foundSub, expected.kept.sub);
-          if (!expected.isGone) continue;
+          if (!expected.isRemoved) continue;
           naive.generations = [];
           history.clear(1);
           wasTombstone = false;
@@ -141,8 +141,8 @@ function check(history: KeyHistory, naive: NaiveHistory, compacted: number, main
     if (naive.generations.length === 0) continue;
     const kept = naive.search(at);
     history.search(1, at);
-    assert.equal(history.foundMain !== 0, kept.place >= 0, `kept at ${at}`);
-    if (kept.place >= 0) assert.equal(history.foundVersion < 0, kept.isTombstone);
+    assert.equal(history.foundMain !== 0, kept.position >= 0, `kept at ${at}`);
+    if (kept.position >= 0) assert.equal(history.foundVersion < 0, kept.isTombstone);
   }
   const expected = naive.generations.flatMap(({ revisions }) => revisions).reverse();
   const found: Revision[] = [];

@@ -102,12 +102,12 @@ export class KeyHistory {
   }
 
   /** Returns the main revision of the newest change, which may be a tombstone. */
-  modified(slot: number): number {
+  modRevision(slot: number): number {
     return this.#rows[slot >>> ROW_BITS]!.doubles[(slot & ROW_MASK) * ROW_WORDS + MAIN]!;
   }
 
   /** Reports whether the key's newest change is at or after (`main`, `sub`). */
-  isPast(slot: number, main: number, sub: number): boolean {
+  hasReached(slot: number, main: number, sub: number): boolean {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const newest = doubles[row + MAIN]!;
@@ -167,7 +167,7 @@ export class KeyHistory {
     const { doubles, words } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const version = doubles[row + VERSION]!;
-    if (version !== 0) this.#keepNewest(doubles, words, row, main, sub);
+    if (version !== 0) this.#demoteNewest(doubles, words, row, main, sub);
     doubles[row + MAIN] = main;
     words[2 * row + SUB] = sub;
     if (version > 0) {
@@ -184,7 +184,7 @@ export class KeyHistory {
     const row = (slot & ROW_MASK) * ROW_WORDS;
     const version = doubles[row + VERSION]!;
     if (version <= 0) return false;
-    this.#keepNewest(doubles, words, row, main, sub);
+    this.#demoteNewest(doubles, words, row, main, sub);
     doubles[row + MAIN] = main;
     words[2 * row + SUB] = sub;
     doubles[row + VERSION] = -(version + 1);
@@ -269,7 +269,7 @@ export class KeyHistory {
   }
 
   #searchList(list: number, atMain: number): number {
-    let stays = 0;
+    let lastRetained = 0;
     let node = list;
     while (node !== 0) {
       const segment = this.#nodes[node >>> NODE_BITS]!;
@@ -278,30 +278,30 @@ export class KeyHistory {
       const sub = segment.words[2 * at + 2]!;
       this.walked++;
       if (sub >= CLOSES) {
-        if (main < atMain) return stays;
+        if (main < atMain) return lastRetained;
         // This older generation was closed at or after `atMain`, so it takes precedence.
         this.foundMain = 0;
         this.foundVersion = 1;
-        stays = this.#nextOf(this.#nextOf(node));
+        lastRetained = this.#nextOf(this.#nextOf(node));
         if (main === atMain) {
           this.foundMain = main;
           this.foundSub = sub - CLOSES;
           this.foundVersion = -1;
         }
-        node = this.#nextOf(stays);
+        node = this.#nextOf(lastRetained);
         continue;
       }
       if (this.foundMain === 0) {
-        stays = node;
+        lastRetained = node;
         if (main <= atMain) {
           this.foundMain = main;
           this.foundSub = sub;
-          if (main < atMain) return stays;
+          if (main < atMain) return lastRetained;
         }
       }
       node = segment.words[2 * at + 3]!;
     }
-    return stays;
+    return lastRetained;
   }
 
   /** Visits all revisions, newest first. */
@@ -325,7 +325,7 @@ export class KeyHistory {
    * Copies a slot's row to row `to` of `target`, along with up to `maxNodes` list nodes. Returns
    * the first node that was not copied, or 0.
    */
-  copyRow(slot: number, target: KeyHistory, to: number, nodesMax: number): number {
+  copyRow(slot: number, target: KeyHistory, to: number, maxNodes: number): number {
     const { doubles } = this.#rows[slot >>> ROW_BITS]!;
     const row = (slot & ROW_MASK) * ROW_WORDS;
     target.ensure(to);
@@ -335,13 +335,13 @@ export class KeyHistory {
     const list = copy.words[2 * at + LIST]!;
     if (list === 0) return 0;
     copy.words[2 * at + LIST] = target.#nodeCount;
-    return this.copyNodes(list, target, nodesMax);
+    return this.copyNodes(list, target, maxNodes);
   }
 
   /** Continues `copyRow`. A list's nodes are contiguous in `target`. */
-  copyNodes(first: number, target: KeyHistory, nodesMax: number): number {
+  copyNodes(first: number, target: KeyHistory, maxNodes: number): number {
     let node = first;
-    for (let left = nodesMax; node !== 0 && left > 0; left--) {
+    for (let left = maxNodes; node !== 0 && left > 0; left--) {
       const next = this.#nextOf(node);
       const copy = target.#nodeCount++;
       target.#writeNode(copy, this.#mainOf(node), this.#subOf(node), next === 0 ? 0 : copy + 1);
@@ -387,13 +387,13 @@ export class KeyHistory {
   }
 
   /** Finishes loading a checkpoint. Returns false if nodes are missing. */
-  loaded(nodeCount: number): boolean {
+  finishLoad(nodeCount: number): boolean {
     this.#nodeCount = nodeCount + 1;
     return this.#nodes.length === (nodeCount === 0 ? 0 : (nodeCount >>> NODE_BITS) + 1);
   }
 
   /** Moves the newest revision from the row to the list, before a newer one replaces it. */
-  #keepNewest(
+  #demoteNewest(
     doubles: Float64Array,
     words: Uint32Array,
     row: number,

@@ -6,7 +6,7 @@ import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { KeyIndex, KeySort, KeyTable } from "./key-index.ts";
 
 /** A KeyIndex paired with a reference model that maps each key to whether it is live. */
-class Checked {
+class CheckedIndex {
   readonly index = new KeyIndex({ low: 7, high: 0 });
   readonly keys = new Map<string, boolean>();
   #main = 2;
@@ -77,7 +77,7 @@ test("KeyIndex matches a sorted list of keys", () => {
   const range = fc.tuple(name, fc.option(name, { nil: undefined }));
   fc.assert(
     fc.property(fc.array(step, { maxLength: 80 }), fc.array(range), (steps, ranges) => {
-      const checked = new Checked();
+      const checked = new CheckedIndex();
       for (const { kind, name: key } of steps) {
         if (kind === "put") checked.put(key);
         else if (kind === "tombstone") checked.tombstone(key);
@@ -100,13 +100,13 @@ const RANGES = [
 const numbered = (n: number): string => `key-${String(n).padStart(5, "0")}`;
 
 test("leaves and groups split and merge: keys in ascending order", () => {
-  const checked = new Checked();
+  const checked = new CheckedIndex();
   for (let n = 0; n < 70_000; n++) checked.put(numbered(n));
   checked.check(RANGES);
 });
 
 test("leaves and groups split and merge: keys in descending and mixed order", () => {
-  const checked = new Checked();
+  const checked = new CheckedIndex();
   for (let n = 20_000; n > 0; n--) checked.put(numbered(n));
   checked.check(RANGES);
   for (let n = 0; n < 20_000; n++) checked.put(`key-${(n * 7919) % 20_011}/${n}`);
@@ -121,14 +121,14 @@ test("leaves and groups split and merge: keys in descending and mixed order", ()
 });
 
 test("live keys are found after whole groups of deleted keys", () => {
-  const checked = new Checked();
+  const checked = new CheckedIndex();
   for (let n = 0; n < 70_000; n++) checked.put(numbered(n));
   for (let n = 0; n < 69_990; n++) if (n !== 300) checked.tombstone(numbered(n));
   checked.check([...RANGES, ["", numbered(69_995)], [numbered(301), undefined]]);
 });
 
 test("an index emptied by compaction can be filled again", () => {
-  const checked = new Checked();
+  const checked = new CheckedIndex();
   for (let n = 0; n < 1000; n++) checked.put(numbered(n));
   for (let n = 0; n < 1000; n++) checked.tombstone(numbered(n));
   checked.compact(64);
@@ -239,9 +239,9 @@ test("the hash resists a seed-independent collision attack", () => {
   const bytes = new Uint8Array(8 * 14);
   for (let chosen = 0; chosen < 2 ** 14; chosen++) {
     for (let pair = 0; pair < 14; pair++) {
-      const isTurned = ((chosen >> pair) & 1) === 1;
-      bytes[8 * pair + 3] = isTurned ? 0x80 : 0;
-      bytes[8 * pair + 5] = isTurned ? 0x10 : 0;
+      const isFlipped = ((chosen >> pair) & 1) === 1;
+      bytes[8 * pair + 3] = isFlipped ? 0x80 : 0;
+      bytes[8 * pair + 5] = isFlipped ? 0x10 : 0;
     }
     hashes.add(table.hash(bytes, 0, bytes.length));
   }

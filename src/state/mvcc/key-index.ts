@@ -16,7 +16,7 @@ import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
 import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
-import { KeyTexts, type SavedTexts } from "./key-texts.ts";
+import { KeyArena, type KeyArenaBlock } from "./key-texts.ts";
 
 /** Slots collected per step of `finishRestore`: a few tenths of a millisecond. */
 const COLLECTED_SLOTS = 8192;
@@ -32,7 +32,7 @@ export class KeyIndex {
   /** Incremented by each call to `compact`. */
   compactCount = 0;
 
-  readonly #texts = new KeyTexts();
+  readonly #arena = new KeyArena();
   readonly #freeSlots: number[] = [];
   #slotCount = 0;
   /** Slots in [#hashedEnd, #loadedEnd) came from a checkpoint and are not in the hash table yet. */
@@ -50,12 +50,12 @@ export class KeyIndex {
    */
   constructor(hashKey: HashKey, savesMemory = false) {
     this.#savesMemory = this.#isInOrder = savesMemory;
-    this.#table = new KeyTable(this.#texts, hashKey);
+    this.#table = new KeyTable(this.#arena, hashKey);
     this.#order = this.#newOrder();
   }
 
   keyOf(slot: number): string {
-    return this.#texts.textOf(slot);
+    return this.#arena.keyOf(slot);
   }
 
   /** The number of keys that exist now. */
@@ -67,7 +67,7 @@ export class KeyIndex {
   get memoryBytes(): number {
     return (
       this.history.memoryBytes +
-      this.#texts.memoryBytes +
+      this.#arena.memoryBytes +
       this.#table.memoryBytes +
       this.#order.memoryBytes
     );
@@ -75,11 +75,11 @@ export class KeyIndex {
 
   /** The V8 heap memory used by long keys, which are stored as strings. */
   get longKeyBytes(): number {
-    return this.#texts.longKeyBytes;
+    return this.#arena.longKeyBytes;
   }
 
   /** The fraction of slots that are free for reuse. */
-  get spareShare(): number {
+  get freeSlotFraction(): number {
     return this.#freeSlots.length / Math.max(1, this.#slotCount);
   }
 
@@ -153,9 +153,9 @@ export class KeyIndex {
     this.compactCount++;
     for (let i = 0; i < count; i++) {
       const slot = slots[i]!;
-      const gone = this.history.compact(slot, atMain);
+      const isEmpty = this.history.compact(slot, atMain);
       if (this.history.foundMain !== 0) kept++;
-      if (gone) this.#removeSlot(slot);
+      if (isEmpty) this.#removeSlot(slot);
     }
     return kept;
   }
@@ -192,24 +192,24 @@ export class KeyIndex {
   }
 
   #newOrder(): KeyOrder {
-    return new KeyOrder((slot) => this.#texts.textOf(slot), this.history);
+    return new KeyOrder((slot) => this.#arena.keyOf(slot), this.history);
   }
 
   /**
-   * Presizes this empty index for a checkpoint of `keyCount` keys. `isMost` is false if many more
+   * Presizes this empty index for a checkpoint of `keyCount` keys. `isComplete` is false if many more
    * keys will be restored afterward, in which case one sort at the end is faster.
    */
-  expect(keyCount: number, isMost: boolean): void {
-    this.#isInOrder = isMost || this.#savesMemory;
-    this.#table.expect(keyCount);
+  reserve(keyCount: number, isComplete: boolean): void {
+    this.#isInOrder = isComplete || this.#savesMemory;
+    this.#table.reserve(keyCount);
   }
 
   /** Appends checkpointed keys, which must be sorted and greater than all existing keys. */
-  load(rows: Float64Array, texts: SavedTexts): void {
+  load(rows: Float64Array, texts: KeyArenaBlock): void {
     const first = this.#slotCount;
     const count = texts.lengths.length;
     const areLive = this.history.loadRows(rows);
-    this.#texts.load(texts);
+    this.#arena.load(texts);
     this.#slotCount += count;
     this.keyCount += count;
     this.#loadedEnd = this.#slotCount;
@@ -231,7 +231,7 @@ export class KeyIndex {
     const first = this.#hashedEnd;
     const count = Math.min(HASHED_SLOTS, this.#loadedEnd - first);
     const hashes = new Int32Array(count);
-    for (let i = 0; i < count; i++) hashes[i] = this.#texts.hashAt(first + i, this.#table);
+    for (let i = 0; i < count; i++) hashes[i] = this.#arena.hashAt(first + i, this.#table);
     // A separate loop lets the CPU overlap the cache misses of several keys.
     for (let i = 0; i < count; i++) this.#table.insert(hashes[i]!, first + i);
     this.#hashedEnd += count;
@@ -239,8 +239,8 @@ export class KeyIndex {
   }
 
   /** Copies the key of a slot to slot `to` of `target`. */
-  copyText(slot: number, target: KeyTexts, to: number): void {
-    target.copy(to, this.#texts, slot);
+  copyKey(slot: number, target: KeyArena, to: number): void {
+    target.copy(to, this.#arena, slot);
   }
 
   /**
@@ -280,7 +280,7 @@ export class KeyIndex {
       slot = this.#slotCount++;
       this.history.ensure(slot);
     }
-    this.#texts.set(slot, bytes, start, end);
+    this.#arena.set(slot, bytes, start, end);
     this.#table.insert(hash, slot);
     this.keyCount++;
     return slot;
@@ -292,7 +292,7 @@ export class KeyIndex {
     this.#order.remove(key);
     this.#table.remove(this.#table.hashText(key), slot);
     this.history.clear(slot);
-    this.#texts.clear(slot);
+    this.#arena.clear(slot);
     this.#freeSlots.push(slot);
     this.keyCount--;
   }
@@ -317,12 +317,12 @@ const SHARD_SHIFT = 32 - SHARD_BITS;
 /** log2 of the words per cell. */
 const CELL_SHIFT = 1;
 const CELL = 1 << CELL_SHIFT;
-const FIRST_CELLS = 8;
+const INITIAL_CELLS = 8;
 /** A shard doubles above this load factor. That keeps probes short, at 1.3 to 2.7 cells per key. */
-const FILL_MAX = 0.75;
+const MAX_LOAD_FACTOR = 0.75;
 
 export class KeyTable {
-  readonly #texts: Pick<KeyTexts, "equals">;
+  readonly #arena: Pick<KeyArena, "equals">;
   readonly #hashKey: HashKey;
   readonly #shards: Int32Array[] = [];
   /** The size of all shards. */
@@ -331,17 +331,17 @@ export class KeyTable {
   #scratch = new Uint8Array(256);
 
   /** `hashKey` must be secret, or clients could mount a hash-flooding attack. */
-  constructor(texts: Pick<KeyTexts, "equals">, hashKey: HashKey) {
-    this.#texts = texts;
+  constructor(texts: Pick<KeyArena, "equals">, hashKey: HashKey) {
+    this.#arena = texts;
     this.#hashKey = hashKey;
-    for (let i = 0; i < SHARDS; i++) this.#renew(i, FIRST_CELLS);
+    for (let i = 0; i < SHARDS; i++) this.#allocateShard(i, INITIAL_CELLS);
   }
 
   /** Presizes an empty table for `keyCount` keys. */
-  expect(keyCount: number): void {
-    let cells = FIRST_CELLS;
-    while (FILL_MAX * cells < (1.1 * keyCount) / SHARDS) cells *= 2;
-    for (let i = 0; i < SHARDS; i++) this.#renew(i, cells);
+  reserve(keyCount: number): void {
+    let cells = INITIAL_CELLS;
+    while (MAX_LOAD_FACTOR * cells < (1.1 * keyCount) / SHARDS) cells *= 2;
+    for (let i = 0; i < SHARDS; i++) this.#allocateShard(i, cells);
   }
 
   /** Returns a signed word, which V8 passes around without boxing. */
@@ -362,7 +362,7 @@ export class KeyTable {
       const cell = cells[at]!;
       if (cell === 0) return -1;
       if (cells[at + 1] !== hash) continue;
-      if (this.#texts.equals(cell - 1, bytes, start, end)) return cell - 1;
+      if (this.#arena.equals(cell - 1, bytes, start, end)) return cell - 1;
     }
   }
 
@@ -376,8 +376,8 @@ export class KeyTable {
     const shard = hash >>> SHARD_SHIFT;
     const cells = this.#shards[shard]!;
     const count = ++this.#counts[shard]!;
-    place(cells, hash, slot + 1);
-    if (count * CELL > FILL_MAX * cells.length) this.#grow(shard);
+    insertCell(cells, hash, slot + 1);
+    if (count * CELL > MAX_LOAD_FACTOR * cells.length) this.#grow(shard);
   }
 
   remove(hash: number, slot: number): void {
@@ -403,14 +403,14 @@ export class KeyTable {
 
   #grow(shard: number): void {
     const old = this.#shards[shard]!;
-    const cells = this.#renew(shard, 2 * (old.length / CELL));
+    const cells = this.#allocateShard(shard, 2 * (old.length / CELL));
     for (let at = 0; at < old.length; at += CELL) {
-      if (old[at] !== 0) place(cells, old[at + 1]!, old[at]!);
+      if (old[at] !== 0) insertCell(cells, old[at + 1]!, old[at]!);
     }
   }
 
   /** Replaces the shard with `cellCount` empty cells. */
-  #renew(shard: number, cellCount: number): Int32Array {
+  #allocateShard(shard: number, cellCount: number): Int32Array {
     const cells = new Int32Array(CELL * cellCount);
     this.memoryBytes += cells.byteLength - (this.#shards[shard]?.byteLength ?? 0);
     this.#shards[shard] = cells;
@@ -418,7 +418,7 @@ export class KeyTable {
   }
 }
 
-function place(cells: Int32Array, hash: number, cell: number): void {
+function insertCell(cells: Int32Array, hash: number, cell: number): void {
   const mask = cells.length - 1;
   let at = (hash << CELL_SHIFT) & mask;
   while (cells[at] !== 0) at = (at + CELL) & mask;
@@ -430,7 +430,7 @@ function place(cells: Int32Array, hash: number, cell: number): void {
 // as fast, but looking up their indexes afterward takes three times as long as the sort.
 //
 // This is a bottom-up merge sort, with insertion sort for the initial runs. Runs that are already
-// in order are just copied. It duplicates `StepSort` in base/ to avoid a function call per
+// in order are just copied. It duplicates `IncrementalSort` in base/ to avoid a function call per
 // comparison, which matters when sorting every key in the store.
 
 const RUN = 8;
@@ -498,14 +498,14 @@ export class KeySort implements Job {
   }
 
   /** Merges up to `maxMoves` elements of the current pair of runs. Returns the work done. */
-  #merge(movesMax: number): number {
+  #merge(maxMoves: number): number {
     const keys = this.#keys;
     const from = this.#from;
     const to = this.#to;
     const middle = this.#middle;
     const end = this.#end;
     const began = this.#at;
-    const until = Math.min(end, began + movesMax);
+    const until = Math.min(end, began + maxMoves);
     let left = this.#left;
     let right = this.#right;
     let at = began;

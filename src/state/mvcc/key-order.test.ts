@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
-import { HeadedKeys } from "./key-order.ts";
+import { AbbreviatedKeys } from "./key-order.ts";
 
-class List extends HeadedKeys {
+class List extends AbbreviatedKeys {
   keys: string[] = [];
 
   constructor() {
@@ -84,12 +84,12 @@ test("search agrees with a linear scan after any sequence of changes", () => {
 test("search reads few full keys when all keys share a long prefix", () => {
   const list = new List();
   for (let at = 0; at < 50; at++) list.insert(`/registry/pods/default/name-${at + 100}`);
-  let looks = 0;
+  let reads = 0;
   const keyAt = list.keyAt.bind(list);
   list.keyAt = (at) => {
-    looks++;
+    reads++;
     return keyAt(at);
   };
   for (let at = 0; at < 50; at++) list.search(`/registry/pods/default/name-${at + 100}`, false);
-  assert.ok(looks <= 50 * 3, `50 searches read ${looks} keys`);
+  assert.ok(reads <= 50 * 3, `50 searches read ${reads} keys`);
 });

@@ -1,6 +1,6 @@
 import { pushAll } from "../../base/lists.ts";
 import type { KeyHistory } from "./key-history.ts";
-import { fullArray } from "./key-texts.ts";
+import { padArray } from "./key-texts.ts";
 
 // Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
 // is the four bytes that follow the prefix shared by all keys in the list.
@@ -14,14 +14,14 @@ import { fullArray } from "./key-texts.ts";
 
 /** Flipping the top bit makes signed comparison of heads match unsigned byte order. */
 const SIGN = 1 << 31;
-const HEAD_MAX = 0x7fff_ffff;
+const MAX_HEAD = 0x7fff_ffff;
 
 /** A `prefix` value meaning that the heads will be computed on the first search. */
-const NOT_YET = -1;
+const UNCOMPUTED = -1;
 const NO_HEADS = new Int32Array(0);
 
 /** Maintains the heads and searches them. Subclasses store the keys. */
-export abstract class HeadedKeys {
+export abstract class AbbreviatedKeys {
   size = 0;
   /** Signed, because V8 handles int32 values without boxing. */
   heads: Int32Array = NO_HEADS;
@@ -37,8 +37,8 @@ export abstract class HeadedKeys {
   protected abstract keyAt(at: number): string;
 
   /** Returns the first position whose key is >= `key`, or > `key` if `isUpperBound`. */
-  search(key: string, isBehind: boolean): number {
-    if (this.prefix === NOT_YET) this.rebuild();
+  search(key: string, isUpperBound: boolean): number {
+    if (this.prefix === UNCOMPUTED) this.rebuild();
     const { size, heads, prefix } = this;
     if (size === 0) return 0;
     if (prefix > 0) {
@@ -51,13 +51,13 @@ export abstract class HeadedKeys {
       }
     }
     const head = headOf(key, prefix);
-    let low = firstNotBelow(heads, 0, size, head);
+    let low = lowerBound(heads, 0, size, head);
     if (low === size || heads[low] !== head) return low;
-    let high = head === HEAD_MAX ? size : firstNotBelow(heads, low + 1, size, head + 1);
+    let high = head === MAX_HEAD ? size : lowerBound(heads, low + 1, size, head + 1);
     while (low < high) {
       const middle = (low + high) >>> 1;
       const other = this.keyAt(middle);
-      if (other < key || (isBehind && other === key)) low = middle + 1;
+      if (other < key || (isUpperBound && other === key)) low = middle + 1;
       else high = middle;
     }
     return low;
@@ -123,7 +123,7 @@ function sharedLength(a: string, b: string, limit: number): number {
   return at;
 }
 
-function firstNotBelow(heads: Int32Array, from: number, to: number, head: number): number {
+function lowerBound(heads: Int32Array, from: number, to: number, head: number): number {
   let low = from;
   let high = to;
   while (low < high) {
@@ -152,11 +152,11 @@ const GROUP_LEAVES = 256;
 /** Adjacent leaves with at most this many slots together are merged after a removal. */
 const MERGED_LEAF_SLOTS = 160;
 /** The number of entries that move to the new node when an append splits a leaf or group. */
-const APPENDED = 16;
+const APPEND_SPLIT_ENTRIES = 16;
 
 type KeyOf = (slot: number) => string;
 
-class Leaf extends HeadedKeys {
+class Leaf extends AbbreviatedKeys {
   live = 0;
   /** Restored leaves are views of one shared array. A short leaf gets its own copy to grow. */
   slots: Uint32Array;
@@ -169,7 +169,7 @@ class Leaf extends HeadedKeys {
     super(LEAF_SLOTS);
     this.slots = slots;
     this.size = slots.length;
-    this.prefix = NOT_YET;
+    this.prefix = UNCOMPUTED;
     this.#keyOf = keyOf;
   }
 
@@ -181,7 +181,7 @@ class Leaf extends HeadedKeys {
 
   insert(at: number, slot: number, key: string): void {
     if (at === 0) this.#first = key;
-    this.slots = fullArray(this.slots, Uint32Array, LEAF_SLOTS);
+    this.slots = padArray(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.copyWithin(at + 1, at, this.size);
     this.slots[at] = slot;
     this.insertHead(at, key);
@@ -194,20 +194,20 @@ class Leaf extends HeadedKeys {
   }
 
   append(slots: Uint32Array): void {
-    this.slots = fullArray(this.slots, Uint32Array, LEAF_SLOTS);
+    this.slots = padArray(this.slots, Uint32Array, LEAF_SLOTS);
     this.slots.set(slots, this.size);
     this.size += slots.length;
     this.rebuild();
   }
 
   /** Keeps the first `size` entries. */
-  keep(size: number): void {
+  truncate(size: number): void {
     this.size = size;
     this.tighten();
   }
 }
 
-class Group extends HeadedKeys {
+class Group extends AbbreviatedKeys {
   live = 0;
   readonly leaves: Leaf[] = [];
   readonly #firsts: string[] = [];
@@ -305,7 +305,7 @@ export class KeyOrder {
     } else {
       this.#seek(key, true);
       if (this.#groups[this.#group]!.leaves[this.#leaf]!.size === LEAF_SLOTS) {
-        this.#makeRoom();
+        this.#split();
         this.#seek(key, true);
       }
       const group = this.#groups[this.#group]!;
@@ -472,20 +472,20 @@ export class KeyOrder {
   }
 
   /** Splits the full leaf at the current position, and its group if that overflows. */
-  #makeRoom(): void {
+  #split(): void {
     const group = this.#groups[this.#group]!;
     const leaf = group.leaves[this.#leaf]!;
     // Split unevenly on append, so that ascending inserts leave nearly full leaves and groups.
     const atEnd = this.#position === leaf.size && this.#leaf === group.size - 1;
-    const kept = atEnd ? leaf.size - APPENDED : leaf.size >>> 1;
+    const kept = atEnd ? leaf.size - APPEND_SPLIT_ENTRIES : leaf.size >>> 1;
     const next = new Leaf(this.#keyOf);
     next.live = this.#countLiveSlots(leaf, kept, leaf.size);
     next.append(leaf.slots.subarray(kept, leaf.size));
-    leaf.keep(kept);
+    leaf.truncate(kept);
     leaf.live -= next.live;
     group.insert(this.#leaf + 1, next);
     if (group.size <= GROUP_LEAVES) return;
-    const from = atEnd ? GROUP_LEAVES - APPENDED : GROUP_LEAVES >>> 1;
+    const from = atEnd ? GROUP_LEAVES - APPEND_SPLIT_ENTRIES : GROUP_LEAVES >>> 1;
     this.#groups.splice(this.#group + 1, 0, group.splitOff(from));
   }
 

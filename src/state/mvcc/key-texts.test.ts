@@ -2,12 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
-import { KeyTexts } from "./key-texts.ts";
+import { KeyArena } from "./key-texts.ts";
 
 test("keys of any length stay intact while other keys are added and removed", () => {
   for (let seed = 1; seed <= 10; seed++) {
     const random = new SimRandom(seed);
-    const texts = new KeyTexts();
+    const texts = new KeyArena();
     const keys: string[] = [];
     const free: number[] = [];
     for (let n = 0; n < 30_000; n++) {
@@ -28,7 +28,7 @@ test("keys of any length stay intact while other keys are added and removed", ()
     }
     for (const [slot, key] of keys.entries()) {
       if (key === "-") continue;
-      assert.equal(texts.textOf(slot), key);
+      assert.equal(texts.keyOf(slot), key);
       const bytes = latin1Bytes(`${key}!`);
       assert.equal(texts.equals(slot, bytes, 0, bytes.length - 1), true);
       assert.equal(texts.equals(slot, bytes, 0, bytes.length), false);
@@ -39,7 +39,7 @@ test("keys of any length stay intact while other keys are added and removed", ()
 });
 
 test("a shared prefix is stored only once", () => {
-  const texts = new KeyTexts();
+  const texts = new KeyArena();
   const count = 8 * 8192;
   for (let slot = 0; slot < count; slot++) {
     const key = latin1Bytes(`/registry/pods/production/frontend-${100_000 + slot}`);

@@ -14,22 +14,22 @@
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { copyRange } from "../../wire/protobuf/writer.ts";
 
-const PIECE_BITS = 13;
-const PIECE_SLOTS = 1 << PIECE_BITS;
-const PIECE_MASK = PIECE_SLOTS - 1;
+const BLOCK_BITS = 13;
+const BLOCK_SLOTS = 1 << BLOCK_BITS;
+const BLOCK_MASK = BLOCK_SLOTS - 1;
 /** Large enough for the longest base key. */
-const FIRST_BYTES = 256;
+const INITIAL_BYTES = 256;
 /** Longer keys are stored as strings, so that a block stays small enough to copy in one step. */
-const LENGTH_MAX = 1000;
+const MAX_INLINE_KEY_BYTES = 1000;
 const IS_LONG = 0xffff;
 const SHARED_BITS = 8;
-const SHARED_MAX = (1 << SHARED_BITS) - 1;
+const MAX_SHARED_BYTES = (1 << SHARED_BITS) - 1;
 
 /** Scratch buffer for the key that `#join` reassembles. */
-const joined = new Uint8Array(LENGTH_MAX);
+const joined = new Uint8Array(MAX_INLINE_KEY_BYTES);
 
 /** One block as stored in an index checkpoint. The keys in `long` are not in the arrays. */
-export interface SavedTexts {
+export interface KeyArenaBlock {
   readonly bytes: Uint8Array;
   readonly starts: Uint32Array;
   readonly lengths: Uint16Array;
@@ -41,7 +41,7 @@ interface Hasher {
   hashText(key: string): number;
 }
 
-interface Piece {
+interface Block {
   bytes: Uint8Array;
   usedBytes: number;
   /** The part of `usedBytes` that belongs to removed keys. */
@@ -52,29 +52,30 @@ interface Piece {
   readonly lengths: Uint16Array;
 }
 
-export class KeyTexts {
-  readonly #pieces: Piece[] = [];
+export class KeyArena {
+  readonly #blocks: Block[] = [];
   readonly #long = new Map<number, string>();
   /** The total length of the keys that are stored as strings, which `memoryBytes` excludes. */
   longKeyBytes = 0;
 
   /** Returns the key as a latin1 string. */
-  textOf(slot: number): string {
+  keyOf(slot: number): string {
     const length = this.#join(slot);
     return length === IS_LONG ? this.#long.get(slot)! : latin1(joined, 0, length);
   }
 
   /** Reports whether the key of the slot is `bytes[start, end)`. */
   equals(slot: number, bytes: Uint8Array, start: number, end: number): boolean {
-    const { bytes: own, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
+    const { bytes: own, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
     if (length === IS_LONG) return this.#long.get(slot) === latin1(bytes, start, end);
-    const shared = starts[at]! & SHARED_MAX;
+    const shared = starts[at]! & MAX_SHARED_BYTES;
     if (shared + length !== end - start) return false;
     for (let i = 0; i < shared; i++) if (own[1 + i] !== bytes[start + i]) return false;
-    const rest = starts[at]! >>> SHARED_BITS;
-    for (let i = 0; i < length; i++) if (own[rest + i] !== bytes[start + shared + i]) return false;
+    const suffixStart = starts[at]! >>> SHARED_BITS;
+    for (let i = 0; i < length; i++)
+      if (own[suffixStart + i] !== bytes[start + shared + i]) return false;
     return true;
   }
 
@@ -88,51 +89,51 @@ export class KeyTexts {
 
   /** Copies the key to `joined` and returns its length, or returns IS_LONG. */
   #join(slot: number): number {
-    const { bytes, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
+    const { bytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
     const length = lengths[at]!;
     if (length === IS_LONG) return IS_LONG;
-    const shared = copyRange(joined, 0, bytes, 1, 1 + (starts[at]! & SHARED_MAX));
-    const rest = starts[at]! >>> SHARED_BITS;
-    return copyRange(joined, shared, bytes, rest, rest + length);
+    const shared = copyRange(joined, 0, bytes, 1, 1 + (starts[at]! & MAX_SHARED_BYTES));
+    const suffixStart = starts[at]! >>> SHARED_BITS;
+    return copyRange(joined, shared, bytes, suffixStart, suffixStart + length);
   }
 
   /** Stores the key for a new or cleared slot. New slots must be added in ascending order. */
   set(slot: number, bytes: Uint8Array, start: number, end: number): void {
-    if (slot >>> PIECE_BITS === this.#pieces.length) this.#pieces.push(newPiece());
-    const piece = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
-    if (piece.usedBytes === 0) {
-      piece.bytes[0] = Math.min(end - start, SHARED_MAX);
-      piece.usedBytes = copyRange(piece.bytes, 1, bytes, start, start + piece.bytes[0]);
+    if (slot >>> BLOCK_BITS === this.#blocks.length) this.#blocks.push(newBlock());
+    const block = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    if (block.usedBytes === 0) {
+      block.bytes[0] = Math.min(end - start, MAX_SHARED_BYTES);
+      block.usedBytes = copyRange(block.bytes, 1, bytes, start, start + block.bytes[0]);
     }
-    if (at >= piece.slotCount) piece.slotCount = at + 1;
-    if (end - start > LENGTH_MAX) {
-      piece.lengths[at] = IS_LONG;
+    if (at >= block.slotCount) block.slotCount = at + 1;
+    if (end - start > MAX_INLINE_KEY_BYTES) {
+      block.lengths[at] = IS_LONG;
       this.#setLong(slot, latin1(bytes, start, end));
       return;
     }
-    const model = piece.bytes;
-    const sharedMax = Math.min(model[0]!, end - start);
+    const baseKey = block.bytes;
+    const maxShared = Math.min(baseKey[0]!, end - start);
     let shared = 0;
-    while (shared < sharedMax && model[1 + shared] === bytes[start + shared]) shared++;
+    while (shared < maxShared && baseKey[1 + shared] === bytes[start + shared]) shared++;
     const length = end - start - shared;
-    if (piece.usedBytes + length > piece.bytes.length) makeRoom(piece, length);
-    piece.starts[at] = (piece.usedBytes << SHARED_BITS) | shared;
-    piece.lengths[at] = length;
-    piece.usedBytes = copyRange(piece.bytes, piece.usedBytes, bytes, start + shared, end);
+    if (block.usedBytes + length > block.bytes.length) growBlock(block, length);
+    block.starts[at] = (block.usedBytes << SHARED_BITS) | shared;
+    block.lengths[at] = length;
+    block.usedBytes = copyRange(block.bytes, block.usedBytes, bytes, start + shared, end);
   }
 
   get memoryBytes(): number {
     let sum = 0;
-    for (const { bytes, starts, lengths } of this.#pieces) {
+    for (const { bytes, starts, lengths } of this.#blocks) {
       sum += bytes.length + starts.byteLength + lengths.byteLength;
     }
     return sum;
   }
 
   /** Copies the key of a slot of `from`. */
-  copy(slot: number, from: KeyTexts, fromSlot: number): void {
+  copy(slot: number, from: KeyArena, fromSlot: number): void {
     const length = from.#join(fromSlot);
     if (length === IS_LONG) {
       const text = latin1Bytes(from.#long.get(fromSlot)!);
@@ -141,8 +142,8 @@ export class KeyTexts {
   }
 
   /** Returns views of the block that starts at `slot`, limited to `count` slots. */
-  savedAt(slot: number, count: number): SavedTexts {
-    const { bytes, usedBytes, starts, lengths } = this.#pieces[slot >>> PIECE_BITS]!;
+  blockAt(slot: number, count: number): KeyArenaBlock {
+    const { bytes, usedBytes, starts, lengths } = this.#blocks[slot >>> BLOCK_BITS]!;
     const long: [number, string][] = [];
     for (let i = 0; i < count; i++) {
       if (lengths[i] === IS_LONG) long.push([slot + i, this.#long.get(slot + i)!]);
@@ -157,18 +158,18 @@ export class KeyTexts {
 
   /** Releases the block that contains `slot`, after it has been checkpointed. */
   drop(slot: number): void {
-    this.#pieces[slot >>> PIECE_BITS] = newPiece(0);
+    this.#blocks[slot >>> BLOCK_BITS] = newBlock(0);
   }
 
   /** Appends a checkpointed block. Every block but the last must be full. */
-  load({ bytes, starts, lengths, long }: SavedTexts): void {
-    this.#pieces.push({
+  load({ bytes, starts, lengths, long }: KeyArenaBlock): void {
+    this.#blocks.push({
       bytes,
       usedBytes: bytes.length,
       deadBytes: 0,
       slotCount: lengths.length,
-      starts: fullArray(starts, Uint32Array, PIECE_SLOTS),
-      lengths: fullArray(lengths, Uint16Array, PIECE_SLOTS),
+      starts: padArray(starts, Uint32Array, BLOCK_SLOTS),
+      lengths: padArray(lengths, Uint16Array, BLOCK_SLOTS),
     });
     for (const [slot, text] of long) this.#setLong(slot, text);
   }
@@ -179,19 +180,19 @@ export class KeyTexts {
   }
 
   clear(slot: number): void {
-    const piece = this.#pieces[slot >>> PIECE_BITS]!;
-    const at = slot & PIECE_MASK;
-    if (piece.lengths[at] === IS_LONG) {
+    const block = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    if (block.lengths[at] === IS_LONG) {
       this.longKeyBytes -= this.#long.get(slot)!.length;
       this.#long.delete(slot);
-    } else piece.deadBytes += piece.lengths[at]!;
-    piece.lengths[at] = piece.starts[at] = 0;
+    } else block.deadBytes += block.lengths[at]!;
+    block.lengths[at] = block.starts[at] = 0;
   }
 }
 
-function newPiece(slots = PIECE_SLOTS): Piece {
+function newBlock(slots = BLOCK_SLOTS): Block {
   return {
-    bytes: new Uint8Array(FIRST_BYTES),
+    bytes: new Uint8Array(INITIAL_BYTES),
     usedBytes: 0,
     deadBytes: 0,
     slotCount: 0,
@@ -203,7 +204,7 @@ function newPiece(slots = PIECE_SLOTS): Piece {
 type WordArray = Int32Array | Uint32Array | Uint16Array;
 
 /** Returns `saved` if it has `length` elements, otherwise a zero-padded copy of that length. */
-export function fullArray<T extends WordArray>(
+export function padArray<T extends WordArray>(
   saved: T,
   Kind: new (length: number) => T,
   length: number,
@@ -215,24 +216,24 @@ export function fullArray<T extends WordArray>(
 }
 
 /** Reallocates the block so that `length` more bytes fit, dropping the bytes of removed keys. */
-function makeRoom(piece: Piece, length: number): void {
-  const neededBytes = piece.usedBytes - piece.deadBytes + length;
+function growBlock(block: Block, length: number): void {
+  const neededBytes = block.usedBytes - block.deadBytes + length;
   // Extrapolate the final size of a partly filled block from its average bytes per slot.
-  const growth = Math.min(2, Math.max(1.06, (1.03 * PIECE_SLOTS) / piece.slotCount));
-  const bytes = new Uint8Array(Math.max(FIRST_BYTES, Math.ceil(neededBytes * growth)));
-  if (piece.deadBytes === 0) bytes.set(piece.bytes.subarray(0, piece.usedBytes));
+  const growth = Math.min(2, Math.max(1.06, (1.03 * BLOCK_SLOTS) / block.slotCount));
+  const bytes = new Uint8Array(Math.max(INITIAL_BYTES, Math.ceil(neededBytes * growth)));
+  if (block.deadBytes === 0) bytes.set(block.bytes.subarray(0, block.usedBytes));
   else {
-    const { starts, lengths } = piece;
-    let to = copyRange(bytes, 0, piece.bytes, 0, 1 + piece.bytes[0]!);
-    for (let i = 0; i < PIECE_SLOTS; i++) {
+    const { starts, lengths } = block;
+    let to = copyRange(bytes, 0, block.bytes, 0, 1 + block.bytes[0]!);
+    for (let i = 0; i < BLOCK_SLOTS; i++) {
       const size = lengths[i]!;
       if (size === 0 || size === IS_LONG) continue;
       const start = starts[i]! >>> SHARED_BITS;
-      starts[i] = (to << SHARED_BITS) | (starts[i]! & SHARED_MAX);
-      to = copyRange(bytes, to, piece.bytes, start, start + size);
+      starts[i] = (to << SHARED_BITS) | (starts[i]! & MAX_SHARED_BYTES);
+      to = copyRange(bytes, to, block.bytes, start, start + size);
     }
-    piece.usedBytes = to;
-    piece.deadBytes = 0;
+    block.usedBytes = to;
+    block.deadBytes = 0;
   }
-  piece.bytes = bytes;
+  block.bytes = bytes;
 }

@@ -5,7 +5,7 @@ import { KeyValueChunks } from "../../wire/key-value.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 
 /** `clear` may leave this many stale buffer references for later entries to overwrite. */
-const KEPT_MAX = 64;
+const MAX_STALE_REFS = 64;
 
 export class KeyValueList implements KeyValueColumns {
   buffers: Uint8Array[] = [];
@@ -13,7 +13,7 @@ export class KeyValueList implements KeyValueColumns {
   ends: number[] = [];
   count = 0;
   /** Already encoded KeyValues that precede the entries. Null until the list first gets large. */
-  pieces: KeyValueChunks | null = null;
+  chunks: KeyValueChunks | null = null;
   #isEncoding = false;
 
   /**
@@ -21,10 +21,10 @@ export class KeyValueList implements KeyValueColumns {
    * bounds the list, because growing an array of a million elements blocks for 65 ms and its views
    * pin database pages. Returns false if it must be called again before more entries are added.
    */
-  encodeMany(tag: number): boolean {
+  flushIfLarge(tag: number): boolean {
     if (!this.#isEncoding && !KeyValueChunks.shouldFlush(this)) return true;
-    this.pieces ??= new KeyValueChunks(tag);
-    this.#isEncoding = !this.pieces.encodeNext(this);
+    this.chunks ??= new KeyValueChunks(tag);
+    this.#isEncoding = !this.chunks.encodeNext(this);
     if (!this.#isEncoding) this.#drop();
     return !this.#isEncoding;
   }
@@ -61,12 +61,12 @@ export class KeyValueList implements KeyValueColumns {
 
   /** Empties the list. Short arrays are not truncated, because refilling them would allocate. */
   clear(): void {
-    this.pieces = null;
+    this.chunks = null;
     this.#drop();
   }
 
   #drop(): void {
-    if (this.count > KEPT_MAX) this.buffers.length = 0;
+    if (this.count > MAX_STALE_REFS) this.buffers.length = 0;
     this.count = 0;
   }
 

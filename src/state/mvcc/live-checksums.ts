@@ -4,7 +4,7 @@
 // compare their data in constant time: it depends only on the applied entries, not on how far a
 // member has compacted or whether it got its data from the log, a snapshot or a backup.
 
-import { fullArray } from "./key-texts.ts";
+import { padArray } from "./key-texts.ts";
 
 /** Checksums are stored in chunks, so that growing never copies all of them. */
 const CHUNK_BITS = 13;
@@ -42,11 +42,11 @@ export class LiveChecksums {
 
   /** Appends saved checksums for the next slots. All arrays but the last must be full. */
   load(saved: Int32Array): void {
-    this.#chunks.push(fullArray(saved, Int32Array, CHUNK_SLOTS));
+    this.#chunks.push(padArray(saved, Int32Array, CHUNK_SLOTS));
   }
 
   /** Finishes loading. `sum` is the sum of all loaded checksums. */
-  loaded(sum: number): void {
+  finishLoad(sum: number): void {
     this.#sum = sum;
   }
 }

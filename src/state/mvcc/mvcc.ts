@@ -24,12 +24,12 @@ import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { SpaceAccount } from "../accounting/space-account.ts";
-import { Changes, type ChangesHook } from "./changes.ts";
+import { SpaceUsage } from "../accounting/space-account.ts";
+import { type ChangesHook, TxnChanges } from "./changes.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { KeyValueList } from "./key-value-list.ts";
 import { LiveChecksums } from "./live-checksums.ts";
-import { Pins } from "./pins.ts";
+import { RevisionPins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
 
 const KEY_TAG = (1 << 3) | 2;
@@ -61,7 +61,7 @@ export class Mvcc {
   readonly records: RecordStore;
   readonly metrics: MvccMetrics = new MvccMetrics();
   /** Space usage by key prefix. */
-  space: SpaceAccount;
+  space: SpaceUsage;
   checksums: LiveChecksums = new LiveChecksums();
   /**
    * Whether multi-key reads verify each record's checksum. That makes listing small values about
@@ -77,23 +77,23 @@ export class Mvcc {
   /**
    * Revisions in use by multi-step readers. Compaction waits for them, so pins must be released.
    */
-  readonly pins: Pins = new Pins();
+  readonly pins: RevisionPins = new RevisionPins();
   /** Keys that one step of a large request reads. */
   readonly sliceKeys: number;
   /**
    * Keys that one step of a large request writes. Lower, because each costs several cache misses.
    */
-  readonly changedKeys: number;
+  readonly writeSliceKeys: number;
 
   readonly #leases: LeaseAttachments;
   readonly #onChanges: ChangesHook;
   readonly #onCorruption: ((error: CorruptionError) => void) | undefined;
-  readonly #changes: Changes;
+  readonly #changes: TxnChanges;
   readonly #pinnedPrefixes: readonly string[];
   #isWriting = false;
   #isPaused = false;
 
-  constructor(parts: {
+  constructor(deps: {
     records: RecordStore;
     leases: LeaseAttachments;
     index: KeyIndex;
@@ -102,17 +102,17 @@ export class Mvcc {
     pinnedPrefixes?: readonly string[];
     sliceKeys?: number;
   }) {
-    this.records = parts.records;
-    this.index = parts.index;
-    this.#leases = parts.leases;
-    this.#onChanges = parts.onChanges;
-    this.#onCorruption = parts.onCorruption;
-    this.#pinnedPrefixes = parts.pinnedPrefixes ?? [];
-    this.space = new SpaceAccount(this.#pinnedPrefixes);
-    this.sliceKeys = parts.sliceKeys ?? SLICE_KEYS;
-    this.changedKeys = Math.max(1, this.sliceKeys >>> 3);
+    this.records = deps.records;
+    this.index = deps.index;
+    this.#leases = deps.leases;
+    this.#onChanges = deps.onChanges;
+    this.#onCorruption = deps.onCorruption;
+    this.#pinnedPrefixes = deps.pinnedPrefixes ?? [];
+    this.space = new SpaceUsage(this.#pinnedPrefixes);
+    this.sliceKeys = deps.sliceKeys ?? SLICE_KEYS;
+    this.writeSliceKeys = Math.max(1, this.sliceKeys >>> 3);
     // Limits the changes that are passed to watchers in one step.
-    this.#changes = new Changes(2 * this.sliceKeys);
+    this.#changes = new TxnChanges(2 * this.sliceKeys);
   }
 
   /** The off-heap memory used for keys and their revisions. */
@@ -214,7 +214,7 @@ export class Mvcc {
       valueBytes, valueStart, valueEnd, lease,
     );
     changes.push(target, start, end, slot, false);
-    if (existed) changes.replaced(previousMain, previousSub);
+    if (existed) changes.setPrevious(previousMain, previousSub);
     this.space.put(slot, size, lease, index);
     this.checksums.set(slot, recordChecksum(main, sub, false, target, start, end));
     if (lease !== 0n || (existed && this.#leases.isAnyAttached)) {
@@ -244,7 +244,7 @@ export class Mvcc {
       writeLatin1(key, target, writeUint32(target, start + 1, key.length));
     }
     changes.push(target, start, start + size, slot, true);
-    changes.replaced(previousMain, previousSub);
+    changes.setPrevious(previousMain, previousSub);
     this.space.deleted(slot, size);
     this.checksums.set(slot, 0);
     if (this.#leases.isAnyAttached) this.#leases.detach(slot);
@@ -289,7 +289,7 @@ export class Mvcc {
     start: number,
     end: number,
   ): void {
-    if (this.index.history.isPast(slot, main, sub + 1)) return;
+    if (this.index.history.hasReached(slot, main, sub + 1)) return;
     if (recordChecksum(main, sub, false, bytes, start, end) === this.checksums.at(slot)) return;
     throw this.#corruption(`checksum mismatch in revision ${main}.${sub}`);
   }

@@ -5,7 +5,7 @@
 /** A pin that blocks every compaction. */
 export const ALL_REVISIONS = -1;
 
-export class Pins {
+export class RevisionPins {
   readonly #counts = new Map<number, number>();
   count = 0;
   /** Callbacks that abort long-running readers when the store is about to be replaced. */

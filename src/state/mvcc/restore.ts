@@ -11,23 +11,28 @@ import { ReusedMemory } from "../../storage/bolt/scan.ts";
 import { recordChecksum } from "../../storage/checksum.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import { allCounted, type Counted } from "./compaction.ts";
+import { type CompactionProgress, fullyScanned } from "./compaction.ts";
 import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
 import { recordCost } from "./record-store.ts";
-import { type Attachments, IndexLoading, IndexSaving, SavedIndexError } from "./saved-index.ts";
+import {
+  IndexCheckpointError,
+  IndexCheckpointLoader,
+  IndexCheckpointWriter,
+  type LeaseLookup,
+} from "./saved-index.ts";
 
 const ATTACHED_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SAMPLES = 64;
 
-/** Returns the next section of a checkpoint, or undefined at the end. @throws SavedIndexError */
-export type SavedParts = () => Uint8Array | undefined;
+/** Returns the next section of a checkpoint, or undefined at the end. @throws IndexCheckpointError */
+export type CheckpointSource = () => Uint8Array | undefined;
 
 export class Restore {
   readonly #mvcc: Mvcc;
   readonly #log: Logger;
-  readonly #saved: SavedParts | undefined;
-  readonly #loading: IndexLoading | undefined;
+  readonly #checkpoint: CheckpointSource | undefined;
+  readonly #loader: IndexCheckpointLoader | undefined;
   readonly #view = new KeyValueView();
   readonly #memory = new ReusedMemory();
   readonly #record = { main: 0, sub: 0, tombstone: false, created: 0, version: 0 };
@@ -41,27 +46,27 @@ export class Restore {
   /** The sum of their checksums. Without a checkpoint, it ends up covering all records. */
   recordsSum = 0;
   /** Compactions that must be resumed. Valid once the restore has finished. */
-  readonly unfinished: Counted[] = [];
+  readonly unfinishedCompactions: CompactionProgress[] = [];
 
-  constructor(mvcc: Mvcc, log: Logger, saved?: SavedParts) {
+  constructor(mvcc: Mvcc, log: Logger, checkpoint?: CheckpointSource) {
     this.#mvcc = mvcc;
     this.#log = log;
-    this.#saved = saved;
-    this.#loading = saved && new IndexLoading(mvcc);
+    this.#checkpoint = checkpoint;
+    this.#loader = checkpoint && new IndexCheckpointLoader(mvcc);
   }
 
   /**
    * Loads one section of the checkpoint without reading any records. Returns true if there is
    * nothing more to load.
    *
-   * @throws SavedIndexError if the checkpoint is truncated or malformed
+   * @throws IndexCheckpointError if the checkpoint is truncated or malformed
    */
   load(): boolean {
-    const loading = this.#loading;
-    if (loading === undefined || loading.isDone) return true;
-    const part = this.#saved!();
-    if (part === undefined) throw new SavedIndexError("the checkpoint is truncated");
-    loading.add(part, (slot, lease) => this.#leases.set(slot, lease));
+    const loader = this.#loader;
+    if (loader === undefined || loader.isDone) return true;
+    const section = this.#checkpoint!();
+    if (section === undefined) throw new IndexCheckpointError("the checkpoint is truncated");
+    loader.add(section, (slot, lease) => this.#leases.set(slot, lease));
     return false;
   }
 
@@ -90,7 +95,7 @@ export class Restore {
   }
 
   /** True if there is new progress to checkpoint and the scan is at a revision boundary. */
-  get canSave(): boolean {
+  get canCheckpoint(): boolean {
     return this.recordCount > 0 && this.#fromMain > this.#mvcc.currentRevision;
   }
 
@@ -101,13 +106,15 @@ export class Restore {
   *saving(write: (part: Uint8Array) => void): Generator<undefined, void> {
     const mvcc = this.#mvcc;
     const { index } = mvcc;
-    const compaction = { counted: this.#counted, deletedTotal: 0 };
+    const compaction = { counted: this.#compactionProgress, deletedTotal: 0 };
     try {
       const sort = index.finishRestore();
       while (!sort.step()) yield;
-      const saving = new IndexSaving(mvcc, this.#leases, compaction, { isComplete: false });
+      const saving = new IndexCheckpointWriter(mvcc, this.#leases, compaction, {
+        isComplete: false,
+      });
       while (!saving.isDone) {
-        for (const part of saving.step()) write(part);
+        for (const section of saving.step()) write(section);
         yield;
       }
     } finally {
@@ -116,8 +123,8 @@ export class Restore {
   }
 
   /** The compaction progress of the loaded keys. A checkpoint may be ahead of the database. */
-  get #counted(): Counted {
-    return this.#loading?.counted ?? allCounted(this.#compactions[0]!);
+  get #compactionProgress(): CompactionProgress {
+    return this.#loader?.counted ?? fullyScanned(this.#compactions[0]!);
   }
 
   /** The database's finished and scheduled compact revisions, each -1 if absent. */
@@ -131,7 +138,7 @@ export class Restore {
   /**
    * Returns the final job of a restore, which sorts the keys, sets revisions and attaches leases.
    */
-  finishing(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
+  finish(leases: LeaseAttachments, leaseExists: (lease: bigint) => boolean): Job {
     const mvcc = this.#mvcc;
     const sort = mvcc.index.finishRestore();
     const slots = this.#leases.slots();
@@ -155,15 +162,17 @@ export class Restore {
     ]);
   }
 
-  /** Checks that the loaded checkpoint matches the records. @throws SavedIndexError if not */
+  /** Checks that the loaded checkpoint matches the records. @throws IndexCheckpointError if not */
   checkLoaded(): void {
-    const loading = this.#loading;
-    if (loading === undefined) return;
-    this.#fromMain = loading.revision + 1;
+    const loader = this.#loader;
+    if (loader === undefined) return;
+    this.#fromMain = loader.revision + 1;
     const { index } = this.#mvcc;
     const [finished, scheduled] = this.#compactions;
-    if (loading.counted.revision < finished! || loading.counted.revision > scheduled!) {
-      throw new SavedIndexError("the checkpoint's compact revision does not match the database");
+    if (loader.counted.revision < finished! || loader.counted.revision > scheduled!) {
+      throw new IndexCheckpointError(
+        "the checkpoint's compact revision does not match the database",
+      );
     }
     for (let n = 0; n < Math.min(SAMPLES, index.keyCount); n++) {
       this.#checkSlot(Math.floor((n * index.keyCount) / SAMPLES) % index.keyCount);
@@ -179,7 +188,9 @@ export class Restore {
       viewKeyValue(foundBytes, foundStart, foundEnd, this.#view);
       if (index.find(foundBytes, this.#view.keyStart, this.#view.keyEnd) === slot) return;
     }
-    throw new SavedIndexError(`the key at revision ${history.foundMain} differs in the database`);
+    throw new IndexCheckpointError(
+      `the key at revision ${history.foundMain} differs in the database`,
+    );
   }
 
   #setRevisions(): void {
@@ -187,10 +198,10 @@ export class Restore {
     const [finished, scheduled] = this.#compactions as [number, number];
     mvcc.compactRevision = finished;
     mvcc.currentRevision = Math.max(mvcc.currentRevision, finished, scheduled);
-    const counted = this.#counted;
-    if (counted.revision > finished) this.unfinished.push(counted);
+    const counted = this.#compactionProgress;
+    if (counted.revision > finished) this.unfinishedCompactions.push(counted);
     if (scheduled > counted.revision)
-      this.unfinished.push({ revision: scheduled, main: 0, sub: 0 });
+      this.unfinishedCompactions.push({ revision: scheduled, main: 0, sub: 0 });
   }
 
   #add(
@@ -213,10 +224,10 @@ export class Restore {
     this.#mvcc.currentRevision = main;
     this.recordCount++;
     this.readBytes += end - start;
-    if (this.#loading !== undefined) {
+    if (this.#loader !== undefined) {
       const known = index.find(bytes, view.keyStart, view.keyEnd);
-      if (known >= 0 && index.history.isPast(known, main, sub)) {
-        space.passed(known, tombstone, end - start);
+      if (known >= 0 && index.history.hasReached(known, main, sub)) {
+        space.replayed(known, tombstone, end - start);
         return;
       }
     }
@@ -237,7 +248,7 @@ const BLOCK_MASK = (1 << BLOCK_BITS) - 1;
  * Maps slots to lease IDs in 8 bytes per slot. A Map would be as large as the lease attachments
  * built from it, and startup must not need more memory than the running member did.
  */
-class LeaseIds implements Attachments {
+class LeaseIds implements LeaseLookup {
   /** Sparse: a block is allocated only once one of its keys has a lease. */
   readonly #blocks: (BigInt64Array | undefined)[] = [];
 

@@ -16,27 +16,27 @@
 
 import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
-import { PREFIX_NODES_MAX } from "../accounting/prefix-tree.ts";
-import { type Counted, hasCounted } from "./compaction.ts";
+import { MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
+import { type CompactionProgress, hasScanned } from "./compaction.ts";
 import { KeyHistory } from "./key-history.ts";
-import { KeyTexts, type SavedTexts } from "./key-texts.ts";
+import { KeyArena, type KeyArenaBlock } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** The on-disk format version. Checkpoints with any other version are rejected. */
 const FORMAT = 6;
 /** Must equal the number of slots per segment in the index's arrays. */
-const PART_KEYS = 8192;
+const SECTION_KEYS = 8192;
 /** Keys and nodes per step: about 0.5 ms if the keys are scattered in memory. */
 const STEP_KEYS = 256;
 const STEP_NODES = 4096;
 const Kind = { Head: 1, Keys: 2, Nodes: 3, Tail: 4 } as const;
 /** The section header: the kind and up to three lengths, as 32-bit words. */
-const WORDS = 4;
+const HEADER_WORDS = 4;
 const ROW_DOUBLES = 4;
 
 /** Thrown for a checkpoint that is corrupted or does not match the database. */
-export class SavedIndexError extends Error {
-  override name = "SavedIndexError";
+export class IndexCheckpointError extends Error {
+  override name = "IndexCheckpointError";
 }
 
 interface Head {
@@ -45,17 +45,17 @@ interface Head {
   /** The checkpoint includes at least all records up to this revision. */
   readonly revision: number;
   /** The compaction progress that the keys and totals already reflect. */
-  readonly counted: Counted;
+  readonly counted: CompactionProgress;
   /** False if the checkpoint was taken during startup, before all records were read. */
   readonly isComplete: boolean;
 }
 
-interface CompactionSoFar {
-  readonly counted: Counted;
+interface CompactionStatus {
+  readonly counted: CompactionProgress;
   readonly deletedTotal: number;
 }
 
-export interface Attachments {
+export interface LeaseLookup {
   readonly isAnyAttached: boolean;
   leaseOf(slot: number): { readonly id: bigint } | undefined;
 }
@@ -71,27 +71,27 @@ interface Tail {
 }
 
 /** Writes a checkpoint incrementally. The result is usable only if `isValid` holds at the end. */
-export class IndexSaving {
+export class IndexCheckpointWriter {
   readonly #mvcc: Mvcc;
   /** Used to detect that a snapshot from the leader has replaced the index. */
   readonly #index: Mvcc["index"];
-  readonly #leases: Attachments;
+  readonly #leases: LeaseLookup;
   readonly #head: Head;
   readonly #totals: Float64Array;
   readonly #pruneCount: number;
   readonly #compactCount: number;
-  readonly #compaction: CompactionSoFar;
+  readonly #compaction: CompactionStatus;
   readonly #deletedTotal: number;
   readonly #slots: Uint32Array;
   /** Staging for the current section, and for nodes that do not fill a section yet. */
   readonly #history = new KeyHistory();
-  readonly #texts = new KeyTexts();
-  #checksums = new Int32Array(PART_KEYS);
-  #sizes = new Uint32Array(PART_KEYS);
-  #nodes = new Uint16Array(PART_KEYS);
+  readonly #arena = new KeyArena();
+  #checksums = new Int32Array(SECTION_KEYS);
+  #sizes = new Uint32Array(SECTION_KEYS);
+  #nodes = new Uint16Array(SECTION_KEYS);
   #leased: [slot: number, lease: bigint][] = [];
   #checksumSum = 0;
-  readonly #live = new Float64Array(2 * PREFIX_NODES_MAX);
+  readonly #live = new Float64Array(2 * MAX_PREFIX_NODES);
   /** `#slots[#next … #end)` are collected but not copied yet. */
   #next = 0;
   #end = 0;
@@ -99,14 +99,14 @@ export class IndexSaving {
   #keyCount = 0;
   /** The next node of a long history that is only partly copied, or 0. */
   #list = 0;
-  #parts: Uint8Array[] = [];
+  #sections: Uint8Array[] = [];
   isDone = false;
 
   /** Must be called between transactions. */
   constructor(
     mvcc: Mvcc,
-    leases: Attachments,
-    compaction: CompactionSoFar,
+    leases: LeaseLookup,
+    compaction: CompactionStatus,
     { stepKeys = STEP_KEYS, isComplete = true }: { stepKeys?: number; isComplete?: boolean } = {},
   ) {
     this.#slots = new Uint32Array(stepKeys);
@@ -123,10 +123,10 @@ export class IndexSaving {
     this.#head = { format: FORMAT, keyCount, revision, counted, isComplete };
     this.#totals = space.recordTotals();
     this.#pruneCount = space.tree.pruneCount;
-    this.#parts.push(jsonPart(Kind.Head, this.#head));
+    this.#sections.push(jsonSection(Kind.Head, this.#head));
   }
 
-  get counted(): Counted {
+  get counted(): CompactionProgress {
     return this.#head.counted;
   }
 
@@ -136,7 +136,7 @@ export class IndexSaving {
     const { counted } = this.#head;
     // Resuming the scan at startup would have to read the records that have since been deleted.
     const hasDeleted = this.#compaction.deletedTotal !== this.#deletedTotal;
-    if (hasDeleted && !hasCounted(counted, counted.revision)) return false;
+    if (hasDeleted && !hasScanned(counted, counted.revision)) return false;
     const isUncompacted = index.compactCount === this.#compactCount;
     return index === this.#index && isUncompacted && space.tree.pruneCount === this.#pruneCount;
   }
@@ -149,9 +149,9 @@ export class IndexSaving {
     } else if (this.#next < this.#end) this.#copyKeys();
     else if (this.#from !== undefined) this.#collect();
     else this.#finish();
-    const parts = this.#parts;
-    this.#parts = [];
-    return parts;
+    const sections = this.#sections;
+    this.#sections = [];
+    return sections;
   }
 
   #collect(): void {
@@ -171,14 +171,14 @@ export class IndexSaving {
     const slots = this.#slots;
     const first = this.#next;
     const to = this.#keyCount - first;
-    const last = Math.min(this.#end, first + PART_KEYS - (this.#keyCount % PART_KEYS));
+    const last = Math.min(this.#end, first + SECTION_KEYS - (this.#keyCount % SECTION_KEYS));
     let end = first;
     while (end < last && this.#list === 0) {
       this.#list = index.history.copyRow(slots[end]!, this.#history, to + end, STEP_NODES);
       end++;
     }
-    for (let i = first; i < end; i++) index.copyText(slots[i]!, this.#texts, to + i);
-    const at = (to + first) % PART_KEYS;
+    for (let i = first; i < end; i++) index.copyKey(slots[i]!, this.#arena, to + i);
+    const at = (to + first) % SECTION_KEYS;
     for (let i = first; i < end; i++) {
       const checksum = checksums.at(slots[i]!);
       const sizeBytes = space.sizeOf(slots[i]!);
@@ -196,14 +196,14 @@ export class IndexSaving {
     }
     this.#next = end;
     this.#keyCount = to + end;
-    if (this.#keyCount % PART_KEYS === 0) this.#endPart(PART_KEYS);
+    if (this.#keyCount % SECTION_KEYS === 0) this.#endSection(SECTION_KEYS);
   }
 
-  #endPart(count: number): void {
+  #endSection(count: number): void {
     const first = this.#keyCount - count;
     const rows = this.#history.rowsAt(first, count);
-    this.#parts.push(
-      keysPart(rows, this.#texts.savedAt(first, count), {
+    this.#sections.push(
+      keysSection(rows, this.#arena.blockAt(first, count), {
         checksums: this.#checksums.subarray(0, count),
         sizes: this.#sizes.subarray(0, count),
         nodes: this.#nodes.subarray(0, count),
@@ -211,20 +211,20 @@ export class IndexSaving {
       }),
     );
     this.#history.dropRows(first);
-    this.#texts.drop(first);
+    this.#arena.drop(first);
     this.#leased = [];
     this.#takeNodes(false);
   }
 
   #takeNodes(isComplete: boolean): void {
     for (const nodes of this.#history.takeNodes(isComplete)) {
-      this.#parts.push(part([Kind.Nodes], [nodes]));
+      this.#sections.push(encodeSection([Kind.Nodes], [nodes]));
     }
   }
 
   #finish(): void {
-    const count = this.#keyCount % PART_KEYS;
-    if (count > 0) this.#endPart(count);
+    const count = this.#keyCount % SECTION_KEYS;
+    if (count > 0) this.#endSection(count);
     this.#takeNodes(true);
     const tail: Tail = {
       keyCount: this.#keyCount,
@@ -234,7 +234,7 @@ export class IndexSaving {
       live: [...this.#live.subarray(0, 2 * this.#mvcc.space.tree.idEnd)],
       checksumSum: this.#checksumSum,
     };
-    this.#parts.push(jsonPart(Kind.Tail, tail));
+    this.#sections.push(jsonSection(Kind.Tail, tail));
     this.isDone = true;
   }
 }
@@ -247,8 +247,8 @@ interface Columns {
 }
 
 /** Concatenates a header and arrays. Order the arrays by descending element size for alignment. */
-function part(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
-  const words = new Uint32Array(WORDS);
+function encodeSection(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint8Array {
+  const words = new Uint32Array(HEADER_WORDS);
   words.set(head);
   const all = [words, ...arrays];
   const bytes = new Uint8Array(all.reduce((sum, { byteLength }) => sum + byteLength, 0));
@@ -260,11 +260,11 @@ function part(head: readonly number[], arrays: readonly ArrayBufferView[]): Uint
   return bytes;
 }
 
-function jsonPart(kind: number, value: Head | Tail): Uint8Array {
-  return part([kind], [Buffer.from(JSON.stringify(value))]);
+function jsonSection(kind: number, value: Head | Tail): Uint8Array {
+  return encodeSection([kind], [Buffer.from(JSON.stringify(value))]);
 }
 
-function keysPart(rows: Float64Array, texts: SavedTexts, columns: Columns): Uint8Array {
+function keysSection(rows: Float64Array, texts: KeyArenaBlock, columns: Columns): Uint8Array {
   const { checksums, sizes, nodes, leased } = columns;
   const { bytes, starts, lengths, long } = texts;
   const leases = BigUint64Array.from(leased, ([, lease]) => lease);
@@ -272,33 +272,33 @@ function keysPart(rows: Float64Array, texts: SavedTexts, columns: Columns): Uint
   const longText = latin1Bytes(long.map(([slot, key]) => `${slot}:${key.length}:${key}`).join(""));
   const head = [Kind.Keys, lengths.length, leased.length, longText.length];
   const arrays = [rows, leases, checksums, sizes, starts, leasedSlots, lengths, nodes];
-  return part(head, [...arrays, longText, bytes]);
+  return encodeSection(head, [...arrays, longText, bytes]);
 }
 
 /** Reads a section's arrays in sequence, without copying them. */
-class PartReader {
-  readonly #part: Uint8Array;
-  #at = WORDS * 4;
+class SectionReader {
+  readonly #section: Uint8Array;
+  #at = HEADER_WORDS * 4;
 
   constructor(saved: Uint8Array) {
-    this.#part = saved;
+    this.#section = saved;
   }
 
   take<T>(
     Kind: { new (buffer: ArrayBufferLike, offset: number, length: number): T } & {
       readonly BYTES_PER_ELEMENT: number;
     },
-    length: number = (this.#part.length - this.#at) / Kind.BYTES_PER_ELEMENT,
+    length: number = (this.#section.length - this.#at) / Kind.BYTES_PER_ELEMENT,
   ): T {
     const at = this.#at;
     this.#at += length * Kind.BYTES_PER_ELEMENT;
-    if (this.#at > this.#part.length) throw new SavedIndexError("a section is truncated");
-    return new Kind(this.#part.buffer, this.#part.byteOffset + at, length);
+    if (this.#at > this.#section.length) throw new IndexCheckpointError("a section is truncated");
+    return new Kind(this.#section.buffer, this.#section.byteOffset + at, length);
   }
 }
 
 /** Loads a checkpoint into an empty store. */
-export class IndexLoading {
+export class IndexCheckpointLoader {
   readonly #mvcc: Mvcc;
   #head: Head | undefined;
   isDone = false;
@@ -312,39 +312,40 @@ export class IndexLoading {
     return this.#head!.revision;
   }
 
-  get counted(): Counted {
+  get counted(): CompactionProgress {
     return this.#head!.counted;
   }
 
   /**
    * Loads the next section and takes ownership of its memory. Calls `attach` for each leased key.
    *
-   * @throws SavedIndexError if the section is malformed or earlier sections are missing
+   * @throws IndexCheckpointError if the section is malformed or earlier sections are missing
    */
   add(saved: Uint8Array, attach: (slot: number, lease: bigint) => void): void {
-    const [kind, count, leaseCount, longBytes] = new PartWords(saved).words;
-    const reader = new PartReader(saved);
+    const [kind, count, leaseCount, longBytes] = new SectionHeader(saved).words;
+    const reader = new SectionReader(saved);
     const { index, space } = this.#mvcc;
     if (kind === Kind.Head) {
       this.#head = JSON.parse(textOf(reader)) as Head;
-      if (this.#head.format !== FORMAT) throw new SavedIndexError("unsupported format version");
-      index.expect(this.#head.keyCount, this.#head.isComplete);
+      if (this.#head.format !== FORMAT)
+        throw new IndexCheckpointError("unsupported format version");
+      index.reserve(this.#head.keyCount, this.#head.isComplete);
     } else if (kind === Kind.Keys) this.#addKeys(reader, count!, leaseCount!, longBytes!, attach);
     else if (kind === Kind.Nodes) index.history.loadNodes(reader.take(Float64Array));
     else {
       const tail = JSON.parse(textOf(reader)) as Tail;
       const { keyCount, nodeCount, tree, live, totals } = tail;
-      const isWhole = index.history.loaded(nodeCount) && index.keyCount === keyCount;
-      if (!isWhole) throw new SavedIndexError("sections are missing");
-      space.loaded(tree, live, totals);
-      this.#mvcc.checksums.loaded(tail.checksumSum);
+      const isWhole = index.history.finishLoad(nodeCount) && index.keyCount === keyCount;
+      if (!isWhole) throw new IndexCheckpointError("sections are missing");
+      space.finishLoad(tree, live, totals);
+      this.#mvcc.checksums.finishLoad(tail.checksumSum);
       this.#mvcc.currentRevision = this.revision;
       this.isDone = true;
     }
   }
 
   #addKeys(
-    reader: PartReader,
+    reader: SectionReader,
     count: number,
     leaseCount: number,
     longBytes: number,
@@ -365,16 +366,16 @@ export class IndexLoading {
   }
 }
 
-class PartWords {
+class SectionHeader {
   readonly words: Uint32Array;
 
   constructor({ buffer, byteOffset, length }: Uint8Array) {
-    if (length < WORDS * 4) throw new SavedIndexError("a section is truncated");
-    this.words = new Uint32Array(buffer, byteOffset, WORDS);
+    if (length < HEADER_WORDS * 4) throw new IndexCheckpointError("a section is truncated");
+    this.words = new Uint32Array(buffer, byteOffset, HEADER_WORDS);
   }
 }
 
-function textOf(reader: PartReader): string {
+function textOf(reader: SectionReader): string {
   return Buffer.from(reader.take(Uint8Array)).toString();
 }
 

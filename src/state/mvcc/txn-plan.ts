@@ -23,7 +23,7 @@ const FAILURE_TAG = (3 << 3) | 2;
 
 /** The fields of RequestOp and ResponseOp. */
 export const OpField = { None: 0, Range: 1, Put: 2, DeleteRange: 3, Txn: 4 } as const;
-const OP_FIELD_MAX = OpField.Txn;
+const MAX_OP_FIELD = OpField.Txn;
 
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
@@ -36,7 +36,7 @@ interface Frame {
   /** The tag of the branch taken, or 0 in the first pass, which evaluates all compares. */
   takenTag: number;
   /** Its index in the list of operations; -1 for the outermost transaction. */
-  readonly place: number;
+  readonly opIndex: number;
   readonly outer: Frame | null;
 }
 
@@ -113,7 +113,7 @@ export class TxnPlan implements Job {
     let end = r.at;
     while (r.at < r.end) {
       const tag = r.tag();
-      if ((tag & 7) === 2 && tag >>> 3 <= OP_FIELD_MAX) {
+      if ((tag & 7) === 2 && tag >>> 3 <= MAX_OP_FIELD) {
         const length = r.length();
         field = tag >>> 3;
         start = r.at;
@@ -122,26 +122,26 @@ export class TxnPlan implements Job {
         r.skip(tag);
       }
     }
-    const place = this.fields.push(field) - 1;
+    const opIndex = this.fields.push(field) - 1;
     this.starts.push(start);
     this.ends.push(end);
-    if (field === OpField.Txn) this.#frame = newFrame(start, end, place, this.#frame);
+    if (field === OpField.Txn) this.#frame = newFrame(start, end, opIndex, this.#frame);
   }
 
   #close(frame: Frame): void {
     const succeeded = frame.takenTag === SUCCESS_TAG;
     this.#frame = frame.outer;
-    if (frame.place < 0) {
+    if (frame.opIndex < 0) {
       this.succeeded = succeeded;
       return;
     }
-    this.starts[frame.place] = succeeded ? 1 : 0;
-    this.ends[frame.place] = this.fields.length;
+    this.starts[frame.opIndex] = succeeded ? 1 : 0;
+    this.ends[frame.opIndex] = this.fields.length;
   }
 }
 
-function newFrame(start: number, end: number, place: number, outer: Frame | null): Frame {
-  return { start, end, at: start, holds: true, takenTag: 0, place, outer };
+function newFrame(start: number, end: number, opIndex: number, outer: Frame | null): Frame {
+  return { start, end, at: start, holds: true, takenTag: 0, opIndex, outer };
 }
 
 // Walks an encoded TxnRequest in wire order, including both branches and all nested transactions.
@@ -160,7 +160,7 @@ interface TxnVisitor {
   op(field: number, bytes: Uint8Array, start: number, end: number): boolean;
 }
 
-export class TxnParts {
+export class TxnWalker {
   readonly #reader: Reader;
 
   /** All methods throw ProtoError if the TxnRequest `bytes[start … end)` is malformed. */
@@ -204,9 +204,9 @@ export class TxnParts {
   /** Visits the nested transaction at the reader's position. */
   visitNested(visitor: TxnVisitor): boolean {
     const outer = this.#reader.enter();
-    const goesOn = this.visit(visitor);
+    const shouldContinue = this.visit(visitor);
     this.#reader.leave(outer);
-    return goesOn;
+    return shouldContinue;
   }
 
   /** Estimates the database growth as the cost of the more expensive branch. Only puts count. */
@@ -256,9 +256,9 @@ export class TxnParts {
 const OP_PUT_TAG = (OpField.Put << 3) | 2;
 const OP_TXN_TAG = (OpField.Txn << 3) | 2;
 
-/** Returns the cost of the TxnRequest `bytes[start … end)`; see `TxnParts.costBytes`. */
+/** Returns the cost of the TxnRequest `bytes[start … end)`; see `TxnWalker.costBytes`. */
 export function txnCostBytes(bytes: Uint8Array, start: number, end: number): number {
-  return new TxnParts(bytes, start, end).costBytes();
+  return new TxnWalker(bytes, start, end).costBytes();
 }
 
 // ── compare evaluation ──
@@ -391,8 +391,8 @@ export function viewCompare(
 function holdsForMissing(compare: CompareView): boolean {
   if (compare.target === CompareTarget.VALUE) return false;
   if (compare.target === CompareTarget.LEASE)
-    return isResult(compare, order(0n, wantedLease(compare)));
-  return isResult(compare, orderOfNumber(compare, 0, 0, 0));
+    return matchesOperator(compare, compareNumbers(0n, operandLease(compare)));
+  return matchesOperator(compare, compareTarget(compare, 0, 0, 0));
 }
 
 /** Reports whether the compare needs the stored record because the index lacks its target. */
@@ -405,20 +405,20 @@ function holdsForKey(mvcc: Mvcc, slot: number, compare: CompareView, bytes: Uint
   const { target } = compare;
   const { foundMain, foundSub, foundCreated, foundVersion } = mvcc.index.history;
   if (!needsRecord(compare)) {
-    return isResult(compare, orderOfNumber(compare, foundVersion, foundCreated, foundMain));
+    return matchesOperator(compare, compareTarget(compare, foundVersion, foundCreated, foundMain));
   }
   mvcc.loadVerified(slot, foundMain, foundSub);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   viewKeyValue(foundBytes, foundStart, foundEnd, keyValue);
   if (target === CompareTarget.LEASE) {
-    return isResult(compare, order(keyValue.lease, wantedLease(compare)));
+    return matchesOperator(compare, compareNumbers(keyValue.lease, operandLease(compare)));
   }
   const value = foundBytes.subarray(keyValue.valueStart, keyValue.valueEnd);
-  return isResult(compare, Buffer.compare(value, wantedValue(compare, bytes)));
+  return matchesOperator(compare, Buffer.compare(value, operandValue(compare, bytes)));
 }
 
 /** Three-way comparison of the key's target field with the compare's operand. */
-function orderOfNumber(
+function compareTarget(
   compare: CompareView,
   version: number,
   createRevision: number,
@@ -426,11 +426,11 @@ function orderOfNumber(
 ): number {
   switch (compare.target) {
     case CompareTarget.VERSION:
-      return order(version, wantedNumber(compare, VERSION_FIELD));
+      return compareNumbers(version, operandNumber(compare, VERSION_FIELD));
     case CompareTarget.CREATE:
-      return order(createRevision, wantedNumber(compare, CREATE_REVISION_FIELD));
+      return compareNumbers(createRevision, operandNumber(compare, CREATE_REVISION_FIELD));
     case CompareTarget.MOD:
-      return order(modRevision, wantedNumber(compare, MOD_REVISION_FIELD));
+      return compareNumbers(modRevision, operandNumber(compare, MOD_REVISION_FIELD));
     default:
       // etcd treats an unknown target as equal.
       return 0;
@@ -439,28 +439,28 @@ function orderOfNumber(
 
 const NO_BYTES = new Uint8Array(0);
 
-function wantedNumber(compare: CompareView, field: number): number {
+function operandNumber(compare: CompareView, field: number): number {
   return compare.unionField === field ? compare.number : 0;
 }
 
-function wantedLease(compare: CompareView): bigint {
+function operandLease(compare: CompareView): bigint {
   return compare.unionField === LEASE_FIELD ? compare.lease : 0n;
 }
 
-function wantedValue(
+function operandValue(
   { unionField, valueStart, valueEnd }: CompareView,
   bytes: Uint8Array,
 ): Uint8Array {
   return unionField === VALUE_FIELD ? bytes.subarray(valueStart, valueEnd) : NO_BYTES;
 }
 
-function order<T extends number | bigint>(a: T, b: T): number {
+function compareNumbers<T extends number | bigint>(a: T, b: T): number {
   if (a === b) return 0;
   return a < b ? -1 : 1;
 }
 
 /** Reports whether the result of a three-way comparison satisfies the compare's operator. */
-function isResult({ result }: CompareView, ordering: number): boolean {
+function matchesOperator({ result }: CompareView, ordering: number): boolean {
   switch (result) {
     case CompareResult.EQUAL:
       return ordering === 0;

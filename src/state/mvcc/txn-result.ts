@@ -69,7 +69,7 @@ const COUNT_TAG = 4 << 3;
 const DELETED_TAG = 2 << 3;
 const PREV_KVS_TAG = (3 << 3) | 2;
 
-const NO_PIECES: readonly Uint8Array[] = [];
+const NO_CHUNKS: readonly Uint8Array[] = [];
 
 const DELETE_FIELD = 3;
 const NESTED_FIELD = 4;
@@ -103,9 +103,9 @@ export function writeTxnBody(txn: TxnResult, target: Uint8Array, at: number): nu
   for (const op of txn.ops) {
     offset = writeOpHead(op, target, offset);
     const { list } = op;
-    for (const piece of list?.pieces?.chunks ?? NO_PIECES) {
-      target.set(piece, offset);
-      offset += piece.length;
+    for (const chunk of list?.chunks?.chunks ?? NO_CHUNKS) {
+      target.set(chunk, offset);
+      offset += chunk.length;
     }
     for (let i = 0; list !== null && i < list.count; i++) {
       offset = writeKeyValueHead(op, list.ends[i]! - list.starts[i]!, target, offset);
@@ -140,7 +140,7 @@ function sizeResponse(op: OpResult): number {
   }
   const { list } = op;
   if (list === null) return size;
-  if (list.pieces !== null) size += list.pieces.sizeBytes;
+  if (list.chunks !== null) size += list.chunks.sizeBytes;
   const { starts, ends, count } = list;
   for (let i = 0; i < count; i++) size += 1 + sizeDelimited(ends[i]! - starts[i]!);
   return size;
@@ -207,21 +207,21 @@ function writeOpTail({ range }: OpResult, target: Uint8Array, at: number): numbe
 
 /** Operations and KeyValues per step: about 0.25 ms. */
 const STEP_ITEMS = 2048;
-const PIECE_BYTES = 128 << 10;
+const CHUNK_BYTES = 128 << 10;
 /** Slack at the end of a chunk, enough for an operation's head and tail and a KeyValue's head. */
 const SPARE_BYTES = 128;
 
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 
-export class TxnPieces implements Job {
+export class TxnResponseEncoder implements Job {
   /** The total size of all chunks. Valid once `size` has returned true. */
   sizeBytes = 0;
-  readonly pieces: Uint8Array[] = [];
+  readonly chunks: Uint8Array[] = [];
   readonly #txn: TxnResult;
   /** The operations from this index on have been sized. */
   #sizedFrom: number;
   /** The chunk being filled, and its write offset. */
-  #piece = NOTHING;
+  #chunk = EMPTY;
   #end = 0;
   /** The next operation and KeyValue to write. -1 means that the head is not written yet. */
   #op = -1;
@@ -248,7 +248,7 @@ export class TxnPieces implements Job {
     const { ops, succeeded } = this.#txn;
     if (this.#op < 0) {
       this.#begin();
-      this.#end = writeSucceeded(succeeded, this.#piece, 0);
+      this.#end = writeSucceeded(succeeded, this.#chunk, 0);
       this.#op = 0;
     }
     for (let left = STEP_ITEMS; left > 0; left--) {
@@ -257,7 +257,7 @@ export class TxnPieces implements Job {
         this.#push();
         return true;
       }
-      if (this.#end >= PIECE_BYTES) {
+      if (this.#end >= CHUNK_BYTES) {
         this.#push();
         this.#begin();
         return false;
@@ -269,17 +269,17 @@ export class TxnPieces implements Job {
 
   #writeItem(op: OpResult): void {
     if (this.#keyValue < 0) {
-      this.#end = writeOpHead(op, this.#piece, this.#end);
+      this.#end = writeOpHead(op, this.#chunk, this.#end);
       this.#keyValue = 0;
-      const encoded = op.list?.pieces ?? null;
+      const encoded = op.list?.chunks ?? null;
       if (encoded === null) return;
       this.#push();
-      for (const piece of encoded.chunks) this.pieces.push(piece);
+      for (const chunk of encoded.chunks) this.chunks.push(chunk);
       this.#begin();
     } else if (this.#keyValue < (op.list?.count ?? 0)) {
       this.#writeKeyValue(op, this.#keyValue++);
     } else {
-      this.#end = writeOpTail(op, this.#piece, this.#end);
+      this.#end = writeOpTail(op, this.#chunk, this.#end);
       this.#op++;
       this.#keyValue = -1;
     }
@@ -289,23 +289,23 @@ export class TxnPieces implements Job {
     const { buffers, starts, ends } = op.list!;
     const start = starts[at]!;
     const end = ends[at]!;
-    this.#end = writeKeyValueHead(op, end - start, this.#piece, this.#end);
-    if (this.#end + end - start <= PIECE_BYTES) {
-      this.#end = copyRange(this.#piece, this.#end, buffers[at]!, start, end);
+    this.#end = writeKeyValueHead(op, end - start, this.#chunk, this.#end);
+    if (this.#end + end - start <= CHUNK_BYTES) {
+      this.#end = copyRange(this.#chunk, this.#end, buffers[at]!, start, end);
       return;
     }
     // Records are immutable, so a large record can be referenced instead of copied.
     this.#push();
-    this.pieces.push(buffers[at]!.subarray(start, end));
+    this.chunks.push(buffers[at]!.subarray(start, end));
     this.#begin();
   }
 
   #begin(): void {
-    this.#piece = Buffer.allocUnsafeSlow(PIECE_BYTES + SPARE_BYTES);
+    this.#chunk = Buffer.allocUnsafeSlow(CHUNK_BYTES + SPARE_BYTES);
     this.#end = 0;
   }
 
   #push(): void {
-    this.pieces.push(this.#piece.subarray(0, this.#end));
+    this.chunks.push(this.#chunk.subarray(0, this.#end));
   }
 }

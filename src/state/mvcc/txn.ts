@@ -39,7 +39,7 @@ const put = new PutView();
  * A transaction skips its remaining ranges once it has read this many bytes, and its response is
  * not sent. Without a limit, it could read the whole store 128 times, or more with nesting.
  */
-export const READ_BYTES_MAX: number = 256 * 1024 * 1024;
+export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
 
 const rangeView = new RangeView();
 const deletion = new DeleteView();
@@ -164,7 +164,7 @@ export class TxnJob implements Job {
     const { fields } = this.#plan;
     const result = this.result as TxnResult;
     if (!this.#continueOp()) return false;
-    const end = Math.min(fields.length, this.#at + mvcc.changedKeys);
+    const end = Math.min(fields.length, this.#at + mvcc.writeSliceKeys);
     while (this.#at < end) {
       const op = new OpResult(fields[this.#at]!);
       result.ops.push(op);
@@ -183,7 +183,7 @@ export class TxnJob implements Job {
     const op = (this.result as TxnResult).ops.at(-1);
     if (this.#range !== null) {
       const isRead = this.#range.step();
-      if (this.heldBytes > READ_BYTES_MAX) {
+      if (this.heldBytes > MAX_TXN_READ_BYTES) {
         (this.result as TxnResult).isTooLarge = true;
         if (!isRead) this.#range.close();
       } else if (!isRead) return false;
@@ -212,7 +212,7 @@ export class TxnJob implements Job {
       case OpField.Put:
         readPut(bytes, starts[at]!, ends[at]!, put);
         if (put.prevKv && isAwaited) op.previous = new KeyValueList();
-        if (missesPrevious(mvcc, bytes, put, isAwaited)) return this.#postpone();
+        if (isPreviousUncached(mvcc, bytes, put, isAwaited)) return this.#postpone();
         executePut(mvcc, bytes, put, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -223,7 +223,7 @@ export class TxnJob implements Job {
           this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
           return this.#continueOp();
         }
-        if (missesPrevious(mvcc, bytes, deletion, isAwaited)) return this.#postpone();
+        if (isPreviousUncached(mvcc, bytes, deletion, isAwaited)) return this.#postpone();
         op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
         op.revision = mvcc.readRevision;
         return true;
@@ -262,14 +262,14 @@ export class TxnJob implements Job {
 }
 
 /** Reports whether a single-key write needs the key's previous record and that is not cached. */
-export function missesPrevious(
+export function isPreviousUncached(
   mvcc: Mvcc,
   bytes: Uint8Array,
   view: PutView | DeleteView,
   isAwaited: boolean,
 ): boolean {
-  const keepsPart = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
-  if (!keepsPart && !(view.prevKv && isAwaited)) return false;
+  const needsPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
+  if (!needsPrevious && !(view.prevKv && isAwaited)) return false;
   const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
   return !mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision));
 }
@@ -355,7 +355,7 @@ export class DeleteJob implements Job {
     this.#previous = previous;
     this.#from = latin1(bytes, view.keyStart, view.keyEnd);
     this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
-    this.#slots = new Uint32Array(mvcc.changedKeys);
+    this.#slots = new Uint32Array(mvcc.writeSliceKeys);
     mvcc.metrics.deletes.value++;
   }
 
@@ -364,7 +364,7 @@ export class DeleteJob implements Job {
     const { index, space } = mvcc;
     const slots = this.#slots;
     const previous = this.#previous;
-    if (previous !== null && !previous.encodeMany(PREV_KVS_TAG)) return false;
+    if (previous !== null && !previous.flushIfLarge(PREV_KVS_TAG)) return false;
     const count = index.collectLive(this.#from, this.#to, slots, slots.length);
     let at = 0;
     for (let bytes = 0; at < count && bytes < STEP_BYTES; at++) {

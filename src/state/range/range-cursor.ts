@@ -11,7 +11,11 @@ import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
 import type { RangeResult } from "./range.ts";
 
 /** Reports whether a key with these revisions passes the filters. */
-export function passes(filter: RangeFilter, modRevision: number, createRevision: number): boolean {
+export function passesFilters(
+  filter: RangeFilter,
+  modRevision: number,
+  createRevision: number,
+): boolean {
   return (
     (filter.minModRevision === 0 || modRevision >= filter.minModRevision) &&
     (filter.maxModRevision === 0 || modRevision <= filter.maxModRevision) &&
@@ -28,7 +32,7 @@ type RangeFilter = Pick<
 /**
  * Reports whether the result is in ascending key order. Any other target is sorted even for NONE.
  */
-export function isInOrder(view: RangeView): boolean {
+export function isKeyOrder(view: RangeView): boolean {
   return view.sortTarget === SortTarget.KEY && view.sortOrder !== SortOrder.DESCEND;
 }
 
@@ -36,9 +40,9 @@ export function isInOrder(view: RangeView): boolean {
  * Returns the number of keys that a scan must select. It is normally the limit plus one, to
  * determine `more`, but sorting requires all keys.
  */
-function selectMaxOf(view: RangeView): number {
+function scanLimitOf(view: RangeView): number {
   if (view.limit <= 0) return Number.POSITIVE_INFINITY;
-  if (isInOrder(view)) return view.limit + 1;
+  if (isKeyOrder(view)) return view.limit + 1;
   const isFiltered =
     view.minModRevision !== 0 ||
     view.maxModRevision !== 0 ||
@@ -54,7 +58,7 @@ function selectMaxOf(view: RangeView): number {
 /** Scratch space for slots. It is used only within a step, so all scans share it. */
 const slotScratch = new Uint32Array(1024);
 /** Walking this many history nodes costs about as much as visiting one key. */
-const COST_WALKED = 64;
+const NODES_PER_KEY_COST = 64;
 
 export abstract class KeyScan {
   protected readonly mvcc: Mvcc;
@@ -65,10 +69,10 @@ export abstract class KeyScan {
   protected from: string | undefined;
   readonly #to: string | undefined;
   /** The number of keys to select, or Infinity for all. */
-  readonly #takeMax: number;
+  readonly #scanLimit: number;
   /** True when the total is known and the scan may stop early. */
-  readonly #isCounted: boolean;
-  readonly #isInOrder: boolean;
+  readonly #isTotalKnown: boolean;
+  readonly #isKeyOrder: boolean;
   #taken = 0;
   #isPinned = false;
   /** The estimated cost of loading the keys selected in this step. `take` adds to it. */
@@ -88,12 +92,12 @@ export abstract class KeyScan {
       view.rangeEndStart === view.rangeEndEnd
         ? `${from}\0`
         : rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
-    this.#takeMax = selectMaxOf(view);
-    this.#isInOrder = isInOrder(view);
+    this.#scanLimit = scanLimitOf(view);
+    this.#isKeyOrder = isKeyOrder(view);
     // Live counts apply only to the newest revision, and are inconsistent during a paused write.
-    this.#isCounted = this.revision === mvcc.readRevision && !mvcc.isPaused;
-    if (this.#isCounted) result.total = mvcc.index.countLive(from, this.#to);
-    this.from = this.#isCounted && view.countOnly ? undefined : from;
+    this.#isTotalKnown = this.revision === mvcc.readRevision && !mvcc.isPaused;
+    if (this.#isTotalKnown) result.total = mvcc.index.countLive(from, this.#to);
+    this.from = this.#isTotalKnown && view.countOnly ? undefined : from;
   }
 
   /** Handles a selected key, whose revision is in the `found*` fields of `history`. */
@@ -104,28 +108,28 @@ export abstract class KeyScan {
     const { index } = this.mvcc;
     const { history } = index;
     const { view, result } = this;
-    const wanted = this.#isCounted ? this.#takeMax - this.#taken : Number.POSITIVE_INFINITY;
+    const wanted = this.#isTotalKnown ? this.#scanLimit - this.#taken : Number.POSITIVE_INFINITY;
     const limit = Math.min(slotScratch.length, wanted, budget);
     const count = index.collect(this.from!, this.#to, slotScratch, limit);
     let walked = 0;
     let at = 0;
     this.weight = 0;
-    for (; at < count && this.weight < budget && walked < COST_WALKED * budget; at++) {
+    for (; at < count && this.weight < budget && walked < NODES_PER_KEY_COST * budget; at++) {
       const slot = slotScratch[at]!;
-      const isThere = history.find(slot, this.revision);
+      const exists = history.find(slot, this.revision);
       walked += history.walked;
-      if (!isThere) continue;
-      if (!this.#isCounted) result.total++;
-      if (view.countOnly || this.#taken >= this.#takeMax) continue;
-      if (!passes(view, history.foundMain, history.foundCreated)) continue;
+      if (!exists) continue;
+      if (!this.#isTotalKnown) result.total++;
+      if (view.countOnly || this.#taken >= this.#scanLimit) continue;
+      if (!passesFilters(view, history.foundMain, history.foundCreated)) continue;
       this.#taken++;
-      if (this.#isInOrder && view.limit > 0 && this.#taken > view.limit) result.more = true;
+      if (this.#isKeyOrder && view.limit > 0 && this.#taken > view.limit) result.more = true;
       else this.take(slot, history);
     }
-    const isEnough = this.#isCounted && this.#taken >= this.#takeMax;
+    const isEnough = this.#isTotalKnown && this.#taken >= this.#scanLimit;
     if (isEnough || (at === count && count < limit)) this.from = undefined;
     else this.from = `${index.keyOf(slotScratch[at - 1]!)}\0`;
-    return 1 + at + Math.floor(walked / COST_WALKED);
+    return 1 + at + Math.floor(walked / NODES_PER_KEY_COST);
   }
 
   /** Protects the records of the revision from compaction until `close`. */
@@ -147,19 +151,19 @@ export abstract class KeyScan {
 // reused.
 
 /** The minimum allocation size. The first allocation is smaller, for short responses. */
-const PIECE_BYTES = 16 * 1024;
-const FIRST_PIECE_BYTES = 512;
+const CHUNK_BYTES = 16 * 1024;
+const FIRST_CHUNK_BYTES = 512;
 /** An upper bound on the tags, lengths and numbers of a KeyValue without a value. */
 const OVERHEAD_BYTES = 64;
 
-export class MadeKeyValues {
+export class KeysOnlyEncoder {
   #bytes = new Uint8Array(0);
   #at = 0;
 
   /** Appends a KeyValue built from index data. The index does not store the lease. */
   push(kvs: KeyValueList, key: string, created: number, main: number, version: number): void {
     // Stage the key's bytes after the output area, because the encoder needs them in a buffer.
-    const start = this.#makeRoom(2 * key.length + OVERHEAD_BYTES);
+    const start = this.#reserve(2 * key.length + OVERHEAD_BYTES);
     const target = this.#bytes;
     const keyStart = start + key.length + OVERHEAD_BYTES;
     const keyEnd = writeLatin1(key, target, keyStart);
@@ -172,7 +176,7 @@ export class MadeKeyValues {
 
   /** Appends the KeyValue of a record without its value. `view` has offsets into `record`. */
   pushWithoutValue(kvs: KeyValueList, record: Uint8Array, view: KeyValueView): void {
-    const start = this.#makeRoom(view.keyEnd - view.keyStart + OVERHEAD_BYTES);
+    const start = this.#reserve(view.keyEnd - view.keyStart + OVERHEAD_BYTES);
     const target = this.#bytes;
     // biome-ignore format: twelve arguments are easier to read on two lines
     this.#at = writeKeyValueOf(
@@ -182,10 +186,10 @@ export class MadeKeyValues {
     kvs.push(target, start, this.#at);
   }
 
-  #makeRoom(size: number): number {
+  #reserve(size: number): number {
     if (this.#at + size > this.#bytes.length) {
-      const pieceBytes = this.#bytes.length === 0 ? FIRST_PIECE_BYTES : PIECE_BYTES;
-      this.#bytes = new Uint8Array(Math.max(pieceBytes, size));
+      const chunkBytes = this.#bytes.length === 0 ? FIRST_CHUNK_BYTES : CHUNK_BYTES;
+      this.#bytes = new Uint8Array(Math.max(chunkBytes, size));
       this.#at = 0;
     }
     return this.#at;
@@ -198,7 +202,7 @@ export class MadeKeyValues {
 /** Reading this many bytes of a value costs about as much as visiting one key. */
 const COST_BYTES = 1024;
 /** Smaller batches are not worth sorting. */
-const SORTED_MIN = 64;
+const MIN_SORTED_BATCH = 64;
 
 export class RecordLoader {
   /** The KeyValues; complete once all are loaded. */
@@ -249,7 +253,7 @@ export class RecordLoader {
 
   #load(budget: number): number {
     const count = this.#count;
-    if (this.#next === 0 && count >= SORTED_MIN) this.#sequence = this.#byRevision();
+    if (this.#next === 0 && count >= MIN_SORTED_BATCH) this.#sequence = this.#byRevision();
     const { records } = this.#mvcc;
     let left = budget;
     while (this.#next < count) {
@@ -286,14 +290,14 @@ export class RecordLoader {
 
 export class RangeCursor extends KeyScan {
   readonly #loader: RecordLoader;
-  readonly #made: MadeKeyValues | null;
+  readonly #keysOnlyEncoder: KeysOnlyEncoder | null;
   /** The first key whose record is being loaded. */
   #loadedFrom = "";
 
   constructor(mvcc: Mvcc, bytes: Uint8Array, view: RangeView, result: RangeResult, now: number) {
     super(mvcc, bytes, view, result, now);
     this.#loader = new RecordLoader(mvcc);
-    this.#made = view.keysOnly ? new MadeKeyValues() : null;
+    this.#keysOnlyEncoder = view.keysOnly ? new KeysOnlyEncoder() : null;
   }
 
   /** See `RangeReader.step`. */
@@ -325,15 +329,15 @@ export class RangeCursor extends KeyScan {
 
   protected override take(slot: number, history: KeyHistory): void {
     const { foundMain, foundSub, foundCreated, foundVersion } = history;
-    if (this.#made === null) {
+    if (this.#keysOnlyEncoder === null) {
       this.#loader.add(slot, foundMain, foundSub);
       const { space } = this.mvcc;
       // The index only knows the size of the newest record.
-      if (history.modified(slot) === foundMain) this.weight += space.sizeOf(slot) / COST_BYTES;
+      if (history.modRevision(slot) === foundMain) this.weight += space.sizeOf(slot) / COST_BYTES;
       return;
     }
     const key = this.mvcc.index.keyOf(slot);
-    this.#made.push(this.result.kvs, key, foundCreated, foundMain, foundVersion);
+    this.#keysOnlyEncoder.push(this.result.kvs, key, foundCreated, foundMain, foundVersion);
   }
 
   #load(budget: number): number {

@@ -17,7 +17,7 @@ import { KVS_TAG } from "../../wire/kv-responses.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
-import { isInOrder, passes, RangeCursor } from "./range-cursor.ts";
+import { isKeyOrder, passesFilters, RangeCursor } from "./range-cursor.ts";
 import { SortedCursor } from "./sorted-cursor.ts";
 
 /** Fills `result` or returns an error. `view` has offsets into `bytes`. */
@@ -57,7 +57,7 @@ export function rangeOne(
   const history = mvcc.index.history;
   const exists = slot >= 0 && history.find(slot, view.revision > 0 ? view.revision : now);
   if (exists) result.total = 1;
-  if (exists && !view.countOnly && passes(view, history.foundMain, history.foundCreated)) {
+  if (exists && !view.countOnly && passesFilters(view, history.foundMain, history.foundCreated)) {
     mvcc.loadVerified(slot, history.foundMain, history.foundSub);
     const records = mvcc.records;
     result.kvs.push(records.foundBytes, records.foundStart, records.foundEnd);
@@ -90,7 +90,7 @@ export function openRange(
   result: RangeResult,
   now: number = mvcc.readRevision,
 ): RangeReader {
-  if (isInOrder(view)) return new RangeCursor(mvcc, bytes, view, result, now);
+  if (isKeyOrder(view)) return new RangeCursor(mvcc, bytes, view, result, now);
   return new SortedCursor(mvcc, bytes, view, result, now);
 }
 
@@ -128,12 +128,12 @@ export class RangeJob implements Job {
 
   /** The memory held by the response so far. */
   get heldBytes(): number {
-    return (this.#result.kvs.pieces?.sizeBytes ?? 0) + (this.#reader.heldBytes ?? 0);
+    return (this.#result.kvs.chunks?.sizeBytes ?? 0) + (this.#reader.heldBytes ?? 0);
   }
 
   step(): boolean {
     if (this.#isEncoded) this.#isRead = this.#reader.step(this.#stepKeys);
-    this.#isEncoded = this.#result.kvs.encodeMany(KVS_TAG);
+    this.#isEncoded = this.#result.kvs.flushIfLarge(KVS_TAG);
     return this.#isRead && this.#isEncoded;
   }
 

@@ -17,7 +17,7 @@ import type { RangeView } from "../../wire/kv-requests.ts";
 import { KVS_TAG } from "../../wire/kv-responses.ts";
 import { sizeDelimited, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
-import { isInOrder, passes } from "./range-cursor.ts";
+import { isKeyOrder, passesFilters } from "./range-cursor.ts";
 
 /** Scratch space. It is used only within a call, so all ranges share it. */
 const slots = new Uint32Array(COPIES_MAX);
@@ -49,11 +49,11 @@ export class SizedRange {
   #isOpen = true;
   readonly #onRevoked: () => void;
   /** True when the total is known from the start, so that `measure` may end at the limit. */
-  readonly #isCounted: boolean;
+  readonly #isTotalKnown: boolean;
 
   /** Reports whether a request can be streamed: a multi-key range in key order, not count-only. */
-  static suits(view: RangeView): boolean {
-    return isInOrder(view) && !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
+  static supports(view: RangeView): boolean {
+    return isKeyOrder(view) && !view.countOnly && view.rangeEndStart !== view.rangeEndEnd;
   }
 
   /**
@@ -69,8 +69,8 @@ export class SizedRange {
     this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
     this.#from = this.#first;
     // Live counts apply only to the newest revision, and are inconsistent during a paused write.
-    this.#isCounted = this.#revision === this.headerRevision && !mvcc.isPaused;
-    if (this.#isCounted) this.total = mvcc.index.countLive(this.#first, this.#to);
+    this.#isTotalKnown = this.#revision === this.headerRevision && !mvcc.isPaused;
+    if (this.#isTotalKnown) this.total = mvcc.index.countLive(this.#first, this.#to);
     this.#onRevoked = onRevoked;
     mvcc.pins.add(this.#revision);
     mvcc.pins.revocable.add(onRevoked);
@@ -114,7 +114,7 @@ export class SizedRange {
    * Returns how many more keys `measure` needs, including one past the limit to determine `more`.
    */
   #wanted(): number {
-    if (!this.#isCounted || this.#view.limit <= 0) return Number.POSITIVE_INFINITY;
+    if (!this.#isTotalKnown || this.#view.limit <= 0) return Number.POSITIVE_INFINITY;
     return this.more ? 0 : this.#view.limit + 1 - this.keyCount;
   }
 
@@ -194,13 +194,13 @@ export class SizedRange {
   #find(slot: number): boolean {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return false;
-    return passes(this.#view, history.foundMain, history.foundCreated);
+    return passesFilters(this.#view, history.foundMain, history.foundCreated);
   }
 
   #measureOne(slot: number): void {
     const { history } = this.#mvcc.index;
     if (!history.find(slot, this.#revision)) return;
-    if (!this.more && passes(this.#view, history.foundMain, history.foundCreated)) {
+    if (!this.more && passesFilters(this.#view, history.foundMain, history.foundCreated)) {
       this.more = this.#view.limit > 0 && this.keyCount === this.#view.limit;
       if (!this.more) {
         // Do this first, because a cache miss aborts the attempt and the key is then measured
@@ -209,7 +209,7 @@ export class SizedRange {
         this.keyCount++;
       }
     }
-    if (!this.#isCounted) this.total++;
+    if (!this.#isTotalKnown) this.total++;
   }
 
   /** Returns the size of the found KeyValue. */
@@ -221,7 +221,7 @@ export class SizedRange {
       const keyLength = index.keyOf(slot).length;
       return sizeKeyValueOf(keyLength, foundCreated, foundMain, foundVersion, 0, 0n);
     }
-    if (history.modified(slot) === foundMain) return space.sizeOf(slot) - REVISION_BYTES;
+    if (history.modRevision(slot) === foundMain) return space.sizeOf(slot) - REVISION_BYTES;
     this.#mvcc.loadRecord(foundMain, foundSub);
     return records.foundEnd - records.foundStart;
   }

@@ -48,9 +48,9 @@ function inSteps(s: AppliedState, request: RangeRequestInit) {
     mostLoads = Math.max(mostLoads, loads);
   }
   mvcc.loadRecord = load;
-  const atOnce = new RangeResult();
-  range(mvcc, encoded, view, atOnce);
-  return { result, atOnce, steps, mostLoads };
+  const singleStep = new RangeResult();
+  range(mvcc, encoded, view, singleStep);
+  return { result, singleStep, steps, mostLoads };
 }
 
 test("a sorted range does bounded work per step and matches a single-step read", () => {
@@ -59,18 +59,18 @@ test("a sorted range does bounded work per step and matches a single-step read",
   for (const sortTarget of [SortTarget.KEY, ...targets]) {
     for (const sortOrder of [SortOrder.ASCEND, SortOrder.DESCEND]) {
       for (const limit of [0, 7, 600]) {
-        const what = `target ${sortTarget}, order ${sortOrder}, limit ${limit}`;
+        const message = `target ${sortTarget}, order ${sortOrder}, limit ${limit}`;
         const found = inSteps(s, { ...ALL, sortTarget, sortOrder, limit });
-        const { result, atOnce, steps, mostLoads } = found;
+        const { result, singleStep, steps, mostLoads } = found;
         assert.deepEqual(
           Buffer.concat(result.kvs.views()),
-          Buffer.concat(atOnce.kvs.views()),
-          what,
+          Buffer.concat(singleStep.kvs.views()),
+          message,
         );
-        assert.deepEqual([result.more, result.total], [atOnce.more, KEYS], what);
-        assert.ok(mostLoads <= BUDGET, `${what}: ${mostLoads} records in one step`);
+        assert.deepEqual([result.more, result.total], [singleStep.more, KEYS], message);
+        assert.ok(mostLoads <= BUDGET, `${message}: ${mostLoads} records in one step`);
         const isShort = limit > 0 && sortTarget === SortTarget.KEY;
-        assert.ok(isShort || steps > KEYS / BUDGET, `${what}: ${steps} steps`);
+        assert.ok(isShort || steps > KEYS / BUDGET, `${message}: ${steps} steps`);
       }
     }
   }

@@ -13,7 +13,7 @@ import type { KeyHistory } from "../mvcc/key-history.ts";
 import { KeyValueList } from "../mvcc/key-value-list.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import type { RangeResult } from "./range.ts";
-import { KeyScan, MadeKeyValues, RecordLoader } from "./range-cursor.ts";
+import { KeyScan, KeysOnlyEncoder, RecordLoader } from "./range-cursor.ts";
 
 /** Keys whose records are loaded together. */
 const CHUNK_KEYS = 256;
@@ -25,12 +25,12 @@ const recordView = new KeyValueView();
 export class SortedCursor extends KeyScan {
   readonly #selection = new Selection();
   readonly #loader: RecordLoader;
-  readonly #made = new MadeKeyValues();
+  readonly #keysOnlyEncoder = new KeysOnlyEncoder();
   /** The loaded records, or null unless sorting by value. */
   readonly #values: ValueColumn | null;
-  readonly #one = new KeyValueList();
+  readonly #scratch = new KeyValueList();
   #phase: "scan" | "values" | "heads" | "sort" | "output" = "scan";
-  #sorter: IncrementalSort | StepSelect | null = null;
+  #sorter: IncrementalSort | TopKSelect | null = null;
   /** The next key to load in the phases "values" and "output". */
   #next = 0;
   #count = 0;
@@ -126,7 +126,7 @@ export class SortedCursor extends KeyScan {
     this.#phase = "output";
   }
 
-  #newSorter(): IncrementalSort | StepSelect {
+  #newSorter(): IncrementalSort | TopKSelect {
     const effort = new StepBudget();
     const selection = this.#selection;
     const values = this.#values;
@@ -135,16 +135,16 @@ export class SortedCursor extends KeyScan {
         ? (a, b) => selection.rankAt(a) - selection.rankAt(b)
         : (a, b) => values.compare(a, b, effort);
     // The sort is stable, so ties stay in key order in both directions.
-    const isDown = this.view.sortOrder === SortOrder.DESCEND;
-    const compare: Compare = isDown ? (a, b) => ascending(b, a) : ascending;
-    const isFew = this.#count <= SELECT_MAX && this.#count < selection.count;
-    if (isFew) return new StepSelect(selection.count, this.#count, compare, effort);
+    const isDescending = this.view.sortOrder === SortOrder.DESCEND;
+    const compare: Compare = isDescending ? (a, b) => ascending(b, a) : ascending;
+    const usesTopK = this.#count <= MAX_TOP_K && this.#count < selection.count;
+    if (usesTopK) return new TopKSelect(selection.count, this.#count, compare, effort);
     return new IncrementalSort(selection.count, compare, effort);
   }
 
   /** Maps an index in the response to the key's position in the selection. */
-  #positionOf(place: number): number {
-    return this.#sorter === null ? this.#selection.count - 1 - place : this.#sorter.order[place]!;
+  #positionOf(index: number): number {
+    return this.#sorter === null ? this.#selection.count - 1 - index : this.#sorter.order[index]!;
   }
 
   #output(budget: number): number {
@@ -167,7 +167,13 @@ export class SortedCursor extends KeyScan {
     const { history } = index;
     history.find(slot, this.revision);
     const { foundCreated, foundMain, foundVersion } = history;
-    this.#made.push(this.result.kvs, index.keyOf(slot), foundCreated, foundMain, foundVersion);
+    this.#keysOnlyEncoder.push(
+      this.result.kvs,
+      index.keyOf(slot),
+      foundCreated,
+      foundMain,
+      foundVersion,
+    );
     return 1;
   }
 
@@ -178,12 +184,12 @@ export class SortedCursor extends KeyScan {
       this.#values!.copyTo(position, kvs);
       return 1;
     }
-    const one = this.#one;
+    const one = this.#scratch;
     one.clear();
     this.#values!.copyTo(position, one);
     const record = one.buffers[0]!;
     viewKeyValue(record, one.starts[0]!, one.ends[0]!, recordView);
-    this.#made.pushWithoutValue(kvs, record, recordView);
+    this.#keysOnlyEncoder.pushWithoutValue(kvs, record, recordView);
     return 1;
   }
 }
@@ -239,15 +245,15 @@ class Selection {
 // for a small limit.
 
 /** The largest k, because the candidates are sorted in one step. */
-const SELECT_MAX = 1000;
+const MAX_TOP_K = 1000;
 
-class StepSelect implements Job {
+class TopKSelect implements Job {
   readonly #count: number;
   readonly #limit: number;
   readonly #compare: Compare;
   readonly #effort: StepBudget;
   /** The best `limit` indexes so far, sorted, followed by unsorted candidates. */
-  #kept: number[] = [];
+  #best: number[] = [];
   #isFull = false;
   #next = 0;
 
@@ -260,7 +266,7 @@ class StepSelect implements Job {
 
   /** Up to `limit` indexes in order. Valid once `step` has returned true. */
   get order(): readonly number[] {
-    return this.#kept;
+    return this.#best;
   }
 
   step(): boolean {
@@ -268,19 +274,19 @@ class StepSelect implements Job {
     effort.reset();
     for (; this.#next < this.#count; this.#next++) {
       if (effort.remaining-- <= 0) return false;
-      const worst = this.#kept[this.#limit - 1];
+      const worst = this.#best[this.#limit - 1];
       if (this.#isFull && this.#compare(worst!, this.#next) <= 0) continue;
-      this.#kept.push(this.#next);
-      if (this.#kept.length === 2 * this.#limit) this.#cut();
+      this.#best.push(this.#next);
+      if (this.#best.length === 2 * this.#limit) this.#cut();
     }
     this.#cut();
     return true;
   }
 
   #cut(): void {
-    this.#kept.sort(this.#compare);
-    this.#isFull = this.#kept.length >= this.#limit;
-    if (this.#isFull) this.#kept.length = this.#limit;
+    this.#best.sort(this.#compare);
+    this.#isFull = this.#best.length >= this.#limit;
+    if (this.#isFull) this.#best.length = this.#limit;
   }
 }
 
@@ -318,9 +324,9 @@ class ValueColumn {
   }
 
   /** Computes up to `maxCount` heads, after all records are appended. Returns true when done. */
-  makeHeads(countMax: number): boolean {
+  makeHeads(maxCount: number): boolean {
     if (this.#headCount === 0) this.#heads = new Float64Array(this.count);
-    const end = Math.min(this.count, this.#headCount + countMax);
+    const end = Math.min(this.count, this.#headCount + maxCount);
     for (; this.#headCount < end; this.#headCount++) {
       this.#heads[this.#headCount] = this.#headOf(this.#headCount);
     }
@@ -334,8 +340,8 @@ class ValueColumn {
   /** Appends record `at` to `target`. */
   copyTo(at: number, target: KeyValueList): void {
     const { records, starts, ends } = this.#blocks[at >>> BLOCK_BITS]!;
-    const place = at & BLOCK_MASK;
-    target.push(records[place]!, starts[place]!, ends[place]!);
+    const index = at & BLOCK_MASK;
+    target.push(records[index]!, starts[index]!, ends[index]!);
   }
 
   #push(record: Uint8Array, start: number, end: number): void {
@@ -369,12 +375,12 @@ class ValueColumn {
 
   #headOf(at: number): number {
     const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
-    const place = at & BLOCK_MASK;
-    const record = records[place]!;
-    const start = valueStarts[place]! + this.#shared;
+    const index = at & BLOCK_MASK;
+    const record = records[index]!;
+    const start = valueStarts[index]! + this.#shared;
     let head = 0;
     for (let i = start; i < start + HEAD_BYTES; i++) {
-      head = head * 256 + (i < valueEnds[place]! ? record[i]! : 0);
+      head = head * 256 + (i < valueEnds[index]! ? record[i]! : 0);
     }
     return head;
   }
@@ -389,7 +395,7 @@ class ValueColumn {
 
   #restOf(at: number): Uint8Array {
     const { records, valueStarts, valueEnds } = this.#blocks[at >>> BLOCK_BITS]!;
-    const place = at & BLOCK_MASK;
-    return records[place]!.subarray(valueStarts[place]! + this.#shared, valueEnds[place]!);
+    const index = at & BLOCK_MASK;
+    return records[index]!.subarray(valueStarts[index]! + this.#shared, valueEnds[index]!);
   }
 }

@@ -23,8 +23,8 @@ import type { RecordVisitor } from "../../storage/overlay.ts";
 import { keyOfRecord } from "../mvcc/hash.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { recordCost } from "../mvcc/record-store.ts";
-import { type EventPieces, type EventSender, PreviousRecords } from "./event-sender.ts";
-import { FanOut, type Gate } from "./fan-out.ts";
+import { type EventChunks, type EventSender, PreviousRecordCache } from "./event-sender.ts";
+import { type DeliveryGate, FanOut } from "./fan-out.ts";
 import { type Watcher, type WatchLimits, type WatchStream, WRITE_COST } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
@@ -42,7 +42,7 @@ interface Slice {
 
 interface CatchUpHooks {
   /** Reports whether the watcher's stream can accept another response. */
-  canTake(watcher: Watcher): boolean;
+  canSend(watcher: Watcher): boolean;
   /** The watcher has received everything up to the current revision. */
   caughtUp(watcher: Watcher): void;
   /** The watcher's next revision was compacted. */
@@ -51,7 +51,7 @@ interface CatchUpHooks {
   failed(watchers: readonly Watcher[], error: unknown): void;
 }
 
-export class CatchUp implements Gate {
+export class CatchUp implements DeliveryGate {
   /** Unblocked streams that have unsynced watchers. */
   readonly ready: Set<WatchStream> = new Set();
   readonly #mvcc: Mvcc;
@@ -59,28 +59,28 @@ export class CatchUp implements Gate {
   readonly #hooks: CatchUpHooks;
   readonly #limits: WatchLimits;
   #fanOut: FanOut;
-  #previous = new PreviousRecords();
+  #previous = new PreviousRecordCache();
   #round: Watcher[] = [];
   #at = 0;
   #slice: Slice | null = null;
   /** The unsynced watchers that did not fit in this round. They go first in the next round. */
-  #others: Iterator<Watcher> = this.#laggingWatchers();
+  #others: Iterator<Watcher> = this.#unsyncedWatchers();
   /** True if the last slice stopped because the next revision is large. */
   #isBeforeLarge = false;
   #large: LargeRevision[] = [];
   #isLargeNext = false;
 
-  constructor(parts: {
+  constructor(deps: {
     mvcc: Mvcc;
     sender: EventSender;
     limits: WatchLimits;
     hooks: CatchUpHooks;
   }) {
-    this.#mvcc = parts.mvcc;
-    this.#sender = parts.sender;
-    this.#hooks = parts.hooks;
-    this.#limits = parts.limits;
-    this.#fanOut = new FanOut(parts.mvcc, parts.limits);
+    this.#mvcc = deps.mvcc;
+    this.#sender = deps.sender;
+    this.#hooks = deps.hooks;
+    this.#limits = deps.limits;
+    this.#fanOut = new FanOut(deps.mvcc, deps.limits);
   }
 
   get hasWork(): boolean {
@@ -103,7 +103,7 @@ export class CatchUp implements Gate {
       through = this.#slice.throughRevision;
       this.#fanOut.deliver(this.#sender, this, this.#mvcc.currentRevision, this.#limits.stepCost);
     } catch (error) {
-      this.#giveUp(members, error);
+      this.#abandonSlice(members, error);
       return;
     }
     if (!this.#fanOut.isEmpty) return;
@@ -128,17 +128,17 @@ export class CatchUp implements Gate {
   }
 
   /** Abandons the slice after an error, so that the other watchers can continue. */
-  #giveUp(members: readonly Watcher[], error: unknown): void {
+  #abandonSlice(members: readonly Watcher[], error: unknown): void {
     for (const watcher of members) if (watcher.group !== null) this.#fanOut.index.remove(watcher);
     this.#slice = null;
     this.#fanOut = new FanOut(this.#mvcc, this.#limits);
-    this.#previous = new PreviousRecords();
+    this.#previous = new PreviousRecordCache();
     this.#hooks.failed(members, error);
   }
 
   #beginLarge(revision: number, members: readonly Watcher[]): void {
     const next = members.filter(({ state, nextRevision }) => {
-      return state === "lagging" && nextRevision === revision;
+      return state === "unsynced" && nextRevision === revision;
     });
     if (next.length === 0) return;
     this.#large.push(new LargeRevision(this.#mvcc, this.#limits, revision, next));
@@ -157,7 +157,7 @@ export class CatchUp implements Gate {
       }
     } else {
       const isSent = (watcher: Watcher): boolean => {
-        if (!this.#hooks.canTake(watcher)) return false;
+        if (!this.#hooks.canSend(watcher)) return false;
         large.sendTo(watcher, this.#sender);
         return true;
       };
@@ -172,7 +172,7 @@ export class CatchUp implements Gate {
 
   /** Implements `DeliveryGate`. A watcher with a blocked stream stays at `revision`. */
   admit(watcher: Watcher, revision: number): boolean {
-    if (this.#hooks.canTake(watcher)) return true;
+    if (this.#hooks.canSend(watcher)) return true;
     watcher.nextRevision = revision;
     watcher.isHeld = true;
     this.#fanOut.index.remove(watcher);
@@ -185,7 +185,7 @@ export class CatchUp implements Gate {
     while (this.#round.length < ROUND_WATCHERS) {
       const { done, value: watcher } = this.#others.next();
       if (done === true) {
-        this.#others = this.#laggingWatchers();
+        this.#others = this.#unsyncedWatchers();
         break;
       }
       this.#round.push(watcher);
@@ -193,11 +193,11 @@ export class CatchUp implements Gate {
     this.#round.sort((left, right) => left.nextRevision - right.nextRevision);
   }
 
-  *#laggingWatchers(): Iterator<Watcher> {
+  *#unsyncedWatchers(): Iterator<Watcher> {
     for (const stream of this.ready) {
       for (const watcher of stream.watchers.values()) {
         // A watcher in a group waits for a large revision.
-        if (watcher.state === "lagging" && watcher.group === null) yield watcher;
+        if (watcher.state === "unsynced" && watcher.group === null) yield watcher;
       }
     }
   }
@@ -214,7 +214,7 @@ export class CatchUp implements Gate {
       const first = members[0];
       if (first !== undefined && watcher.nextRevision >= first.nextRevision + sliceRecords) break;
       this.#at++;
-      if (watcher.state !== "lagging" || watcher.group !== null) continue;
+      if (watcher.state !== "unsynced" || watcher.group !== null) continue;
       if (watcher.stream.isBlocked || watcher.stream.isClosed) continue;
       if (watcher.nextRevision < this.#mvcc.compactRevision) {
         this.#hooks.compacted(watcher);
@@ -239,7 +239,7 @@ export class CatchUp implements Gate {
     let records = 0;
     let bytesRead = 0;
     let isPartial = false;
-    let ofRevision = 0;
+    let revisionRecordCount = 0;
     this.#isBeforeLarge = false;
     const { currentRevision } = this.#mvcc;
     const visit: RecordVisitor = (main, _sub, tombstone, bytes, start, end) => {
@@ -251,16 +251,16 @@ export class CatchUp implements Gate {
           return false;
         }
         last = main;
-        ofRevision = 0;
+        revisionRecordCount = 0;
       }
-      if (++ofRevision > revisionRecords) {
+      if (++revisionRecordCount > revisionRecords) {
         this.#isBeforeLarge = true;
         return false;
       }
       records += recordCost(end - start);
       const key = keyOfRecord(bytes, start, end);
       if (fanOut.offer(main, key, tombstone, bytes, start, end, before)) bytesRead += end - start;
-      before?.note(key, main, tombstone ? null : { bytes, start, end });
+      before?.add(key, main, tombstone ? null : { bytes, start, end });
       return true;
     };
     const store = this.#mvcc.records;
@@ -268,10 +268,10 @@ export class CatchUp implements Gate {
     if (this.#isBeforeLarge || !isRead) {
       // The last revision may be incomplete.
       isPartial = true;
-      if (last >= from) fanOut.forget(last--);
+      if (last >= from) fanOut.discard(last--);
     }
     const through = isPartial ? last : currentRevision;
-    if (isPartial) before?.passedThrough(through);
+    if (isPartial) before?.markScanned(through);
     else this.#previous.clear();
     return through;
   }
@@ -281,7 +281,7 @@ export class CatchUp implements Gate {
       watcher.isHeld = false;
       return;
     }
-    if (watcher.state !== "lagging" || watcher.nextRevision > through) return;
+    if (watcher.state !== "unsynced" || watcher.nextRevision > through) return;
     watcher.nextRevision = through + 1;
     if (through === this.#mvcc.currentRevision) this.#hooks.caughtUp(watcher);
   }
@@ -299,7 +299,7 @@ class LargeRevision {
   readonly #limits: WatchLimits;
   readonly #fanOut: FanOut;
   readonly #index = new WatcherIndex();
-  readonly #events = new Map<WatcherGroup, EventPieces>();
+  readonly #events = new Map<WatcherGroup, EventChunks>();
   #fromSub = 0;
   #isOffered = false;
   #next = 0;
@@ -331,18 +331,18 @@ class LargeRevision {
 
   /** Reads the next records. Closes itself if all members have left. */
   read(): void {
-    if (!this.members.some(({ state }) => state === "lagging")) {
+    if (!this.members.some(({ state }) => state === "unsynced")) {
       this.close();
       return;
     }
     if (this.#fanOut.isEmpty) this.#offerSome();
-    this.#fanOut.encode(this.#limits.fragmentBytes, (group, piece, count) => {
+    this.#fanOut.encode(this.#limits.fragmentBytes, (group, chunk, count) => {
       const events = this.#events.get(group);
       if (events === undefined) {
-        this.#events.set(group, { pieces: [piece], count });
+        this.#events.set(group, { chunks: [chunk], count });
         return;
       }
-      events.pieces.push(piece);
+      events.chunks.push(chunk);
       events.count += count;
     });
   }
@@ -386,7 +386,7 @@ class LargeRevision {
   sendTo(watcher: Watcher, sender: EventSender): void {
     const events = this.#events.get(watcher.group!);
     if (events === undefined) return;
-    watcher.hasNews = true;
+    watcher.hasRecentEvents = true;
     sender.sendChunks(watcher, events, this.#mvcc.currentRevision);
   }
 

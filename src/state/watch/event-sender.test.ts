@@ -1,21 +1,21 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { PreviousRecords } from "./event-sender.ts";
+import { PreviousRecordCache } from "./event-sender.ts";
 
 /** Returns how many of 1000 records stay cached when every `perArray` records share 1 MiB. */
-function remembered(perArray: number): number {
-  const previous = new PreviousRecords();
+function cachedCount(perArray: number): number {
+  const previous = new PreviousRecordCache();
   const memory = new ArrayBuffer(1 << 20);
   let bytes = new Uint8Array(memory);
   const keys = Array.from({ length: 1000 }, (_, at) => `key ${at}`);
   for (const [at, key] of keys.entries()) {
     if (at % perArray === 0) bytes = new Uint8Array(memory);
-    previous.note(key, 1 + at, { bytes, start: 0, end: bytes.length / perArray });
+    previous.add(key, 1 + at, { bytes, start: 0, end: bytes.length / perArray });
   }
   return keys.filter((key) => previous.find(key, 2000) !== undefined).length;
 }
 
 test("the cache of previous records retains a bounded amount of memory", () => {
-  assert.equal(remembered(500), 1000);
-  assert.ok(remembered(1) <= 17, `${remembered(1)} records of 1 MiB are cached`);
+  assert.equal(cachedCount(500), 1000);
+  assert.ok(cachedCount(1) <= 17, `${cachedCount(1)} records of 1 MiB are cached`);
 });

@@ -22,11 +22,11 @@ const FRAGMENT_BYTES = 2;
 /** Copying this many bytes takes about as long as the fixed work for a small response. */
 const COST_BYTES = 512;
 /** A response below this offset starts a new output buffer, and therefore costs a socket write. */
-const BUFFER_BEGIN = 64;
+const NEW_BUFFER_OFFSET = 64;
 
 /** Encoded events that all watchers of a group share. */
-export interface EventPieces {
-  readonly pieces: Uint8Array[];
+export interface EventChunks {
+  readonly chunks: Uint8Array[];
   count: number;
 }
 
@@ -40,7 +40,7 @@ export class EventSender {
   readonly #templates: (Uint8Array | undefined)[] = [];
   #batch: EventBatch | undefined;
   #column: EncodedColumn | undefined;
-  #places: readonly number[] = [];
+  #eventIndexes: readonly number[] = [];
   #from = 0;
   #to = 0;
   #revision = 0;
@@ -49,17 +49,17 @@ export class EventSender {
   #eventsSize = 0;
   #isShared = false;
 
-  constructor(parts: { header: HeaderTemplate; term: () => number; limits: WatchLimits }) {
-    this.#header = parts.header;
-    this.#term = parts.term;
-    this.#limits = parts.limits;
+  constructor(deps: { header: HeaderTemplate; term: () => number; limits: WatchLimits }) {
+    this.#header = deps.header;
+    this.#term = deps.term;
+    this.#limits = deps.limits;
   }
 
   /** Selects the events for `sendTo`: the batch entries listed in `eventIndexes[from … to)`. */
   prepare(
     batch: EventBatch,
     column: EncodedColumn,
-    places: readonly number[],
+    eventIndexes: readonly number[],
     from: number,
     to: number,
     revision: number,
@@ -67,7 +67,7 @@ export class EventSender {
   ): void {
     this.#batch = batch;
     this.#column = column;
-    this.#places = places;
+    this.#eventIndexes = eventIndexes;
     this.#from = from;
     this.#to = to;
     this.#revision = revision;
@@ -75,7 +75,7 @@ export class EventSender {
     this.#headerSize = this.#header.size(revision, this.#termNow);
     this.#eventsSize = 0;
     for (let i = from; i < to; i++) {
-      this.#eventsSize += column.ends[places[i]!]! - column.starts[places[i]!]!;
+      this.#eventsSize += column.ends[eventIndexes[i]!]! - column.starts[eventIndexes[i]!]!;
     }
     this.#isShared = isShared;
     this.#templates.length = 0;
@@ -108,22 +108,22 @@ export class EventSender {
    * Sends one revision's pre-encoded events. If they exceed the fragment size and the watcher
    * allows fragmentation, the response is split at chunk boundaries.
    */
-  sendChunks(watcher: Watcher, { pieces, count }: EventPieces, revision: number): void {
+  sendChunks(watcher: Watcher, { chunks, count }: EventChunks, revision: number): void {
     this.eventsSent += count;
     const term = this.#term();
     const fixed = this.#header.size(revision, term) + sizeOfId(watcher.id) + FRAGMENT_BYTES;
     const limit = watcher.wantsFragments ? this.#limits.fragmentBytes : Number.POSITIVE_INFINITY;
     let from = 0;
-    while (from < pieces.length) {
+    while (from < chunks.length) {
       let to = from + 1;
-      let size = pieces[from]!.length;
-      while (to < pieces.length && fixed + size + pieces[to]!.length < limit) {
-        size += pieces[to++]!.length;
+      let size = chunks[from]!.length;
+      while (to < chunks.length && fixed + size + chunks[to]!.length < limit) {
+        size += chunks[to++]!.length;
       }
       const head = new Uint8Array(fixed);
-      const isLast = to === pieces.length;
+      const isLast = to === chunks.length;
       const headEnd = this.#writeHead(head, 0, watcher.id, revision, term, !isLast);
-      sendChunks(watcher.stream.sink, [head.subarray(0, headEnd), ...pieces.slice(from, to)]);
+      sendChunks(watcher.stream.sink, [head.subarray(0, headEnd), ...chunks.slice(from, to)]);
       this.responsesSent++;
       from = to;
     }
@@ -160,8 +160,8 @@ export class EventSender {
   }
 
   #sizeOf(index: number): number {
-    const place = this.#places[index]!;
-    return this.#column!.ends[place]! - this.#column!.starts[place]!;
+    const eventIndex = this.#eventIndexes[index]!;
+    return this.#column!.ends[eventIndex]! - this.#column!.starts[eventIndex]!;
   }
 
   #writeHead(
@@ -195,35 +195,35 @@ export class EventSender {
     let offset = this.#writeHead(target, at, id, this.#revision, this.#termNow, isFragment);
     const { arena } = this.#batch!;
     const { starts, ends } = this.#column!;
-    const places = this.#places;
+    const eventIndexes = this.#eventIndexes;
     let i = from;
     while (i < to) {
       // Copy each run of adjacent events in one call.
-      const start = starts[places[i]!]!;
-      let end = ends[places[i]!]!;
-      for (i++; i < to && starts[places[i]!] === end; i++) end = ends[places[i]!]!;
+      const start = starts[eventIndexes[i]!]!;
+      let end = ends[eventIndexes[i]!]!;
+      for (i++; i < to && starts[eventIndexes[i]!] === end; i++) end = ends[eventIndexes[i]!]!;
       offset = copyRange(target, offset, arena, start, end);
     }
   }
 }
 
-function sendChunks(sink: WatchSink, pieces: readonly Uint8Array[]): void {
+function sendChunks(sink: WatchSink, chunks: readonly Uint8Array[]): void {
   let sizeBytes = 0;
-  for (const piece of pieces) sizeBytes += piece.length;
+  for (const chunk of chunks) sizeBytes += chunk.length;
   if (sink.sendMessageChunks !== undefined) {
-    sink.sendMessageChunks(pieces, sizeBytes);
+    sink.sendMessageChunks(chunks, sizeBytes);
     return;
   }
   let at = sink.reserve(sizeBytes);
-  for (const piece of pieces) {
-    sink.buffer.set(piece, at);
-    at += piece.length;
+  for (const chunk of chunks) {
+    sink.buffer.set(chunk, at);
+    at += chunk.length;
   }
   sink.sendMessage();
 }
 
 function costOf(at: number, sizeBytes: number): number {
-  return 1 + Math.floor(sizeBytes / COST_BYTES) + (at < BUFFER_BEGIN ? WRITE_COST : 0);
+  return 1 + Math.floor(sizeBytes / COST_BYTES) + (at < NEW_BUFFER_OFFSET ? WRITE_COST : 0);
 }
 
 function sizeOfId(id: number): number {
@@ -251,7 +251,7 @@ const largerArenas = new BufferPool();
 /**
  * `clear` may leave this many stale references to small records for the next batch to overwrite.
  */
-const KEPT_MAX = 64;
+const MAX_STALE_REFS = 64;
 
 /** Positions of the encoded events in the arena; -1 means not encoded yet. */
 class EncodedColumn {
@@ -266,8 +266,8 @@ export class EventBatch {
   readonly revisions: number[] = [];
   readonly plain: EncodedColumn = new EncodedColumn();
   readonly withPrevious: EncodedColumn = new EncodedColumn();
-  readonly #usualArena = new Uint8Array(ARENA_BYTES);
-  arena: Uint8Array = this.#usualArena;
+  readonly #defaultArena = new Uint8Array(ARENA_BYTES);
+  arena: Uint8Array = this.#defaultArena;
   readonly #mvcc: Mvcc;
   readonly #keys: string[] = [];
   readonly #buffers: Uint8Array[] = [];
@@ -291,7 +291,7 @@ export class EventBatch {
     bytes: Uint8Array,
     start: number,
     end: number,
-    before: PreviousRecords | null,
+    before: PreviousRecordCache | null,
   ): number {
     const at = this.count++;
     this.sizeBytes += end - start;
@@ -308,7 +308,7 @@ export class EventBatch {
   }
 
   clear(): void {
-    if (this.count > KEPT_MAX || this.sizeBytes > ARENA_BYTES) {
+    if (this.count > MAX_STALE_REFS || this.sizeBytes > ARENA_BYTES) {
       this.#keys.length = 0;
       this.#buffers.length = 0;
       this.#previous.length = 0;
@@ -316,12 +316,12 @@ export class EventBatch {
     this.count = 0;
     this.sizeBytes = 0;
     this.#used = 0;
-    if (this.arena !== this.#usualArena) largerArenas.release(this.arena);
-    this.arena = this.#usualArena;
+    if (this.arena !== this.#defaultArena) largerArenas.release(this.arena);
+    this.arena = this.#defaultArena;
   }
 
   /** Returns a copy of the bytes encoded so far. */
-  takeArena(): Uint8Array {
+  copyArena(): Uint8Array {
     return this.arena.slice(0, this.#used);
   }
 
@@ -385,8 +385,8 @@ export class EventBatch {
   #previousOf(at: number): RecordView | null {
     const before = this.revisions[at]! - 1;
     if (before < this.#mvcc.compactRevision || this.#isCreation(at)) return null;
-    const known = this.#previous[at];
-    if (known !== undefined) return known;
+    const cached = this.#previous[at];
+    if (cached !== undefined) return cached;
     const slot = this.#mvcc.index.findText(this.#keys[at]!);
     if (!this.#mvcc.findRecordOf(slot, before)) return null;
     const { foundBytes, foundStart, foundEnd } = this.#mvcc.records;
@@ -410,7 +410,7 @@ interface RecordView {
   readonly end: number;
 }
 
-interface Passed {
+interface CacheEntry {
   revision: number;
   /** null for a tombstone. */
   record: RecordView | null;
@@ -419,20 +419,20 @@ interface Passed {
 }
 
 /** The cache is cleared when it reaches this many keys. */
-const KEYS_MAX = 4096;
+const MAX_CACHED_KEYS = 4096;
 /** The cache is also cleared when the buffers that its records keep alive exceed this size. */
-const PASSED_BYTES_MAX = 16 * 1024 * 1024;
+const MAX_RETAINED_BYTES = 16 * 1024 * 1024;
 
-export class PreviousRecords {
-  readonly #passed = new Map<string, Passed>();
+export class PreviousRecordCache {
+  readonly #entries = new Map<string, CacheEntry>();
   #throughRevision = 0;
   /** The total size of the buffers that cached records refer to, and the most recent buffer. */
-  #passedBytes = 0;
+  #retainedBytes = 0;
   #lastBytes: Uint8Array | undefined;
 
   clear(): void {
-    this.#passed.clear();
-    this.#passedBytes = 0;
+    this.#entries.clear();
+    this.#retainedBytes = 0;
     this.#lastBytes = undefined;
   }
 
@@ -442,32 +442,32 @@ export class PreviousRecords {
   }
 
   /** Records that everything up to this revision was read. */
-  passedThrough(revision: number): void {
+  markScanned(revision: number): void {
     this.#throughRevision = revision;
   }
 
   /** Returns the key's record before `revision`, null if there is none, or undefined on a miss. */
   find(key: string, revision: number): RecordView | null | undefined {
-    const passed = this.#passed.get(key);
-    if (passed === undefined) return undefined;
-    return passed.revision < revision ? passed.record : passed.before;
+    const entry = this.#entries.get(key);
+    if (entry === undefined) return undefined;
+    return entry.revision < revision ? entry.record : entry.before;
   }
 
   /** Caches a scanned record. Call it after `find` for the same event. */
-  note(key: string, revision: number, record: RecordView | null): void {
+  add(key: string, revision: number, record: RecordView | null): void {
     if (record !== null && record.bytes !== this.#lastBytes) {
-      if (this.#passedBytes > PASSED_BYTES_MAX) this.clear();
-      this.#passedBytes += record.bytes.length;
+      if (this.#retainedBytes > MAX_RETAINED_BYTES) this.clear();
+      this.#retainedBytes += record.bytes.length;
       this.#lastBytes = record.bytes;
     }
-    const passed = this.#passed.get(key);
-    if (passed === undefined) {
-      if (this.#passed.size >= KEYS_MAX) this.clear();
-      this.#passed.set(key, { revision, record, before: undefined });
+    const entry = this.#entries.get(key);
+    if (entry === undefined) {
+      if (this.#entries.size >= MAX_CACHED_KEYS) this.clear();
+      this.#entries.set(key, { revision, record, before: undefined });
       return;
     }
-    if (passed.revision < revision) passed.before = passed.record;
-    passed.revision = revision;
-    passed.record = record;
+    if (entry.revision < revision) entry.before = entry.record;
+    entry.revision = revision;
+    entry.record = record;
   }
 }

@@ -9,12 +9,12 @@
 // may be offered.
 
 import type { Mvcc } from "../mvcc/mvcc.ts";
-import { EventBatch, type EventSender, type PreviousRecords } from "./event-sender.ts";
+import { EventBatch, type EventSender, type PreviousRecordCache } from "./event-sender.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
 import { type WatcherGroup, WatcherIndex } from "./watcher-index.ts";
 
 /** Applies backpressure. It is consulted before each response. */
-export interface Gate {
+export interface DeliveryGate {
   /**
    * Reports whether the watcher's stream can accept a response. If not, the gate must remove the
    * watcher from the index. `revision` is the first revision that the watcher has not received.
@@ -72,20 +72,21 @@ export class FanOut {
     bytes: Uint8Array,
     start: number,
     end: number,
-    before: PreviousRecords | null,
+    before: PreviousRecordCache | null,
   ): boolean {
     const found = this.#found;
     found.length = 0;
     this.index.find(key, found);
-    let place = -1;
+    let eventIndex = -1;
     for (let i = 0; i < found.length; i++) {
       const group = found[i]!;
       if (!group.wants(revision, tombstone)) continue;
-      if (place < 0) place = this.#batch.add(revision, key, tombstone, bytes, start, end, before);
+      if (eventIndex < 0)
+        eventIndex = this.#batch.add(revision, key, tombstone, bytes, start, end, before);
       if (group.pendingCount === 0) this.#dirty.push(group);
-      group.addPending(place);
+      group.addPending(eventIndex);
     }
-    return place >= 0;
+    return eventIndex >= 0;
   }
 
   /**
@@ -93,7 +94,7 @@ export class FanOut {
    * again until `isEmpty`. Each response header carries `headerRevision`, or the revision of the
    * response's last event if `headerRevision` is 0.
    */
-  deliver(sender: EventSender, gate: Gate, headerRevision: number, budget: number): number {
+  deliver(sender: EventSender, gate: DeliveryGate, headerRevision: number, budget: number): number {
     const dirty = this.#dirty;
     if (dirty.length === 0) return budget;
     let left = budget;
@@ -110,7 +111,7 @@ export class FanOut {
   }
 
   /** Discards the pending events of `revision`, which must be the newest. */
-  forget(revision: number): void {
+  discard(revision: number): void {
     const { revisions } = this.#batch;
     for (const group of this.#dirty) {
       const { pending } = group;
@@ -128,8 +129,8 @@ export class FanOut {
    * not cached.
    */
   encode(
-    pieceBytes: number,
-    take: (group: WatcherGroup, piece: Uint8Array, count: number) => void,
+    chunkBytes: number,
+    onChunk: (group: WatcherGroup, chunk: Uint8Array, count: number) => void,
   ): void {
     const dirty = this.#dirty;
     if (dirty.length === 0) return;
@@ -138,28 +139,29 @@ export class FanOut {
       // Encode in event order, so that each group's events are usually contiguous.
       for (const wantsPrevious of [false, true]) {
         if (!dirty.some((group) => group.wantsPrevious === wantsPrevious)) continue;
-        for (let place = 0; place < batch.count; place++) batch.encode(place, wantsPrevious);
+        for (let eventIndex = 0; eventIndex < batch.count; eventIndex++)
+          batch.encode(eventIndex, wantsPrevious);
       }
     });
     if (!isEncoded) return;
     this.#dirty = [];
-    const bytes = batch.takeArena();
+    const bytes = batch.copyArena();
     for (const group of dirty) {
       const { starts, ends } = group.wantsPrevious ? batch.withPrevious : batch.plain;
       let start = starts[group.pending[0]!]!;
       let end = start;
       let count = 0;
       for (let i = 0; i < group.pendingCount; i++) {
-        const place = group.pending[i]!;
-        if (count > 0 && (starts[place] !== end || ends[place]! - start > pieceBytes)) {
-          take(group, bytes.subarray(start, end), count);
-          start = starts[place]!;
+        const eventIndex = group.pending[i]!;
+        if (count > 0 && (starts[eventIndex] !== end || ends[eventIndex]! - start > chunkBytes)) {
+          onChunk(group, bytes.subarray(start, end), count);
+          start = starts[eventIndex]!;
           count = 0;
         }
-        end = ends[place]!;
+        end = ends[eventIndex]!;
         count++;
       }
-      take(group, bytes.subarray(start, end), count);
+      onChunk(group, bytes.subarray(start, end), count);
       group.clearPending();
     }
     batch.clear();
@@ -169,7 +171,7 @@ export class FanOut {
   #deliverTo(
     group: WatcherGroup,
     sender: EventSender,
-    gate: Gate,
+    gate: DeliveryGate,
     headerRevision: number,
     budget: number,
   ): number {
@@ -198,7 +200,7 @@ export class FanOut {
           left--;
           continue;
         }
-        watcher.hasNews = true;
+        watcher.hasRecentEvents = true;
         left -= sender.sendTo(watcher);
       }
       this.#from = to;

@@ -15,29 +15,29 @@ export interface KeyEvent {
 }
 
 /** A null event means that events may have been missed, so the listener must re-read its keys. */
-export type Listener = (event: KeyEvent | null) => void;
+export type KeyListener = (event: KeyEvent | null) => void;
 
 /** Listeners called per step. Each may search a lock's queue, which takes under a millisecond. */
 const CALLS_PER_STEP = 16;
 /** The maximum length of the notification queue. */
-const EVENTS_MAX = 10_000;
+const MAX_QUEUED_EVENTS = 10_000;
 
 /** A queued event and the listeners to call for it. */
-interface Notice {
-  readonly set: ReadonlySet<Listener>;
+interface Notification {
+  readonly set: ReadonlySet<KeyListener>;
   readonly event: KeyEvent | null;
   /**
    * A snapshot of `set`, taken at the first call, because callbacks may add and remove listeners.
    */
-  listeners: readonly Listener[] | undefined;
+  listeners: readonly KeyListener[] | undefined;
   next: number;
 }
 
-export class Listeners {
-  readonly #exact = new Map<string, Set<Listener>>();
-  readonly #ranges = new IntervalTree<Set<Listener>>();
-  readonly #found: Set<Listener>[] = [];
-  #notices: Notice[] = [];
+export class KeyListeners {
+  readonly #exact = new Map<string, Set<KeyListener>>();
+  readonly #ranges = new IntervalTree<Set<KeyListener>>();
+  readonly #found: Set<KeyListener>[] = [];
+  #queue: Notification[] = [];
   #first = 0;
   #isCalling = false;
 
@@ -48,7 +48,7 @@ export class Listeners {
   /**
    * Subscribes to [from, to), or to one key if `to` equals `from`. Returns an unsubscribe function.
    */
-  add(from: string, to: string | undefined, listener: Listener): () => void {
+  add(from: string, to: string | undefined, listener: KeyListener): () => void {
     let set = from === to ? this.#exact.get(from) : this.#ranges.get(from, to);
     if (set === undefined) {
       set = new Set();
@@ -65,8 +65,8 @@ export class Listeners {
   }
 
   /** True if there are queued notifications. */
-  get isBehind(): boolean {
-    return this.#first < this.#notices.length;
+  get hasPending(): boolean {
+    return this.#first < this.#queue.length;
   }
 
   /** Queues the event for its listeners, which `step` calls. */
@@ -77,14 +77,14 @@ export class Listeners {
     if (exact !== undefined) found.push(exact);
     this.#ranges.find(event.key, found);
     if (found.length === 0) return;
-    if (this.#notices.length - this.#first >= EVENTS_MAX) this.offerAll();
-    else for (const set of found) this.#notices.push(newNotice(set, event));
+    if (this.#queue.length - this.#first >= MAX_QUEUED_EVENTS) this.invalidateAll();
+    else for (const set of found) this.#queue.push(newNotification(set, event));
   }
 
   /** Replaces the queue with a null event for every listener. */
-  offerAll(): void {
+  invalidateAll(): void {
     const sets = [...this.#exact.values(), ...this.#ranges.values()];
-    this.#notices = sets.map((set) => newNotice(set, null));
+    this.#queue = sets.map((set) => newNotification(set, null));
     this.#first = 0;
   }
 
@@ -93,24 +93,27 @@ export class Listeners {
     if (this.#isCalling) return;
     this.#isCalling = true;
     try {
-      for (let left = CALLS_PER_STEP; left > 0 && this.isBehind; left--) this.#callNext();
+      for (let left = CALLS_PER_STEP; left > 0 && this.hasPending; left--) this.#callNext();
     } finally {
       this.#isCalling = false;
     }
   }
 
   #callNext(): void {
-    const notice = this.#notices[this.#first]!;
-    notice.listeners ??= [...notice.set];
-    const listener = notice.listeners[notice.next++];
-    if (notice.next >= notice.listeners.length && ++this.#first === this.#notices.length) {
-      this.#notices = [];
+    const notification = this.#queue[this.#first]!;
+    notification.listeners ??= [...notification.set];
+    const listener = notification.listeners[notification.next++];
+    if (
+      notification.next >= notification.listeners.length &&
+      ++this.#first === this.#queue.length
+    ) {
+      this.#queue = [];
       this.#first = 0;
     }
-    if (listener !== undefined && notice.set.has(listener)) listener(notice.event);
+    if (listener !== undefined && notification.set.has(listener)) listener(notification.event);
   }
 }
 
-function newNotice(set: ReadonlySet<Listener>, event: KeyEvent | null): Notice {
+function newNotification(set: ReadonlySet<KeyListener>, event: KeyEvent | null): Notification {
   return { set, event, listeners: undefined, next: 0 };
 }

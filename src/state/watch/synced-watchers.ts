@@ -15,23 +15,23 @@
 
 import { assert } from "../../base/assert.ts";
 import { Heap } from "../../base/heap.ts";
-import type { Changes } from "../mvcc/changes.ts";
+import type { TxnChanges } from "../mvcc/changes.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import type { EventSender } from "./event-sender.ts";
-import { FanOut, type Gate } from "./fan-out.ts";
+import { type DeliveryGate, FanOut } from "./fan-out.ts";
 import type { KeyEvent } from "./listeners.ts";
 import type { Watcher, WatchLimits } from "./watcher.ts";
 
 interface SyncedHooks {
   /** Reports whether the watcher's stream can accept another response. */
-  canTake(watcher: Watcher): boolean;
+  canSend(watcher: Watcher): boolean;
   /** The watcher has become unsynced and must read history starting at `nextRevision`. */
   fellBehind(watcher: Watcher, nextRevision: number): void;
   /** Returns the watchers of all streams. */
   all(): Iterator<Watcher>;
 }
 
-export class SyncedWatchers implements Gate {
+export class SyncedWatchers implements DeliveryGate {
   /** True while a delivery needs further calls of `step`. */
   isDelivering = false;
   readonly #mvcc: Mvcc;
@@ -48,23 +48,23 @@ export class SyncedWatchers implements Gate {
   /** The first revision whose events were dropped, or 0 if none were. */
   #missingFrom = 0;
   /** The watchers still to be marked unsynced after events were dropped. */
-  #leaving: Iterator<Watcher> | undefined;
+  #unsyncing: Iterator<Watcher> | undefined;
 
-  constructor(parts: {
+  constructor(deps: {
     mvcc: Mvcc;
     sender: EventSender;
     limits: WatchLimits;
     hooks: SyncedHooks;
   }) {
-    this.#mvcc = parts.mvcc;
-    this.#sender = parts.sender;
-    this.#limits = parts.limits;
-    this.#hooks = parts.hooks;
-    this.#fanOut = new FanOut(parts.mvcc, parts.limits);
+    this.#mvcc = deps.mvcc;
+    this.#sender = deps.sender;
+    this.#limits = deps.limits;
+    this.#hooks = deps.hooks;
+    this.#fanOut = new FanOut(deps.mvcc, deps.limits);
   }
 
   /** The number of events that are being delivered or will be by the next flush. */
-  get gatheredCount(): number {
+  get pendingEventCount(): number {
     return this.#fanOut.count;
   }
 
@@ -102,13 +102,13 @@ export class SyncedWatchers implements Gate {
   /** Removes a synced or future watcher. */
   remove(watcher: Watcher): void {
     const { state } = watcher;
-    watcher.state = "gone";
-    if (state === "future") this.#future.noteGone();
+    watcher.state = "inactive";
+    if (state === "future") this.#future.noteCanceled();
     else this.#fanOut.index.remove(watcher);
   }
 
   /** Takes the changes of a transaction, before its revision is current. */
-  offer(changes: Changes): void {
+  offer(changes: TxnChanges): void {
     if (this.#missingFrom > 0) return;
     if (this.#fanOut.index.count === 0 && !this.isDelivering) return;
     const { revision, count, slots, buffers, starts, ends, tombstones } = changes;
@@ -155,8 +155,8 @@ export class SyncedWatchers implements Gate {
       left = this.#fanOut.deliver(this.#sender, this, 0, left);
       if (!this.#fanOut.isEmpty) return;
       if (this.#missingFrom === this.#offeredRevision + 1) {
-        left = this.#leaveAll(left);
-        if (this.#leaving !== undefined) return;
+        left = this.#unsyncAll(left);
+        if (this.#unsyncing !== undefined) return;
       }
       left = this.#admitFuture(left);
       if (this.#future.firstRevision <= this.#offeredRevision + 1) continue;
@@ -170,7 +170,7 @@ export class SyncedWatchers implements Gate {
 
   /** Implements `DeliveryGate`. A watcher with a blocked stream becomes unsynced. */
   admit(watcher: Watcher, revision: number): boolean {
-    if (this.#hooks.canTake(watcher)) return true;
+    if (this.#hooks.canSend(watcher)) return true;
     this.#fanOut.index.remove(watcher);
     this.#hooks.fellBehind(watcher, revision);
     return false;
@@ -207,13 +207,13 @@ export class SyncedWatchers implements Gate {
   }
 
   /** Marks all synced watchers unsynced after events were dropped. Returns the remaining budget. */
-  #leaveAll(budget: number): number {
-    this.#leaving ??= this.#hooks.all();
+  #unsyncAll(budget: number): number {
+    this.#unsyncing ??= this.#hooks.all();
     for (let left = budget; left > 0; left--) {
-      const { done, value: watcher } = this.#leaving.next();
+      const { done, value: watcher } = this.#unsyncing.next();
       if (done === true) {
         assert(this.#fanOut.index.count === 0, "watchers are still synced after dropped events");
-        this.#leaving = undefined;
+        this.#unsyncing = undefined;
         this.#missingFrom = 0;
         this.#offeredRevision = this.#mvcc.currentRevision;
         return left;
@@ -264,11 +264,11 @@ export class SyncedWatchers implements Gate {
 /**
  * Canceled watchers are deleted lazily. The heap is purged only once it has more than this many.
  */
-const GONE_MAX = 1000;
+const MAX_CANCELED_IN_HEAP = 1000;
 
 class FutureWatchers {
   readonly #heap = new Heap<Watcher>((a, b) => a.nextRevision < b.nextRevision);
-  #goneCount = 0;
+  #canceledCount = 0;
 
   /** The lowest revision that a watcher waits for; Infinity if there is none. */
   get firstRevision(): number {
@@ -290,17 +290,17 @@ class FutureWatchers {
       if (isWaiting && watcher.nextRevision > revision) return undefined;
       this.#heap.pop();
       if (isWaiting) return watcher;
-      this.#goneCount--;
+      this.#canceledCount--;
     }
   }
 
   /**
    * Called for each canceled watcher. It stays in the heap until it is due or the heap is purged.
    */
-  noteGone(): void {
-    const isMany = ++this.#goneCount > GONE_MAX;
-    if (!isMany || this.#goneCount < this.#heap.size / 2) return;
+  noteCanceled(): void {
+    const isMany = ++this.#canceledCount > MAX_CANCELED_IN_HEAP;
+    if (!isMany || this.#canceledCount < this.#heap.size / 2) return;
     this.#heap.retain((watcher) => watcher.state === "future");
-    this.#goneCount = 0;
+    this.#canceledCount = 0;
   }
 }

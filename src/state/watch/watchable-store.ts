@@ -16,11 +16,11 @@
 
 import { assert } from "../../base/assert.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
-import type { Changes } from "../mvcc/changes.ts";
+import type { TxnChanges } from "../mvcc/changes.ts";
 import type { Mvcc } from "../mvcc/mvcc.ts";
 import { CatchUp } from "./catch-up.ts";
 import { EventSender } from "./event-sender.ts";
-import { type Listener, Listeners } from "./listeners.ts";
+import { type KeyListener, KeyListeners } from "./listeners.ts";
 import { SyncedWatchers } from "./synced-watchers.ts";
 import {
   defaultWatchLimits,
@@ -33,7 +33,7 @@ import {
   WatchStream,
 } from "./watcher.ts";
 
-interface WatchableStoreParts {
+interface WatchableStoreDeps {
   readonly mvcc: Mvcc;
   readonly header: HeaderTemplate;
   readonly term: () => number;
@@ -52,46 +52,47 @@ export class WatchableStore {
    * Called with the next revision of an unsynced watcher that is removed, because its client is
    * likely to reconnect and resume from that revision.
    */
-  onLeftBehind: (nextRevision: number) => void = () => {};
-  readonly #parts: WatchableStoreParts;
+  onUnsyncedRemoved: (nextRevision: number) => void = () => {};
+  readonly #deps: WatchableStoreDeps;
   readonly #mvcc: Mvcc;
   readonly #sender: EventSender;
   readonly #synced: SyncedWatchers;
   readonly #catchUp: CatchUp;
-  readonly #listeners = new Listeners();
+  readonly #listeners = new KeyListeners();
   /** True if `callListeners` has work to do. */
-  areListenersBehind = false;
+  hasPendingListeners = false;
   #watcherCount = 0;
 
-  constructor(parts: WatchableStoreParts) {
-    this.#parts = parts;
-    this.#mvcc = parts.mvcc;
-    this.limits = defaultWatchLimits(parts.fragmentBytes);
-    this.#sender = new EventSender({ ...parts, limits: this.limits });
+  constructor(deps: WatchableStoreDeps) {
+    this.#deps = deps;
+    this.#mvcc = deps.mvcc;
+    this.limits = defaultWatchLimits(deps.fragmentBytes);
+    this.#sender = new EventSender({ ...deps, limits: this.limits });
     this.#synced = new SyncedWatchers({
-      mvcc: parts.mvcc,
+      mvcc: deps.mvcc,
       sender: this.#sender,
       limits: this.limits,
       hooks: {
-        canTake: (watcher) => this.#canTake(watcher.stream),
-        fellBehind: (watcher, nextRevision) => this.#beginLag(watcher, nextRevision),
+        canSend: (watcher) => this.#canSend(watcher.stream),
+        fellBehind: (watcher, nextRevision) => this.#addUnsynced(watcher, nextRevision),
         all: () => allWatchers(this.streams, this.#closed),
       },
     });
     this.#catchUp = new CatchUp({
-      mvcc: parts.mvcc,
+      mvcc: deps.mvcc,
       sender: this.#sender,
       limits: this.limits,
       hooks: {
-        canTake: (watcher) => watcher.state === "lagging" && this.#canTake(watcher.stream),
+        canSend: (watcher) => watcher.state === "unsynced" && this.#canSend(watcher.stream),
         caughtUp: (watcher) => {
-          this.#endLag(watcher);
+          this.#removeUnsynced(watcher);
           this.#synced.add(watcher, this.revision + 1);
         },
         compacted: (watcher) => this.#cancelCompacted(watcher),
         failed: (watchers, error) => {
-          const lagging = watchers.filter(({ state }) => state === "lagging");
-          for (const stream of new Set(lagging.map((one) => one.stream))) stream.onFault(error);
+          const unsynced = watchers.filter(({ state }) => state === "unsynced");
+          for (const stream of new Set(unsynced.map((watcher) => watcher.stream)))
+            stream.onError(error);
         },
       },
     });
@@ -146,17 +147,17 @@ export class WatchableStore {
     this.#catchUp.ready.delete(stream);
     if (stream.watchers.size === 0) return;
     this.#closed.add(stream);
-    this.#parts.onWork();
+    this.#deps.onWork();
   }
 
   /** Removes one step's worth of watchers from closed streams. */
-  #leaveClosed(): void {
+  #removeClosed(): void {
     let left = this.limits.stepCost;
     for (const stream of this.#closed) {
       for (const watcher of stream.watchers.values()) {
         if (left-- <= 0) return;
         stream.watchers.delete(watcher.id);
-        this.#leave(watcher);
+        this.#remove(watcher);
       }
       this.#closed.delete(stream);
     }
@@ -167,14 +168,14 @@ export class WatchableStore {
     // Flush first, because the pending events predate the new watcher.
     this.flush();
     const { startRevision } = options;
-    const id = options.id === 0 ? stream.takeId() : options.id;
+    const id = options.id === 0 ? stream.allocateId() : options.id;
     assert(!stream.watchers.has(id), "watch ID is already in use", id);
     const watcher = new Watcher(stream, id, options);
     stream.watchers.set(id, watcher);
     this.#watcherCount++;
     const nextRevision = startRevision === 0 ? this.revision + 1 : startRevision;
     if (nextRevision > this.revision) this.#synced.add(watcher, nextRevision);
-    else this.#beginLag(watcher, nextRevision);
+    else this.#addUnsynced(watcher, nextRevision);
     return watcher;
   }
 
@@ -184,7 +185,7 @@ export class WatchableStore {
     const watcher = stream.watchers.get(id);
     if (watcher === undefined) return false;
     stream.watchers.delete(id);
-    this.#leave(watcher);
+    this.#remove(watcher);
     return true;
   }
 
@@ -194,30 +195,30 @@ export class WatchableStore {
    * start revision, because a client resuming from the notification would get events that it did
    * not request.
    */
-  isInStep(watcher: Watcher): boolean {
+  isUpToDate(watcher: Watcher): boolean {
     if (!this.#synced.isServed(watcher) || this.sentRevision < watcher.startRevision) return false;
-    return this.#canTake(watcher.stream);
+    return this.#canSend(watcher.stream);
   }
 
   /** Reports whether the stream has watchers and `isUpToDate` holds for all of them. */
-  isStreamInStep(stream: WatchStream): boolean {
+  isStreamUpToDate(stream: WatchStream): boolean {
     if (stream.watchers.size === 0) return false;
-    for (const watcher of stream.watchers.values()) if (!this.isInStep(watcher)) return false;
+    for (const watcher of stream.watchers.values()) if (!this.isUpToDate(watcher)) return false;
     return true;
   }
 
   /** Calls `listener` for each future event in [from, to). Returns an unsubscribe function. */
-  listen(from: string, to: string | undefined, listener: Listener): () => void {
+  listen(from: string, to: string | undefined, listener: KeyListener): () => void {
     this.flush();
     return this.#listeners.add(from, to, listener);
   }
 
   /** Receives the changes of a transaction from the store, before its revision is current. */
-  onChanges(changes: Changes): void {
+  onChanges(changes: TxnChanges): void {
     this.#synced.offer(changes);
     if (this.#listeners.isEmpty) return;
     if (changes.isTooLarge) {
-      this.#listeners.offerAll();
+      this.#listeners.invalidateAll();
       return;
     }
     const { index } = this.#mvcc;
@@ -235,8 +236,8 @@ export class WatchableStore {
   }
 
   /** The number of events that are being delivered or will be by the next flush. */
-  get gatheredCount(): number {
-    return this.#synced.gatheredCount;
+  get pendingEventCount(): number {
+    return this.#synced.pendingEventCount;
   }
 
   /** True when events are pending and more may be added before they must be delivered. */
@@ -256,7 +257,7 @@ export class WatchableStore {
   flush(): void {
     if (!this.isDelivering) {
       this.#synced.flush();
-      if (this.isDelivering) this.#parts.onWork();
+      if (this.isDelivering) this.#deps.onWork();
     }
     this.#serveListeners();
   }
@@ -269,13 +270,13 @@ export class WatchableStore {
   /** Calls some of the notified listeners. Returns true when none are left. */
   callListeners(): boolean {
     this.#listeners.step();
-    this.areListenersBehind = this.#listeners.isBehind;
-    return !this.areListenersBehind;
+    this.hasPendingListeners = this.#listeners.hasPending;
+    return !this.hasPendingListeners;
   }
 
   #serveListeners(): void {
-    if (this.areListenersBehind || !this.#listeners.isBehind) return;
-    if (!this.callListeners()) this.#parts.onWork();
+    if (this.hasPendingListeners || !this.#listeners.hasPending) return;
+    if (!this.callListeners()) this.#deps.onWork();
   }
 
   /**
@@ -284,15 +285,15 @@ export class WatchableStore {
    */
   replaced(before: number): void {
     if (this.revision > before) this.#synced.replaced(before);
-    if (this.isDelivering) this.#parts.onWork();
-    this.#listeners.offerAll();
+    if (this.isDelivering) this.#deps.onWork();
+    this.#listeners.invalidateAll();
     this.flush();
   }
 
-  /** Removes watchers of closed streams, or sends a slice of history to lagging watchers. */
+  /** Removes watchers of closed streams, or sends a slice of history to unsynced watchers. */
   step(): void {
     if (this.#closed.size > 0) {
-      this.#leaveClosed();
+      this.#removeClosed();
       return;
     }
     this.flush();
@@ -303,17 +304,17 @@ export class WatchableStore {
    * Returns the number of unsynced watchers, their total and maximum lag in revisions, and the
    * bytes queued on all streams.
    */
-  lag(): { watchers: number; revisions: number; revisionsMax: number; queuedBytes: number } {
-    const lag = { watchers: 0, revisions: 0, revisionsMax: 0, queuedBytes: 0 };
+  lag(): { watchers: number; revisions: number; maxRevisions: number; queuedBytes: number } {
+    const lag = { watchers: 0, revisions: 0, maxRevisions: 0, queuedBytes: 0 };
     for (const stream of this.streams) {
       lag.queuedBytes += stream.sink.queuedBytes;
-      if (stream.laggingCount === 0) continue;
-      lag.watchers += stream.laggingCount;
+      if (stream.unsyncedCount === 0) continue;
+      lag.watchers += stream.unsyncedCount;
       for (const watcher of stream.watchers.values()) {
-        if (watcher.state !== "lagging") continue;
+        if (watcher.state !== "unsynced") continue;
         const behind = this.revision + 1 - watcher.nextRevision;
         lag.revisions += behind;
-        lag.revisionsMax = Math.max(lag.revisionsMax, behind);
+        lag.maxRevisions = Math.max(lag.maxRevisions, behind);
       }
     }
     return lag;
@@ -323,58 +324,58 @@ export class WatchableStore {
   oldestNeeded(): number {
     let oldest = this.#synced.oldestNeeded;
     for (const stream of this.streams) {
-      if (stream.laggingCount === 0) continue;
+      if (stream.unsyncedCount === 0) continue;
       for (const { state, nextRevision } of stream.watchers.values()) {
-        if (state === "lagging") oldest = Math.min(oldest, nextRevision);
+        if (state === "unsynced") oldest = Math.min(oldest, nextRevision);
       }
     }
     return oldest;
   }
 
-  #leave(watcher: Watcher): void {
+  #remove(watcher: Watcher): void {
     this.#watcherCount--;
-    if (watcher.state !== "lagging") {
+    if (watcher.state !== "unsynced") {
       this.#synced.remove(watcher);
       return;
     }
-    this.onLeftBehind(watcher.nextRevision);
-    this.#endLag(watcher);
+    this.onUnsyncedRemoved(watcher.nextRevision);
+    this.#removeUnsynced(watcher);
   }
 
-  #beginLag(watcher: Watcher, nextRevision: number): void {
+  #addUnsynced(watcher: Watcher, nextRevision: number): void {
     const { stream } = watcher;
     assert(
       nextRevision <= this.revision,
       "unsynced watcher is ahead of the store: next revision",
       nextRevision,
     );
-    watcher.state = "lagging";
+    watcher.state = "unsynced";
     watcher.nextRevision = nextRevision;
-    stream.laggingCount++;
-    if (this.#canTake(stream)) this.#makeReady(stream);
+    stream.unsyncedCount++;
+    if (this.#canSend(stream)) this.#makeReady(stream);
   }
 
-  #endLag(watcher: Watcher): void {
+  #removeUnsynced(watcher: Watcher): void {
     const { stream } = watcher;
-    assert(watcher.state === "lagging", "expected an unsynced watcher: state", watcher.state);
-    watcher.state = "gone";
-    if (--stream.laggingCount === 0) this.#catchUp.ready.delete(stream);
+    assert(watcher.state === "unsynced", "expected an unsynced watcher: state", watcher.state);
+    watcher.state = "inactive";
+    if (--stream.unsyncedCount === 0) this.#catchUp.ready.delete(stream);
   }
 
   #cancelCompacted(watcher: Watcher): void {
     const { stream, id } = watcher;
     stream.watchers.delete(id);
-    this.#leave(watcher);
+    this.#remove(watcher);
     stream.onCompacted(id, this.#mvcc.compactRevision);
   }
 
   #makeReady(stream: WatchStream): void {
     this.#catchUp.ready.add(stream);
-    this.#parts.onWork();
+    this.#deps.onWork();
   }
 
   /** Returns false, and blocks the stream until it has mostly drained, if it is over its budget. */
-  #canTake(stream: WatchStream): boolean {
+  #canSend(stream: WatchStream): boolean {
     if (stream.isClosed || stream.isBlocked) return false;
     const budgetBytes = streamBudgetBytes(this.limits, this.streams.size);
     if (stream.sink.queuedBytes <= budgetBytes) return true;
@@ -382,7 +383,7 @@ export class WatchableStore {
     this.#catchUp.ready.delete(stream);
     stream.sink.whenDrained(drainedBytes(budgetBytes), () => {
       stream.isBlocked = false;
-      if (!stream.isClosed && stream.laggingCount > 0) this.#makeReady(stream);
+      if (!stream.isClosed && stream.unsyncedCount > 0) this.#makeReady(stream);
     });
     return false;
   }

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type KeyEvent, Listeners } from "./listeners.ts";
+import { type KeyEvent, KeyListeners } from "./listeners.ts";
 
 const bytes = new Uint8Array(0);
 
@@ -8,16 +8,16 @@ function eventOf(key: string, revision: number): KeyEvent {
   return { key, revision, tombstone: false, bytes, start: 0, end: 0 };
 }
 
-function callAll(listeners: Listeners): void {
-  while (listeners.isBehind) listeners.step();
+function callAll(listeners: KeyListeners): void {
+  while (listeners.hasPending) listeners.step();
 }
 
 test("thousands of listeners are called in steps, each once per event and in order", () => {
-  const listeners = new Listeners();
+  const listeners = new KeyListeners();
   const count = 5000;
-  const heard: number[][] = Array.from({ length: count }, () => []);
+  const received: number[][] = Array.from({ length: count }, () => []);
   let calls = 0;
-  for (const revisions of heard) {
+  for (const revisions of received) {
     listeners.add("a/", "a0", (event) => {
       calls++;
       revisions.push(event!.revision);
@@ -28,36 +28,36 @@ test("thousands of listeners are called in steps, each once per event and in ord
   listeners.step();
   assert.ok(calls > 0 && calls < 100, `${calls} calls in one step`);
   callAll(listeners);
-  assert.deepEqual(heard, new Array(count).fill([2, 3]));
+  assert.deepEqual(received, new Array(count).fill([2, 3]));
 });
 
 test("an unsubscribed listener is not called, and a resubscribed one gets later events", () => {
-  const listeners = new Listeners();
-  const heard: string[] = [];
+  const listeners = new KeyListeners();
+  const received: string[] = [];
   const add = (): void => {
     const stop = listeners.add("a", "a", (event) => {
-      heard.push(`one ${event?.revision}`);
+      received.push(`one ${event?.revision}`);
       stop();
       add();
     });
   };
   add();
-  const stopOther = listeners.add("a", "a", () => heard.push("other"));
+  const stopOther = listeners.add("a", "a", () => received.push("other"));
   listeners.offer(eventOf("a", 2));
   stopOther();
   callAll(listeners);
   listeners.offer(eventOf("a", 3));
   callAll(listeners);
-  assert.deepEqual(heard, ["one 2", "one 3"]);
+  assert.deepEqual(received, ["one 2", "one 3"]);
 });
 
 test("when the queue overflows, listeners get a null event", () => {
-  const listeners = new Listeners();
-  const heard: (number | undefined)[] = [];
-  listeners.add("a", undefined, (event) => heard.push(event?.revision));
+  const listeners = new KeyListeners();
+  const received: (number | undefined)[] = [];
+  listeners.add("a", undefined, (event) => received.push(event?.revision));
   for (let revision = 1; revision < 10_500; revision++) listeners.offer(eventOf("a", revision));
   callAll(listeners);
-  assert.equal(heard[0], undefined);
-  assert.ok(heard.length < 1000);
-  assert.equal(heard.at(-1), 10_499);
+  assert.equal(received[0], undefined);
+  assert.ok(received.length < 1000);
+  assert.equal(received.at(-1), 10_499);
 });

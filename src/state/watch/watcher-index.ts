@@ -9,7 +9,7 @@ import { IntervalTree } from "../../base/interval-tree.ts";
 import { EVENT_FLAGS, type Watcher, WatchFlag } from "./watcher.ts";
 
 /** A longer list of pending events is released after use. */
-const KEPT_PENDING_MAX = 256;
+const MAX_RETAINED_PENDING = 256;
 
 // Shared empty arrays for new groups. Most groups have a single watcher, so this saves about 200
 // bytes per watcher.
@@ -58,14 +58,14 @@ export class WatcherGroup {
     return this.members.length - 1;
   }
 
-  addPending(place: number): void {
-    if (this.pending === nothingPending) this.pending = [place];
-    else this.pending[this.pendingCount] = place;
+  addPending(eventIndex: number): void {
+    if (this.pending === nothingPending) this.pending = [eventIndex];
+    else this.pending[this.pendingCount] = eventIndex;
     this.pendingCount++;
   }
 
   clearPending(): void {
-    if (this.pending.length > KEPT_PENDING_MAX) this.pending = nothingPending;
+    if (this.pending.length > MAX_RETAINED_PENDING) this.pending = nothingPending;
     this.pendingCount = 0;
   }
 }
@@ -82,7 +82,7 @@ export class WatcherIndex {
     watcher.group = group;
     watcher.from = group.from;
     watcher.to = group.to;
-    watcher.at = group.join(watcher);
+    watcher.indexInGroup = group.join(watcher);
     this.count++;
   }
 
@@ -92,19 +92,19 @@ export class WatcherIndex {
     const { members } = group;
     // Swap-remove, keeping the unserved members at the front. An unserved watcher first trades
     // places with the last unserved member.
-    if (watcher.at < group.unserved) {
+    if (watcher.indexInGroup < group.unserved) {
       const lastUnserved = members[--group.unserved]!;
-      members[watcher.at] = lastUnserved;
-      lastUnserved.at = watcher.at;
-      watcher.at = group.unserved;
+      members[watcher.indexInGroup] = lastUnserved;
+      lastUnserved.indexInGroup = watcher.indexInGroup;
+      watcher.indexInGroup = group.unserved;
     }
     const last = members.pop()!;
-    if (watcher.at < members.length) {
-      members[watcher.at] = last;
-      last.at = watcher.at;
+    if (watcher.indexInGroup < members.length) {
+      members[watcher.indexInGroup] = last;
+      last.indexInGroup = watcher.indexInGroup;
     }
     watcher.group = null;
-    watcher.at = -1;
+    watcher.indexInGroup = -1;
     this.count--;
     if (members.length === 0) this.#drop(group);
   }

@@ -23,7 +23,7 @@ export const EVENT_FLAGS: number = WatchFlag.PrevKv | WatchFlag.NoPut | WatchFla
  * - future: waits until `nextRevision` is the next revision.
  * - inactive: canceled, or between two of the other states.
  */
-type WatcherState = "synced" | "lagging" | "future" | "gone";
+type WatcherState = "synced" | "unsynced" | "future" | "inactive";
 
 /** A validated WatchCreateRequest. */
 export interface WatcherOptions {
@@ -50,18 +50,18 @@ export class Watcher {
   readonly flags: number;
   /** The requested start revision, or 0 to start at creation. */
   readonly startRevision: number;
-  state: WatcherState = "gone";
+  state: WatcherState = "inactive";
   /** The first revision that the watcher has not received; unused while it is synced. */
   nextRevision = 0;
   /** True when the watcher has received events since its last progress notification was due. */
-  hasNews = false;
+  hasRecentEvents = false;
   /**
    * True if the stream became blocked during the current slice, so the watcher must not advance.
    */
   isHeld = false;
   /** The watcher's group, and its position in the group's `members`. */
   group: WatcherGroup | null = null;
-  at = -1;
+  indexInGroup = -1;
 
   constructor(stream: WatchStream, id: number, options: WatcherOptions) {
     this.stream = stream;
@@ -100,12 +100,12 @@ export class WatchStream {
   readonly onCompacted: (id: number, compactRevision: number) => void;
   readonly watchers: Map<number, Watcher> = new Map();
   /** Called if reading history for one of the watchers fails. It must close the stream. */
-  onFault: (error: unknown) => void = (error) => {
+  onError: (error: unknown) => void = (error) => {
     throw error;
   };
   isBlocked = false;
   isClosed = false;
-  laggingCount = 0;
+  unsyncedCount = 0;
   #nextId = 0;
 
   constructor(sink: WatchSink, onCompacted: WatchStream["onCompacted"]) {
@@ -114,7 +114,7 @@ export class WatchStream {
   }
 
   /** Allocates the next unused watch ID, starting at 0. */
-  takeId(): number {
+  allocateId(): number {
     while (this.watchers.has(this.#nextId)) this.#nextId++;
     return this.#nextId++;
   }
@@ -123,10 +123,10 @@ export class WatchStream {
 /**
  * Hysteresis: a blocked stream resumes only when its queue drops to this fraction of its budget.
  */
-const DRAINED_PART = 0.25;
+const DRAINED_FRACTION = 0.25;
 
 export function drainedBytes(budgetBytes: number): number {
-  return Math.floor(budgetBytes * DRAINED_PART);
+  return Math.floor(budgetBytes * DRAINED_FRACTION);
 }
 
 // Limits on work per step and on queued data. All components share one object, so that a simulation
@@ -137,11 +137,11 @@ export const WRITE_COST = 40;
 
 export interface WatchLimits {
   /** Limits the bytes queued for one stream. */
-  streamBytesMax: number;
+  maxStreamBytes: number;
   /** Limits the bytes queued for all streams together. */
   totalBytes: number;
   /** The minimum budget per stream, even if that exceeds `totalBytes`. */
-  streamBytesMin: number;
+  minStreamBytes: number;
   /**
    * Limits one step to a few milliseconds. The unit is one small response, about 0.5 µs. Large
    * responses cost more, and so do socket writes (see `WRITE_COST`).
@@ -169,9 +169,9 @@ export interface WatchLimits {
   /** After a delivery, events are batched for this long per response sent. */
   pauseMsPerResponse: number;
   /** Shorter pauses are skipped. */
-  pauseMsMin: number;
+  minPauseMs: number;
   /** Limits the pause. */
-  pauseMsMax: number;
+  maxPauseMs: number;
 }
 
 const KIB = 1024;
@@ -180,9 +180,9 @@ const MIB = 1024 * KIB;
 export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
   return {
     // Enough for one batched delivery to 100 watchers on the same stream.
-    streamBytesMax: MIB,
+    maxStreamBytes: MIB,
     totalBytes: 256 * MIB,
-    streamBytesMin: 16 * KIB,
+    minStreamBytes: 16 * KIB,
     stepCost: 2500,
     queuedEvents: 50_000,
     queuedBytes: 64 * MIB,
@@ -197,14 +197,14 @@ export function defaultWatchLimits(fragmentBytes: number): WatchLimits {
     // had handled the previous responses, so it is better to batch.
     pauseMsPerResponse: 0.02,
     // A shorter pause is not worth a timer.
-    pauseMsMin: 4,
+    minPauseMs: 4,
     // Bounds the latency that batching adds for any watcher.
-    pauseMsMax: 25,
+    maxPauseMs: 25,
   };
 }
 
 /** Returns each stream's byte budget when `streamCount` streams are open. */
 export function streamBudgetBytes(limits: WatchLimits, streamCount: number): number {
   const share = Math.floor(limits.totalBytes / Math.max(1, streamCount));
-  return Math.min(limits.streamBytesMax, Math.max(limits.streamBytesMin, share));
+  return Math.min(limits.maxStreamBytes, Math.max(limits.minStreamBytes, share));
 }

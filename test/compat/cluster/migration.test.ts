@@ -14,7 +14,7 @@ import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
 import { Workload } from "../../integration/cluster/workload.ts";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
-import { findRevisionFault } from "../../model/linearizability/revisions.ts";
+import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { atIntervals, until } from "../../support/until.ts";
@@ -69,7 +69,7 @@ for (const [version, goesBack] of [
     const { history } = workload;
     const violation = findViolation(history);
     assert.equal(violation, undefined, violation?.operations.map(describe).join("\n"));
-    assert.equal(findRevisionFault(history), undefined);
+    assert.equal(findRevisionViolation(history), undefined);
     const unanswered = history.length - workload.answeredCount;
     context.diagnostic(`${workload.answeredCount} operations answered, ${unanswered} not`);
   });

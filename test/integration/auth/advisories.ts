@@ -7,9 +7,9 @@ import { METHOD_RIGHTS, type Right } from "../../../src/api/auth/method-rights.t
 import type { Logger } from "../../../src/base/log.ts";
 import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
-import { Authoriser } from "../../../src/state/auth/authoriser.ts";
-import { Rights } from "../../../src/state/auth/rights.ts";
-import { TxnParts } from "../../../src/state/mvcc/txn-plan.ts";
+import { Authorizer } from "../../../src/state/auth/authoriser.ts";
+import { PermissionChecker } from "../../../src/state/auth/rights.ts";
+import { TxnWalker } from "../../../src/state/mvcc/txn-plan.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {
   encodeAuthUserAddRequest,
@@ -93,8 +93,8 @@ export const advisories: readonly Advisory[] = [
     },
     mistakes: {
       "nested transactions are not looked into": () =>
-        replace(TxnParts.prototype, "visitNested", (visitNested) => {
-          return function (this: TxnParts): boolean {
+        replace(TxnWalker.prototype, "visitNested", (visitNested) => {
+          return function (this: TxnWalker): boolean {
             return visitNested.call(this, { compare: () => true, op: () => true });
           };
         }),
@@ -120,11 +120,11 @@ export const advisories: readonly Advisory[] = [
     },
     mistakes: {
       "the keys of the lease are not looked at": () =>
-        replace(Authoriser.prototype, "refuseAttaching", () => () => null),
+        replace(Authorizer.prototype, "checkAttach", () => () => null),
       "a put is taken for a write only": () =>
-        replace(Rights.prototype, "refuseBytes", (refuseBytes) => {
-          return function (this: Rights, who, access, ...rest) {
-            return access === "read" ? null : refuseBytes.call(this, who, access, ...rest);
+        replace(PermissionChecker.prototype, "checkBytes", (checkBytes) => {
+          return function (this: PermissionChecker, who, access, ...rest) {
+            return access === "read" ? null : checkBytes.call(this, who, access, ...rest);
           };
         }),
     },
@@ -144,9 +144,9 @@ export const advisories: readonly Advisory[] = [
     },
     mistakes: {
       "an open end is taken for none": () =>
-        replace(Rights.prototype, "refuseKeys", (refuseKeys) => {
-          return function (this: Rights, who, access, key, rangeEnd) {
-            return refuseKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);
+        replace(PermissionChecker.prototype, "checkKeys", (checkKeys) => {
+          return function (this: PermissionChecker, who, access, key, rangeEnd) {
+            return checkKeys.call(this, who, access, key, rangeEnd === "\0" ? "" : rangeEnd);
           };
         }),
     },
@@ -163,8 +163,8 @@ export const advisories: readonly Advisory[] = [
     },
     mistakes: {
       "what is nested costs nothing": () =>
-        replace(TxnParts.prototype, "nestedCostBytes", (costBytes) => {
-          return function (this: TxnParts): number {
+        replace(TxnWalker.prototype, "nestedCostBytes", (costBytes) => {
+          return function (this: TxnWalker): number {
             return 0 * costBytes.call(this);
           };
         }),

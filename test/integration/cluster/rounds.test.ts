@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { after, test } from "node:test";
 import { describe } from "../../model/linearizability/history.ts";
 import { findViolation } from "../../model/linearizability/linearizable.ts";
-import { findRevisionFault } from "../../model/linearizability/revisions.ts";
+import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { compareMembers } from "./compare-members.ts";
@@ -57,7 +57,7 @@ test(`${ROUNDS} faults, seed ${SEED}`, async (context) => {
       const violation = findViolation(workload.history);
       const unexplained = violation?.operations.map(describe).join("\n");
       assert.equal(violation, undefined, `${where}: not linearizable:\n${unexplained}`);
-      assert.equal(findRevisionFault(workload.history), undefined, where);
+      assert.equal(findRevisionViolation(workload.history), undefined, where);
     }
     await compareMembers(cluster);
     context.diagnostic(`${operations} operations answered`);

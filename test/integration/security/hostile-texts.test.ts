@@ -123,8 +123,8 @@ test("texts in requests are parsed in linear time", () => {
     const version = encodeDowngradeRequest({ version: `3.${text}x` });
     const added = encodeMemberAddRequest({ peerURLs: [`http://${text}`] });
     const ms = cpuMs(() => {
-      member.refusal(Paths.Maintenance.Downgrade, version);
-      member.refusal(Paths.Cluster.MemberAdd, added);
+      member.invokeForError(Paths.Maintenance.Downgrade, version);
+      member.invokeForError(Paths.Cluster.MemberAdd, added);
     });
     assert.ok(ms < CPU_MS_MAX, `${JSON.stringify(text.slice(-9))}, ${ms} ms`);
   }

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Member } from "../../../src/server/member.ts";
 import type { AutoCompaction } from "../../../src/server/options.ts";
-import type { Outcome } from "../../../src/state/outcome.ts";
+import type { ApplyOutcome } from "../../../src/state/outcome.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import { encodePutRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
@@ -171,7 +171,7 @@ test("a put that finds no space when it is applied fails only after the alarm is
   const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });
   const seen: unknown[] = [];
   const note = (error: unknown): void => void seen.push(error, follower.alarms.length > 0);
-  const waiter = { settle: ({ error }: Outcome) => note(error), fail: note };
+  const waiter = { settle: ({ error }: ApplyOutcome) => note(error), fail: note };
   follower.propose(RequestField.Put, request, 0, request.length, waiter);
   assert.ok(cluster.until(() => seen.length > 0));
   assert.deepEqual(seen, [Errors.NoSpace, true]);

@@ -2,9 +2,12 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Job } from "../../../src/base/job.ts";
 import { COLUMNS, ROOT } from "../../../src/state/accounting/prefix-tree.ts";
-import { type Counted, hasCounted } from "../../../src/state/mvcc/compaction.ts";
+import { type CompactionProgress, hasScanned } from "../../../src/state/mvcc/compaction.ts";
 import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
-import { type IndexSaving, SavedIndexError } from "../../../src/state/mvcc/saved-index.ts";
+import {
+  IndexCheckpointError,
+  type IndexCheckpointWriter,
+} from "../../../src/state/mvcc/saved-index.ts";
 import { State } from "../../../src/state/state.ts";
 import { AppliedState, bytes } from "../../model/applied-state.ts";
 import type { MemoryStore } from "../../model/memory-store.ts";
@@ -99,14 +102,16 @@ function change(applied: AppliedState, random: SimRandom, keyCount: number): voi
 }
 
 /** Randomly interleaves writes, compaction steps and checkpoint steps, as the server does. */
-class Life {
+class Workload {
   readonly applied: AppliedState;
   readonly #random: SimRandom;
   readonly #keyCount: number;
-  #saving: IndexSaving | undefined;
+  #saving: IndexCheckpointWriter | undefined;
   #parts: Uint8Array[] = [];
   /** The last complete checkpoint and its compaction progress. */
-  saved: { readonly parts: readonly Uint8Array[]; readonly counted: Counted } | undefined;
+  saved:
+    | { readonly parts: readonly Uint8Array[]; readonly counted: CompactionProgress }
+    | undefined;
 
   constructor(random: SimRandom) {
     this.#random = random;
@@ -133,12 +138,12 @@ class Life {
     const job = compaction.current;
     if (job === undefined) return;
     if (this.#random.oneIn(100)) this.saved = undefined;
-    job.mayDelete = this.saved === undefined || hasCounted(this.saved.counted, job.revision);
+    job.mayDelete = this.saved === undefined || hasScanned(this.saved.counted, job.revision);
     compaction.step();
   }
 
   #save(): void {
-    this.#saving ??= this.applied.state.savingIndex();
+    this.#saving ??= this.applied.state.startIndexCheckpoint();
     if (this.#saving === undefined) return;
     this.#parts.push(...this.#saving.step());
     const { isDone, isValid, counted } = this.#saving;
@@ -155,9 +160,9 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
   const counts = { deleting: 0, counted: 0, counting: 0, scheduled: 0, idle: 0, without: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`saved index ${seed}`);
-    const life = new Life(random);
-    for (let n = random.below(300); n >= 0; n--) life.step();
-    const { applied, saved } = life;
+    const workload = new Workload(random);
+    for (let n = random.below(300); n >= 0; n--) workload.step();
+    const { applied, saved } = workload;
     if (saved === undefined) {
       counts.without++;
       continue;
@@ -165,8 +170,8 @@ test("loading a checkpoint yields the same state as scanning all records", () =>
     const job = applied.state.compaction.current;
     if (job === undefined) counts.idle++;
     else if (saved.counted.revision < job.revision)
-      counts[job.isCounted ? "counted" : "scheduled"]++;
-    else counts[hasCounted(saved.counted, job.revision) ? "deleting" : "counting"]++;
+      counts[job.isScanned ? "counted" : "scheduled"]++;
+    else counts[hasScanned(saved.counted, job.revision) ? "deleting" : "counting"]++;
     const loaded = open(applied.store, saved.parts);
     const rebuilt = applied.restarted();
     for (const state of [loaded, rebuilt]) state.finishCompaction();
@@ -195,11 +200,11 @@ function interrupted(store: MemoryStore, parts: readonly Uint8Array[] | undefine
     stateOptions(store.copy()),
     parts && (() => parts[next++]?.slice()),
   );
-  for (let n = 0; n < steps || !opening.canSave; n++) {
+  for (let n = 0; n < steps || !opening.canCheckpoint; n++) {
     if (opening.step(7)) return parts;
   }
   const saved: Uint8Array[] = [];
-  Job.finish(opening.saving((part) => saved.push(part)));
+  Job.finish(opening.writeCheckpoint((part) => saved.push(part)));
   return saved;
 }
 
@@ -207,10 +212,10 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
   const counts = { idle: 0, scheduled: 0, counted: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     const random = new SimRandom(`interrupted ${seed}`);
-    const life = new Life(random);
-    for (let n = random.below(300); n >= 0; n--) life.step();
-    const { applied } = life;
-    const saved = random.oneIn(3) ? undefined : life.saved;
+    const workload = new Workload(random);
+    for (let n = random.below(300); n >= 0; n--) workload.step();
+    const { applied } = workload;
+    const saved = random.oneIn(3) ? undefined : workload.saved;
     let parts = saved?.parts;
     for (let start = 0; start < 2; start++) {
       parts = interrupted(applied.store, parts, random.below(20));
@@ -230,7 +235,7 @@ test("startup can checkpoint its progress at any point, even with an unfinished 
 test("a checkpoint that does not match the database's compact revision is rejected", () => {
   const applied = new AppliedState();
   const save = (): Uint8Array[] => {
-    const saving = applied.state.savingIndex()!;
+    const saving = applied.state.startIndexCheckpoint()!;
     const parts: Uint8Array[] = [];
     while (!saving.isDone) parts.push(...saving.step());
     return parts;
@@ -240,8 +245,8 @@ test("a checkpoint that does not match the database's compact revision is reject
   const store = applied.store.copy();
   applied.compact(5);
   applied.finishCompaction();
-  assert.throws(() => open(applied.store, older), SavedIndexError);
-  assert.throws(() => open(store, save()), SavedIndexError);
+  assert.throws(() => open(applied.store, older), IndexCheckpointError);
+  assert.throws(() => open(store, save()), IndexCheckpointError);
 });
 
 test("a multi-section checkpoint is correct despite concurrent writes", () => {
@@ -250,7 +255,7 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
   for (let n = 0; n < 60_000; n++) {
     applied.put(`/${n % 30}/${(n * 7919) % 30_011}`, "v".repeat(n % 50));
   }
-  const saving = applied.state.savingIndex()!;
+  const saving = applied.state.startIndexCheckpoint()!;
   const parts: Uint8Array[] = [];
   while (!saving.isDone) {
     parts.push(...saving.step());
@@ -260,7 +265,11 @@ test("a multi-section checkpoint is correct despite concurrent writes", () => {
   assertEqual(open(applied.store, parts), applied.restarted(), "many parts");
   for (const at of [1, parts.length - 2, parts.length - 1]) {
     const incomplete = parts.filter((_, part) => part !== at);
-    assert.throws(() => open(applied.store, incomplete), SavedIndexError, `without part ${at}`);
+    assert.throws(
+      () => open(applied.store, incomplete),
+      IndexCheckpointError,
+      `without part ${at}`,
+    );
   }
 });
 
@@ -275,7 +284,7 @@ test("a checkpoint can be taken in the middle of a compaction's index pass", () 
     compaction.current!.mayDelete = false;
     for (let n = 0; n < steps; n++) compaction.step();
     assert.ok(compaction.current!.fromKey, "the index pass must be in progress");
-    const saving = applied.state.savingIndex()!;
+    const saving = applied.state.startIndexCheckpoint()!;
     const parts: Uint8Array[] = [];
     while (!saving.isDone) {
       parts.push(...saving.step());

@@ -29,18 +29,18 @@ export type Action =
       readonly succeeded: boolean | undefined;
     };
 
-export function isAnswered({ returnedAt }: Operation): boolean {
+export function hasResponse({ returnedAt }: Operation): boolean {
   return returnedAt !== Infinity;
 }
 
 /** Formats an operation for messages: `k: swap(a → b) = true [3, 9] @17`. */
 export function describe(operation: Operation): string {
   const { key, action, calledAt, returnedAt, revision } = operation;
-  const what =
+  const text =
     action.kind === "write"
       ? `write(${action.value})`
       : action.kind === "read"
         ? `read = ${action.found} @${action.modRevision}`
         : `swap(${action.expected} → ${action.value}) = ${action.succeeded}`;
-  return `${key}: ${what} [${calledAt}, ${returnedAt}] @${revision}`;
+  return `${key}: ${text} [${calledAt}, ${returnedAt}] @${revision}`;
 }

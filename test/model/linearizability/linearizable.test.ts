@@ -6,7 +6,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import type { Action, Operation, Value } from "./history.ts";
 import { findViolation } from "./linearizable.ts";
-import { findRevisionFault } from "./revisions.ts";
+import { findRevisionViolation } from "./revisions.ts";
 
 const read = (found: Value | undefined): Action => ({ kind: "read", found, modRevision: 0 });
 const write = (value: Value): Action => ({ kind: "write", value });
@@ -21,7 +21,7 @@ function at(calledAt: number, returnedAt: number, action: Action, key = "k"): Op
   return { key, action, calledAt, returnedAt, revision: 0 };
 }
 
-const RIGHT: Record<string, Operation[]> = {
+const LINEARIZABLE: Record<string, Operation[]> = {
   nothing: [],
   "a read of a missing key": [at(0, 1, read(null))],
   "a read after a write": [at(0, 1, write("a")), at(2, 3, read("a"))],
@@ -63,7 +63,7 @@ const RIGHT: Record<string, Operation[]> = {
   ],
 };
 
-const WRONG: Record<string, Operation[]> = {
+const NOT_LINEARIZABLE: Record<string, Operation[]> = {
   "an acknowledged write is lost": [at(0, 1, write("a")), at(2, 3, read(null))],
   "an overwritten value reappears": [
     at(0, 1, write("a")),
@@ -90,15 +90,15 @@ const WRONG: Record<string, Operation[]> = {
   ],
 };
 
-for (const [name, history] of Object.entries(RIGHT)) {
+for (const [name, history] of Object.entries(LINEARIZABLE)) {
   test(`linearizable: ${name}`, () => assert.equal(findViolation(history), undefined));
 }
-for (const [name, history] of Object.entries(WRONG)) {
+for (const [name, history] of Object.entries(NOT_LINEARIZABLE)) {
   test(`not linearizable: ${name}`, () => assert.notEqual(findViolation(history), undefined));
 }
 
 test("a key that exceeds the search limit is not reported as a violation", () => {
-  const history = WRONG["an overwritten value reappears"]!;
+  const history = NOT_LINEARIZABLE["an overwritten value reappears"]!;
   assert.equal(findViolation(history, 2), undefined);
   assert.notEqual(findViolation(history, 20), undefined);
 });
@@ -120,9 +120,9 @@ test("revision violations are detected", () => {
     ["shows a later change", [get(2, 3, 6, "b", 7)]],
   ];
   for (const [words, history] of cases)
-    assert.match(findRevisionFault(history) ?? "", RegExp(words));
-  const right = [put(0, 1, 5, "a"), get(2, 3, 5, "a", 5), put(2, 4, 6, "b"), get(5, 6, 6, "b", 6)];
-  assert.equal(findRevisionFault(right), undefined);
+    assert.match(findRevisionViolation(history) ?? "", RegExp(words));
+  const valid = [put(0, 1, 5, "a"), get(2, 3, 5, "a", 5), put(2, 4, 6, "b"), get(5, 6, 6, "b", 6)];
+  assert.equal(findRevisionViolation(valid), undefined);
 });
 
 /**
@@ -170,32 +170,32 @@ test("the search agrees with brute-force enumeration of all orders", () => {
   const short = fc.tuple(historyOf, fc.nat(), fc.integer({ min: 0, max: 4 }));
   let wrong = 0;
   fc.assert(
-    fc.property(short, ([whole, place, other]) => {
+    fc.property(short, ([whole, position, other]) => {
       const history = whole.slice(0, 6).filter(({ returnedAt }) => returnedAt !== Infinity);
-      const spoiled = history.map((operation, index) =>
-        index === place % history.length && operation.action.kind === "read"
+      const corrupted = history.map((operation, index) =>
+        index === position % history.length && operation.action.kind === "read"
           ? { ...operation, action: read(`${other}`) }
           : operation,
       );
-      const expected = isRightInSomeOrder(spoiled);
+      const expected = bruteForceCheck(corrupted);
       if (!expected) wrong++;
-      return (findViolation(spoiled) === undefined) === expected;
+      return (findViolation(corrupted) === undefined) === expected;
     }),
     { numRuns: 1000 },
   );
   assert.ok(wrong > 50, `only ${wrong} histories were not linearizable`);
 });
 
-function isRightInSomeOrder(rest: readonly Operation[], value: Value = null): boolean {
+function bruteForceCheck(rest: readonly Operation[], value: Value = null): boolean {
   if (rest.length === 0) return true;
   return rest.some((operation) => {
     if (rest.some((other) => other.returnedAt < operation.calledAt)) return false;
     const { action } = operation;
     const others = rest.filter((other) => other !== operation);
-    if (action.kind === "write") return isRightInSomeOrder(others, action.value);
-    if (action.kind === "read") return action.found === value && isRightInSomeOrder(others, value);
+    if (action.kind === "write") return bruteForceCheck(others, action.value);
+    if (action.kind === "read") return action.found === value && bruteForceCheck(others, value);
     const succeeds = value === action.expected;
     if (action.succeeded !== succeeds) return false;
-    return isRightInSomeOrder(others, succeeds ? action.value : value);
+    return bruteForceCheck(others, succeeds ? action.value : value);
   });
 }

@@ -10,13 +10,13 @@
 // Keys are independent, so each is checked separately. An operation without a response is treated
 // as returning at infinity, and is dropped if no other operation could have observed it.
 
-import { isAnswered, type Operation, type Value } from "./history.ts";
+import { hasResponse, type Operation, type Value } from "./history.ts";
 
 /**
  * Limits the search per key, which is exponential in the number of operations without a response. A
  * key that exceeds the limit is undecided and is not reported as a violation.
  */
-const CONFIGURATIONS_MAX = 2_000_000;
+const MAX_CONFIGURATIONS = 2_000_000;
 
 /** A key whose operations have no valid linearization. */
 interface Violation {
@@ -26,7 +26,7 @@ interface Violation {
 
 export function findViolation(
   history: readonly Operation[],
-  configurationsMax: number = CONFIGURATIONS_MAX,
+  maxConfigurations: number = MAX_CONFIGURATIONS,
 ): Violation | undefined {
   const byKey = new Map<string, Operation[]>();
   for (const operation of history) {
@@ -35,8 +35,8 @@ export function findViolation(
     else list.push(operation);
   }
   for (const [key, all] of byKey) {
-    const operations = withoutUnnoticed(all);
-    if (!isLinearizable(operations, configurationsMax)) return { key, operations };
+    const operations = withoutUnobserved(all);
+    if (!isLinearizable(operations, maxConfigurations)) return { key, operations };
   }
   return undefined;
 }
@@ -45,7 +45,7 @@ export function findViolation(
  * Removes operations without a response that prove nothing: all reads, and writes whose value no
  * client saw. Such a write is kept if a swap failed, because the write may have caused that.
  */
-function withoutUnnoticed(operations: readonly Operation[]): Operation[] {
+function withoutUnobserved(operations: readonly Operation[]): Operation[] {
   const seen = new Set<Value>();
   let hasFailedSwap = false;
   for (const { action } of operations) {
@@ -55,7 +55,7 @@ function withoutUnnoticed(operations: readonly Operation[]): Operation[] {
     hasFailedSwap ||= action.succeeded === false;
   }
   return operations.filter((operation) => {
-    if (isAnswered(operation)) return true;
+    if (hasResponse(operation)) return true;
     const { action } = operation;
     return action.kind !== "read" && (hasFailedSwap || seen.has(action.value));
   });
@@ -70,21 +70,21 @@ interface Event {
   next: Event | null;
 }
 
-function isLinearizable(operations: readonly Operation[], configurationsMax: number): boolean {
+function isLinearizable(operations: readonly Operation[], maxConfigurations: number): boolean {
   const { head, returns } = eventsOf(operations);
   const done = new Uint32Array((operations.length + 31) >>> 5);
   const tried = new Set<string>();
   const placed: { call: Event; valueBefore: Value }[] = [];
   let value: Value = null;
   let event = head.next;
-  while (head.next !== null && event !== null && tried.size < configurationsMax) {
+  while (head.next !== null && event !== null && tried.size < maxConfigurations) {
     if (!event.isCall) {
       // The operation that returns here has not been linearized, so backtrack.
       const last = placed.pop();
       if (last === undefined) return false;
       value = last.valueBefore;
       flip(done, last.call.operation);
-      putBack(last.call, returns[last.call.operation]!);
+      relink(last.call, returns[last.call.operation]!);
       event = last.call.next;
       continue;
     }
@@ -93,7 +93,7 @@ function isLinearizable(operations: readonly Operation[], configurationsMax: num
       placed.push({ call: event, valueBefore: value });
       value = next;
       flip(done, event.operation);
-      takeOut(event, returns[event.operation]!);
+      unlink(event, returns[event.operation]!);
       event = head.next;
     } else {
       event = event.next;
@@ -152,14 +152,14 @@ function eventsOf(operations: readonly Operation[]): { head: Event; returns: Eve
   return { head, returns };
 }
 
-function takeOut(call: Event, end: Event): void {
+function unlink(call: Event, end: Event): void {
   for (const event of [call, end]) {
     event.previous!.next = event.next;
     if (event.next !== null) event.next.previous = event.previous;
   }
 }
 
-function putBack(call: Event, end: Event): void {
+function relink(call: Event, end: Event): void {
   for (const event of [end, call]) {
     event.previous!.next = event;
     if (event.next !== null) event.next.previous = event;

@@ -2,18 +2,18 @@
 // after another has completed must not see an older revision. This detects ordering violations
 // across keys without a search.
 
-import { describe, isAnswered, type Operation } from "./history.ts";
+import { describe, hasResponse, type Operation } from "./history.ts";
 
 /** Returns a description of the first violation, or undefined. */
-export function findRevisionFault(history: readonly Operation[]): string | undefined {
-  return findBackwardStep(history) ?? findDouble(history) ?? findUnknownVersion(history);
+export function findRevisionViolation(history: readonly Operation[]): string | undefined {
+  return findRegression(history) ?? findDuplicate(history) ?? findUnknownVersion(history);
 }
 
 /** A response must not have an older revision than any response received before its request. */
-function findBackwardStep(history: readonly Operation[]): string | undefined {
-  const answered = history.filter(isAnswered);
-  const byReturn = [...answered].sort((a, b) => a.returnedAt - b.returnedAt);
-  const byCall = [...answered].sort((a, b) => a.calledAt - b.calledAt);
+function findRegression(history: readonly Operation[]): string | undefined {
+  const completed = history.filter(hasResponse);
+  const byReturn = [...completed].sort((a, b) => a.returnedAt - b.returnedAt);
+  const byCall = [...completed].sort((a, b) => a.calledAt - b.calledAt);
   let newest: Operation | undefined;
   let at = 0;
   for (const operation of byCall) {
@@ -32,10 +32,10 @@ function findBackwardStep(history: readonly Operation[]): string | undefined {
 }
 
 /** Two changes must not have the same revision. */
-function findDouble(history: readonly Operation[]): string | undefined {
+function findDuplicate(history: readonly Operation[]): string | undefined {
   const byRevision = new Map<number, Operation>();
   for (const operation of history) {
-    if (!isAnswered(operation) || !changes(operation)) continue;
+    if (!hasResponse(operation) || !changes(operation)) continue;
     const other = byRevision.get(operation.revision);
     if (other !== undefined) return `${describe(operation)} has the revision of ${describe(other)}`;
     byRevision.set(operation.revision, operation);
@@ -47,7 +47,7 @@ function findDouble(history: readonly Operation[]): string | undefined {
 function findUnknownVersion(history: readonly Operation[]): string | undefined {
   const writes = new Map<number, Operation>();
   for (const operation of history) {
-    if (isAnswered(operation) && changes(operation)) writes.set(operation.revision, operation);
+    if (hasResponse(operation) && changes(operation)) writes.set(operation.revision, operation);
   }
   for (const operation of history) {
     const { action, key, revision } = operation;
@@ -55,9 +55,9 @@ function findUnknownVersion(history: readonly Operation[]): string | undefined {
     if (action.modRevision > revision) return `${describe(operation)} shows a later change`;
     const write = writes.get(action.modRevision);
     if (write === undefined) continue;
-    const isRight =
+    const matches =
       write.key === key && write.action.kind !== "read" && write.action.value === action.found;
-    if (!isRight) return `${describe(operation)} is not what ${describe(write)} wrote`;
+    if (!matches) return `${describe(operation)} is not what ${describe(write)} wrote`;
   }
   return undefined;
 }

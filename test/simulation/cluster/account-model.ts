@@ -4,18 +4,18 @@
 
 import { Job } from "../../../src/base/job.ts";
 import { ShardedMap } from "../../../src/base/sharded-map.ts";
-import { Accounts } from "../../../src/state/auth/accounts.ts";
-import { Authoriser } from "../../../src/state/auth/authoriser.ts";
-import { ACCOUNT_CHANGES, isForAdmins } from "../../../src/state/auth/requests.ts";
-import { Rights, type Who } from "../../../src/state/auth/rights.ts";
+import { AuthStore } from "../../../src/state/auth/accounts.ts";
+import { Authorizer } from "../../../src/state/auth/authoriser.ts";
+import { AUTH_CHANGES, requiresAdmin } from "../../../src/state/auth/requests.ts";
+import { type AuthInfo, PermissionChecker } from "../../../src/state/auth/rights.ts";
 import type { Lease } from "../../../src/state/lease/leases.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../../src/wire/status.ts";
 import type { Model } from "../../model/model.ts";
 
 const changes = new Map(
-  Object.entries(ACCOUNT_CHANGES).map(([kind, change]) => [
-    RequestField[kind as keyof typeof ACCOUNT_CHANGES] as number,
+  Object.entries(AUTH_CHANGES).map(([kind, change]) => [
+    RequestField[kind as keyof typeof AUTH_CHANGES] as number,
     change,
   ]),
 );
@@ -41,26 +41,26 @@ class Records {
 }
 
 export class AccountModel {
-  readonly accounts: Accounts = new Accounts(new Records());
+  readonly accounts: AuthStore = new AuthStore(new Records());
   readonly #model: Model;
-  readonly #rights: Rights;
-  readonly #authoriser: Authoriser;
+  readonly #rights: PermissionChecker;
+  readonly #authoriser: Authorizer;
   #leaseKeys: readonly string[] = [];
 
   constructor(model: Model) {
     this.#model = model;
-    this.accounts.restored();
-    this.#rights = new Rights(this.accounts, (slot) => this.#leaseKeys[slot]!);
+    this.accounts.finishRestore();
+    this.#rights = new PermissionChecker(this.accounts, (slot) => this.#leaseKeys[slot]!);
     const leases = { find: (id: bigint) => this.#lease(id) };
-    this.#authoriser = new Authoriser(this.accounts, this.#rights, leases);
+    this.#authoriser = new Authorizer(this.accounts, this.#rights, leases);
   }
 
-  refuseAdmin(who: Who, field: number): RpcError | null {
-    return isForAdmins(field) ? this.#rights.refuseAdmin(who) : null;
+  refuseAdmin(who: AuthInfo, field: number): RpcError | null {
+    return requiresAdmin(field) ? this.#rights.checkAdmin(who) : null;
   }
 
-  refuse(who: Who, field: number, request: Uint8Array): RpcError | null {
-    return this.#authoriser.refuse(who, field, request, 0, request.length);
+  refuse(who: AuthInfo, field: number, request: Uint8Array): RpcError | null {
+    return this.#authoriser.check(who, field, request, 0, request.length);
   }
 
   /** Carries out a request about users or roles; others do nothing. */
@@ -84,7 +84,7 @@ export class AccountModel {
 }
 
 /** Returns everything about users and roles, to compare members. */
-export function accountTexts(accounts: Accounts): unknown {
+export function accountTexts(accounts: AuthStore): unknown {
   const { isEnabled, revision } = accounts;
   const users = accounts.userNames.sort().map((name) => accounts.user(name));
   const roles = accounts.roleNames.sort().map((name) => accounts.role(name));

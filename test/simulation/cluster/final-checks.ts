@@ -286,7 +286,7 @@ function compareStates(cluster: SimCluster): void {
     );
     equal(state.members.clusterVersion, first!.member!.members.clusterVersion, "the version");
     equal(state.members.downgrade, first!.member!.members.downgrade, "the downgrade");
-    const accounts = [state.accounts, cluster.oracle.accounts].map(accountTexts);
+    const accounts = [state.authStore, cluster.oracle.accounts].map(accountTexts);
     equal(accounts[0], accounts[1], `users and roles of m${number}`);
     equal(state.mvcc.compactRevision, model.compactRevision, `the compaction of m${number}`);
   }

@@ -7,12 +7,12 @@ import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
 import { Raft } from "../../../src/raft/raft.ts";
 import { Tracker } from "../../../src/raft/tracker.ts";
 import { LeaseTimers } from "../../../src/server/leases/clock.ts";
-import { Accounts } from "../../../src/state/auth/accounts.ts";
+import { AuthStore } from "../../../src/state/auth/accounts.ts";
 import { Members } from "../../../src/state/members.ts";
 import { Compaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyHistory } from "../../../src/state/mvcc/key-history.ts";
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
-import { Outcome } from "../../../src/state/outcome.ts";
+import { ApplyOutcome } from "../../../src/state/outcome.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
 import { WatchableStore } from "../../../src/state/watch/watchable-store.ts";
 import { Backend } from "../../../src/storage/backend.ts";
@@ -174,7 +174,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "progress is reported before the events are sent",
     issue: "#15220",
-    plant: () => replace(store, "isInStep", () => () => true),
+    plant: () => replace(store, "isUpToDate", () => () => true),
   },
   {
     name: "a watcher of a future revision gets earlier events",
@@ -292,7 +292,7 @@ export const mutants: readonly Mutant[] = [
     name: "keeps its old users when it receives a snapshot",
     issue: "#14571",
     changes: { members: 3 },
-    plant: () => replace(Accounts.prototype, "adopt", () => () => {}),
+    plant: () => replace(AuthStore.prototype, "adopt", () => () => {}),
   },
   {
     name: "votes for candidates with an incomplete log",
@@ -321,7 +321,7 @@ export const mutants: readonly Mutant[] = [
   {
     name: "an entry that cannot be applied ends the process",
     plant: () =>
-      replace(Outcome.prototype, "skip", () => (reason) => {
+      replace(ApplyOutcome.prototype, "skip", () => (reason) => {
         throw new Error(reason);
       }),
   },

@@ -26,7 +26,7 @@ const { Auth } = Paths;
 test("a role of many users is deleted in slices, and lists are sent in slices", () => {
   const guarded = new GuardedMember();
   const { world, member } = guarded.served;
-  const { accounts, records } = member.state;
+  const { authStore: accounts, records } = member.state;
   accounts.addRole("common");
   const key = (at: number): string => `key ${String(at).padStart(5, "0")}`;
   for (let at = 0; at < PERMISSIONS; at++) {

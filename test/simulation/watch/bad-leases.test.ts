@@ -35,23 +35,23 @@ const GRANT = "/etcdserverpb.Lease/LeaseGrant";
 const REVOKE = "/etcdserverpb.Lease/LeaseRevoke";
 
 function grant(member: ServedMember, id: bigint, ttl: number): number {
-  return member.ask(GRANT, encodeLeaseGrantRequest({ id, ttl }), decodeLeaseGrantResponse).ttl;
+  return member.invoke(GRANT, encodeLeaseGrantRequest({ id, ttl }), decodeLeaseGrantResponse).ttl;
 }
 
 function ttlOf(member: ServedMember, id: bigint): number {
   const request = encodeLeaseTimeToLiveRequest({ id });
   const path = "/etcdserverpb.Lease/LeaseTimeToLive";
-  return member.ask(path, request, decodeLeaseTimeToLiveResponse).ttl;
+  return member.invoke(path, request, decodeLeaseTimeToLiveResponse).ttl;
 }
 
 function put(member: ServedMember, key: string, lease: bigint): void {
   const request = encodePutRequest({ key: bytes(key), lease });
-  member.ask("/etcdserverpb.KV/Put", request, decodePutResponse);
+  member.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
 }
 
 function count(member: ServedMember): number {
   const request = encodeRangeRequest({ key: bytes("\0"), rangeEnd: bytes("\0"), countOnly: true });
-  return member.ask("/etcdserverpb.KV/Range", request, decodeRangeResponse).count;
+  return member.invoke("/etcdserverpb.KV/Range", request, decodeRangeResponse).count;
 }
 
 /** Opens a keep-alive stream and collects the TTLs of its responses. */
@@ -70,10 +70,10 @@ test("invalid IDs and TTLs are rejected or adjusted, as in etcd", () => {
   const member = served();
   assert.deepEqual([grant(member, 1n, 0), grant(member, 2n, -5), grant(member, 3n, 1)], [2, 2, 2]);
   assert.equal(grant(member, 4n, 9_000_000_000), 9_000_000_000);
-  const refusal = (id: bigint, ttl: number): string =>
-    member.refusal(GRANT, encodeLeaseGrantRequest({ id, ttl }));
-  assert.equal(refusal(4n, 10), "9 etcdserver: lease already exists");
-  assert.equal(refusal(5n, 9_000_000_001), "11 etcdserver: too large lease TTL");
+  const grantError = (id: bigint, ttl: number): string =>
+    member.invokeForError(GRANT, encodeLeaseGrantRequest({ id, ttl }));
+  assert.equal(grantError(4n, 10), "9 etcdserver: lease already exists");
+  assert.equal(grantError(5n, 9_000_000_001), "11 etcdserver: too large lease TTL");
   assert.equal(ttlOf(member, 5n), -1);
   assert.ok(ttlOf(member, 4n) > 8_999_999_990);
 });
@@ -82,7 +82,7 @@ test("clients that renew without reading are charged and do not block other rene
   const member = served();
   grant(member, 1n, 30);
   const request = encodeLeaseKeepAliveRequest({ id: 7n });
-  const strangers = Array.from({ length: 110 }, () => {
+  const slowClients = Array.from({ length: 110 }, () => {
     const call = new FakeStream(() => {});
     call.queuedBytes = 1 << 20;
     const handler = member.open("/etcdserverpb.Lease/LeaseKeepAlive", call);
@@ -93,7 +93,7 @@ test("clients that renew without reading are charged and do not block other rene
   renew(1n);
   member.world.runFor(1000);
   assert.deepEqual(ttls, [30]);
-  for (const { call, handler } of strangers) {
+  for (const { call, handler } of slowClients) {
     assert.ok(call.heldBytes >= 10_000 * 1000);
     handler.onCancel();
     assert.equal(call.heldBytes, 0);
@@ -117,7 +117,7 @@ test("a renewal after a revoke reports that the lease does not exist", () => {
     assert.equal(ttls.at(-1), 0);
     assert.equal(ttls.length, 3);
     assert.deepEqual([count(member), ttlOf(member, 1n)], [0, -1]);
-    const again = member.refusal(REVOKE, encodeLeaseRevokeRequest({ id: 1n }));
+    const again = member.invokeForError(REVOKE, encodeLeaseRevokeRequest({ id: 1n }));
     assert.equal(again, "5 etcdserver: requested lease not found");
   }
 });
@@ -143,7 +143,7 @@ test("the lock of a dead client is released after the TTL, not before", () => {
   const lock = (id: bigint): Uint8Array => encodeLockRequest({ name: bytes("l"), lease: id });
   const path = "/v3lockpb.Lock/Lock";
   const grantedAtMs = member.world.nowMs;
-  member.ask(path, lock(1n), decodeLockResponse);
+  member.invoke(path, lock(1n), decodeLockResponse);
   const waiting = member.call(path, lock(2n));
   // The client renews the lease one last time and then goes silent.
   const { renew } = renewer(member);
@@ -186,7 +186,7 @@ test("after a restart, 100,000 leases have their keys and expire in time", () =>
   world.runFor(1000);
   machine.kill();
   const second = new ServedMember(world, machine.start(), memberOptions()).start();
-  const all = second.ask(
+  const all = second.invoke(
     "/etcdserverpb.Lease/LeaseLeases",
     encodeLeaseLeasesRequest({}),
     decodeLeaseLeasesResponse,

@@ -23,7 +23,7 @@ const key = bytes("k");
 
 function put(member: Served, value: Uint8Array = key): number {
   const request = encodePutRequest({ key, value });
-  return member.ask("/etcdserverpb.KV/Put", request, decodePutResponse).header!.revision;
+  return member.invoke("/etcdserverpb.KV/Put", request, decodePutResponse).header!.revision;
 }
 
 function client(member: Served): WatchClient {
@@ -31,7 +31,7 @@ function client(member: Served): WatchClient {
 }
 
 function revisions(received: readonly { response: WatchResponse }[]): number[] {
-  return received.flatMap(({ response }) => response.events.map((one) => one.kv!.modRevision));
+  return received.flatMap(({ response }) => response.events.map((event) => event.kv!.modRevision));
 }
 
 test("a watcher that never reads uses bounded memory, and delays no other watcher", () => {
@@ -48,8 +48,8 @@ test("a watcher that never reads uses bounded memory, and delays no other watche
     assert.equal(revisions(early.received).at(-1), revision);
     return revision;
   });
-  const { streamBytesMax, responseBytes } = defaultWatchLimits(0);
-  assert.ok(stuck.call.queuedBytes <= streamBytesMax + responseBytes, `${stuck.call.queuedBytes}`);
+  const { maxStreamBytes, responseBytes } = defaultWatchLimits(0);
+  assert.ok(stuck.call.queuedBytes <= maxStreamBytes + responseBytes, `${stuck.call.queuedBytes}`);
   stuck.call.isFast = true;
   stuck.call.take(Number.POSITIVE_INFINITY);
   member.world.runFor(1000);
@@ -60,20 +60,20 @@ test("a watcher of a compacted revision is canceled with the compact revision", 
   const member = served();
   for (let i = 0; i < 5; i++) put(member);
   const request = encodeCompactionRequest({ revision: 4 });
-  member.ask("/etcdserverpb.KV/Compact", request, decodeCompactionResponse);
+  member.invoke("/etcdserverpb.KV/Compact", request, decodeCompactionResponse);
   const stream = client(member);
-  const [gone, there] = [
+  const [compacted, available] = [
     stream.watch({ key, startRevision: 3 }),
     stream.watch({ key, startRevision: 4 }),
   ];
   member.world.runFor(100);
-  assert.equal(gone.received[0]?.response.created, true);
-  const last = gone.received.at(-1)!.response;
+  assert.equal(compacted.received[0]?.response.created, true);
+  const last = compacted.received.at(-1)!.response;
   assert.deepEqual(
     [last.canceled, last.compactRevision, last.header?.revision, last.cancelReason],
     [true, 4, 0, ""],
   );
-  assert.deepEqual(revisions(there.received), [4, 5, 6]);
+  assert.deepEqual(revisions(available.received), [4, 5, 6]);
 });
 
 test("a watcher of a future revision gets no earlier events", () => {
@@ -88,15 +88,15 @@ test("a stream reports progress only once all its watchers have reached their st
   const member = served();
   const stream = client(member);
   const [now, later] = [stream.watch({ key }), stream.watch({ key, startRevision: 2 })];
-  const isTold = (): boolean => {
+  const isNotified = (): boolean => {
     stream.progress();
     member.world.runFor(100);
     const last = now.received.at(-1)!.response;
     return last.watchId === -1 && last.events.length === 0;
   };
-  assert.ok(!isTold());
+  assert.ok(!isNotified());
   put(member);
-  assert.ok(isTold());
+  assert.ok(isNotified());
   assert.deepEqual([revisions(now.received), revisions(later.received)], [[2], [2]]);
 });
 
@@ -131,17 +131,17 @@ test("an invalid watcher gets one response with both created and canceled set, a
   const member = served();
   const stream = client(member);
   const first = stream.watch({ key, watchId: 7 });
-  const refused = [
+  const rejected = [
     stream.watch({ key, watchId: 7 }),
     stream.watch({ key: bytes("b"), rangeEnd: bytes("a") }),
     stream.watch({ key, startRevision: -1 }),
   ].map(({ received }) => received[0]!.response);
   assert.deepEqual(
-    refused.map(({ created, canceled, watchId }) => [created, canceled, watchId]),
+    rejected.map(({ created, canceled, watchId }) => [created, canceled, watchId]),
     Array(3).fill([true, true, -1]),
   );
   assert.deepEqual(
-    refused.map(({ cancelReason }) => cancelReason),
+    rejected.map(({ cancelReason }) => cancelReason),
     [
       "mvcc: duplicate watch ID provided on the WatchStream",
       "mvcc: watcher range is empty",

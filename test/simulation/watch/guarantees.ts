@@ -101,8 +101,8 @@ const reliable: Check = ({ record, events, known }) => {
   for (let i = 0; i < Math.max(events.length, expected.length); i++) {
     const [event, change] = [events[i], expected[i]];
     const got = event === undefined ? "nothing" : nameOf(event.revision, event.key);
-    const right = change === undefined ? "nothing" : nameOf(change.revision, change.key);
-    if (got !== right) return `${got} instead of ${right}`;
+    const wanted = change === undefined ? "nothing" : nameOf(change.revision, change.key);
+    if (got !== wanted) return `${got} instead of ${wanted}`;
     const isSame =
       event!.isDelete === (change!.kv === undefined) &&
       (event!.isDelete ? isTombstone(event!.kv) : isEqual(event!.kv, change!.kv));
@@ -141,32 +141,32 @@ const bookmarkable: Check = ({ record, events, start, known }) => {
   return undefined;
 };
 
-const prevKvRight: Check = ({ record, events, known }) => {
+const prevKvCorrect: Check = ({ record, events, known }) => {
   for (const { revision, key, prevKv, at } of events) {
     const name = nameOf(revision, key);
-    const right = record.request.prevKv ? known.find(name)?.previous : undefined;
+    const wanted = record.request.prevKv ? known.find(name)?.previous : undefined;
     if (prevKv === undefined) {
-      const isGone = revision - 1 < record.received[at]!.compactRevision;
-      if (right !== undefined && !isGone) return `${name} lacks its previous value`;
-    } else if (right === undefined || !isEqual(prevKv, right)) {
+      const isCompacted = revision - 1 < record.received[at]!.compactRevision;
+      if (wanted !== undefined && !isCompacted) return `${name} lacks its previous value`;
+    } else if (wanted === undefined || !isEqual(prevKv, wanted)) {
       return `${name} has a wrong previous value`;
     }
   }
   return undefined;
 };
 
-const filterRight: Check = ({ record: { request }, events }) => {
+const filterCorrect: Check = ({ record: { request }, events }) => {
   const isInRange = rangeOf(request);
   const wrong = events.find(({ key, isDelete }) => !isInRange(key) || !passes(request, isDelete));
   return wrong && `${nameOf(wrong.revision, wrong.key)} does not match the range or filters`;
 };
 
 /** A watcher is notified of a compaction if it needs compacted revisions, and only then. */
-const compactionTold: Check = ({ record, events, start }) => {
+const compactionReported: Check = ({ record, events, start }) => {
   const last = events.at(-1)?.revision ?? start - 1;
   const end = record.received.at(-1);
-  const isTold = end !== undefined && end.response.compactRevision > 0;
-  if (isTold) {
+  const isNotified = end !== undefined && end.response.compactRevision > 0;
+  if (isNotified) {
     const { canceled, compactRevision } = end.response;
     if (!canceled) return "compacted but not canceled";
     if (compactRevision > end.compactRevision) return `${compactRevision} is not compacted`;
@@ -174,8 +174,9 @@ const compactionTold: Check = ({ record, events, start }) => {
       return `canceled at ${compactRevision} although it started at ${start}`;
     return last >= compactRevision ? `canceled at ${compactRevision} after ${last}` : undefined;
   }
-  const isAsked = record.request.startRevision > 0 && start < record.compactRevisionAtCreate;
-  if (!isAsked) return undefined;
+  const startsCompacted =
+    record.request.startRevision > 0 && start < record.compactRevisionAtCreate;
+  if (!startsCompacted) return undefined;
   if (last >= start) return `got ${last} although ${start} was compacted`;
   return record.completeThrough > 0
     ? `was not canceled although ${start} was compacted`
@@ -209,9 +210,9 @@ const guarantees: Readonly<Record<string, Check>> = {
   reliable,
   resumable,
   bookmarkable,
-  prevKvRight,
-  filterRight,
-  compactionTold,
+  prevKvCorrect,
+  filterCorrect,
+  compactionReported,
   protocol,
   complete,
 };
@@ -220,8 +221,8 @@ const guarantees: Readonly<Record<string, Check>> = {
 export function checkGuarantees(record: WatchRecord, known: KnownChanges): void {
   const watch: Case = { record, events: eventsOf(record), start: startOf(record), known };
   for (const [name, check] of Object.entries(guarantees)) {
-    const what = check(watch);
-    if (what !== undefined) throw new Error(`${name}: ${what} (${describe(record)})`);
+    const violation = check(watch);
+    if (violation !== undefined) throw new Error(`${name}: ${violation} (${describe(record)})`);
   }
 }
 
@@ -236,14 +237,14 @@ function isTombstone(kv: KeyValue): boolean {
   return kv.createRevision === 0 && kv.version === 0 && kv.value.length === 0 && kv.lease === 0n;
 }
 
-function isEqual(left: KeyValue, right: KeyValue | undefined): boolean {
+function isEqual(left: KeyValue, wanted: KeyValue | undefined): boolean {
   return (
-    right !== undefined &&
-    left.createRevision === right.createRevision &&
-    left.modRevision === right.modRevision &&
-    left.version === right.version &&
-    left.lease === right.lease &&
-    text(left.key) === text(right.key) &&
-    text(left.value) === text(right.value)
+    wanted !== undefined &&
+    left.createRevision === wanted.createRevision &&
+    left.modRevision === wanted.modRevision &&
+    left.version === wanted.version &&
+    left.lease === wanted.lease &&
+    text(left.key) === text(wanted.key) &&
+    text(left.value) === text(wanted.value)
   );
 }

@@ -21,7 +21,7 @@ export class History {
   #before = new Map<string, KeyValue>();
 
   /** Reads the changes since the last call. */
-  look(records: RecordStore, currentRevision: number): void {
+  observe(records: RecordStore, currentRevision: number): void {
     assert.ok(currentRevision >= this.revision, `the revision regressed from ${this.revision}`);
     if (currentRevision === this.revision) return;
     let main = 0;

@@ -41,12 +41,12 @@ export class KnownChanges {
   /** Returns the changes that a watcher with this request must get between two revisions. */
   wantedBy(request: WatchCreateRequest, from: number, to: number): readonly Change[] {
     const wanted = this.#allWantedBy(request);
-    return wanted.slice(placeOf(wanted, from), placeOf(wanted, to + 1));
+    return wanted.slice(lowerBound(wanted, from), lowerBound(wanted, to + 1));
   }
 
   countWantedBy(request: WatchCreateRequest, from: number, to: number): number {
     const wanted = this.#allWantedBy(request);
-    return Math.max(0, placeOf(wanted, to + 1) - placeOf(wanted, from));
+    return Math.max(0, lowerBound(wanted, to + 1) - lowerBound(wanted, from));
   }
 
   #allWantedBy(request: WatchCreateRequest): readonly Change[] {
@@ -64,7 +64,7 @@ export class KnownChanges {
 }
 
 /** Returns how many of `changes` come before `revision`. */
-function placeOf(changes: readonly Change[], revision: number): number {
+function lowerBound(changes: readonly Change[], revision: number): number {
   let [low, high] = [0, changes.length];
   while (low < high) {
     const middle = (low + high) >> 1;

@@ -3,7 +3,7 @@
 
 import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
 import { CatchUp } from "../../../src/state/watch/catch-up.ts";
-import { EventSender, PreviousRecords } from "../../../src/state/watch/event-sender.ts";
+import { EventSender, PreviousRecordCache } from "../../../src/state/watch/event-sender.ts";
 import { FanOut } from "../../../src/state/watch/fan-out.ts";
 import { SyncedWatchers } from "../../../src/state/watch/synced-watchers.ts";
 import { WatchableStore } from "../../../src/state/watch/watchable-store.ts";
@@ -66,7 +66,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "progress is reported before the events are sent",
-    plant: () => replace(store, "isInStep", () => () => true),
+    plant: () => replace(store, "isUpToDate", () => () => true),
   },
   {
     name: "progress has the current revision during a delivery",
@@ -144,7 +144,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "the previous value is outdated, because records were skipped",
-    plant: () => replace(PreviousRecords.prototype, "continueAt", () => () => {}),
+    plant: () => replace(PreviousRecordCache.prototype, "continueAt", () => () => {}),
   },
   {
     name: "filters are ignored",
@@ -177,8 +177,17 @@ export const mutants: readonly Mutant[] = [
     name: "headers are behind their events",
     plant: () =>
       replace(EventSender.prototype, "prepare", (prepare) => {
-        return function (this: EventSender, batch, column, places, from, to, header, isShared) {
-          prepare.call(this, batch, column, places, from, to, header - 1, isShared);
+        return function (
+          this: EventSender,
+          batch,
+          column,
+          eventIndexes,
+          from,
+          to,
+          header,
+          isShared,
+        ) {
+          prepare.call(this, batch, column, eventIndexes, from, to, header - 1, isShared);
         };
       }),
   },

@@ -40,10 +40,10 @@ export class ServedMember {
   /**
    * Starts the member and waits until it is ready. Calls `observe` before each simulation event.
    */
-  start(look: () => void = () => {}): this {
+  start(observe: () => void = () => {}): this {
     this.member.start();
     const isReady = (): boolean => {
-      look();
+      observe();
       return this.#isReady;
     };
     assert.ok(this.#world.runUntil(isReady, LIMIT_MS), "the member did not become ready");
@@ -59,7 +59,7 @@ export class ServedMember {
   }
 
   /** Makes a call that must succeed and returns the decoded response. */
-  ask<Response>(
+  invoke<Response>(
     path: string,
     request: Uint8Array,
     decode: (bytes: Uint8Array) => Response,
@@ -71,7 +71,7 @@ export class ServedMember {
   }
 
   /** Makes a call that must fail and returns the text of its error. */
-  refusal(path: string, request: Uint8Array): string {
+  invokeForError(path: string, request: Uint8Array): string {
     const call = this.call(path, request);
     this.#world.runUntil(() => call.isDone, LIMIT_MS);
     assert.ok(call.error !== undefined, `${path} did not fail`);
@@ -94,11 +94,11 @@ export class ServedMember {
 
 /** Returns a running member in its own world. */
 export function served(
-  different: Partial<MemberOptions> = {},
+  overrides: Partial<MemberOptions> = {},
   seed = 1,
   log: Logger = silentLogger,
 ): ServedMember & { world: SimWorld } {
   const world = new SimWorld(seed);
-  const member = new ServedMember(world, world.machine(1n).start(), memberOptions(different), log);
+  const member = new ServedMember(world, world.machine(1n).start(), memberOptions(overrides), log);
   return Object.assign(member.start(), { world });
 }

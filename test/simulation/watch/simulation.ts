@@ -7,7 +7,7 @@ import assert from "node:assert/strict";
 import type { World } from "../../../src/io/io.ts";
 import type { Member } from "../../../src/server/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
-import type { Outcome } from "../../../src/state/outcome.ts";
+import type { ApplyOutcome } from "../../../src/state/outcome.ts";
 import type { WatchLimits } from "../../../src/state/watch/watcher.ts";
 import {
   encodeDeleteRangeRequest,
@@ -37,7 +37,7 @@ import { KnownChanges } from "./known-changes.ts";
 import { ServedMember } from "./served-member.ts";
 import { type ClientWatch, WatchClient } from "./watch-client.ts";
 
-const LIVES = 3;
+const INCARNATIONS = 3;
 const STEPS = 120;
 const LIMIT_MS = 60_000;
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
@@ -97,23 +97,23 @@ export class WatchSimulation {
       stepCost: delivery.pick([1, 50, 200, 4000]),
       queuedEvents: delivery.pick([1, 5, 50, 50_000]),
       queuedBytes: delivery.pick([200, 64_000_000]),
-      streamBytesMax: random.pick([1, 100, 400, 2000, 100_000]),
-      streamBytesMin: 1,
+      maxStreamBytes: random.pick([1, 100, 400, 2000, 100_000]),
+      minStreamBytes: 1,
       fragmentBytes: random.pick([100, 300, 100_000]),
       responseBytes: random.pick([1, 200, 1000, 100_000]),
       sliceRecords: random.pick([1, 2, 5, 20, 1000]),
       sliceBytes: random.pick([1, 300, 100_000]),
       revisionRecords: random.fork("revisions").pick([1, 3, 4000]),
       pauseMsPerResponse: random.pick([0.02, 1, 20]),
-      pauseMsMin: 1,
-      pauseMsMax: 40,
+      minPauseMs: 1,
+      maxPauseMs: 40,
     };
   }
 
   play(): void {
     const machine = this.world.machine(1n);
     machine.disk.fates = ["kept", "lost", "torn"];
-    for (let life = 0; life < LIVES; life++) {
+    for (let incarnation = 0; incarnation < INCARNATIONS; incarnation++) {
       const io = machine.start();
       machine.clock.turnMs = this.#turnMs;
       this.#start(io);
@@ -122,7 +122,7 @@ export class WatchSimulation {
         this.#act();
         if (this.#random.oneIn(3)) this.#run(this.#random.below(40) / 10);
       }
-      if (life === LIVES - 1) break;
+      if (incarnation === INCARNATIONS - 1) break;
       const known = new KnownChanges(this.#history.changes);
       for (const watch of this.#watches) checkGuarantees(watch, known);
       machine.crash();
@@ -138,7 +138,7 @@ export class WatchSimulation {
     this.#methods = served.methods;
     served.start(() => {
       // After a restart the member first has the data on disk, then replays the log.
-      if (member.revision >= this.#history.revision) this.#look();
+      if (member.revision >= this.#history.revision) this.#observe();
     });
   }
 
@@ -161,14 +161,14 @@ export class WatchSimulation {
     return client;
   }
 
-  #look(): void {
-    this.#history.look(this.member.backend, this.member.revision);
+  #observe(): void {
+    this.#history.observe(this.member.backend, this.member.revision);
   }
 
   #run(durationMs: number): void {
     const endMs = this.world.nowMs + durationMs;
     this.world.runUntil(() => {
-      this.#look();
+      this.#observe();
       return false;
     }, durationMs);
     this.world.schedule.advanceTo(endMs);
@@ -205,7 +205,11 @@ export class WatchSimulation {
     return this.#random.pick(this.#clients);
   }
 
-  #propose(field: number, body: Uint8Array, then: (outcome: Outcome) => void = () => {}): void {
+  #propose(
+    field: number,
+    body: Uint8Array,
+    then: (outcome: ApplyOutcome) => void = () => {},
+  ): void {
     const waiter = { settle: then, fail: () => {} };
     this.member.propose(field, body, 0, body.length, waiter);
   }
@@ -318,7 +322,7 @@ export class WatchSimulation {
   /** Drains all streams, and checks that every watcher catches up and no event is missing. */
   #finish(): void {
     const isCaughtUp = (): boolean => {
-      this.#look();
+      this.#observe();
       for (const { call } of this.#clients) {
         call.isFast = true;
         call.take(Number.POSITIVE_INFINITY);

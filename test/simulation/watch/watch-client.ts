@@ -55,7 +55,7 @@ export class WatchClient {
   readonly live: Map<number, ClientWatch> = new Map();
   readonly member: Member;
   readonly #handler: StreamHandler;
-  readonly #asked: ClientWatch[] = [];
+  readonly #pendingCreates: ClientWatch[] = [];
 
   constructor(member: Member, methods: MethodTable) {
     this.member = member;
@@ -69,7 +69,7 @@ export class WatchClient {
   watch(options: Partial<WatchCreateRequest>): ClientWatch {
     const request = { ...newWatchCreateRequest(), ...options };
     const watch = new ClientWatch(request, this.member);
-    this.#asked.push(watch);
+    this.#pendingCreates.push(watch);
     this.send({ createRequest: request });
     return watch;
   }
@@ -96,7 +96,7 @@ export class WatchClient {
   #receive(response: WatchResponse): void {
     const { compactRevision } = this.member.mvcc;
     if (response.created) {
-      const watch = this.#asked.shift();
+      const watch = this.#pendingCreates.shift();
       assert.ok(watch !== undefined, "a response for an unknown watcher");
       watch.receive(response, compactRevision);
       if (response.canceled) return;

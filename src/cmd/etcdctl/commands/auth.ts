@@ -5,7 +5,7 @@ import { latin1 } from "../../../base/latin1.ts";
 import type { Body } from "../../../cli/command.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
 import { ROOT } from "../../../state/auth/accounts.ts";
-import { KeyRanges } from "../../../state/auth/key-ranges.ts";
+import { PermissionTree } from "../../../state/auth/key-ranges.ts";
 import { coversKeys } from "../../../state/auth/rights.ts";
 import { endOf, keyRangeOf } from "../../../state/auth/role-permissions.ts";
 import { Errors } from "../../../wire/errors.ts";
@@ -147,14 +147,14 @@ async function judge(
   const fitting = permissions.filter(({ permission: { permType } }) => {
     return permType === needed || permType === PermissionType.READWRITE;
   });
-  const all = new KeyRanges();
+  const all = new PermissionTree();
   for (const { permission } of fitting) addPermission(all, permission);
   if (!covers(all, range)) {
     const having = roles.length === 0 ? "has no role" : `has the roles ${roles.join(", ")}`;
     return no(`${name} ${having}, which may not ${access} `, ...rangePieces(range));
   }
   const one = fitting.find(({ permission }) => {
-    const alone = new KeyRanges();
+    const alone = new PermissionTree();
     addPermission(alone, permission);
     return covers(alone, range);
   });
@@ -162,12 +162,12 @@ async function judge(
   return yes(`the role ${one.role} may ${access} `, ...rangePieces(one.permission));
 }
 
-function addPermission(ranges: KeyRanges, permission: Permission): void {
+function addPermission(ranges: PermissionTree, permission: Permission): void {
   const range = keyRangeOf(permission);
   ranges.add(range.key, endOf(range));
 }
 
-function covers(ranges: KeyRanges, { key, rangeEnd }: PermissionRange): boolean {
+function covers(ranges: PermissionTree, { key, rangeEnd }: PermissionRange): boolean {
   return coversKeys(ranges, latin1(key), latin1(rangeEnd));
 }
 
