@@ -2,7 +2,7 @@
 // alternately with and without it, and returns the median difference.
 
 import { WriteKind, Writers } from "../src/server/usage/writers.ts";
-import { SpaceUsage } from "../src/state/accounting/space-account.ts";
+import { SpaceUsage } from "../src/state/accounting/space-usage.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";
 import { ClientInfo } from "../src/wire/rpc.ts";

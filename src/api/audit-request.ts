@@ -8,9 +8,9 @@
 // tokens stay out of the log even if etcd adds fields.
 
 import { isUtf8 } from "node:buffer";
+import { isLargeTxn, parseWatchRequest } from "../wire/element-limits.ts";
 import { decodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
-import { isLargeTxn, parseWatchRequest } from "../wire/many-elements.ts";
 import type { FieldDescriptor, MessageDescriptor } from "../wire/protobuf/descriptor.ts";
 import { decodeMessage } from "../wire/protobuf/message-codec.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";

@@ -1,8 +1,8 @@
 // Calls that report when their method ends them, for the audit log, traces and the limits of
 // callers. They pass everything on to the call that they wrap.
 
+import { parseWatchRequest } from "../wire/element-limits.ts";
 import { decodeWatchResponse } from "../wire/generated/messages/rpc-watch.ts";
-import { parseWatchRequest } from "../wire/many-elements.ts";
 import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
 import type {
   Caller,

@@ -5,7 +5,7 @@
 
 import type { Member } from "../server/member.ts";
 import type { Waiter } from "../server/replication/proposals.ts";
-import { LeaseCheckJob } from "../state/auth/rights.ts";
+import { LeaseCheckJob } from "../state/auth/permissions.ts";
 import { Errors } from "../wire/errors.ts";
 import type { Caller, UnaryCall } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";

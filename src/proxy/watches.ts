@@ -16,6 +16,7 @@ import { Counter, Gauge } from "../base/metrics.ts";
 import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
 import type { WatchCreate } from "../client/rpc/watch.ts";
 import { Watcher } from "../client/rpc/watcher.ts";
+import { parseWatchRequest } from "../wire/element-limits.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   encodeWatchCreateRequest,
@@ -25,7 +26,6 @@ import {
   type WatchResponse,
   type WatchResponseInit,
 } from "../wire/generated/codecs/rpc-watch.ts";
-import { parseWatchRequest } from "../wire/many-elements.ts";
 import { sizeNumber, writeNumber } from "../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";

@@ -42,8 +42,8 @@ import {
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_TEXT, MALFORMED_TEXT, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
+import { LeaseCheckJob } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
-import { LeaseCheckJob } from "./auth/rights.ts";
 import { DeleteLeaseKeysJob } from "./lease/leases.ts";
 import { compareMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";

@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { AppliedState, bytes } from "../../test/model/applied-state.ts";
+import { AuthFixture } from "../../test/model/auth-fixture.ts";
 import { MemoryStore } from "../../test/model/memory-store.ts";
-import { stateOptions } from "../../test/model/pair.ts";
-import { AuthFixture } from "../../test/model/with-accounts.ts";
+import { stateOptions } from "../../test/model/model-checker.ts";
 import { AuthKey, Bucket, MetaKey, revisionBytes } from "../storage/schema.ts";
 import {
   AlarmAction,

@@ -18,19 +18,19 @@ import { Bucket, MetaKey } from "../storage/schema.ts";
 import type { ConfChange } from "../wire/generated/messages/raft.ts";
 import type { RpcError } from "../wire/status.ts";
 import { Alarms } from "./alarms.ts";
-import { AuthStore } from "./auth/accounts.ts";
-import { Authorizer } from "./auth/authoriser.ts";
-import { PermissionChecker } from "./auth/rights.ts";
+import { AuthStore } from "./auth/auth-store.ts";
+import { Authorizer } from "./auth/authorizer.ts";
+import { PermissionChecker } from "./auth/permissions.ts";
 import { type Lease, Leases } from "./lease/leases.ts";
 import { type ConfState, encodeConfState, Members } from "./members.ts";
 import type { ChangesHook } from "./mvcc/changes.ts";
 import { Compaction, type CompactionProgress } from "./mvcc/compaction.ts";
 import { HashStorage, hashError, type KeyValueHash, KeyValueHashJob } from "./mvcc/hash.ts";
+import { IndexCheckpointWriter } from "./mvcc/index-checkpoint.ts";
 import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 import { type CheckpointSource, Restore } from "./mvcc/restore.ts";
-import { IndexCheckpointWriter } from "./mvcc/saved-index.ts";
 import { Quota } from "./quota.ts";
 
 export interface StateOptions {
@@ -147,12 +147,7 @@ export class State {
    * Switches to the state that `prepareReplacement` loaded, after the records have been replaced.
    * The components keep their identity. No revision may be pinned (`mvcc.pins`).
    */
-  replace({
-    mvcc,
-    leases,
-    authStore,
-    unfinishedCompactions,
-  }: KeySpaceLoader): void {
+  replace({ mvcc, leases, authStore, unfinishedCompactions }: KeySpaceLoader): void {
     this.compaction.clear();
     this.leases.adopt(leases);
     this.mvcc.adopt(mvcc);

@@ -3,6 +3,7 @@
 // after commit.
 
 import assert from "node:assert/strict";
+import { isLargeTxn, parseWatchRequest } from "../../src/wire/element-limits.ts";
 import {
   decodeInternalRaftRequest,
   encodeInternalRaftRequest,
@@ -32,7 +33,6 @@ import {
   readPut,
   readRange,
 } from "../../src/wire/kv-requests.ts";
-import { isLargeTxn, parseWatchRequest } from "../../src/wire/many-elements.ts";
 import type { MessageDescriptor } from "../../src/wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../../src/wire/protobuf/message-codec.ts";
 import { ProtoError } from "../../src/wire/protobuf/reader.ts";

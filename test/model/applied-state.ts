@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { apply, applySlice } from "../../src/state/apply.ts";
-import { type AuthInfo, NO_USER } from "../../src/state/auth/rights.ts";
+import { type AuthInfo, NO_USER } from "../../src/state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { State, type StateOptions } from "../../src/state/state.ts";
@@ -35,7 +35,7 @@ import {
 import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
 import type { RpcError } from "../../src/wire/status.ts";
 import { MemoryStore } from "./memory-store.ts";
-import { stateOptions } from "./pair.ts";
+import { stateOptions } from "./model-checker.ts";
 
 export const bytes = (text: string): Uint8Array => Uint8Array.from(Buffer.from(text, "latin1"));
 

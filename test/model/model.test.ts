@@ -7,7 +7,7 @@ import { silentLogger } from "../../src/base/log.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { SimWorld } from "../simulation/world.ts";
 import { type Step, steps } from "./arbitraries.ts";
-import { MemoryStorage, ModelChecker, type TestStorage } from "./pair.ts";
+import { MemoryStorage, ModelChecker, type TestStorage } from "./model-checker.ts";
 
 const RUNS = 300;
 

@@ -4,7 +4,7 @@
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { Member } from "../../server/member.ts";
-import { checkName, ROOT } from "../../state/auth/accounts.ts";
+import { checkName, ROOT } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import {

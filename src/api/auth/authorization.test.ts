@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes, GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
 import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
-import { AuthStore } from "../../state/auth/accounts.ts";
+import { AuthStore } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { PermissionType } from "../../wire/generated/messages/auth.ts";
 import {

@@ -5,7 +5,7 @@
 // without permission are rejected at that point.
 
 import type { Member } from "../../server/member.ts";
-import type { AuthInfo } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /** What this needs of a member. */

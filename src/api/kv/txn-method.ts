@@ -14,6 +14,7 @@ import { hasKey, txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import { TxnResponseEncoder, type TxnResult, writeTxnBody } from "../../state/mvcc/txn-result.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { putCostOf } from "../../state/quota.ts";
+import { isLargeTxn } from "../../wire/element-limits.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { DeleteRangeRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import {
@@ -25,7 +26,6 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { PutView, RangeView, readPut, readRange } from "../../wire/kv-requests.ts";
-import { isLargeTxn } from "../../wire/many-elements.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";

@@ -21,7 +21,7 @@ import type { Renewal } from "../../server/leases/clock.ts";
 import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
 import type { Member } from "../../server/member.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
-import { LeaseCheckJob } from "../../state/auth/rights.ts";
+import { LeaseCheckJob } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLeaseKeepAliveRequest } from "../../wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../../wire/generated/services.ts";

@@ -12,6 +12,7 @@ import type { Timer } from "../../io/io.ts";
 import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import { type Watcher, WatchFlag, type WatchStream } from "../../state/watch/watcher.ts";
+import { parseWatchRequest } from "../../wire/element-limits.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   FilterType,
@@ -22,7 +23,6 @@ import {
   writeWatchResponse,
 } from "../../wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import { parseWatchRequest } from "../../wire/many-elements.ts";
 import type { Method, StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";

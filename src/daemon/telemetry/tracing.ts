@@ -43,6 +43,7 @@ import {
 import type { Logger } from "../../base/log.ts";
 import type { CallEngine, UnaryMethod } from "../../client/rpc/call-engine.ts";
 import { dial } from "../../client/rpc/dial.ts";
+import { isLargeTxn, parseWatchRequest } from "../../wire/element-limits.ts";
 import {
   decodeDeleteRangeRequest,
   decodePutRequest,
@@ -60,7 +61,6 @@ import {
   type TxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import { isLargeTxn, parseWatchRequest } from "../../wire/many-elements.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import type { Caller, Method, MethodTable, StreamCall } from "../../wire/rpc.ts";
 import { Code, type RpcError } from "../../wire/status.ts";

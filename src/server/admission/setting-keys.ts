@@ -5,7 +5,7 @@
 
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceUsage } from "../../state/accounting/space-account.ts";
+import type { SpaceUsage } from "../../state/accounting/space-usage.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 

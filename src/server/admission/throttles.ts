@@ -13,7 +13,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter } from "../../base/metrics.ts";
 import { TokenBucket } from "../../base/token-bucket.ts";
 import type { Clock } from "../../io/io.ts";
-import type { AuthInfo } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import type { ClientSelector, Throttle } from "../../wire/generated/messages/quorate.ts";
 import {

@@ -9,9 +9,9 @@
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Random } from "../../io/io.ts";
 import { networkOf } from "../../net/remote-address.ts";
-import type { AuthStoreListener } from "../../state/auth/accounts.ts";
+import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import { simpleTokenText } from "../../state/auth/requests.ts";
-import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
 import type { Access } from "../../state/auth/role-permissions.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";

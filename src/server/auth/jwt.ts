@@ -15,7 +15,7 @@ import {
   timingSafeEqual,
   verify,
 } from "node:crypto";
-import type { AuthInfo } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
 /**

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { AuthFixture } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/auth-fixture.ts";
 import { SimHasher } from "../../../test/simulation/sim-hasher.ts";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
-import { noPasswordUser } from "../../state/auth/accounts.ts";
+import { noPasswordUser } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeAuthUserAddRequest,

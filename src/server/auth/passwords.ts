@@ -12,7 +12,7 @@
 import { createHmac } from "node:crypto";
 import { FairQueue } from "../../base/fair-queue.ts";
 import type { Random } from "../../io/io.ts";
-import { type AuthStore, noPasswordUser } from "../../state/auth/accounts.ts";
+import { type AuthStore, noPasswordUser } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 

@@ -3,7 +3,7 @@
 // password changes. A restart forgets all tokens, as in etcd.
 
 import { Heap } from "../../base/heap.ts";
-import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 
 /**
  * Maximum number of tokens, so that endless logins cannot fill the memory. One user may have as

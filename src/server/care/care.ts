@@ -11,7 +11,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
-import type { AuthInfo } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";

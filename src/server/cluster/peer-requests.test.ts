@@ -5,7 +5,7 @@ import { CLUSTER, MembershipBench, OWN } from "../../../test/support/membership-
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
-import { NO_USER } from "../../state/auth/rights.ts";
+import { NO_USER } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   decodeLeaseInternalResponse,

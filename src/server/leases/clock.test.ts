@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { AppliedState } from "../../../test/model/applied-state.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { silentLogger } from "../../base/log.ts";
-import { NO_USER } from "../../state/auth/rights.ts";
+import { NO_USER } from "../../state/auth/permissions.ts";
 import { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";

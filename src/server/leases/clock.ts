@@ -21,7 +21,7 @@ import type { Logger } from "../../base/log.ts";
 import { Counter, exponentialBounds, Histogram } from "../../base/metrics.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
 import type { Clock, Timer } from "../../io/io.ts";
-import type { AuthInfo } from "../../state/auth/rights.ts";
+import type { AuthInfo } from "../../state/auth/permissions.ts";
 import {
   hasSharedCheckpoint,
   type Lease,

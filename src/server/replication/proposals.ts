@@ -13,7 +13,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock, Timer } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
 import { costOf } from "../../state/apply.ts";
-import { type AuthInfo, NO_USER } from "../../state/auth/rights.ts";
+import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField, sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";

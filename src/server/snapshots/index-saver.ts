@@ -1,7 +1,7 @@
-// Saves the key index beside the database (state/mvcc/saved-index.ts), so that the next start need
-// not read all records: when the member stops, and now and then while it runs, for the day when it
-// is killed. A leader also saves it before it sends its database, so that the follower need not
-// read them.
+// Saves the key index beside the database (state/mvcc/index-checkpoint.ts), so that the next start
+// need not read all records: when the member stops, and now and then while it runs, for the day
+// when it is killed. A leader also saves it before it sends its database, so that the follower need
+// not read them.
 //
 //   parts ─► file, synced ─► its number in the next commit of the database ─► older file removed
 //
@@ -17,7 +17,7 @@ import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
 import { type CompactionJob, type Counted, hasCounted } from "../../state/mvcc/compaction.ts";
-import type { IndexSaving } from "../../state/mvcc/saved-index.ts";
+import type { IndexSaving } from "../../state/mvcc/index-checkpoint.ts";
 import type { Opening, State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";

@@ -3,7 +3,7 @@
 import { Heap } from "../../base/heap.ts";
 import { humanSize } from "../../base/human-size.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceUsage } from "../../state/accounting/space-account.ts";
+import type { SpaceUsage } from "../../state/accounting/space-usage.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import { percent } from "../maintenance/policy.ts";
 

@@ -16,7 +16,7 @@ import {
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
-import type { AuthStore } from "./accounts.ts";
+import type { AuthStore } from "./auth-store.ts";
 
 /** Applies a change, or returns a job that applies it. `index` is the entry's log index. */
 type AuthChange = (

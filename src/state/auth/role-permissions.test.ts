@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
 import { type Permission, PermissionType } from "../../wire/generated/messages/auth.ts";
-import { PermissionTree } from "./key-ranges.ts";
+import { PermissionTree } from "./permission-tree.ts";
 import {
   allows,
   endOf,

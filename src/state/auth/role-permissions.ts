@@ -14,7 +14,7 @@ import {
 } from "../../wire/generated/messages/auth.ts";
 import { EMPTY_BYTES, Reader } from "../../wire/protobuf/reader.ts";
 import { goSort } from "./go-sort.ts";
-import { PermissionTree } from "./key-ranges.ts";
+import { PermissionTree } from "./permission-tree.ts";
 
 export type Access = "read" | "write";
 

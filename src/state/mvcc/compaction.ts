@@ -7,9 +7,9 @@
 //   delete    delete the queued records, during the scan or after the next index checkpoint
 //   finished  meta/finishedCompactRev is written together with the last deletions
 //
-// Loading an index checkpoint (saved-index.ts) replays the records written after it, so deleting
-// them would invalidate the checkpoint. The server can therefore defer the deletions until it has
-// written a new checkpoint. That way a usable checkpoint exists at all times.
+// Loading an index checkpoint (index-checkpoint.ts) replays the records written after it, so
+// deleting them would invalidate the checkpoint. The server can therefore defer the deletions until
+// it has written a new checkpoint. That way a usable checkpoint exists at all times.
 //
 // Jobs run one at a time, in FIFO order. After a crash the two meta keys differ and the job runs
 // again, which is safe because it is idempotent. This module has no clock: the server calls `step`

@@ -14,9 +14,9 @@ import { assert } from "../../base/assert.ts";
 import { Job } from "../../base/job.ts";
 import { type HashKey, keyedHash } from "../../base/keyed-hash.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
+import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory } from "./key-history.ts";
 import { KeyOrder, LEAF_SLOTS } from "./key-order.ts";
-import { KeyArena, type KeyArenaBlock } from "./key-texts.ts";
 
 /** Slots collected per step of `finishRestore`: a few tenths of a millisecond. */
 const COLLECTED_SLOTS = 8192;
@@ -196,8 +196,8 @@ export class KeyIndex {
   }
 
   /**
-   * Presizes this empty index for a checkpoint of `keyCount` keys. `isComplete` is false if many more
-   * keys will be restored afterward, in which case one sort at the end is faster.
+   * Presizes this empty index for a checkpoint of `keyCount` keys. `isComplete` is false if many
+   * more keys will be restored afterward, in which case one sort at the end is faster.
    */
   reserve(keyCount: number, isComplete: boolean): void {
     this.#isInOrder = isComplete || this.#savesMemory;

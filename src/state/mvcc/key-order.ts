@@ -1,6 +1,6 @@
 import { pushAll } from "../../base/lists.ts";
+import { padArray } from "./key-arena.ts";
 import type { KeyHistory } from "./key-history.ts";
-import { padArray } from "./key-texts.ts";
 
 // Binary search over a short sorted list using abbreviated keys. A key's abbreviation, or "head",
 // is the four bytes that follow the prefix shared by all keys in the list.

@@ -4,7 +4,7 @@
 // compare their data in constant time: it depends only on the applied entries, not on how far a
 // member has compacted or whether it got its data from the log, a snapshot or a backup.
 
-import { padArray } from "./key-texts.ts";
+import { padArray } from "./key-arena.ts";
 
 /** Checksums are stored in chunks, so that growing never copies all of them. */
 const CHUNK_BITS = 13;

@@ -24,7 +24,7 @@ import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { SpaceUsage } from "../accounting/space-account.ts";
+import { SpaceUsage } from "../accounting/space-usage.ts";
 import { type ChangesHook, TxnChanges } from "./changes.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { KeyValueList } from "./key-value-list.ts";

@@ -2,8 +2,9 @@
 // into the hash table as they are read and are sorted once at the end, which is several times
 // faster than inserting each in order.
 //
-// With an index checkpoint (saved-index.ts), only the records after the checkpoint are read. The
-// caller must ensure that the checkpoint belongs to this database, using the marker stored in it.
+// With an index checkpoint (index-checkpoint.ts), only the records after the checkpoint are read.
+// The caller must ensure that the checkpoint belongs to this database, using the marker stored in
+// it.
 
 import { Job } from "../../base/job.ts";
 import type { Logger } from "../../base/log.ts";
@@ -12,20 +13,22 @@ import { recordChecksum } from "../../storage/checksum.ts";
 import { Bucket, MetaKey, readRevision } from "../../storage/schema.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import { type CompactionProgress, fullyScanned } from "./compaction.ts";
-import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
-import { recordCost } from "./record-store.ts";
 import {
   IndexCheckpointError,
   IndexCheckpointLoader,
   IndexCheckpointWriter,
   type LeaseLookup,
-} from "./saved-index.ts";
+} from "./index-checkpoint.ts";
+import type { LeaseAttachments, Mvcc } from "./mvcc.ts";
+import { recordCost } from "./record-store.ts";
 
 const ATTACHED_PER_STEP = 512;
 /** The number of checkpointed keys to spot-check against the records, as a guard against bugs. */
 const SAMPLES = 64;
 
-/** Returns the next section of a checkpoint, or undefined at the end. @throws IndexCheckpointError */
+/**
+ * Returns the next section of a checkpoint, or undefined at the end. @throws IndexCheckpointError
+ */
 export type CheckpointSource = () => Uint8Array | undefined;
 
 export class Restore {

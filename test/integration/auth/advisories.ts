@@ -7,8 +7,8 @@ import { METHOD_RIGHTS, type Right } from "../../../src/api/auth/method-rights.t
 import type { Logger } from "../../../src/base/log.ts";
 import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
-import { Authorizer } from "../../../src/state/auth/authoriser.ts";
-import { PermissionChecker } from "../../../src/state/auth/rights.ts";
+import { Authorizer } from "../../../src/state/auth/authorizer.ts";
+import { PermissionChecker } from "../../../src/state/auth/permissions.ts";
 import { TxnWalker } from "../../../src/state/mvcc/txn-plan.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {

@@ -7,11 +7,11 @@ import { KeyValueHashJob } from "../../../src/state/mvcc/hash.ts";
 import {
   IndexCheckpointError,
   type IndexCheckpointWriter,
-} from "../../../src/state/mvcc/saved-index.ts";
+} from "../../../src/state/mvcc/index-checkpoint.ts";
 import { State } from "../../../src/state/state.ts";
 import { AppliedState, bytes } from "../../model/applied-state.ts";
 import type { MemoryStore } from "../../model/memory-store.ts";
-import { stateOptions } from "../../model/pair.ts";
+import { stateOptions } from "../../model/model-checker.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
 
 /** Opens a copy of the store from a checkpoint, as a member does at startup. */

@@ -4,10 +4,10 @@
 
 import { Job } from "../../../src/base/job.ts";
 import { ShardedMap } from "../../../src/base/sharded-map.ts";
-import { AuthStore } from "../../../src/state/auth/accounts.ts";
-import { Authorizer } from "../../../src/state/auth/authoriser.ts";
+import { AuthStore } from "../../../src/state/auth/auth-store.ts";
+import { Authorizer } from "../../../src/state/auth/authorizer.ts";
+import { type AuthInfo, PermissionChecker } from "../../../src/state/auth/permissions.ts";
 import { AUTH_CHANGES, requiresAdmin } from "../../../src/state/auth/requests.ts";
-import { type AuthInfo, PermissionChecker } from "../../../src/state/auth/rights.ts";
 import type { Lease } from "../../../src/state/lease/leases.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
 import { RpcError } from "../../../src/wire/status.ts";

@@ -7,7 +7,7 @@
 
 import type { Entry } from "../../../src/raft/ready.ts";
 import { EntryType } from "../../../src/raft/ready.ts";
-import type { AuthStore } from "../../../src/state/auth/accounts.ts";
+import type { AuthStore } from "../../../src/state/auth/auth-store.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { KeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import { decodeCompactionEntry } from "../../../src/wire/generated/messages/quorate.ts";

@@ -7,7 +7,7 @@ import { RaftLog, UNKNOWN_TERM } from "../../../src/raft/log.ts";
 import { Raft } from "../../../src/raft/raft.ts";
 import { Tracker } from "../../../src/raft/tracker.ts";
 import { LeaseTimers } from "../../../src/server/leases/clock.ts";
-import { AuthStore } from "../../../src/state/auth/accounts.ts";
+import { AuthStore } from "../../../src/state/auth/auth-store.ts";
 import { Members } from "../../../src/state/members.ts";
 import { Compaction } from "../../../src/state/mvcc/compaction.ts";
 import { KeyHistory } from "../../../src/state/mvcc/key-history.ts";

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GoCases } from "../../../test/integration/auth/go-cases.ts";
-import { PermissionTree } from "./key-ranges.ts";
+import { PermissionTree } from "./permission-tree.ts";
 
 test("adjacent ranges jointly cover a range, but ranges with a gap do not", () => {
   const ranges = new PermissionTree();

@@ -13,7 +13,7 @@
 // Page overhead is not included.
 
 import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
-import { padArray } from "../mvcc/key-texts.ts";
+import { padArray } from "../mvcc/key-arena.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES, PrefixTree, type SavedTree } from "./prefix-tree.ts";
 
 /** Per-slot data is stored in blocks, so that growing never copies all of it. */

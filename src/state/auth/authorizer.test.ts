@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes } from "../../../test/model/applied-state.ts";
-import { AuthFixture } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/auth-fixture.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodeAuthUserAddRequest } from "../../wire/generated/messages/rpc-auth.ts";
 import {

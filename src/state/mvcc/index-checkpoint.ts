@@ -18,8 +18,8 @@ import { assert } from "../../base/assert.ts";
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import { MAX_PREFIX_NODES } from "../accounting/prefix-tree.ts";
 import { type CompactionProgress, hasScanned } from "./compaction.ts";
+import { KeyArena, type KeyArenaBlock } from "./key-arena.ts";
 import { KeyHistory } from "./key-history.ts";
-import { KeyArena, type KeyArenaBlock } from "./key-texts.ts";
 import type { Mvcc } from "./mvcc.ts";
 
 /** The on-disk format version. Checkpoints with any other version are rejected. */

@@ -19,8 +19,8 @@ import {
 import type { RpcError } from "../../wire/status.ts";
 import type { Leases } from "../lease/leases.ts";
 import { OpField, TxnWalker, viewCompare } from "../mvcc/txn-plan.ts";
-import type { AuthStore } from "./accounts.ts";
-import type { AuthInfo, PermissionChecker } from "./rights.ts";
+import type { AuthStore } from "./auth-store.ts";
+import type { AuthInfo, PermissionChecker } from "./permissions.ts";
 import type { Access } from "./role-permissions.ts";
 
 const put = new PutView();

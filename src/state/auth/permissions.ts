@@ -7,7 +7,7 @@ import { latin1 } from "../../base/latin1.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { Lease } from "../lease/leases.ts";
-import { type AuthStore, ROOT } from "./accounts.ts";
+import { type AuthStore, ROOT } from "./auth-store.ts";
 import { type Access, GrantedKeys, OPEN_END, type Role } from "./role-permissions.ts";
 
 class UserPermissions {

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { SimRandom } from "../../../test/simulation/sim-random.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
-import { KeyArena } from "./key-texts.ts";
+import { KeyArena } from "./key-arena.ts";
 
 test("keys of any length stay intact while other keys are added and removed", () => {
   for (let seed = 1; seed <= 10; seed++) {

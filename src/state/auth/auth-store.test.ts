@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { bytes } from "../../../test/model/applied-state.ts";
-import { AuthFixture } from "../../../test/model/with-accounts.ts";
+import { AuthFixture } from "../../../test/model/auth-fixture.ts";
 import { Job } from "../../base/job.ts";
 import { silentLogger } from "../../base/log.ts";
 import { AuthKey, Bucket } from "../../storage/schema.ts";
@@ -18,7 +18,7 @@ import {
   encodeAuthUserRevokeRoleRequest,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { AuthStore, noPasswordUser } from "./accounts.ts";
+import { AuthStore, noPasswordUser } from "./auth-store.ts";
 
 const hex = (value: Uint8Array | undefined): string => Buffer.from(value!).toString("hex");
 const named = (name: string) => ({ name });
