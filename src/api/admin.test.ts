@@ -215,7 +215,7 @@ test("the history has the requests of each step", () => {
   }
   const of = (window: string) => {
     const request = encodeTimeSeriesRequest({ window });
-    return bench.served.ask("/quoratepb.Admin/TimeSeries", request, decodeTimeSeriesResponse);
+    return bench.served.invoke("/quoratepb.Admin/TimeSeries", request, decodeTimeSeriesResponse);
   };
   const { series, stepMs } = of("hour");
   const values = (name: string) => series.find((one) => one.name === name)!.values;
@@ -225,7 +225,7 @@ test("the history has the requests of each step", () => {
   assert.ok(values("live_bytes").at(-1)! > 0);
   assert.equal(of("day").series[0]!.values.length, 1);
   assert.match(
-    bench.served.refusal(
+    bench.served.invokeForError(
       "/quoratepb.Admin/TimeSeries",
       encodeTimeSeriesRequest({ window: "week" }),
     ),
@@ -240,7 +240,7 @@ test("actions returns what auto-maintenance has done", () => {
     bench.world.runFor(50);
   }
   bench.world.runFor(60_000);
-  const response = bench.served.ask(
+  const response = bench.served.invoke(
     "/quoratepb.Admin/MaintenanceLog",
     NOTHING,
     decodeMaintenanceLogResponse,

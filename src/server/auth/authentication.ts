@@ -70,7 +70,7 @@ export class Authentication implements AuthStoreListener {
     this.#simple = new SimpleTokens(simpleTokenTtlMs);
     if (typeof tokens === "object") this.#jwt = new JwtTokens(tokens);
     this.#passwords = new Passwords({
-      authStore: state.authStore,
+      accounts: state.authStore,
       random: this.#random,
       hasher: parts.hasher ?? noHasher,
       cost: bcryptCost,

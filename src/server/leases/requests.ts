@@ -3,7 +3,7 @@
 // through another member.
 
 import type { Clock, PeerResponse } from "../../io/io.ts";
-import { LeaseKeys } from "../../state/lease/lease-keys.ts";
+import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
 import type { State } from "../../state/state.ts";
 import { decodeLeaseInternalRequest } from "../../wire/generated/messages/lease.ts";
 import {
@@ -141,7 +141,7 @@ function timeToLive(
     respond(protobuf(internalResponse(head, new Uint8Array(WRAPPER_BYTES_MAX + head.length))));
     return;
   }
-  const keys = new LeaseKeys(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
+  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, WRAPPER_BYTES_MAX + head.length);
   clock.jobs.clients.run(keys, { what: "keys of a lease for a member", peer: null }, () => {
     respond(protobuf(internalResponse(head, keys.bytes)));
   });
