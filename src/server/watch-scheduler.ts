@@ -114,11 +114,7 @@ export class WatchScheduler {
   }
 
   #pauseAfterDelivery(): void {
-    const {
-      pauseMsPerResponse,
-      minPauseMs,
-      maxPauseMs,
-    } = this.#store.limits;
+    const { pauseMsPerResponse, minPauseMs, maxPauseMs } = this.#store.limits;
     const pauseMs = Math.min(this.#responses * pauseMsPerResponse, maxPauseMs);
     if (pauseMs >= minPauseMs) this.#pausedUntilMs = this.#clock.monotonicMs() + pauseMs;
     this.#responses = 0;

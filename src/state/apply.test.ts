@@ -37,7 +37,7 @@ test("an entry that no member can parse is skipped", () => {
   const s = new AppliedState();
   assert.throws(() => s.applyEntry(2, 1, new Uint8Array(0)), InvariantError);
   const outcome = s.applyEntry(1, 1, bytes("\x22\x7f"));
-  assert.match(`${outcome.skipped}`, /cannot be read/);
+  assert.match(`${outcome.skipped}`, /malformed request/);
   assert.equal(s.state.appliedIndex, 1);
   s.put("a", "1");
   for (const field of Object.values(RequestField)) {
@@ -67,9 +67,9 @@ function assertUnchanged(s: AppliedState, apply: () => ApplyOutcome): void {
 
 test("an unknown request type stops the member before the entry is applied", () => {
   const s = new AppliedState();
-  const unknown = { name: "UnsupportedEntry", message: /entry 1 .* unknown kind 5000.*stops/ };
+  const unknown = { name: "UnsupportedEntry", message: /entry 1 .* unknown type 5000.*stopping/ };
   assert.throws(() => s.apply(5000, new Uint8Array(0)), unknown);
-  assert.throws(() => s.apply(RequestField.V2, new Uint8Array(0)), /unknown kind 2/);
+  assert.throws(() => s.apply(RequestField.V2, new Uint8Array(0)), /unknown type 2/);
   assert.equal(s.state.appliedIndex, 0);
 });
 

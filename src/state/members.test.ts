@@ -105,7 +105,7 @@ test("malformed changes are rejected", () => {
     change("ConfChangeUpdateNode", ONE, "\xff"),
     { ...remove(ONE), type: 9 as ConfChange["type"] },
   ]) {
-    assert.match(`${apply(s, given)?.message}`, /cannot be read/);
+    assert.match(`${apply(s, given)?.message}`, /malformed configuration change/);
   }
   assert.equal(s.state.appliedIndex, 8);
   assert.deepEqual(s.restarted().state.members.all(), s.state.members.all());
@@ -186,7 +186,7 @@ test("the cluster version and downgrades are stored", () => {
   assert.deepEqual(members.downgrade, { enabled: true, targetVersion: "3.6.0" });
   setDowngrade(false, "3.6.0");
   assert.deepEqual(s.state.members.downgrade, { enabled: false, targetVersion: "" });
-  assert.throws(() => setVersion("3.8.0"), /cannot carry out/);
+  assert.throws(() => setVersion("3.8.0"), /cannot apply/);
   assert.equal(s.state.members.clusterVersion, "3.7.0");
   for (const odd of ["", "3", "3.6", "x.y.z", "3.6.0\n", "9".repeat(400)]) {
     setVersion(odd);

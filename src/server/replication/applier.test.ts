@@ -79,14 +79,17 @@ test("a leader is promoted by the first empty entry of its term, and by no other
 test("a configuration change V2, which etcd never proposes, is fatal", () => {
   const applier = new SmallApplier();
   applier.apply(1, EntryType.ConfChangeV2);
-  assert.match(applier.fatal.join(), /^entry 1 .*several changes .* cannot carry out/);
+  assert.match(applier.fatal.join(), /^log entry 1 .*several changes .* cannot apply/);
 });
 
 test("a request of a later version stops the member with a clear error and is not applied", () => {
   const applier = new SmallApplier();
   const data = Uint8Array.of(0xc2, 0xb8, 0x02, 0x00); // field 5000, empty
   applier.apply(1, EntryType.Normal, data);
-  assert.match(applier.fatal.join(), /^entry 1 .*unknown kind 5000.* start a version that can/);
+  assert.match(
+    applier.fatal.join(),
+    /^log entry 1 .*unknown type 5000.* restart it with a newer version/,
+  );
   assert.equal(applier.appliedIndex, 0);
 });
 
@@ -95,5 +98,5 @@ test("a membership change that cannot be decoded is refused, as on all members",
   applier.apply(1, EntryType.ConfChange, Uint8Array.of(0x0a, 0x7f));
   assert.deepEqual(applier.fatal, []);
   assert.equal(applier.appliedIndex, 1);
-  assert.match(applier.refusals.join(), /cannot be read/);
+  assert.match(applier.refusals.join(), /malformed configuration change/);
 });

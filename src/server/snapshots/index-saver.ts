@@ -16,7 +16,11 @@ import { dirname } from "node:path/posix";
 import { pushAll } from "../../base/lists.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Clock, type Disk, type Random, removeQuietly, type Timer } from "../../io/io.ts";
-import { type CompactionJob, type CompactionProgress, hasScanned } from "../../state/mvcc/compaction.ts";
+import {
+  type CompactionJob,
+  type CompactionProgress,
+  hasScanned,
+} from "../../state/mvcc/compaction.ts";
 import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts";
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
