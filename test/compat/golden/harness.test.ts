@@ -10,6 +10,7 @@ import { protobufLines } from "./protobuf-text.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
 import { parseTranscript, showTranscript, splitWords } from "./transcript.ts";
 import { bytesOfBlock, decodeLoosely, visible } from "./visible.ts";
+import { startsWithTimeout } from "./timeouts.ts";
 
 const text = [
   "# etcdctl put",
@@ -239,4 +240,23 @@ test("known differences apply only to their steps", () => {
   assert.equal(found!.known, "because of this");
   assert.deepEqual(staleKnown(known, [found!], ["t", "u"]), [known[1]]);
   assert.deepEqual(staleKnown(known, [], ["t"]), [known[0]]);
+});
+
+test("a transcript is retried only if its first difference is an unexpected timeout", () => {
+  const difference = (expected: string, actual: string) => ({
+    transcript: "ctl-put",
+    number: "001",
+    command: "etcdctl put a 1",
+    expected: [expected],
+    actual: [actual],
+    known: undefined,
+  });
+  const deadline = "| Error: context deadline exceeded";
+  const timeout = difference("| OK", deadline);
+  const mismatch = difference("| OK", "| ok");
+  assert.equal(startsWithTimeout([timeout, mismatch]), true);
+  assert.equal(startsWithTimeout([difference("exit: 0", "exit: killed by SIGKILL")]), true);
+  assert.equal(startsWithTimeout([mismatch, timeout]), false);
+  assert.equal(startsWithTimeout([difference(deadline, "| OK")]), false);
+  assert.equal(startsWithTimeout([difference(deadline, `${deadline}!`)]), false);
 });

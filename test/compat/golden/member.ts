@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { endWithTest } from "../../support/end-with-test.ts";
 import { request } from "./raw-http.ts";
+import { TimeoutError } from "./timeouts.ts";
 
 const READY_MS = 120_000;
 const STOP_MS = 60_000;
@@ -123,7 +124,7 @@ export class GoldenMember {
     for (;;) {
       if (this.#exit !== undefined) throw new Error(`server: exit ${this.#exit}\n${this.#log()}`);
       if (await this.#isReady(isLearner)) return;
-      if (performance.now() > deadline) throw new Error(`server not ready\n${this.#log()}`);
+      if (performance.now() > deadline) throw new TimeoutError(`server not ready\n${this.#log()}`);
       await sleep(50);
     }
   }

@@ -17,6 +17,7 @@ import { performHttp } from "./run-http.ts";
 import { type Hooks, option, type Programs, runProgram, type Setting } from "./run-program.ts";
 import { Servers } from "./servers.ts";
 import { type Item, type Step, splitWords } from "./transcript.ts";
+import { reportsTimeout, TimeoutError } from "./timeouts.ts";
 
 /**
  * Limits how many members a transcript may have: each needs a client port and a peer port, and one
@@ -209,7 +210,9 @@ class Stage {
     const step = { kind: "step", number: "", command, input, answer: [] } as const;
     const answer = await this.#run(step);
     // The following steps depend on this one, so it must succeed.
-    if (answer.at(-1) !== "exit: 0") throw new Error(`do: ${command}\n${answer.join("\n")}`);
+    if (answer.at(-1) === "exit: 0") return;
+    const message = `do: ${command}\n${answer.join("\n")}`;
+    throw reportsTimeout(answer) ? new TimeoutError(message) : new Error(message);
   }
 }
 

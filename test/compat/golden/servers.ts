@@ -4,6 +4,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { assertFree, GoldenMember, type Identity } from "./member.ts";
 import { request } from "./raw-http.ts";
+import { TimeoutError } from "./timeouts.ts";
 
 const CLUSTER = [1, 2, 3];
 const LEAD_ATTEMPTS = 30;
@@ -84,7 +85,7 @@ export class Servers {
     for (;;) {
       const all = await Promise.all([...this.#running.keys()].map(agrees));
       if (all.every((one) => one)) return;
-      if (performance.now() > deadline) throw new Error(`the cluster never was ${version}`);
+      if (performance.now() > deadline) throw new TimeoutError(`the cluster version did not become ${version}`);
       await sleep(100);
     }
   }
