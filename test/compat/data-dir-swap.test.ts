@@ -12,10 +12,10 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { runMixedLoad } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
-import { amount } from "../support/scale.ts";
+import { scaled } from "../support/scale.ts";
 import { atIntervals, until } from "../support/until.ts";
 
-const OPERATIONS = amount(3000, 10_000);
+const OPERATIONS = scaled(3000, 10_000);
 const root = mkdtempSync(join(tmpdir(), "quorate-swap-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 

@@ -10,7 +10,7 @@ import type { Client } from "../../src/client/rpc/client.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { freePorts } from "../support/ports.ts";
-import { amount } from "../support/scale.ts";
+import { scaled } from "../support/scale.ts";
 
 const RATIO_MAX = 1.05;
 const TXN_PUTS_MAX = 128;
@@ -63,7 +63,7 @@ test("the database is at most 1.05 times as large as etcd's for values of 10 B t
   }
   // Sizes at which two values need one page fewer together than apart, then a geometric sweep.
   const sweep = [1800, 1950, 4200, 6000, 9000, 17_000, 66_000, 1_000_000];
-  for (let size = 10; size < 1_000_000; size = Math.ceil(size * amount(4, 1.1))) sweep.push(size);
+  for (let size = 10; size < 1_000_000; size = Math.ceil(size * scaled(4, 1.1))) sweep.push(size);
   const cases = sweep.map((size): [string, number, Sizes] => [`${size} B`, size, () => size]);
   for (const limit of [4000, 20_000]) {
     cases.push([`mixed up to ${limit} B`, limit / 2, (i) => (i * i * 7919) % limit]);

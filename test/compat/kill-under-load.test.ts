@@ -7,14 +7,18 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import type { Client } from "../../src/client/rpc/client.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { Lcg } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
+import { SEED } from "../support/seed.ts";
+import { scaled } from "../support/scale.ts";
+import { atIntervals, until } from "../support/until.ts";
 
-const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? 25);
+const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? scaled(8, 25));
+/** Above --snapshot-count, so that kills also hit snapshots. */
+const KILL_AFTER_WRITES_MAX = 4000;
 /** Far more than the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + ROUNDS * 20_000;
 const WRITERS = 40;
@@ -88,7 +92,7 @@ async function verify(client: Client, expected: Map<string, Expected>): Promise<
 test("no acknowledged write is lost by kill -9", { timeout: TIMEOUT_MS }, async () => {
   const dataDir = join(root, "data");
   const ports = await freePorts();
-  const random = new Lcg(Date.now());
+  const random = new Lcg(SEED);
   const expected = new Map<string, Expected>();
   const flags = ["--snapshot-count", "2000", "--backend-batch-limit", "300"];
   let acknowledged = 0;
@@ -99,7 +103,8 @@ test("no acknowledged write is lost by kill -9", { timeout: TIMEOUT_MS }, async 
     const running = Array.from({ length: WRITERS }, (_, at) =>
       writer.run(member.client, `w${at}`, random),
     );
-    await sleep(100 + random.below(600));
+    const killAfterWrites = 1 + random.below(KILL_AFTER_WRITES_MAX);
+    await until(() => writer.acknowledged >= killAfterWrites, atIntervals);
     const killed = member.kill();
     writer.stop();
     await Promise.all([killed, ...running]);

@@ -41,7 +41,7 @@ async function makeBackup(): Promise<{ etcd: StockEtcd; backup: string }> {
   etcd.ctl(undefined, "lease", "grant", "10000");
   etcd.ctl(undefined, "compaction", "9");
   etcd.ctl(undefined, "put", "last", "one");
-  const backup = join(root, `backup-${Math.random()}`);
+  const backup = join(mkdtempSync(join(root, "backup-")), "snapshot.db");
   etcd.ctl(undefined, "snapshot", "save", backup);
   await etcd.stop();
   return { etcd, backup };

@@ -33,6 +33,7 @@ const IMPOSSIBLE: readonly (readonly [RegExp, string])[] = [
   [/^TestEtcdPeer(Multi)?CNAuth/, "Node sends no alert for a refused certificate"],
   [/^TestEtcdPeerLocalAddr/, "OpenSSL takes its certificates for self-signed"],
   [/^TestNoMetricsMissing/, "it wants the metrics of Go's runtime as well"],
+  [/^TestCtlV3Version$/, "the 3.7.4 suite expects its own version, and we report 3.7.5"],
 ];
 
 /** Tests that overwrite one key until NOSPACE, which auto-maintenance prevents by design. */

@@ -10,11 +10,14 @@ import { type FSWatcher, readFileSync, watch } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { text } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
+import { SEED } from "../support/seed.ts";
+import { Lcg } from "../support/mixed-load.ts";
 
 /** The ports where the tests look for the failpoints of the first, second and third member. */
 const PORTS = [12_381, 22_381, 32_381];
 /** How much later than its moment a kill may come: a commit or small snapshot takes as long. */
 const SPREAD_MS = 40;
+const random = new Lcg(SEED);
 const NO_CONTENT = 204;
 
 /** Files that appear in a member's snapshot directory when the moment of a fault has come. */
@@ -127,7 +130,7 @@ async function answer(
 
 async function killAt(member: Member, moment: Moment, metrics: string): Promise<void> {
   await moment(member, metrics);
-  await delay(Math.random() * SPREAD_MS);
+  await delay(random.below(SPREAD_MS));
   process.kill(member.processId, "SIGKILL");
 }
 

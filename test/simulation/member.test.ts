@@ -16,8 +16,9 @@ import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
 import { memberOptions } from "./member-options.ts";
 import { SimWorld } from "./world.ts";
+import { scaled } from "../support/scale.ts";
 
-const SEEDS = Number(process.env["SIM_SEEDS"] ?? 30);
+const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
 const CRASHES = 6;
 const KEYS = 8;

@@ -1,14 +1,14 @@
-// How much the tests compare with etcd. CI has 15 minutes, so by default it runs the pairings of
-// each kind that differ most. `QUORATE_COMPAT=all` runs everything, before a release.
+// Test sizes. Per-commit runs have a time budget, so they use fewer rounds and only the most
+// dissimilar entries of each matrix. The nightly run sets QUORATE_TEST_FULL=1 for the full sizes.
 
-const IS_ALL = process.env["QUORATE_COMPAT"] === "all";
+const IS_FULL = process.env["QUORATE_TEST_FULL"] === "1";
 
-/** Returns the first `usual` items, or all of them with QUORATE_COMPAT=all. */
-export function extent<T>(all: readonly T[], usual: number): readonly T[] {
-  return IS_ALL ? all : all.slice(0, usual);
+/** Returns the first `quickCount` entries of a test matrix, or all of them in a full run. */
+export function variants<T>(matrix: readonly T[], quickCount: number): readonly T[] {
+  return IS_FULL ? matrix : matrix.slice(0, quickCount);
 }
 
-/** Returns how many operations or rounds to run. */
-export function amount(usual: number, all: number): number {
-  return IS_ALL ? all : usual;
+/** Returns the number of rounds, seeds or operations for this run. */
+export function scaled(quick: number, full: number): number {
+  return IS_FULL ? full : quick;
 }

@@ -154,7 +154,7 @@ test("the process keeps running when the reader of its log exits", () => {
     const { closeSync } = await import("node:fs");
     for (let n = 0; n < 3; n++) {
       log.info("line");
-      await new Promise((resolve) => setTimeout(resolve, 5));
+      await new Promise((resolve) => setImmediate(resolve));
       if (n === 0) try { closeSync(2); } catch {}
     }
     process.exitCode = 7;`);

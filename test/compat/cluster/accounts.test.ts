@@ -18,14 +18,14 @@ import { Errors } from "../../../src/wire/errors.ts";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { amount, extent } from "../../support/scale.ts";
+import { scaled, variants } from "../../support/scale.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { accountCalls, USERS } from "../differential/account-requests.ts";
 import { wellFormed } from "../differential/requests.ts";
 import { ask, hex } from "../differential/responses.ts";
 import { type Make, type MixedCluster, type MixedMember, withCluster } from "./mixed-cluster.ts";
 
-const CALLS = amount(300, 1500);
+const CALLS = scaled(300, 1500);
 const PASSWORD = "secret";
 const FLAGS = ["--bcrypt-cost", "4"];
 const root = mkdtempSync(join(tmpdir(), "quorate-accounts-"));
@@ -125,7 +125,7 @@ const compositions: readonly (readonly Make[])[] = [
   ["ours", "ours", "ours"],
 ];
 
-for (const makes of extent(compositions, 1)) {
+for (const makes of variants(compositions, 1)) {
   test(`${makes.join(", ")}: all members have the same users and permissions`, {
     timeout: 600_000,
   }, async () => {

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { extent } from "../../support/scale.ts";
+import { variants } from "../../support/scale.ts";
 import { type Make, SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const root = mkdtempSync(join(tmpdir(), "quorate-changes-"));
@@ -26,7 +26,7 @@ const pairs: readonly (readonly [readonly Make[], Make])[] = [
   [["ours"], "ours"],
 ];
 
-for (const [old, added] of extent(pairs, 2)) {
+for (const [old, added] of variants(pairs, 2)) {
   test(`two members of ${added} join ${old}, then the first one leaves`, {
     timeout: 600_000,
   }, async () => {
@@ -52,7 +52,7 @@ for (const [old, added] of extent(pairs, 2)) {
   });
 }
 
-for (const go of extent(["3.7", "3.6"] as const, 1)) {
+for (const go of variants(["3.7", "3.6"] as const, 1)) {
   test(`our leader is removed by ${go} members, and its process exits`, {
     timeout: 600_000,
   }, async () => {

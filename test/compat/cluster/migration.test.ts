@@ -7,7 +7,6 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { compareMembers } from "../../integration/cluster/compare-members.ts";
 import { ProcessCluster } from "../../integration/cluster/process-cluster.ts";
@@ -23,8 +22,7 @@ const HEALTHY_WITHIN_MS = 60_000;
 const KEYS = 24;
 const CLIENTS_PER_MEMBER = 3;
 const OPERATIONS = 1000;
-/** The pause between replacing two members. */
-const CALM_MS = 800;
+const OPERATIONS_BETWEEN_REPLACEMENTS = 200;
 /** Small values, so that members truncate logs and send snapshots during the migration. */
 const FLAGS = ["--snapshot-count=300", "--snapshot-catchup-entries=100"];
 
@@ -52,7 +50,8 @@ for (const [version, goesBack] of [
       }
       for (const program of goesBack ? [OUR_ETCD, stock] : [OUR_ETCD]) {
         for (const member of cluster.members) {
-          await sleep(CALM_MS);
+          const target = workload.answeredCount + OPERATIONS_BETWEEN_REPLACEMENTS;
+          await until(() => workload.answeredCount >= target, atIntervals);
           await member.stop("SIGTERM");
           member.start(FLAGS, program);
           await cluster.untilHealthy(HEALTHY_WITHIN_MS);

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
-import { amount, extent } from "../../support/scale.ts";
+import { scaled, variants } from "../../support/scale.ts";
 import {
   type Make,
   type MixedCluster,
@@ -15,7 +15,7 @@ import {
   withCluster,
 } from "./mixed-cluster.ts";
 
-const OPERATIONS = amount(400, 1000);
+const OPERATIONS = scaled(400, 1000);
 const root = mkdtempSync(join(tmpdir(), "quorate-mixed-"));
 after(() => rmSync(root, { recursive: true, force: true }));
 
@@ -28,7 +28,7 @@ const compositions: readonly (readonly Make[])[] = [
   ["ours", "ours", "ours"],
 ];
 
-for (const makes of extent(compositions, 1)) {
+for (const makes of variants(compositions, 1)) {
   test(`${makes.join(", ")}: each member leads once, and all data are equal`, {
     timeout: 600_000,
   }, async () => {
@@ -59,7 +59,7 @@ async function assertSnapshot(
   await cluster.assertEqual();
 }
 
-for (const go of extent(["3.7", "3.6"] as const, 1)) {
+for (const go of variants(["3.7", "3.6"] as const, 1)) {
   test(`our leader sends a snapshot to ${go}, and gets one back`, {
     timeout: 600_000,
   }, async () => {

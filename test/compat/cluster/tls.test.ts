@@ -5,7 +5,7 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { after, test } from "node:test";
 import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
-import { extent } from "../../support/scale.ts";
+import { variants } from "../../support/scale.ts";
 import { SHORT_LOG, withCluster } from "./mixed-cluster.ts";
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -41,7 +41,7 @@ const settings: readonly (readonly [string, readonly string[]])[] = [
   ["certificates that they made themselves", ["--peer-auto-tls"]],
 ];
 
-for (const [name, flags] of extent(settings, 1)) {
+for (const [name, flags] of variants(settings, 1)) {
   test(`${name}: each member leads once and sends a snapshot`, { timeout: 600_000 }, async () => {
     const makes = ["ours", "3.7", "3.6"] as const;
     await withCluster(root, makes, [...SHORT_LOG, ...flags], async (cluster) => {

@@ -10,7 +10,8 @@ import { test } from "node:test";
 import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
-import { amount } from "../../support/scale.ts";
+import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
 
 interface Both {
   readonly stock: MemberProcess;
@@ -19,15 +20,16 @@ interface Both {
   readonly compare: (what: string, expected: string, actual: string) => boolean;
 }
 
-const RUNS = Number(process.env["QUORATE_DIFFERENTIAL_RUNS"] ?? amount(1, 2));
-const SEED = Number(process.env["QUORATE_DIFFERENTIAL_SEED"] ?? 1);
+const RUNS = Number(process.env["QUORATE_DIFFERENTIAL_RUNS"] ?? scaled(1, 2));
+/** Per-commit runs use a fixed seed, so that a newly found difference does not block other work. */
+const FIRST_SEED = scaled(1, SEED);
 /** A round takes some seconds, and more on a busy machine. */
 const TIMEOUT_MS = 600_000;
 const FAULTS_MAX = 20;
 
 /** Defines one test for each seed. */
 export function testBoth(what: string, round: (both: Both, seed: number) => Promise<void>): void {
-  for (let seed = SEED; seed < SEED + RUNS; seed++) {
+  for (let seed = FIRST_SEED; seed < FIRST_SEED + RUNS; seed++) {
     test(`seed ${seed}: ${what}`, { timeout: TIMEOUT_MS }, async () => {
       const root = mkdtempSync(join(tmpdir(), "quorate-differential-"));
       const stock = await start(stockBinaries("3.7")["etcd"]!, join(root, "stock"), []);

@@ -67,7 +67,10 @@ export class WatchSession {
     await this.#ended;
   }
 
-  /** Waits until the server has had time to serve slow watchers. */
+  /**
+   * Waits until the server has had time to serve slow watchers. This cannot be a condition, because
+   * the events that a watcher should receive are what the test is trying to find out.
+   */
   async #settle(): Promise<void> {
     for (let attempt = 0; attempt < SETTLE_ATTEMPTS; attempt++) {
       const beganMs = performance.now();

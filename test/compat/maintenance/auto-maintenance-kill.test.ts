@@ -17,8 +17,10 @@ import { Lcg } from "../../support/mixed-load.ts";
 import type { Ports } from "../../support/ports.ts";
 import { freePorts } from "../../support/ports.ts";
 import { atIntervals, until } from "../../support/until.ts";
+import { SEED } from "../../support/seed.ts";
+import { scaled } from "../../support/scale.ts";
 
-const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? 4);
+const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 4));
 const MORE_KILLS = 8;
 /** Ten times the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + KILLS * 60_000;
@@ -38,7 +40,7 @@ const root = mkdtempSync(join(tmpdir(), "quorate-auto-maintenance-kill-"));
 const full = join(root, "full");
 const killed = join(root, "killed");
 const backups = join(root, "backups");
-const random = new Lcg(Date.now());
+const random = new Lcg(SEED);
 /** Expected hashes by compact revision; -1 stands for a store that was not compacted. */
 const expected = new Map<number, number>();
 let ports: Ports;

@@ -15,8 +15,10 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
+import { SEED } from "../../support/seed.ts";
+import { scaled } from "../../support/scale.ts";
 
-const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? 6);
+const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 6));
 const MORE_KILLS = 8;
 /** Ten times the usual duration, so that a hang fails the test instead of blocking CI. */
 const TIMEOUT_MS = 60_000 + KILLS * 60_000;
@@ -38,7 +40,7 @@ const RESUMED = /resume scheduled compaction/;
 const root = mkdtempSync(join(tmpdir(), "quorate-maintenance-"));
 const full = join(root, "full");
 const compacted = join(root, "compacted");
-const random = new Lcg(Date.now());
+const random = new Lcg(SEED);
 let ports: Ports;
 let expectedHash = 0;
 let fullBytes = 0;

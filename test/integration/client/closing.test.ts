@@ -68,8 +68,9 @@ test("a mirror keeps its content and reports no error when the client is closed"
   const mirror = await etcd.mirror("mirrored");
   const errors: unknown[] = [];
   mirror.on("error", (error) => errors.push(error));
-  etcd.close();
-  await sleep(200);
+  await etcd.close();
+  // A round trip to the member leaves time for a late event or error to arrive.
+  await observer.put("mirrored", "2");
   assert.deepEqual([...mirror], [["mirrored", "1"]]);
   assert.deepEqual(errors, []);
 });
@@ -104,12 +105,13 @@ test("closing waits for a leader's cleanup, and then resigns", async () => {
   const work = etcd.election("cleanup").lead("old", async ({ signal }) => {
     isLeading = true;
     await once(signal, "abort");
-    await sleep(50);
+    await observer.put("cleaned-up", "1");
   });
   const rejected = assert.rejects(work, { code: "LockLost" });
   await until(() => isLeading);
   await etcd.close();
   assert.equal(await observer.election("cleanup").leader(), undefined);
+  assert.equal(await observer.get("cleaned-up"), "1");
   await rejected;
 });
 
@@ -140,7 +142,8 @@ test("a registration that loses its lease ends when all calls of the client are 
   controller.abort();
   await revokeLeaseOf("aborted");
   await until(() => lost > 0);
-  await sleep(50);
+  // A retry loop would spin during this round trip.
+  assert.equal(await observer.get("aborted"), undefined);
   assert.equal(lost, 1);
   etcd.close();
 });
@@ -152,6 +155,7 @@ test("loops over changes and leaders throw the reason of their signal", async ()
     (signal: AbortSignal) => observer.election("x").observe({ signal }),
   ]) {
     const controller = new AbortController();
+    // The client does not report when a loop is waiting. The result must be the same at any time.
     setTimeout(() => controller.abort(reason), 50);
     await assert.rejects(async () => {
       for await (const _ of begin(controller.signal));

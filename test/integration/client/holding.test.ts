@@ -27,15 +27,12 @@ test("one session at a time holds a lock, and tokens grow", async () => {
   const app = space();
   const tokens: number[] = [];
   let inside = 0;
-  const work = ({ token }: Lock<string, string | Uint8Array>) => {
+  const work = async ({ token }: Lock<string, string | Uint8Array>) => {
     assert.equal(++inside, 1);
     tokens.push(token);
-    return new Promise<void>((resolve) =>
-      setTimeout(() => {
-        inside--;
-        resolve();
-      }, 5),
-    );
+    // Hold the lock across a write, during which another holder would enter.
+    await app.put("token", `${token}`);
+    inside--;
   };
   await Promise.all(Array.from({ length: 5 }, () => app.lock("nightly", work)));
   assert.equal(tokens.length, 5);
@@ -127,8 +124,9 @@ test("a session can stop waiting for a lock", async () => {
   assert.ok(held.token > 0);
   const reason = new Error("the caller gave up");
   const controller = new AbortController();
-  setTimeout(() => controller.abort(reason), 50);
   const waiting = app.lock("nightly", () => "never", { signal: controller.signal });
+  await until(async () => (await app.count("nightly/")) === 2);
+  controller.abort(reason);
   await assert.rejects(waiting, reason);
 });
 

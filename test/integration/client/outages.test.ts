@@ -21,7 +21,8 @@ for (const [name, isPartial] of [
 ] as const) {
   test(`watches, mirrors, locks, elections, reads and writes go on: ${name}`, async () => {
     await OUTAGES.find((outage) => outage.name === name)!.strike(world);
-    // While the fault lasts, if another member can help.
+    // If another member is reachable, everything must recover during the fault. Otherwise there is
+    // nothing to wait for, and the outage lasts longer than the client's liveness timeouts.
     if (isPartial) await world.untilAllGoOn();
     else await sleep(3_000);
     world.heal();

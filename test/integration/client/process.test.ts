@@ -101,10 +101,11 @@ test("many calls may share a signal", () => {
 });
 
 test("a watch keeps the process alive until an event arrives", () => {
+  // The timer does not keep the process alive, so it fires only if the watch does.
   const { status, stdout, stderr } = run(`
     const watching = etcd.watch("w/");
     await watching.started;
-    setTimeout(() => etcd.put("w/1", "x"), 100);
+    setTimeout(() => etcd.put("w/1", "x"), 100).unref();
     for await (const { value } of watching) { console.log(value); break; }`);
   assert.equal(stdout, "x\n", stderr);
   assert.equal(status, 0);

@@ -186,6 +186,7 @@ test("the timeout of update and transaction covers all attempts and the function
   let conflicts = 0;
   const conflict = async (): Promise<string> => {
     assert.ok(++conflicts < 50, "the timeout was ignored");
+    // Each attempt takes at least 20 ms, so that 50 attempts cannot fit into the timeout.
     await Promise.all([app.put("n", "0"), sleep(20)]);
     return "written";
   };

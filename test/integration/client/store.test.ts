@@ -2,7 +2,6 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import {
   binary,
   connect,
@@ -17,6 +16,7 @@ import {
 } from "../../../src/client/index.ts";
 import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./one-member.ts";
+import { atIntervals, until } from "../../support/until.ts";
 
 const member = useMember();
 const space = (): Store<string, string | Uint8Array> => member.space();
@@ -195,7 +195,7 @@ test("keys tell how long they live, and live on when they are touched", async ()
   await app.put("b", "1");
   assert.deepEqual([await app.ttl("b"), await app.touch("b")], [Infinity, Infinity]);
   assert.deepEqual([await app.ttl("none"), await app.touch("none")], [undefined, undefined]);
-  while ((await app.ttl("a")) === 100) await sleep(50);
+  await until(async () => (await app.ttl("a")) !== 100, atIntervals);
   assert.equal(await app.touch("a"), 100);
   assert.ok((await app.ttl("a"))! >= 98);
 });
@@ -229,7 +229,8 @@ test("a read at a revision that the member has not applied yet waits for it", as
   const app = space();
   const revision = (await app.put("a", "1")) + 1;
   const [list, values] = [app.list("", { revision }).toArray(), app.getMany(["a"], { revision })];
-  await sleep(20);
+  // This read shares their connection, so its response means that the member has received them.
+  await app.get("a");
   assert.equal(await app.put("a", "2"), revision);
   assert.equal((await list)[0]!.value, "2");
   assert.deepEqual(await values, ["2"]);
@@ -274,13 +275,13 @@ test("an update within an update of the same key ends, and a waiting one can be 
   });
   assert.equal(await outer, "123");
   const controller = new AbortController();
-  const slow = app.update(
-    "a",
-    () => new Promise<string>((resolve) => setTimeout(resolve, 500, "4")),
-  );
+  let finishSlow = (_value: string): void => {};
+  const slowResult = new Promise<string>((resolve) => (finishSlow = resolve));
+  const slow = app.update("a", () => slowResult);
   const waiting = app.update("a", (value) => value, { signal: controller.signal });
   controller.abort(new Error("enough"));
   await assert.rejects(waiting, /enough/);
+  finishSlow("4");
   assert.equal(await slow, "4");
 });
 
@@ -403,7 +404,7 @@ test("a bulk write can be aborted while it waits for its source", async () => {
   const controller = new AbortController();
   async function* source(): AsyncGenerator<[string, string]> {
     yield ["a", "1"];
-    setTimeout(() => controller.abort(new Error("enough")), 20);
+    setImmediate(() => controller.abort(new Error("enough")));
     await new Promise(() => {});
   }
   await assert.rejects(app.putAll(source(), { signal: controller.signal }), /enough/);
@@ -459,7 +460,8 @@ test("an aborted signal ends calls, lists and watches with its reason", async ()
   await assert.rejects(app.with({ signal: aborted }).put("a", "1"), reason);
   const controller = new AbortController();
   const watching = app.watch("", { signal: controller.signal });
-  setTimeout(() => controller.abort(reason), 20);
+  await watching.started;
+  setImmediate(() => controller.abort(reason));
   await assert.rejects(async () => {
     for await (const _ of watching);
   }, reason);

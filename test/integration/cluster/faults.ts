@@ -104,6 +104,7 @@ function pick<T>(all: readonly T[], random: Lcg): T {
   return all[random.below(all.length)]!;
 }
 
+/** Lets a fault last for a random time, so that it ends in different phases of an election. */
 function pause(random: Lcg): Promise<void> {
   const [low, high] = PAUSE_MS;
   return sleep(low + random.below(high - low));

@@ -16,9 +16,9 @@ import { compareMembers } from "./compare-members.ts";
 import { FAULTS, restore } from "./faults.ts";
 import { ProcessCluster } from "./process-cluster.ts";
 import { Workload } from "./workload.ts";
+import { SEED } from "../../support/seed.ts";
 
 const ROUNDS = Number(process.env["QUORATE_FAULT_ROUNDS"] ?? 9);
-const SEED = Number(process.env["QUORATE_FAULT_SEED"] ?? Date.now() % 1_000_000);
 const PROGRAMS = process.env["QUORATE_FAULT_PROGRAMS"]?.split(",") ?? Array(3).fill(OUR_ETCD);
 const KEYS = 6;
 const CLIENTS_PER_MEMBER = 2;

@@ -8,14 +8,13 @@ import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { after, test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
+import { atIntervals, until } from "../../support/until.ts";
 
-/** Short, but long enough for a renewal on a busy machine; the test waits for twice as long. */
+/** Short, but long enough for a renewal on a busy machine. */
 const TTL_SECONDS = 4;
-const LONGER_MS = 9000;
 
 const root = mkdtempSync(join(tmpdir(), "quorate-lock-program-"));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -40,7 +39,9 @@ test("a program that runs longer than the TTL keeps its lock", async () => {
   );
   const [started] = await Promise.race([once(etcdctl.stdout, "data"), once(etcdctl, "exit")]);
   assert.equal(String(started), "started\n");
-  await sleep(LONGER_MS);
+  // A lease with twice the TTL expires well after an unrenewed lock would have.
+  const { id } = await member.client.lease.leaseGrant({ ttl: 2 * TTL_SECONDS });
+  await until(async () => (await member.client.lease.leaseTimeToLive({ id })).ttl < 0, atIntervals);
   const held = await holders();
   writeFileSync(end, "");
   const [code] = await once(etcdctl, "exit");

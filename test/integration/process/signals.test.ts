@@ -4,10 +4,9 @@ import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { dirname, join } from "node:path";
 import { test } from "node:test";
-import { setTimeout as sleep } from "node:timers/promises";
 import { bytes } from "../../../src/client/rpc/bytes.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
-import { until } from "../../support/until.ts";
+import { atIntervals, until } from "../../support/until.ts";
 import { startLogged } from "./scripted.ts";
 
 /** Signals that a Go program ignores. */
@@ -41,7 +40,7 @@ test("signals that etcdctl ignores do not end a watch", async () => {
       await member.client.kv.put({ key: bytes("k"), value: bytes(signal) });
       return output.includes(signal) || watch.signalCode !== null;
     };
-    await until(sees, { next: () => sleep(50) });
+    await until(sees, atIntervals);
     assert.equal(watch.signalCode, null);
   }
   watch.kill();

@@ -105,13 +105,9 @@ test("clients use keys, transactions, watches, leases and locks through the prox
   const { id: lease } = await client.lease.leaseGrant({ ttl: 60 });
   const watch = client.watcher({ key: bytes("w/"), rangeEnd: bytes("w0") });
   const first = watch[Symbol.asyncIterator]().next();
-  await until(async () => {
-    await client.kv.put({ key: bytes("w/1"), value: bytes("v"), lease });
-    return Promise.race([
-      first.then(() => true),
-      new Promise<false>((r) => setTimeout(r, 50, false)),
-    ]);
-  });
+  await watch.created;
+  await client.kv.put({ key: bytes("w/1"), value: bytes("v"), lease });
+  await first;
   assert.equal(text((await client.kv.range({ key: bytes("w/1") })).kvs[0]!.value), "v");
   const { members } = await client.cluster.memberList();
   assert.deepEqual(members[0]!.clientURLs, ["http://proxy.test:23790"]);
@@ -303,7 +299,7 @@ test("when all members were gone, watches, leases and reads go on", async () => 
   const read = client.kv.range({ key: bytes("a") });
   const abandoned = client.kv.put({ key: bytes("b"), value: bytes("1") }, { timeoutMs: 100 });
   await assert.rejects(abandoned, { code: Code.DeadlineExceeded });
-  // The proxy takes it back within half a second.
+  // The proxy drops the abandoned put within 500 ms. Nothing outside the proxy shows when it has.
   await new Promise((resolve) => setTimeout(resolve, 1000));
   alone = await start();
   assert.equal((await read).count, 0);

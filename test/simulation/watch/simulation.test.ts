@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Tally, WatchSimulation } from "./simulation.ts";
+import { scaled } from "../../support/scale.ts";
 
-const SEEDS = Number(process.env["SIM_SEEDS"] ?? 30);
+const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
 
 test("all guarantees hold under slow readers, compactions and crashes", () => {
