@@ -1,4 +1,4 @@
-// Runs tests from source with `node:test`, one process per file.
+// Runs tests from source with `node:test`. test/README.md describes the tiers.
 //
 //     npm test                          the unit tier
 //     npm run test:integration          the integration tier
@@ -8,23 +8,31 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { readdirSync, watch } from "node:fs";
-import { availableParallelism } from "node:os";
+import { mkdtempSync, readdirSync, rmSync, watch, writeFileSync } from "node:fs";
+import { availableParallelism, tmpdir } from "node:os";
 import { join, relative, resolve } from "node:path";
 import { run } from "node:test";
 import { spec } from "node:test/reporters";
 import { parseArgs } from "node:util";
+import { SEED } from "../test/support/seed.ts";
 import { build } from "./build.ts";
 import { ROOT } from "./paths.ts";
 
 type Tier = "unit" | "integration" | "compat";
 
+interface TestResult {
+  readonly name: string;
+  readonly file?: string | undefined;
+  readonly nesting: number;
+  readonly details: { readonly duration_ms: number };
+}
+
 const SOURCE_FOLDERS = ["src", "test", "tools", "bench"];
 /** A test file that runs longer fails, and the remaining files continue. */
 const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
-/** Files that take minutes start first, so that none of them runs alone at the end. */
+/** The slowest files and batches start first, so that none of them runs alone at the end. */
 const SLOW_FILES =
-  /\b(golden|flags|changes|mixed-cluster|migration|rounds|auto-maintenance|pages)\.test\.ts$/;
+  /(\b(golden|changes|mixed-cluster|bad-starts|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts|(test-simulation|src-storage|src-net)\.mjs)$/;
 /** Editors and formatters write several times per save. */
 const WATCH_DEBOUNCE_MS = 100;
 
@@ -75,23 +83,25 @@ function listEntries(folder: string): string[] {
 
 async function runTests(files: string[]): Promise<void> {
   // Only the integration and compatibility tiers start the binaries.
-  if (files.some((file) => tierOf(file) !== "unit")) await build();
-  files.sort().sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
-  // Multi-member tests mostly wait for their servers, so one more of them fits.
-  const mostlyWaits = files.every((file) => /^test\/(compat|integration\/cluster)\//.test(file));
+  const startsBinaries = files.some((file) => tierOf(file) !== "unit");
+  if (startsBinaries) await build();
+  const entryPoints = toEntryPoints(files.sort());
+  entryPoints.sort((a, b) => Number(SLOW_FILES.test(b)) - Number(SLOW_FILES.test(a)));
   const pattern = options["test-name-pattern"];
   // The test processes inherit this process's `--import` flag.
   const events = run({
-    files: files.map((file) => join(ROOT, file)),
+    files: entryPoints,
     timeout: FILE_TIMEOUT_MINUTES * 60_000,
-    concurrency: availableParallelism() + (mostlyWaits ? 1 : 0),
+    // Tests that start servers spend much of their time waiting, so one more of them fits.
+    concurrency: availableParallelism() + (startsBinaries ? 1 : 0),
     ...(pattern === undefined ? {} : { testNamePatterns: [pattern] }),
   });
   const secondsByFile = new Map<string, number>();
-  const record = (test: { file?: string; nesting: number; details: { duration_ms: number } }) => {
+  const record = (test: TestResult) => {
     if (test.nesting > 0 || test.file === undefined) return;
-    const seconds = test.details.duration_ms / 1000;
-    secondsByFile.set(test.file, (secondsByFile.get(test.file) ?? 0) + seconds);
+    // In a batch, each file is a suite that is named after it.
+    const file = files.includes(test.name) ? test.name : relative(ROOT, test.file);
+    secondsByFile.set(file, (secondsByFile.get(file) ?? 0) + test.details.duration_ms / 1000);
   };
   events.on("test:pass", record);
   events.on("test:fail", (test) => {
@@ -99,7 +109,30 @@ async function runTests(files: string[]): Promise<void> {
     process.exitCode = 1;
   });
   events.compose(new spec()).compose(omitFilteredTests).pipe(process.stdout);
-  if (files.length > 20) process.once("exit", () => printSlowestFiles(secondsByFile));
+  process.once("exit", (code) => {
+    if (files.length > 20) printSlowestFiles(secondsByFile);
+    if (code !== 0) console.log(`# To reproduce this run, set QUORATE_TEST_SEED=${SEED}`);
+  });
+}
+
+/**
+ * Returns the absolute paths of the scripts to run, each in its own process: a generated script per
+ * batch of unit tests (see test-batch.ts), and every other test file by itself.
+ */
+function toEntryPoints(files: readonly string[]): string[] {
+  const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
+  process.once("exit", () => rmSync(directory, { recursive: true }));
+  const unitFiles = files.filter((file) => tierOf(file) === "unit");
+  const batchOf = (file: string): string => file.split("/", 2).join("-");
+  const runner = JSON.stringify(new URL("test-batch.ts", import.meta.url));
+  const batches = [...new Set(unitFiles.map(batchOf))].map((batch) => {
+    const path = join(directory, `${batch}.mjs`);
+    const list = JSON.stringify(unitFiles.filter((file) => batchOf(file) === batch));
+    writeFileSync(path, `import { runBatch } from ${runner};\nawait runBatch(${list});\n`);
+    return path;
+  });
+  const others = files.filter((file) => tierOf(file) !== "unit");
+  return [...batches, ...others.map((file) => join(ROOT, file))];
 }
 
 /** Node.js 20 prints a line for every test that `-t` excludes. */
@@ -112,7 +145,7 @@ async function* omitFilteredTests(chunks: AsyncIterable<unknown>): AsyncIterable
 
 function printSlowestFiles(secondsByFile: Map<string, number>): void {
   for (const [file, seconds] of [...secondsByFile].sort((a, b) => b[1] - a[1]).slice(0, 10)) {
-    console.log(`# ${seconds.toFixed(0).padStart(4)} s  ${relative(ROOT, file)}`);
+    console.log(`# ${seconds.toFixed(0).padStart(4)} s  ${file}`);
   }
 }
 

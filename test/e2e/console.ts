@@ -3,7 +3,7 @@
 // while the member is away. Needs `chromium` in PATH, npm and its registry.
 //
 //   npm run test:e2e -- console [FOLDER]      FOLDER: where to save pictures of all pages
-//   npm run test:e2e -- console --million     only the measurements, which need an idle machine
+//   npm run test:e2e -- console --million     measurements with a million keys, which need an idle machine
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -76,8 +76,8 @@ interface Said {
 }
 
 const folder = mkdtempSync(join(tmpdir(), "quorate-console-"));
-const isOnlyMillion = process.argv[3] === "--million";
-const pictures = isOnlyMillion ? undefined : process.argv[3];
+const isMillion = process.argv[3] === "--million";
+const pictures = isMillion ? undefined : process.argv[3];
 
 async function openBrowser(): Promise<Browser> {
   writeFileSync(join(folder, "package.json"), "{}");
@@ -85,6 +85,13 @@ async function openBrowser(): Promise<Browser> {
   const { chromium } = createRequire(join(folder, "package.json"))("playwright-core");
   const executablePath = execFileSync("which", ["chromium"]).toString().trim();
   return chromium.launch({ executablePath, args: BROWSER_FLAGS });
+}
+
+async function isResponding(endpoint: string): Promise<boolean> {
+  return fetch(`${endpoint}/version`).then(
+    () => true,
+    () => false,
+  );
 }
 
 // A store like that of a small Kubernetes cluster.
@@ -327,7 +334,7 @@ async function withoutQuorum(browser: Browser): Promise<void> {
   await page.close();
   await last!.stop();
   const started = last!.start();
-  await sleep(1000);
+  await until(() => isResponding(last!.endpoint), atIntervals);
   const alone = await openPage(browser, last!.endpoint.slice("http://".length));
   await alone.getByText("no quorum").waitFor();
   await takePicture(alone, "started-alone");
@@ -547,8 +554,8 @@ async function useEverything(browser: Browser): Promise<void> {
 
 const browser = await openBrowser();
 try {
-  if (!isOnlyMillion) await useEverything(browser);
-  await step("a key is found among a million", () => millionKeys(browser));
+  if (isMillion) await step("a key is found among a million", () => millionKeys(browser));
+  else await useEverything(browser);
 } finally {
   await browser.close();
   rmSync(folder, { recursive: true });

@@ -19,8 +19,9 @@ import { PAGE_BYTES } from "../simulation/corruption.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
 import { atIntervals, until } from "../support/until.ts";
+import { SEED } from "../support/seed.ts";
 
-const [faultCount = 200, seed = Math.floor(Math.random() * 1e9)] = process.argv
+const [faultCount = 200, seed = SEED] = process.argv
   .slice(3)
   .map(Number);
 const FLAGS = ["--heartbeat-interval=50", "--election-timeout=1000", "--scrub-interval=100ms"];

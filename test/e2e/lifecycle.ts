@@ -17,15 +17,15 @@
 // disk-space and memory are not covered, because injecting those failures needs root.
 
 import assert from "node:assert/strict";
-import { randomInt } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { bytes } from "../../src/client/rpc/bytes.ts";
 import { addressOf, HOST_NAMES, type MemberHost } from "../integration/operate/hosts.ts";
 import { LifecycleCluster } from "../integration/operate/lifecycle-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
+import { SEED } from "../support/seed.ts";
 
 const ORDERS = Number(process.argv[3] ?? 1);
-const FIRST_SEED = Number(process.argv[4] ?? randomInt(1_000_000));
+const FIRST_SEED = Number(process.argv[4] ?? SEED);
 const SELECTED = new RegExp(process.argv[5] ?? "");
 
 const KILL = "systemctl kill etcd";

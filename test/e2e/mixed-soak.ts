@@ -15,8 +15,9 @@ import { stockBinaries } from "../../tools/stock.ts";
 import { ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { SEED } from "../support/seed.ts";
 
-const [minutes = 60, seed = Math.floor(Math.random() * 1e9)] = process.argv.slice(3).map(Number);
+const [minutes = 60, seed = SEED] = process.argv.slice(3).map(Number);
 const TIMEOUT_MS = 120_000;
 /** Longer than the 10 s after which a restarted member first compares itself with the others. */
 const RESTART_EVERY_MS = 45_000;

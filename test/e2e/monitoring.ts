@@ -22,6 +22,8 @@ import { Authority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
 import { atIntervals, until } from "../support/until.ts";
+import { SEED } from "../support/seed.ts";
+import { Lcg } from "../support/mixed-load.ts";
 
 const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */
@@ -37,6 +39,7 @@ const NOT_INJECTED = [
 ];
 const QUOTA = "--quota-backend-bytes=50000000";
 
+const random = new Lcg(SEED);
 const deploy = join(findRoot(), "deploy");
 const folder = mkdtempSync(join(tmpdir(), "quorate-monitoring-"));
 const port = await freePort();
@@ -166,7 +169,7 @@ async function slowRequests(member: ClusterMember): Promise<void> {
   const all = { key: bytes("/"), rangeEnd: bytes("0"), serializable: true };
   await untilFiring("EtcdEventLoopStalls", "a member halts for 0.5 s in a request", async () => {
     const reads = Promise.all(Array.from({ length: 500 }, () => own.kv.range(all)));
-    await sleep(10 * Math.random());
+    await sleep(random.below(10));
     member.signal("SIGSTOP");
     await sleep(500);
     member.signal("SIGCONT");

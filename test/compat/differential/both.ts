@@ -1,6 +1,5 @@
 // Stock etcd and our server side by side, each on an empty directory. QUORATE_DIFFERENTIAL_RUNS
-// sets how many rounds to run, QUORATE_DIFFERENTIAL_SEED the first seed. The default seed is fixed,
-// so that a test run only changes when the code does.
+// sets how many rounds to run, each with the next seed.
 
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";

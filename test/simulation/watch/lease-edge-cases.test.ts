@@ -27,6 +27,7 @@ import { memberOptions } from "../member-options.ts";
 import { SimWorld } from "../world.ts";
 import { FakeStream } from "./fake-call.ts";
 import { ServedMember, served } from "./served-member.ts";
+import { scaled } from "../../support/scale.ts";
 
 type Served = ReturnType<typeof served>;
 
@@ -172,11 +173,11 @@ test("a wall clock jump neither expires nor extends a lease", () => {
   assert.equal(ttlOf(member, 1n), -1);
 });
 
-test("after a restart, 100,000 leases have their keys and expire in time", () => {
+test("after a restart, many leases have their keys and expire in time", () => {
   const world = new SimWorld(1);
   const machine = world.machine(1n);
   const first = new ServedMember(world, machine.start(), memberOptions()).start();
-  const LEASES = 100_000;
+  const LEASES = scaled(10_000, 100_000);
   const calls = Array.from({ length: LEASES }, (_, i) =>
     first.call(GRANT, encodeLeaseGrantRequest({ id: BigInt(i + 1), ttl: 600 })),
   );
