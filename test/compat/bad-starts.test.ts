@@ -158,8 +158,8 @@ test("etcd waits for a data directory that we use, and gets it when we stop", as
   const log = (): string => readFileSync(`${dataDir}.log`, "utf8");
   const areTwo = (): boolean => log().split('"starting an etcd server"').length === 3;
   await until(areTwo, { ...atIntervals, what: "the start of etcd" });
-  // No condition shows that etcd is blocked on the lock: it logs that only after 10 seconds. Without
-  // the lock, it would open the database and log it within a fraction of a second.
+  // No condition shows that etcd is blocked on the lock: it logs that only after 10 seconds.
+  // Without the lock, it would open the database and log it within a second.
   await sleep(2000);
   assert.doesNotMatch(log(), /"opened backend db"/);
   await holder.stop();

@@ -12,8 +12,8 @@ import type { Client } from "../../src/client/rpc/client.ts";
 import { MemberProcess, OUR_ETCD } from "../support/member-process.ts";
 import { Lcg } from "../support/mixed-load.ts";
 import { freePorts } from "../support/ports.ts";
-import { SEED } from "../support/seed.ts";
 import { scaled } from "../support/scale.ts";
+import { SEED } from "../support/seed.ts";
 import { atIntervals, until } from "../support/until.ts";
 
 const ROUNDS = Number(process.env["QUORATE_KILL_ROUNDS"] ?? scaled(8, 25));

@@ -3,7 +3,7 @@
 // while the member is away. Needs `chromium` in PATH, npm and its registry.
 //
 //   npm run test:e2e -- console [FOLDER]      FOLDER: where to save pictures of all pages
-//   npm run test:e2e -- console --million     measurements with a million keys, which need an idle machine
+//   npm run test:e2e -- console --million     measures with a million keys; needs an idle machine
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

@@ -18,12 +18,10 @@ import { type ClusterMember, ProcessCluster } from "../integration/cluster/proce
 import { PAGE_BYTES } from "../simulation/corruption.ts";
 import { SimRandom } from "../simulation/sim-random.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
-import { atIntervals, until } from "../support/until.ts";
 import { SEED } from "../support/seed.ts";
+import { atIntervals, until } from "../support/until.ts";
 
-const [faultCount = 200, seed = SEED] = process.argv
-  .slice(3)
-  .map(Number);
+const [faultCount = 200, seed = SEED] = process.argv.slice(3).map(Number);
 const FLAGS = ["--heartbeat-interval=50", "--election-timeout=1000", "--scrub-interval=100ms"];
 const KEYS = 1000;
 const TIMEOUT_MS = 60_000;

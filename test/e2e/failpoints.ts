@@ -10,8 +10,8 @@ import { type FSWatcher, readFileSync, watch } from "node:fs";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { text } from "node:stream/consumers";
 import { setTimeout as delay } from "node:timers/promises";
-import { SEED } from "../support/seed.ts";
 import { Lcg } from "../support/mixed-load.ts";
+import { SEED } from "../support/seed.ts";
 
 /** The ports where the tests look for the failpoints of the first, second and third member. */
 const PORTS = [12_381, 22_381, 32_381];

@@ -18,12 +18,12 @@ import { AlarmAction, AlarmType } from "../../src/wire/generated/messages/rpc-ma
 import { type ClusterMember, ProcessCluster } from "../integration/cluster/process-cluster.ts";
 import { endWithTest } from "../support/end-with-test.ts";
 import { OUR_ETCD } from "../support/member-process.ts";
+import { Lcg } from "../support/mixed-load.ts";
 import { Authority } from "../support/net/authority.ts";
 import { freePort } from "../support/ports.ts";
 import { findRoot } from "../support/repository.ts";
-import { atIntervals, until } from "../support/until.ts";
 import { SEED } from "../support/seed.ts";
-import { Lcg } from "../support/mixed-load.ts";
+import { atIntervals, until } from "../support/until.ts";
 
 const START_MS = 120_000;
 /** So many scrapes of a healthy cluster must raise no alert. */

@@ -6,10 +6,11 @@ import fc from "fast-check";
 import { silentLogger } from "../../src/base/log.ts";
 import { Backend } from "../../src/storage/backend.ts";
 import { SimWorld } from "../simulation/world.ts";
+import { scaled } from "../support/scale.ts";
 import { type Step, steps } from "./arbitraries.ts";
 import { MemoryStorage, ModelChecker, type TestStorage } from "./model-checker.ts";
 
-const RUNS = 300;
+const RUNS = scaled(120, 300);
 
 function runAll(storage: TestStorage, all: readonly Step[]): void {
   play(new ModelChecker(storage), all);

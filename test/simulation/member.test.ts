@@ -14,9 +14,9 @@ import { encodePutRequest, encodeRangeRequest } from "../../src/wire/generated/m
 import { encodeCompactionRequest } from "../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { RangeView, readRange } from "../../src/wire/kv-requests.ts";
+import { scaled } from "../support/scale.ts";
 import { memberOptions } from "./member-options.ts";
 import { SimWorld } from "./world.ts";
-import { scaled } from "../support/scale.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);

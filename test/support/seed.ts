@@ -2,7 +2,7 @@
 
 import { randomInt } from "node:crypto";
 
-/** The value of QUORATE_TEST_SEED, or a new seed, which is printed and passed to child processes. */
+/** The value of QUORATE_TEST_SEED, or a new seed, which is printed and passed to subprocesses. */
 export const SEED: number = Number(process.env["QUORATE_TEST_SEED"] ?? newSeed());
 
 function newSeed(): number {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import fc from "fast-check";
+import { scaled } from "../../../test/support/scale.ts";
 import { checkState } from "./check.ts";
 import { Db, emptyFile, type View } from "./db.ts";
 import type { Span } from "./free-pages.ts";
@@ -557,7 +558,7 @@ test("random puts, deletes, commits, readers and reopenings give the content of 
         assertContent(store.db.view, committed);
       },
     ),
-    { numRuns: 60 },
+    { numRuns: scaled(20, 60) },
   );
 });
 

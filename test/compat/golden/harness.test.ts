@@ -8,9 +8,9 @@ import { chooseIdentity } from "./member.ts";
 import { Normaliser } from "./normalise.ts";
 import { protobufLines } from "./protobuf-text.ts";
 import { replaceInTable, tableLength } from "./tables.ts";
+import { startsWithTimeout } from "./timeouts.ts";
 import { parseTranscript, showTranscript, splitWords } from "./transcript.ts";
 import { bytesOfBlock, decodeLoosely, visible } from "./visible.ts";
-import { startsWithTimeout } from "./timeouts.ts";
 
 const text = [
   "# etcdctl put",

@@ -16,8 +16,8 @@ import { prepareHttp } from "./prepare-http.ts";
 import { performHttp } from "./run-http.ts";
 import { type Hooks, option, type Programs, runProgram, type Setting } from "./run-program.ts";
 import { Servers } from "./servers.ts";
-import { type Item, type Step, splitWords } from "./transcript.ts";
 import { reportsTimeout, TimeoutError } from "./timeouts.ts";
+import { type Item, type Step, splitWords } from "./transcript.ts";
 
 /**
  * Limits how many members a transcript may have: each needs a client port and a peer port, and one

@@ -85,7 +85,8 @@ export class Servers {
     for (;;) {
       const all = await Promise.all([...this.#running.keys()].map(agrees));
       if (all.every((one) => one)) return;
-      if (performance.now() > deadline) throw new TimeoutError(`the cluster version did not become ${version}`);
+      if (performance.now() > deadline)
+        throw new TimeoutError(`the cluster version did not become ${version}`);
       await sleep(100);
     }
   }

@@ -14,9 +14,9 @@ import {
   type SchemaResult,
   type Store,
 } from "../../../src/client/index.ts";
+import { atIntervals, until } from "../../support/until.ts";
 import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./one-member.ts";
-import { atIntervals, until } from "../../support/until.ts";
 
 const member = useMember();
 const space = (): Store<string, string | Uint8Array> => member.space();

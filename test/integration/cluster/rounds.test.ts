@@ -12,11 +12,11 @@ import { findViolation } from "../../model/linearizability/linearizable.ts";
 import { findRevisionViolation } from "../../model/linearizability/revisions.ts";
 import { OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
+import { SEED } from "../../support/seed.ts";
 import { compareMembers } from "./compare-members.ts";
 import { FAULTS, restore } from "./faults.ts";
 import { ProcessCluster } from "./process-cluster.ts";
 import { Workload } from "./workload.ts";
-import { SEED } from "../../support/seed.ts";
 
 const ROUNDS = Number(process.env["QUORATE_FAULT_ROUNDS"] ?? 9);
 const PROGRAMS = process.env["QUORATE_FAULT_PROGRAMS"]?.split(",") ?? Array(3).fill(OUR_ETCD);

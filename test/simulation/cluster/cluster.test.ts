@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { scaled } from "../../support/scale.ts";
 import { simulate } from "./simulation.ts";
 
-const SEEDS = Number(process.env["SIM_SEEDS"] ?? 5);
+const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(2, 5));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);
 /** Long enough for several elections; use `npm run sim` for longer runs. */
 const DURATION_MS = 5000;

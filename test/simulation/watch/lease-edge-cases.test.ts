@@ -23,11 +23,11 @@ import {
   decodeLockResponse,
   encodeLockRequest,
 } from "../../../src/wire/generated/messages/v3lock.ts";
+import { scaled } from "../../support/scale.ts";
 import { memberOptions } from "../member-options.ts";
 import { SimWorld } from "../world.ts";
 import { FakeStream } from "./fake-call.ts";
 import { ServedMember, served } from "./served-member.ts";
-import { scaled } from "../../support/scale.ts";
 
 type Served = ReturnType<typeof served>;
 

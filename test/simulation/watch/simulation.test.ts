@@ -2,8 +2,8 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { type Tally, WatchSimulation } from "./simulation.ts";
 import { scaled } from "../../support/scale.ts";
+import { type Tally, WatchSimulation } from "./simulation.ts";
 
 const SEEDS = Number(process.env["SIM_SEEDS"] ?? scaled(10, 30));
 const FIRST_SEED = Number(process.env["SIM_FROM"] ?? 1);

@@ -3,10 +3,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { contentOf, replaceFile } from "./content-of.ts";
-import { backupOf, force, restoreMember } from "./restoring.ts";
-import { urlOf } from "./sim-network.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { contentOf, replaceFile } from "../../simulation/content-of.ts";
+import { backupOf, force, restoreMember } from "../../simulation/restoring.ts";
+import { urlOf } from "../../simulation/sim-network.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 /** Checks that the member has the acknowledged write and is the only one of its new cluster. */
 async function assertGoesOnAlone(cluster: SmallCluster, at: number): Promise<void> {

@@ -5,10 +5,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
-import { hashOf } from "../model/hash-of.ts";
-import { autoMaintenanceOptions } from "./member-options.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import type { Member } from "../../../src/server/member.ts";
+import { hashOf } from "../../model/hash-of.ts";
+import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const ROUNDS = Number(process.env["AUTO_MAINTENANCE_CRASHES"] ?? 25);
 const LIMIT_MS = 600_000;

@@ -2,12 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import type { Member } from "../../src/server/member.ts";
-import { AlarmType } from "../../src/wire/generated/messages/rpc-maintenance.ts";
-import { backupOf, restoreMember } from "./restoring.ts";
-import { SimRandom } from "./sim-random.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import type { Member } from "../../../src/server/member.ts";
+import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
+import { backupOf, restoreMember } from "../../simulation/restoring.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 class RestoredCluster extends SmallCluster {
   /** Why members did not start, by number. */

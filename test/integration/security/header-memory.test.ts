@@ -5,19 +5,19 @@
 import assert from "node:assert/strict";
 import { connect, type Socket } from "node:net";
 import { after, test } from "node:test";
-import { SteppedClock } from "../../test/support/manual-clock.ts";
-import { frame, grpcHeaders, headerBlock } from "../../test/support/net/raw-client.ts";
-import { TestServer } from "../../test/support/net/test-server.ts";
-import { heldBytes } from "../../test/support/net/work-meter.ts";
-import { until } from "../../test/support/until.ts";
-import { silentLogger } from "../base/log.ts";
-import { SharedBudget } from "../io/shared-budget.ts";
-import { Paths } from "../wire/generated/services.ts";
-import type { Method } from "../wire/rpc.ts";
-import { JsonGateway } from "./gateway/gateway.ts";
-import { GrpcMetrics } from "./grpc/metrics.ts";
-import { Flag, FRAME_PAYLOAD_BYTES, FrameType, PREFACE } from "./http2/frames.ts";
-import { defaultLimits, TICK_MS, TICKS_PER_SWEEP } from "./limits.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { SharedBudget } from "../../../src/io/shared-budget.ts";
+import { JsonGateway } from "../../../src/net/gateway/gateway.ts";
+import { GrpcMetrics } from "../../../src/net/grpc/metrics.ts";
+import { Flag, FRAME_PAYLOAD_BYTES, FrameType, PREFACE } from "../../../src/net/http2/frames.ts";
+import { defaultLimits, TICK_MS, TICKS_PER_SWEEP } from "../../../src/net/limits.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import type { Method } from "../../../src/wire/rpc.ts";
+import { SteppedClock } from "../../support/manual-clock.ts";
+import { frame, grpcHeaders, headerBlock } from "../../support/net/raw-client.ts";
+import { TestServer } from "../../support/net/test-server.ts";
+import { heldBytes } from "../../support/net/work-meter.ts";
+import { until } from "../../support/until.ts";
 
 type Fields = readonly (readonly [string, string])[];
 

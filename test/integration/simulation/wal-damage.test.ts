@@ -3,14 +3,14 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { SimDisk } from "../../../test/simulation/sim-disk.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { silentLogger } from "../../base/log.ts";
-import { NodeClock } from "../../io/node-clock.ts";
-import { NO_SNAPSHOT, readLog, validSnapshots } from "./read-log.ts";
-import { RecordEncoder } from "./record.ts";
-import { segmentName, WalError } from "./segment.ts";
-import { Wal } from "./wal.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { NodeClock } from "../../../src/io/node-clock.ts";
+import { NO_SNAPSHOT, readLog, validSnapshots } from "../../../src/storage/wal/read-log.ts";
+import { RecordEncoder } from "../../../src/storage/wal/record.ts";
+import { segmentName, WalError } from "../../../src/storage/wal/segment.ts";
+import { Wal } from "../../../src/storage/wal/wal.ts";
+import { SimDisk } from "../../simulation/sim-disk.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
 
 const NODE = 0x8e9e05c52164694dn;
 const METADATA = Uint8Array.from([8, 1, 16, 2]);

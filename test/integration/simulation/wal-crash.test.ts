@@ -4,29 +4,29 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { PowerLoss, type SimDisk } from "../../../test/simulation/sim-disk.ts";
-import { SimRandom } from "../../../test/simulation/sim-random.ts";
-import { type SimMachine, SimWorld } from "../../../test/simulation/world.ts";
-import { Job } from "../../base/job.ts";
-import { silentLogger } from "../../base/log.ts";
-import type { Done } from "../../io/io.ts";
-import {
-  type ConfState,
-  decodeEntry,
-  decodeHardState,
-  type HardState,
-} from "../../wire/generated/messages/raft.ts";
-import { decodeRecord } from "../../wire/generated/messages/record.ts";
+import { Job } from "../../../src/base/job.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import type { Done } from "../../../src/io/io.ts";
 import {
   findingNewest,
   NO_SNAPSHOT,
   validSnapshots,
   type WalContents,
   type WalSnapshot,
-} from "./read-log.ts";
-import { RecordType, type WalEntry } from "./record.ts";
-import { hasWal, listSegments } from "./segment.ts";
-import { Wal, type WalOptions } from "./wal.ts";
+} from "../../../src/storage/wal/read-log.ts";
+import { RecordType, type WalEntry } from "../../../src/storage/wal/record.ts";
+import { hasWal, listSegments } from "../../../src/storage/wal/segment.ts";
+import { Wal, type WalOptions } from "../../../src/storage/wal/wal.ts";
+import {
+  type ConfState,
+  decodeEntry,
+  decodeHardState,
+  type HardState,
+} from "../../../src/wire/generated/messages/raft.ts";
+import { decodeRecord } from "../../../src/wire/generated/messages/record.ts";
+import { PowerLoss, type SimDisk } from "../../simulation/sim-disk.ts";
+import { SimRandom } from "../../simulation/sim-random.ts";
+import { type SimMachine, SimWorld } from "../../simulation/world.ts";
 
 const METADATA = Uint8Array.from([8, 1, 16, 2]);
 const confState: ConfState = {

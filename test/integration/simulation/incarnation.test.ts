@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { silentLogger } from "../../src/base/log.ts";
-import { backupOf, restoreMember } from "./restoring.ts";
-import { urlOf } from "./sim-network.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import { backupOf, restoreMember } from "../../simulation/restoring.ts";
+import { urlOf } from "../../simulation/sim-network.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 function restore(cluster: SmallCluster, at: number): void {
   const machine = cluster.world.machine(BigInt(at));

@@ -3,13 +3,13 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Done, SnapshotSink } from "../../src/io/io.ts";
-import type { Member } from "../../src/server/member.ts";
+import type { Done, SnapshotSink } from "../../../src/io/io.ts";
+import type { Member } from "../../../src/server/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
   type LeaseTimeToLiveResponse,
-} from "../../src/wire/generated/messages/rpc-lease.ts";
-import { SmallCluster } from "./small-cluster.ts";
+} from "../../../src/wire/generated/messages/rpc-lease.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const SEEDS = [1, 2, 3, 4, 5];
 

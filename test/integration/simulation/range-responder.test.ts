@@ -1,11 +1,9 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeStream, FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
-import { served } from "../../../test/simulation/watch/served-member.ts";
-import { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { RangeResult, range } from "../../state/range/range.ts";
-import { Errors } from "../../wire/errors.ts";
-import { encodeKeyValue } from "../../wire/generated/messages/kv.ts";
+import { Mvcc } from "../../../src/state/mvcc/mvcc.ts";
+import { RangeResult, range } from "../../../src/state/range/range.ts";
+import { Errors } from "../../../src/wire/errors.ts";
+import { encodeKeyValue } from "../../../src/wire/generated/messages/kv.ts";
 import {
   decodeDeleteRangeResponse,
   decodeRangeResponse,
@@ -16,16 +14,18 @@ import {
   type RangeResponse,
   SortOrder,
   SortTarget,
-} from "../../wire/generated/messages/rpc-kv.ts";
+} from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
   decodeRangeStreamResponse,
   decodeTxnResponse,
   encodeCompactionRequest,
   encodeTxnRequest,
-} from "../../wire/generated/messages/rpc-txn.ts";
-import { Paths } from "../../wire/generated/services.ts";
-import { RangeView, readRange } from "../../wire/kv-requests.ts";
-import type { ResponseSource, ResponseStream } from "../../wire/rpc.ts";
+} from "../../../src/wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../../src/wire/generated/services.ts";
+import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
+import type { ResponseSource, ResponseStream } from "../../../src/wire/rpc.ts";
+import { FakeStream, FakeUnary } from "../../simulation/watch/fake-call.ts";
+import { served } from "../../simulation/watch/served-member.ts";
 
 const all = { key: Buffer.of(0), rangeEnd: Buffer.of(0) };
 

@@ -2,20 +2,20 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HealthChecks } from "../../src/api/http/health-checks.ts";
-import { CorruptionError } from "../../src/base/corruption-error.ts";
-import { silentLogger } from "../../src/base/log.ts";
-import type { Member } from "../../src/server/member.ts";
-import type { MemberOptions } from "../../src/server/options.ts";
-import { FREELIST_ABSENT, readMetas } from "../../src/storage/bolt/meta.ts";
-import { DataDir } from "../../src/storage/data-dir.ts";
-import { Verification } from "../../src/storage/verify.ts";
-import type { HttpRequest } from "../../src/wire/rpc.ts";
-import { hashOf } from "../model/hash-of.ts";
-import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "./corruption.ts";
-import { backupOf, force, restoreMember } from "./restoring.ts";
-import type { SimDisk } from "./sim-disk.ts";
-import { SmallCluster } from "./small-cluster.ts";
+import { HealthChecks } from "../../../src/api/http/health-checks.ts";
+import { CorruptionError } from "../../../src/base/corruption-error.ts";
+import { silentLogger } from "../../../src/base/log.ts";
+import type { Member } from "../../../src/server/member.ts";
+import type { MemberOptions } from "../../../src/server/options.ts";
+import { FREELIST_ABSENT, readMetas } from "../../../src/storage/bolt/meta.ts";
+import { DataDir } from "../../../src/storage/data-dir.ts";
+import { Verification } from "../../../src/storage/verify.ts";
+import type { HttpRequest } from "../../../src/wire/rpc.ts";
+import { hashOf } from "../../model/hash-of.ts";
+import { DATABASE, flipBitIn, readFile, zeroPagesWith } from "../../simulation/corruption.ts";
+import { backupOf, force, restoreMember } from "../../simulation/restoring.ts";
+import type { SimDisk } from "../../simulation/sim-disk.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const KEYS = 200;
 const valueFor = (n: number): string => `<value ${n}>`.padEnd(2000, "a");

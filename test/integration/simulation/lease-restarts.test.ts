@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { SmallCluster } from "./small-cluster.ts";
+import { SmallCluster } from "../../simulation/small-cluster.ts";
 
 const TTL_SECONDS = 20;
 const RESTART_EVERY_MS = 7000;
