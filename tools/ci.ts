@@ -1,0 +1,49 @@
+// `.ci/run`: the checks for every commit. The budget is 15 minutes on two cores, from a fresh clone
+// with no Go build cache. Everything else is in nightly.ts.
+//
+// Tests of real processes spend much of their time waiting, and they have timeouts. They therefore
+// run one job at a time at normal priority, while CPU-bound jobs use the idle time at low priority.
+
+import { installPackages, type Job, JobRunner, WITH_NEWEST_NODE } from "./jobs.ts";
+
+const LOW_PRIORITY = { niceness: 19 };
+const BINARIES = "dist/ci-binaries";
+const CONSOLE: Job = {
+  name: "console",
+  command: "npm run test:e2e -- console",
+  needs: { chromium: "chromium" },
+};
+
+const runner = new JobRunner("ci");
+const foreground = (name: string, command: string) => runner.run({ name, command });
+const background = (name: string, command: string) => runner.run({ name, command }, LOW_PRIORITY);
+
+installPackages([CONSOLE]);
+const stockBuilt = background("build-stock", "npm run stock -- --compat");
+// This runs before the build, to prove that it needs none.
+await foreground("unit", "npm test");
+await foreground("build", "npm run build");
+
+async function runProcessTests(): Promise<void> {
+  await foreground("integration", "npm run test:integration");
+  await runner.run(CONSOLE);
+  await foreground(
+    "release-smoke",
+    `npm run release -- --programs ${BINARIES} && export QUORATE_PROGRAMS=$PWD/${BINARIES} && ` +
+      "npm test -- test/integration/process && " +
+      "npm test -- test/integration/operate/pages -t backups",
+  );
+  await foreground("newest-node", `${WITH_NEWEST_NODE} npm test -- src/io src/net src/client`);
+  await stockBuilt;
+  await foreground("compat", "npm run test:compat");
+}
+
+async function runCpuBoundJobs(): Promise<void> {
+  // The Go build goes first, because the compatibility tests wait for it.
+  await stockBuilt;
+  await background("lint", "npm run lint");
+  await background("simulator", "npm run sim");
+}
+
+await Promise.all([runProcessTests(), runCpuBoundJobs()]);
+runner.finish();

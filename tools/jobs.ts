@@ -1,0 +1,121 @@
+// Runs the jobs of `.ci/run` and `npm run nightly`: shell commands, each with its own log file.
+
+import { execFileSync, spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { appendFileSync, closeSync, mkdirSync, openSync, readFileSync } from "node:fs";
+import { join } from "node:path";
+import type { Readable } from "node:stream";
+import { text } from "node:stream/consumers";
+import { SEED } from "../test/support/seed.ts";
+import { ROOT } from "./paths.ts";
+
+export interface Job {
+  readonly name: string;
+  /** A Bash command. It runs in the repository root. */
+  readonly command: string;
+  /** Executables that the job needs, each with the Debian package that provides it. */
+  readonly needs?: Readonly<Record<string, string>>;
+}
+
+interface JobResult {
+  readonly name: string;
+  readonly passed: boolean;
+  readonly wallSeconds: number;
+  readonly cpuSeconds: number;
+}
+
+/** Test runners repeat their failures at the end of the log. */
+const FAILURE_TAIL_LINES = 300;
+
+/** A command prefix that puts Node.js 26, the newest supported version, first in PATH. */
+export const WITH_NEWEST_NODE: string = `npm exec --yes --package=node-linux-${process.arch}@26 --`;
+
+export class JobRunner {
+  readonly #name: string;
+  readonly #results: JobResult[] = [];
+  readonly #startMs = performance.now();
+
+  /** Logs are written to reports/`name`/JOB.log. */
+  constructor(name: string) {
+    this.#name = name;
+    mkdirSync(join(ROOT, "reports", name), { recursive: true });
+  }
+
+  /** Runs a job and prints its result. A failed job does not reject, so that later jobs run. */
+  async run({ name, command }: Job, { niceness = 0 } = {}): Promise<void> {
+    const logPath = join("reports", this.#name, `${name}.log`);
+    const log = openSync(join(ROOT, logPath), "w");
+    console.log(`${this.#elapsed()} start ${name}: ${command}`);
+    const startMs = performance.now();
+    // `times` reports the CPU time of the shell and its descendants, here on file descriptor 3.
+    const script = `(${command}) 3>&-; status=$?; LC_ALL=C; times >&3; exit $status`;
+    const child = spawn("nice", ["-n", `${niceness}`, "bash", "-c", script], {
+      cwd: ROOT,
+      stdio: ["ignore", log, log, "pipe"],
+    });
+    closeSync(log);
+    const [times, [code]] = await Promise.all([
+      text(child.stdio[3] as Readable),
+      once(child, "exit"),
+    ]);
+    const cpuSeconds = [...times.matchAll(/(\d+)m([\d.]+)s/g)]
+      .map(([, minutes, seconds]) => 60 * Number(minutes) + Number(seconds))
+      .reduce((sum, seconds) => sum + seconds, 0);
+    const passed = code === 0;
+    const wallSeconds = (performance.now() - startMs) / 1000;
+    this.#results.push({ name, passed, wallSeconds, cpuSeconds });
+    console.log(`${this.#elapsed()} ${passed ? "pass " : "FAIL "} ${name}: ${logPath}`);
+    if (passed) return;
+    const lines = readFileSync(join(ROOT, logPath), "utf8").split("\n");
+    console.log(lines.slice(-FAILURE_TAIL_LINES).join("\n"));
+  }
+
+  /** Publishes a table of all results, and sets the exit code if a job failed. */
+  finish(): void {
+    const rows = this.#results.map(({ name, passed, wallSeconds, cpuSeconds }) => [
+      name,
+      passed ? "passed" : "FAILED",
+      wallSeconds.toFixed(0),
+      cpuSeconds.toFixed(0),
+    ]);
+    publishTable(["Job", "Result", "Wall time (s)", "CPU time (s)"], rows);
+    console.log(`${this.#elapsed()} done, QUORATE_TEST_SEED=${SEED}`);
+    if (this.#results.some(({ passed }) => !passed)) process.exitCode = 1;
+  }
+
+  #elapsed(): string {
+    return `[${((performance.now() - this.#startMs) / 1000).toFixed(0).padStart(4)} s]`;
+  }
+}
+
+/** Returns the Debian packages that the jobs need and whose executables are not in PATH. */
+export function missingPackages(jobs: readonly Job[]): string[] {
+  const missing = jobs
+    .flatMap(({ needs = {} }) => Object.entries(needs))
+    .filter(([executable]) => spawnSync("sh", ["-c", `command -v ${executable}`]).status !== 0);
+  return [...new Set(missing.map(([, debianPackage]) => debianPackage))];
+}
+
+/** Installs the jobs' missing Debian packages. @throws Error if apt fails, as it does without root */
+export function installPackages(jobs: readonly Job[]): void {
+  const packages = missingPackages(jobs);
+  if (packages.length === 0) return;
+  const env = { ...process.env, DEBIAN_FRONTEND: "noninteractive" };
+  for (const args of [["update"], ["install", "--no-install-recommends", ...packages]]) {
+    execFileSync("apt-get", ["-qq", ...args], { env, stdio: ["ignore", "ignore", "inherit"] });
+  }
+}
+
+/** Prints a Markdown table, and appends it to the job summary on GitHub Actions. */
+export function publishTable(header: string[], rows: string[][]): void {
+  const widths = header.map((title, column) =>
+    Math.max(title.length, ...rows.map((row) => row[column]!.length)),
+  );
+  const lines = [header, widths.map((width) => "-".repeat(width)), ...rows].map(
+    (row) => `| ${row.map((cell, column) => cell.padEnd(widths[column]!)).join(" | ")} |`,
+  );
+  const table = `\n${lines.join("\n")}\n`;
+  console.log(table);
+  const summary = process.env["GITHUB_STEP_SUMMARY"];
+  if (summary !== undefined) appendFileSync(summary, table);
+}

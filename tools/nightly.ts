@@ -1,0 +1,112 @@
+// Everything that does not fit into `.ci/run`. Most jobs need root on Debian or Ubuntu, and Go.
+//
+//     npm run nightly                     all jobs, one after another
+//     npm run nightly -- NAME...          only these jobs
+//     npm run nightly -- --parallel 3     three jobs at a time; timing checks may then fail
+//     npm run nightly -- --install        first installs missing Debian packages
+//     npm run nightly -- --list [--json]  prints the jobs
+
+import { parseArgs } from "node:util";
+import { installPackages, type Job, JobRunner, missingPackages, WITH_NEWEST_NODE } from "./jobs.ts";
+
+const FULL = "QUORATE_TEST_FULL=1 QUORATE_TEST_MINUTES=60";
+const E2E = "npm run test:e2e --";
+const CHROMIUM = { chromium: "chromium" };
+const IPROUTE = { ip: "iproute2" };
+
+/** Longest first, so that a parallel run does not end with one long job. */
+const JOBS: readonly Job[] = [
+  { name: "compat-full", command: `${FULL} npm run test:compat` },
+  { name: "etcd-tests", command: `${E2E} etcd-tests`, needs: IPROUTE },
+  { name: "etcd-robustness", command: `${E2E} robustness`, needs: IPROUTE },
+  {
+    name: "monitoring",
+    command: `${E2E} monitoring`,
+    needs: { prometheus: "prometheus", promtool: "prometheus", strace: "strace" },
+  },
+  { name: "lifecycle", command: `${E2E} lifecycle`, needs: { curl: "curl", openssl: "openssl" } },
+  { name: "kubernetes", command: `${E2E} kubernetes` },
+  { name: "etcd-tests-proxied", command: `${E2E} etcd-tests TestCtlV3 proxied`, needs: IPROUTE },
+  { name: "flood", command: `${E2E} flood` },
+  {
+    name: "install",
+    command: `npm run release && ${E2E} install`,
+    needs: {
+      debootstrap: "debootstrap",
+      runc: "runc",
+      skopeo: "skopeo",
+      "systemd-nspawn": "systemd-container",
+      umoci: "umoci",
+    },
+  },
+  { name: "coverage", command: "npm run coverage" },
+  {
+    name: "newest-node-full",
+    command: `${FULL} ${WITH_NEWEST_NODE} bash -c 'npm test && npm run test:integration'`,
+  },
+  { name: "fuzz", command: "npm run fuzz -- --seconds 60" },
+  { name: "simulator", command: "npm run sim -- --seeds 300 --quiet" },
+  { name: "simulator-mutants", command: "npm run sim -- --mutants" },
+  { name: "mixed-soak", command: `${E2E} mixed-soak 5` },
+  { name: "outages", command: `${E2E} outages 10` },
+  { name: "corruption", command: `${E2E} corruption 20` },
+  { name: "container", command: `${E2E} container` },
+  { name: "package", command: `${E2E} package` },
+  { name: "console-million", command: `${E2E} console --million`, needs: CHROMIUM },
+  {
+    name: "patroni",
+    command: `${E2E} patroni`,
+    needs: { pg_ctlcluster: "postgresql" },
+  },
+  {
+    name: "proxies",
+    command: `${E2E} proxies`,
+    needs: { curl: "curl", haproxy: "haproxy", javac: "default-jdk-headless", nginx: "nginx" },
+  },
+  { name: "kubeadm-runbooks", command: `${E2E} kubeadm-runbooks` },
+  { name: "fills", command: `${E2E} fills` },
+];
+
+const { values: options, positionals: names } = parseArgs({
+  allowPositionals: true,
+  options: {
+    install: { type: "boolean" },
+    json: { type: "boolean" },
+    list: { type: "boolean" },
+    parallel: { type: "string", default: "1" },
+  },
+});
+
+const jobs = names.length === 0 ? [...JOBS] : names.map(findJob);
+if (options.list) listJobs();
+else await runJobs();
+
+function findJob(name: string): Job {
+  return JOBS.find((job) => job.name === name) ?? fail(`unknown job ${name}; see --list`);
+}
+
+function listJobs(): void {
+  if (options.json) console.log(JSON.stringify(jobs.map(({ name }) => name)));
+  else for (const { name, command } of jobs) console.log(`${name.padEnd(20)} ${command}`);
+}
+
+async function runJobs(): Promise<void> {
+  const parallel = Number(options.parallel);
+  if (!(parallel >= 1)) fail("--parallel needs a positive number");
+  if (options.install) installPackages(jobs);
+  const missing = missingPackages(jobs);
+  if (missing.length > 0) fail(`missing Debian packages: ${missing.join(" ")}; pass --install`);
+  const runner = new JobRunner("nightly");
+  // Build up front, so that parallel jobs do not replace each other's binaries.
+  await runner.run({ name: "build", command: "npm run build" });
+  const worker = async (): Promise<void> => {
+    for (let job = jobs.shift(); job !== undefined; job = jobs.shift()) await runner.run(job);
+  };
+  await Promise.all(Array.from({ length: parallel }, worker));
+  runner.finish();
+}
+
+function fail(message: string): never {
+  console.error(message);
+  process.exit(1);
+}
