@@ -8,6 +8,11 @@ import { spawnSync } from "node:child_process";
 import { existsSync, readFileSync } from "node:fs";
 import module from "node:module";
 
+if (process.platform === "win32") {
+  console.error("quorate: Windows is not supported. Use WSL 2 or a Linux container.");
+  process.exit(1);
+}
+
 const root = new URL("..", import.meta.url);
 
 const { devDependencies } = JSON.parse(readFileSync(new URL("package.json", root), "utf8"));
