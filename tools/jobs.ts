@@ -96,7 +96,7 @@ export function missingPackages(jobs: readonly Job[]): string[] {
   return [...new Set(missing.map(([, debianPackage]) => debianPackage))];
 }
 
-/** Installs the jobs' missing Debian packages. @throws Error if apt fails, as it does without root */
+/** Installs the jobs' missing Debian packages. Needs root. @throws Error if apt fails */
 export function installPackages(jobs: readonly Job[]): void {
   const packages = missingPackages(jobs);
   if (packages.length === 0) return;

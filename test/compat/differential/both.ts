@@ -11,7 +11,6 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 import { scaled } from "../../support/scale.ts";
 import { SEED } from "../../support/seed.ts";
-import { stockBinaries } from "../stock-binaries.ts";
 
 interface Both {
   readonly stock: MemberProcess;

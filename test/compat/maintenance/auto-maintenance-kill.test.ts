@@ -16,9 +16,9 @@ import { BARE_ENVIRONMENT, MemberProcess, OUR_ETCD } from "../../support/member-
 import { Lcg } from "../../support/mixed-load.ts";
 import type { Ports } from "../../support/ports.ts";
 import { freePorts } from "../../support/ports.ts";
-import { atIntervals, until } from "../../support/until.ts";
-import { SEED } from "../../support/seed.ts";
 import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
+import { atIntervals, until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 4));
 const MORE_KILLS = 8;

@@ -14,9 +14,9 @@ import { stockBinaries } from "../../../tools/stock.ts";
 import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { Lcg } from "../../support/mixed-load.ts";
 import { freePorts, type Ports } from "../../support/ports.ts";
-import { until } from "../../support/until.ts";
-import { SEED } from "../../support/seed.ts";
 import { scaled } from "../../support/scale.ts";
+import { SEED } from "../../support/seed.ts";
+import { until } from "../../support/until.ts";
 
 const KILLS = Number(process.env["QUORATE_MAINTENANCE_KILLS"] ?? scaled(2, 6));
 const MORE_KILLS = 8;
