@@ -6,7 +6,7 @@
 
 import { installPackages, type Job, JobRunner, WITH_NEWEST_NODE } from "./jobs.ts";
 
-const LOW_PRIORITY = { niceness: 19 };
+const BACKGROUND_NICENESS = 19;
 const BINARIES = "dist/ci-binaries";
 const CONSOLE: Job = {
   name: "console",
@@ -16,7 +16,8 @@ const CONSOLE: Job = {
 
 const runner = new JobRunner("ci");
 const foreground = (name: string, command: string) => runner.run({ name, command });
-const background = (name: string, command: string) => runner.run({ name, command }, LOW_PRIORITY);
+const background = (name: string, command: string) =>
+  runner.run({ name, command }, BACKGROUND_NICENESS);
 
 installPackages([CONSOLE]);
 const stockBuilt = background("build-stock", "npm run stock -- --compat");

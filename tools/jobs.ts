@@ -42,7 +42,7 @@ export class JobRunner {
   }
 
   /** Runs a job and prints its result. A failed job does not reject, so that later jobs run. */
-  async run({ name, command }: Job, { niceness = 0 } = {}): Promise<void> {
+  async run({ name, command }: Job, niceness = 0): Promise<void> {
     const logPath = join("reports", this.#name, `${name}.log`);
     const log = openSync(join(ROOT, logPath), "w");
     console.log(`${this.#elapsed()} start ${name}: ${command}`);
