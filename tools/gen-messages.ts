@@ -1,26 +1,22 @@
-// Generates the codecs and the table of services in src/wire/generated/ from proto/*.proto. The
-// result is committed; a test checks that generating again changes nothing.
+// Generates the codecs and the service table in src/wire/generated/ from proto/*.proto. The output
+// is committed, and a test checks that it is up to date. Run `npm run gen` to update it.
 //
-//   npm run gen                 writes the files
+// Each message M produces:
 //
-// For each message M of a .proto file there are:
+//   interface M        The decoded form. Every field is present, an absent message field is
+//                      undefined, and bytes are views of the input.
+//   type MInit         The input for encoding. Every field is optional, and a message field may be
+//                      given as pre-encoded bytes.
+//   decodeM, encodeM   Convert a whole message. readM, sizeM and writeM work in place.
+//   M_DESCRIPTOR       Field names, numbers and types, for JSON, `-w fields` and the generic codec.
 //
-//   interface M        decoded: every field is present; an absent message field is undefined,
-//                      bytes are views of the input
-//   type MInit         for encoding: every field is optional, and a message field may be given as
-//                      its encoded bytes, which are spliced in
-//   decodeM, encodeM   whole messages; readM, sizeM, writeM do the same in place
-//   M_DESCRIPTOR       names, numbers and types of the fields, for JSON, `-w fields` and the
-//                      client's rare calls
+// Codecs, descriptors and enums are in separate files, so that a module loads only what it uses.
+// The files in messages/ re-export all three.
 //
-// Codecs, descriptors and enums have separate files, so that a module loads only what it
-// uses; the files in messages/ re-export all three.
-//
-// Names become camelCase, and names in capitals lower case (`ID` → `id`). IDs of members, clusters,
-// leases and requests are bigints; all other 64-bit numbers are numbers, the nearest double above
-// 2^53. proto3 messages omit zero fields; proto2 ones (raft, record, snap) write what is given.
+// Field names become camelCase (`ID` becomes `id`). Member, cluster, lease and request IDs are
+// `bigint`. Other 64-bit fields are `number`, rounded above 2^53. proto3 messages omit zero fields,
+// whereas proto2 messages (raft, record, snap) write every field that is set.
 
-import { mkdirSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { emitApiMessages } from "./gen/emit-api-messages.ts";
 import { emitDescriptorFile, emitDescriptorNames, emitEnumFile } from "./gen/emit-descriptors.ts";
@@ -28,7 +24,7 @@ import { emitCodecFile, emitMessageFile, HOT_FILES } from "./gen/emit-messages.t
 import { emitPaths, emitServices } from "./gen/emit-services.ts";
 import { loadModel } from "./gen/model.ts";
 
-const GENERATED = "src/wire/generated";
+export const GENERATED = "src/wire/generated";
 
 /** Returns the text of every generated file, keyed by its path relative to `root`. */
 export function generate(root: string): Map<string, string> {
@@ -48,17 +44,4 @@ export function generate(root: string): Map<string, string> {
   for (const [file, text] of emitPaths(model)) result.set(`${GENERATED}/paths/${file}`, text);
   result.set(`${GENERATED}/api-messages.ts`, emitApiMessages(model));
   return result;
-}
-
-/** Replaces the generated files. */
-export function write(root: string): void {
-  const result = generate(root);
-  for (const name of ["codecs", "descriptors", "enums", "messages", "paths"]) {
-    const folder = `${GENERATED}/${name}`;
-    mkdirSync(join(root, folder), { recursive: true });
-    for (const file of readdirSync(join(root, folder))) {
-      if (!result.has(`${folder}/${file}`)) rmSync(join(root, folder, file));
-    }
-  }
-  for (const [path, text] of result) writeFileSync(join(root, path), text);
 }

@@ -22,7 +22,7 @@ export function emitEnumFile(model: Model, file: string): string | undefined {
   return HEAD + texts.join("\n");
 }
 
-/** Emits the descriptors of a file whose messages have functions of their own. */
+/** Emits the descriptors of a file whose messages have specialized codecs. */
 export function emitDescriptorFile(model: Model, file: string): string {
   const messages = model.messages.filter((message) => message.file === file);
   const types = messages.flatMap(({ name }) => [name, `${name}Init`]);
@@ -30,7 +30,7 @@ export function emitDescriptorFile(model: Model, file: string): string {
   return `${HEAD}${emitDescriptorImports(model, file)}${typeImport}\n${emitDescriptors(model, file)}`;
 }
 
-/** Emits a file that passes on the descriptors of the codecs that use them. */
+/** Emits a file that re-exports the descriptors defined next to the generic codecs. */
 export function emitDescriptorNames(model: Model, file: string): string {
   const all = [...model.enums, ...model.messages].filter((item) => item.file === file);
   const names = all.map(({ name }) => `  ${name}_DESCRIPTOR,\n`).sort();
@@ -78,7 +78,7 @@ function importLine(kind: "" | "type ", names: readonly string[], path: string):
   return names.length === 0 ? "" : `import ${kind}{ ${names.join(", ")} } from "${path}";\n`;
 }
 
-/** See src/wire/protobuf/descriptor.ts for the text of the fields. */
+/** See src/wire/protobuf/descriptor.ts for the format of the field list. */
 function emitDescriptor({ name, fullName, syntax, fields }: MessageModel): string {
   const text = fields.map(fieldText).join(" ");
   const types = fields.flatMap(({ type }) =>

@@ -1,9 +1,8 @@
-// Emits one file of codecs. Each message gets an interface, a type for encoding, and its own
-// functions. They use no lookup tables, so each function only sees objects of one shape.
+// Emits one file of codecs. Each message gets an interface, an input type and specialized
+// functions, so that every function is monomorphic.
 //
-// The three passes size, write and read share the list of fields. The size of a nested message is
-// computed again when its length is written: such messages are shallow, and big ones are passed as
-// bytes.
+// A nested message's size is recomputed when its length is written. That is cheap, because nesting
+// is shallow and large messages are passed pre-encoded.
 
 import { emitDescriptorImports, emitDescriptors } from "./emit-descriptors.ts";
 import type { FieldModel, MessageModel, Model } from "./model.ts";
@@ -30,8 +29,8 @@ const WRITER_NAMES = [
 ];
 
 /**
- * The files whose messages get functions of their own: requests by the thousand, entries, records.
- * They are several times as fast as the general ones of message-codec.ts, which serve all others.
+ * Files on the hot path: frequent requests, raft entries and WAL records. Their specialized codecs
+ * are several times as fast as the generic one in message-codec.ts, which the other files use.
  */
 export const HOT_FILES: ReadonlySet<string> = new Set(
   "kv lease raft raft-internal record rpc rpc-kv rpc-lease rpc-txn rpc-watch snap"
@@ -94,7 +93,7 @@ function emitImports(model: Model, file: string, body: string): string {
       for (const verb of ["new", "read", "size", "write"]) entry.values.add(verb + type.name);
     }
   }
-  // The descriptors of a rare file already import its enums.
+  // The descriptors of a file outside the hot path already import its enums.
   if (!HOT_FILES.has(file)) enums.delete(file);
   for (const [path, names] of enums) add(`../enums/${path}`, [...names].sort(), true);
   for (const [path, { types, values }] of [...foreign].sort(([a], [b]) => (a < b ? -1 : 1))) {
@@ -116,7 +115,7 @@ function emitMessage(message: MessageModel): string {
   ].join("\n");
 }
 
-/** Emits the same functions for a message of a rare call, by its descriptor. */
+/** Emits wrappers around the generic codec for a message outside the hot path. */
 function emitRareMessage(message: MessageModel): string {
   const { name } = message;
   const descriptor = `${name}_DESCRIPTOR`;
@@ -267,7 +266,7 @@ function emitSize({ name }: MessageModel, fields: readonly FieldModel[]): string
   );
 }
 
-/** Returns the ending of the functions in writer.ts that handle a whole field of this kind. */
+/** Returns the suffix of the functions in writer.ts that handle a whole field of this kind. */
 function kindOf(field: FieldModel): "Number" | "Bool" | "Bytes" | undefined {
   const { type } = field;
   if (field.repeated || field.hasPresence || field.number > 15 || field.isBig) return undefined;
