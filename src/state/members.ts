@@ -96,7 +96,7 @@ export class Members {
     return this.#removed.has(id);
   }
 
-  /** Returns the members sorted by id. */
+  /** Returns the members sorted by ID. */
   all(): MemberRecord[] {
     return [...this.#members.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
   }
@@ -265,7 +265,7 @@ export class Members {
   }
 }
 
-/** Encodes the value of meta/confState: JSON in which ids are bare 64-bit numbers. */
+/** Encodes the value of meta/confState: JSON in which IDs are bare 64-bit numbers. */
 export function encodeConfState(state: ConfState): Uint8Array {
   const parts: string[] = [];
   const add = (name: string, ids: readonly bigint[]): void => {

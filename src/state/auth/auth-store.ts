@@ -97,7 +97,9 @@ export class AuthStore {
     this.#log = log;
   }
 
-  /** Returns a job that loads all users and roles from `records`. Call `restored` afterward. */
+  /**
+   * Returns a job that loads all users and roles from `records`. Call `finishRestore` afterward.
+   */
   startRestore(records: Pick<AuthRecords, "get" | "forEach"> = this.#records): Job {
     const users = visitEntries(records, Bucket.authUsers, (key, value) => {
       this.#users.set(decoder.decode(key), decodeUser(value));
@@ -121,7 +123,7 @@ export class AuthStore {
     this.listener?.permissionsReduced();
   }
 
-  /** Takes over the state of `other`, loaded from a snapshot. Call `restored` afterward. */
+  /** Takes over the state of `other`, loaded from a snapshot. Call `finishRestore` afterward. */
   adopt(other: AuthStore): void {
     this.#users = other.#users;
     this.#roles = other.#roles;

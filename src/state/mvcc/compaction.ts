@@ -242,7 +242,7 @@ export class Compaction {
     space.compacted(index.findText(key), key, tombstone, end - start);
   }
 
-  /** Scans one slice of records. Returns true at the end, which a full slice never reports. */
+  /** Scans one slice of records. Returns true if the scan is complete. */
   #scanRecords(job: CompactionJob): boolean {
     const keepSet = job.keepSet!;
     const hasher = job.hasher!;

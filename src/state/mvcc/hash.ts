@@ -185,7 +185,7 @@ export function hashError(mvcc: Mvcc, revision: number): RpcError | null {
 
 const reader = new Reader(new Uint8Array(0), 0, 0);
 
-/** Calls `Kept.has` for the key inside an encoded KeyValue. */
+/** Calls `KeepSet.has` for the key inside an encoded KeyValue. */
 export function isRecordKept(
   keepSet: KeepSet,
   main: number,

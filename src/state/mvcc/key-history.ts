@@ -40,7 +40,7 @@ const LIST = 7;
 const NODE_BITS = 14;
 const NODES = 1 << NODE_BITS;
 const NODE_MASK = NODES - 1;
-/** A flag in `sub` of a node: a tombstone that ends an older generation. */
+/** Set in a node's `sub` if the node is a tombstone that ends an older generation. */
 const CLOSES = 0x8000_0000;
 
 interface Segment {

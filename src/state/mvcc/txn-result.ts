@@ -46,7 +46,7 @@ export class OpResult {
 
 export class TxnResult {
   readonly succeeded: boolean;
-  /** All operations that were executed, nested ones included. */
+  /** All operations that were executed, including nested operations. */
   readonly ops: OpResult[] = [];
   /** The revision for the header of the whole response. */
   revision = 0;

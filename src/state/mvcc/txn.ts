@@ -28,7 +28,7 @@ import { type Mvcc, rangeEndText } from "./mvcc.ts";
 import { OpField, TxnPlan } from "./txn-plan.ts";
 import { OpResult, TxnResult } from "./txn-result.ts";
 
-/** Reports whether a lease with this id exists. */
+/** Reports whether a lease with this ID exists. */
 type LeaseExists = (lease: bigint) => boolean;
 
 /** Keys that a range reads per step: about 1 ms from cold pages. */

@@ -1,7 +1,7 @@
 // Catches up unsynced watchers by reading history from the store, like etcd's syncWatchers.
 //
 // Scheduling is round-robin. A round takes the unsynced watchers whose streams are not blocked,
-// sorts them by revision, and gives each one slice of history. No watcher has to wait for another
+// sorts them by revision, and gives each a slice of history. No watcher has to wait for another
 // that is far behind, and watchers at nearby revisions share a single read.
 //
 //   nextRevision   17   17   18 │ 9000 9002 │ 500000            one round, three slices

@@ -24,7 +24,7 @@ function open(store: MemoryStore, parts: readonly Uint8Array[]): AppliedState {
     store: copy,
     state: opening.state,
     onStep: () => {},
-    who: { username: "", authRevision: 0 },
+    authInfo: { username: "", authRevision: 0 },
   });
 }
 
