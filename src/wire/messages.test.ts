@@ -219,7 +219,8 @@ function messageArbitrary(descriptor: MessageDescriptor, depth = 0): fc.Arbitrar
 // ---- tests ------------------------------------------------------------------------------------
 
 test("there is a codec for every message of every file", () => {
-  const declared = readdirSync(join(root, "proto")).flatMap((file) => {
+  const files = readdirSync(join(root, "proto")).filter((file) => file.endsWith(".proto"));
+  const declared = files.flatMap((file) => {
     const source = readFileSync(join(root, "proto", file), "utf8");
     const home = /^package (.*);/m.exec(source)![1];
     return [...source.matchAll(/^message (\w+)/gm)].map((match) => `${home}.${match[1]}`);
