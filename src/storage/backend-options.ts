@@ -7,36 +7,39 @@ export interface BackendOptions {
   readonly disk: Disk;
   readonly clock: Clock;
   readonly log: Logger;
-  /** Path of the database. Temporary copies lie beside it. */
+  /** The path of the database file. Temporary copies are created in the same directory. */
   readonly path: string;
-  /** Changes are committed after this time at the latest … */
+  /** The commit interval: the time from a batch's first change until it is committed. */
   readonly batchIntervalMs: number;
   /**
-   * … but a few small ones may wait this long: the log has them, and a commit costs as much as
-   * twenty puts. If left out: `batchIntervalMs`.
+   * A longer commit interval for small batches. Deferring them is safe because the WAL has the
+   * changes, and worthwhile because a commit costs as much as 20 puts. Default: `batchIntervalMs`.
    */
   readonly calmIntervalMs?: number | undefined;
-  /** … or when there are this many. */
+  /** The number of changes that triggers a commit immediately. */
   readonly batchLimit: number;
-  /** How large the open batch may become during a commit. If left out: `OVERLOAD_BYTES`. */
+  /** The size of the open batch at which backpressure starts. Default: `OVERLOAD_BYTES`. */
   readonly overloadBytes?: number | undefined;
   /** See `StoreOptions`. */
   readonly findsFreeBelowBytes?: number | undefined;
   /**
-   * How long the opening waits for the free pages of a file that does not tell their number. Then
-   * the search goes on while the file is in use. If left out, it waits to the end.
+   * How long opening waits for the freelist scan if the file does not record its free page count.
+   * After that, the scan continues in the background. Default: no limit.
    */
   readonly waitsForFreeMs?: number | undefined;
-  /** Called after a failed write or sync: the disk's content is unknown, the process must end. */
+  /**
+   * Called after a failed write or sync. The state of the disk is unknown, so the process must
+   * exit.
+   */
   readonly onFatal: (error: Error) => void;
   /**
    * Called when a read, a commit or a verification finds corruption, possibly more than once. A
-   * read also throws the error. If left out, corruption in a commit is passed to `onFatal`.
+   * read also throws the error. If omitted, corruption in a commit is passed to `onFatal`.
    */
   readonly onCorruption?: ((error: CorruptionError) => void) | undefined;
 }
 
-/** 1 ms to 8 s, as etcd's. */
+/** 1 ms to 8 s, the same buckets as etcd. */
 const COMMIT_BOUNDS = exponentialBounds(0.001, 2, 14);
 
 export class BackendMetrics {

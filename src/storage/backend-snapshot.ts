@@ -1,6 +1,6 @@
-// The database as of one commit, byte by byte, for a backup or a member that lags behind. Both meta
-// pages name the same state, the second with the previous txid, as etcd sends them. A reader that
-// finds one of them damaged can still use the other.
+// A byte-for-byte view of the database as of one commit, for a backup or a lagging member. As in
+// etcd's snapshots, both meta pages describe the same state and the second has the previous txid,
+// so either is usable if the other is corrupted.
 
 import { assert } from "../base/assert.ts";
 import type { Clock } from "../io/io.ts";
@@ -15,7 +15,7 @@ export class BackendSnapshot {
   readonly sizeBytes: number;
   /** See `Backend.savedIndex`. */
   readonly savedIndex: number;
-  /** The transaction that made this state; a later state of the same database has a higher one. */
+  /** The ID of the transaction that committed this state. It increases with every commit. */
   readonly txid: number;
   /** Index and term of the last log entry that this state contains. */
   readonly appliedIndex: number;
@@ -56,22 +56,20 @@ export class BackendSnapshot {
     if (metaLength === length) return length;
     const rest = target.subarray(metaLength, length);
     const count = this.#store.file.read(rest, position + metaLength);
-    // The file may have been shortened, because the last pages of this state are free.
+    // The file may have been truncated, because trailing pages that are free in this state are not
+    // pinned.
     const isShortened = position + metaLength + count >= this.#store.fileSizeBytes;
     if (!isShortened) return metaLength + count;
     rest.fill(0, count);
     return length;
   }
 
-  /** Calls `done` when `read` can have this part without waiting for the disk. */
+  /** Calls `done` once this range can be read without blocking on the disk. */
   prefetch(position: number, lengthBytes: number, done: () => void): void {
     this.#store.prefetch(position, lengthBytes, done);
   }
 
-  /**
-   * Releases the pages of the snapshot, which are not reused before. Call it even after an early
-   * end.
-   */
+  /** Unpins the snapshot so that its pages can be reused. Must be called even after a failure. */
   close(): void {
     if (!this.#isOpen) return;
     this.#isOpen = false;

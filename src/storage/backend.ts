@@ -1,12 +1,18 @@
-// The key-value store under the state machine: bbolt's file, written in batches.
+// The storage backend of the state machine: a bbolt file with batched writes.
 //
 //   put, delete, setApplied ─► open batch ──cut──► batch in commit ──durable──► pages
 //   reads ◄──────────────────────┴───────────────────┴─────────────────────────────┘
 //
-// Changes are visible at once and durable later; until then the log has them. The backend cuts a
-// batch after an interval, when the batch is large, or on request, and only between two entries of
-// the log. A batch carries the index of the last entry in it. One commit runs at a time. Meanwhile
-// the open batch grows, up to the limit at which `isOverloaded` asks callers to slow down.
+// Changes are visible immediately and become durable with the next commit. Until then they can be
+// recovered from the WAL. A batch is cut after an interval, at a size limit, or on request, but
+// only between raft entries. It includes the index of its last entry (etcd's consistent index), so
+// each entry is applied exactly once across crashes.
+//
+// One commit runs at a time, while the next batch accumulates. If the disk falls behind,
+// `isOverloaded` signals backpressure.
+//
+// A "record" is an entry of the `key` bucket: one revision (main, sub) of one key. Records have a
+// dedicated zero-copy API. All other buckets use `get`, `put`, `delete` and `forEach`.
 
 import { assert } from "../base/assert.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -38,7 +44,9 @@ import { Verification } from "./verify.ts";
 
 const PROGRESS_MS = 1000;
 
-/** Returns `StoreOptions.keepsWaiting`, which also logs the time left. */
+/**
+ * Returns a `StoreOptions.shouldWaitForScan` callback that also logs the estimated time remaining.
+ */
 function patienceOf(options: BackendOptions): (share: number) => boolean {
   const { clock, log, waitsForFreeMs = Infinity } = options;
   const beganMs = clock.monotonicMs();
@@ -61,18 +69,18 @@ export class Backend {
   readonly #options: BackendOptions;
   readonly #queue: CommitQueue;
   readonly #found = newFoundRecord();
-  /** The size of all records since the start. */
+  /** The total size of the record values written since the backend was opened. */
   writtenBytes = 0;
 
   /**
-   * Opens the database, or creates an empty one. @throws DatabaseLockedError, DatabaseDamagedError,
-   * or what the disk throws
+   * Opens the database, or creates an empty one.
+   * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
    */
   static open(options: BackendOptions): Backend {
     return Job.finish(Backend.opening(options));
   }
 
-  /** `open` in steps. It may read all of a file that another program has written last. */
+  /** The incremental form of `open`. It may scan the whole file if etcd was the last writer. */
   static *opening(options: BackendOptions): Generator<undefined, Backend> {
     const store = yield* openingStore({ ...options, keepsWaiting: patienceOf(options) });
     try {
@@ -96,8 +104,8 @@ export class Backend {
   }
 
   /**
-   * Appends a record. The caller must write the value into `recordBuffer` from the returned offset
-   * on before it calls anything else. Revisions must grow.
+   * Appends a record and returns the offset of its value in `recordBuffer`. The caller must write
+   * the value there before any other call. Revisions must be strictly increasing.
    */
   reserveRecord(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     this.writtenBytes += valueBytes;
@@ -108,7 +116,7 @@ export class Backend {
     return this.#queue.chunks.bytes;
   }
 
-  /** Finds a record, but no tombstone; its value is `foundBytes[foundStart, foundEnd)`. */
+  /** Looks up a record, ignoring tombstones. Its value is `foundBytes[foundStart, foundEnd)`. */
   findRecord(main: number, sub: number): boolean {
     const found = this.#found;
     try {
@@ -121,17 +129,19 @@ export class Backend {
     }
   }
 
-  /** Runs `read`; returns false if it was ended because a page is not in memory (`Prefetcher`). */
+  /** Runs `read`. Returns false if it was aborted on a page cache miss (see `Prefetcher`). */
   attempt(read: () => void): boolean {
     return this.#queue.store.prefetcher.attempt(read);
   }
 
-  /** Calls `task` when the pages that the last attempts missed are in memory; at once if none. */
+  /**
+   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if none were.
+   */
   afterPrefetch(task: () => void, isUrgent = false): void {
     this.#queue.store.prefetcher.afterPrefetch(task, isUrgent);
   }
 
-  /** Copies many records, which must exist. It is an attempt: false means that some are missing. */
+  /** Copies records in bulk. They must all exist. Like `attempt`, returns false on a cache miss. */
   copyRecords(copies: RecordCopies): boolean {
     try {
       return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
@@ -153,8 +163,8 @@ export class Backend {
   }
 
   /**
-   * Visits records in the order of revisions until the visitor returns false. A visitor that keeps
-   * nothing should pass `ReusedMemory`: scanning everything would produce much garbage otherwise.
+   * Visits records in revision order until the visitor returns false. A visitor that retains
+   * nothing should pass `ReusedMemory`, to avoid allocating for every page.
    */
   scanRecords(fromMain: number, fromSub: number, visit: RecordVisitor, memory?: ScanMemory): void {
     try {
@@ -196,8 +206,8 @@ export class Backend {
   }
 
   /**
-   * Visits the entries in key order: all, or those behind the key `after`. The visitor may change
-   * the bucket.
+   * Visits the entries in key order, starting after the key `after` if given. The visitor may
+   * modify the bucket.
    */
   forEach(bucket: string, visit: EntryVisitor, after?: Uint8Array): void {
     try {
@@ -208,14 +218,14 @@ export class Backend {
   }
 
   /**
-   * The changes since the last `setApplied` belong to an entry that is applied in slices: no commit
-   * may begin before the next call of it, or a restart would find half of the entry.
+   * Blocks commits until the next `setApplied`. Call it when an entry is applied in several slices,
+   * so that a crash cannot leave the entry partially applied.
    */
   holdBatch(): void {
     this.#queue.holdBatch();
   }
 
-  /** Ends the changes of one log entry: everything since the previous call belongs to it. */
+  /** Marks the end of a raft entry. All changes since the previous call belong to that entry. */
   setApplied(index: number, term: number): void {
     this.#queue.setApplied(index, term);
   }
@@ -243,14 +253,14 @@ export class Backend {
   }
 
   /**
-   * The number of the saved index to which only this program has added records since; 0 for none.
-   * Compactions do not count here.
+   * The ID of the saved key index that is valid for this database, or 0. It stays valid as long as
+   * only Quorate adds records. Compactions do not invalidate it.
    */
   get savedIndex(): number {
     return this.#queue.savedIndex;
   }
 
-  /** Records that the index was saved, with everything before this call, in the next commit. */
+  /** Records in the next commit that a key index covering all earlier changes has been saved. */
   setSavedIndex(number: number): void {
     this.#queue.setSavedIndex(number);
   }
@@ -274,8 +284,9 @@ export class Backend {
   }
 
   /**
-   * Calls `task` when the backend is not overloaded any more. It does so at once in the middle of
-   * an entry, because no commit can begin before its end. Only one task may wait at a time.
+   * Calls `task` once the backend is no longer overloaded. In the middle of an entry it is called
+   * immediately, because no commit can start until the entry ends. Only one task may wait at a
+   * time.
    */
   afterOverload(task: () => void): void {
     this.#queue.afterOverload(task);
@@ -289,7 +300,9 @@ export class Backend {
     return this.#queue.store.db.sizeBytes - this.#queue.store.db.freeBytes;
   }
 
-  /** Tells what `sizeInUseBytes` is until the free pages are found, unless the file has told it. */
+  /**
+   * Supplies an estimate of `sizeInUseBytes` for the freelist scan, unless the file recorded one.
+   */
   expectInUse(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
     if (freelist.isCounted) return;
@@ -297,8 +310,8 @@ export class Backend {
   }
 
   /**
-   * The size of pages that only readers of old states need, such as a snapshot that is being sent:
-   * they are not in use and cannot be reused yet.
+   * The size of the pages that are unused but cannot be reused yet, because a reader of an older
+   * state (such as a snapshot transfer) has them pinned.
    */
   get heldBytes(): number {
     return this.#queue.store.db.heldBytes;
@@ -311,7 +324,7 @@ export class Backend {
     return bytes;
   }
 
-  /** The number of read transactions as etcd counts them: one is always open, for requests. */
+  /** The number of read transactions as etcd counts them, including one that is always open. */
   get readTxCount(): number {
     return 1 + this.#queue.store.pinCount;
   }
@@ -396,7 +409,7 @@ export class Backend {
     this.#queue.checksums.isKnown = false;
   }
 
-  /** Stops all commits for good. Pending commit callbacks are never called. */
+  /** Permanently stops all commits. Pending commit callbacks are never called. */
   freeze(): void {
     this.#queue.freeze();
   }
@@ -407,15 +420,14 @@ export class Backend {
     return error;
   }
 
-  /** Commits, and calls `ready` with a job that hashes the state that results. */
+  /** Commits, then calls `ready` with a job that hashes the committed state. */
   hashJob(ready: (job: HashJob) => void): void {
     this.commit(() => ready(new HashJob(this.#queue.store)));
   }
 
   /**
-   * Makes the file as small as it can be, with the commits that follow. Reads and changes go on.
-   * `done` gets an error only when the backend is closed meanwhile. A call during a defragmentation
-   * prolongs it: what is free by now returns as well.
+   * Shrinks the file online, without blocking reads or writes. `done` receives an error only if the
+   * backend is closed first. A call during a defragmentation extends it to cover newly freed pages.
    */
   defragment(done: (error: Error | null) => void): void {
     this.#queue.defragmentation.start(done);
@@ -426,8 +438,8 @@ export class Backend {
   }
 
   /**
-   * Copies the database at a start, without pauses: no client is served yet. @throws what the disk
-   * throws, or BoltError; the old file then stays in use
+   * Defragments by copying, with blocking I/O. For use at startup, before any client is served.
+   * @throws BoltError or an I/O error, in which case the old file stays in use
    */
   *defragmentNow(): Generator<undefined, void> {
     const { batches, store } = this.#queue;
@@ -440,35 +452,31 @@ export class Backend {
   }
 
   /**
-   * Replaces the database by another durable one, as soon as `isFree` says that nothing reads
-   * the old one. Drops uncommitted changes. Callbacks that wait for a commit are called,
-   * because the new database contains their changes or makes them irrelevant. A failure is fatal.
+   * Replaces the database with the durable store `from`, once `isUnused` reports that the old
+   * database has no readers. Uncommitted changes are dropped. Pending commit callbacks are called,
+   * because the new database supersedes their changes. A failure is fatal.
    */
   replaceBy(from: Store, isFree: () => boolean, done: () => void): void {
     this.#queue.replaceBy(from, isFree, done);
   }
 
-  /**
-   * Returns what `bbolt check` would report for the last committed state; empty when it is sound.
-   */
+  /** Returns the problems that `bbolt check` would report for the last committed state. */
   problems(): string[] {
     return this.#queue.store.problems();
   }
 
-  /** Commits and closes the file. Snapshots that are still open keep it open for themselves. */
+  /** Commits and closes the database. The file stays open until all snapshots are closed. */
   close(done: () => void): void {
     this.#queue.close(done);
   }
 }
 
-// Computes Maintenance.Hash: CRC-32C over the name of every bucket and every key and value in it,
-// in order, except for keys that may differ between members with equal state.
+// Computes Maintenance.Hash: a CRC-32C over every bucket name, key and value in order, skipping
+// keys that may differ between members with the same state.
 
-/** Entries that a step looks at: half a millisecond. */
+/** Entries hashed per step, which takes about 0.5 ms. */
 const STEP_ENTRIES = 700;
-/**
- * A large value counts as several entries of this size, 0.7 µs each, so that a step stays short.
- */
+/** To keep steps short, a large value counts as one extra entry (0.7 µs) per this many bytes. */
 const ENTRY_BYTES = 1024;
 
 const SKIPPED_META_KEYS: ReadonlySet<string> = new Set(
@@ -515,13 +523,13 @@ export class HashJob implements Job {
     return this.#crc;
   }
 
-  /** Releases the database. Call it when the job ends early. */
+  /** Unpins the database. Call it if the job is abandoned. */
   close(): void {
     if (this.#isOpen) this.#store.unpin(this.#view);
     this.#isOpen = false;
   }
 
-  /** Returns what is left of `countMax`: more than 0 when the bucket is finished. */
+  /** Returns the remaining entry budget, which is positive only if the bucket is finished. */
   #hashBucket(countMax: number): number {
     const name = this.#names[this.#bucket]!;
     const bytesOfName = Buffer.from(this.#from === null ? name : "");
@@ -533,7 +541,7 @@ export class HashJob implements Job {
       this.#from,
       (bytes, keyStart, keySize, valueSize) => {
         const keyEnd = keyStart + keySize;
-        // The next step begins at this entry also if the page behind it is not in memory.
+        // Save the position at every entry, because a cache miss on the next page aborts the step.
         this.#from = bytes.slice(keyStart, keyEnd);
         this.#crc = crc;
         if (left <= 0) return false;

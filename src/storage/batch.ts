@@ -1,5 +1,5 @@
-// One batch of changes, which becomes one commit: new records, the few changes of other buckets
-// (the newest per key), and deletions of records that were committed before.
+// The write buffer for one commit: new records, changes to the other buckets (latest value per
+// key), and deletions of previously committed records.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import { assert } from "../base/assert.ts";
@@ -14,15 +14,17 @@ import {
   writeRevision,
 } from "./schema.ts";
 
-/** A batch is cut at this size; its commit takes 10 ms of the thread, in steps. */
+/** A batch is cut at this size. Committing it takes 10 ms of main-thread time, in several steps. */
 const BATCH_BYTES_MAX = 8 << 20;
-/** The open batch may grow to this size while a commit hangs; then callers must wait. */
+/** The size that the open batch may reach during a slow commit before backpressure starts. */
 export const OVERLOAD_BYTES: number = 64 << 20;
 const OVERLOAD_BATCHES = 10;
-/** Below these limits a batch is small. */
+/** The limits for a small batch, whose commit may be deferred. */
 const SMALL_BYTES = 2 << 20;
 const SMALL_COUNT = 4096;
-/** Larger changes do not wait, because the quota sees them only when they are in the file. */
+/**
+ * Larger changes are not deferred, because the quota counts them only once they are in the file.
+ */
 const SMALL_CHANGE_BYTES = 32 << 10;
 
 /** A key directly followed by its value, or a key to delete. */
@@ -32,7 +34,7 @@ export interface Change {
   readonly deleted: boolean;
 }
 
-/** Changes by key, as latin1: strings then sort like the bytes. */
+/** Changes keyed by latin1 string, so that the keys sort in byte order. */
 type BucketChanges = Map<string, Change>;
 
 export class Batch {
@@ -45,10 +47,10 @@ export class Batch {
   #changedBytes = 0;
   appliedIndex = 0;
   term = 0;
-  /** False if the applied index is that of an earlier batch, or another program's. */
+  /** False if the applied index was inherited from an earlier batch or from etcd. */
   hasApplied = false;
   #confState: Uint8Array | undefined;
-  /** True when the batch must be written although `changeCount` may be 0. */
+  /** Forces a commit even if `changeCount` is 0. */
   mustCommit = false;
 
   constructor(chunks: RecordChunks) {
@@ -71,7 +73,7 @@ export class Batch {
     return count < SMALL_COUNT && this.sizeBytes < bytesMax;
   }
 
-  /** Reports whether callers must wait: a commit hangs and this batch has grown too much. */
+  /** Reports whether this batch has grown enough during a slow commit to require backpressure. */
   isOverloaded(limit: number, bytesMax: number = OVERLOAD_BYTES): boolean {
     if (!this.isFull(limit)) return false;
     const count = this.records.count + this.changeCount;
@@ -91,7 +93,7 @@ export class Batch {
     this.mustCommit = true;
   }
 
-  /** Ends the batch when it is cut: the log position at this moment becomes part of it. */
+  /** Finalizes the batch by adding the applied index, term and configuration to the meta bucket. */
   seal(): void {
     const meta = (key: Uint8Array, value: Uint8Array) => this.change(Bucket.meta, key, value);
     if (this.appliedIndex > 0) meta(MetaKey.consistentIndex, uint64Bytes(this.appliedIndex));
@@ -113,7 +115,7 @@ export function sortedChanges(changes: BucketChanges): Change[] {
   return [...changes.keys()].sort().map((key) => changes.get(key)!);
 }
 
-/** A set of revisions. A compaction deletes thousands, usually one for each main revision. */
+/** A set of revisions, optimized for compaction, which usually deletes one per main revision. */
 class DeletedRecords {
   /** The keys in insertion order. */
   readonly keys: Uint8Array[] = [];
@@ -137,21 +139,21 @@ class DeletedRecords {
   }
 }
 
-// Records of bucket `key` that are not in a committed page yet, stored in columns: ten thousand of
-// them are seven arrays and some chunks of bytes instead of objects. Revisions only grow, so
-// arithmetic finds a record if each revision has one record, and a binary search otherwise.
+// Uncommitted records of the `key` bucket. The layout is columnar, so 10,000 records take a few
+// typed arrays and byte chunks instead of 10,000 objects. Revisions are increasing, so a lookup is
+// O(1) if each main revision has one record, and a binary search otherwise.
 //
-// A transaction may have a million records, and all are in one batch. Then the columns continue in
-// further blocks, because a column of a million takes tens of milliseconds to grow.
+// A single transaction can add a million records to one batch. The columns are therefore split into
+// blocks, because growing an array of that size takes tens of milliseconds.
 //
-// Chunks are never moved or reused. Views into them stay valid, and the leaf pages of the commit
-// are copied from them in one piece each.
+// Chunks are never moved or reused, so views into them stay valid, and a commit can fill each leaf
+// page with a single copy.
 
 /** Chunk size: a view of one small record keeps this much memory alive. */
 const CHUNK_BYTES = 256 << 10;
-/** V8 keeps columns of up to 64 bytes inside its heap, and many batches are small. */
+/** V8 allocates typed arrays of up to 64 bytes on its heap, which is cheap for small batches. */
 const CAPACITY_MIN = 8;
-/** Records per block: more than a usual batch has. */
+/** Records per block, as a power of two. A typical batch fits in one block. */
 const BLOCK_BITS = 14;
 const BLOCK_RECORDS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_RECORDS - 1;
@@ -163,7 +165,7 @@ interface Block {
   readonly buffer: Uint32Array;
   readonly starts: Uint32Array;
   readonly ends: Uint32Array;
-  /** 0 marks a record that was deleted again. */
+  /** 0 marks a deleted record. */
   readonly keySizes: Uint8Array;
 }
 
@@ -188,7 +190,7 @@ export class RecordBatch {
   readonly #chunks: RecordChunks;
   /** The chunks that contain the records, oldest first. */
   readonly #buffers: Uint8Array[] = [];
-  /** Only the first block grows; the others begin with their full size. */
+  /** Only the first block grows. The others are allocated at full size. */
   readonly #blocks: Block[] = [newBlock(CAPACITY_MIN)];
   #capacity = CAPACITY_MIN;
   count = 0;
@@ -198,7 +200,7 @@ export class RecordBatch {
     this.#chunks = chunks;
   }
 
-  /** Appends a record. Its value belongs into `RecordChunks.bytes` at the returned offset. */
+  /** Appends a record. Returns the offset in `RecordChunks.bytes` at which to write its value. */
   reserve(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     const index = this.count;
     if (index === this.#capacity) this.#grow();
@@ -240,7 +242,7 @@ export class RecordBatch {
     return this.mainAt(index) === main && this.subAt(index) === sub ? index : -1;
   }
 
-  /** Returns the first record that is not older. */
+  /** Returns the index of the first record at or after the given revision. */
   lowerBound(main: number, sub: number): number {
     const guess = main - this.mainAt(0);
     const isInside = guess >= 0 && guess < this.count;

@@ -111,8 +111,8 @@ export function hasChecksums({ meta }: View): boolean {
 }
 
 /**
- * Returns the second meta page of a copy, which names the same state under the previous transaction
- * ID. Its sequence number must not make stale sums look valid, or valid ones stale.
+ * Returns the second meta page of a copy, which describes the same state under the previous
+ * transaction ID. Its sequence number must preserve whether the sums are valid.
  */
 export function fallbackMeta(view: View): Meta {
   const txid = view.meta.txid - 1;
@@ -165,7 +165,7 @@ export class RunningChecksums {
   /** The `records` sum of the last committed state. */
   records: number;
   #metadata: number;
-  /** What the commit in progress adds. */
+  /** The delta of the commit in progress. */
   #pending: Checksums = { records: 0, metadata: 0 };
 
   /** Verifies the `metadata` sum of `view`. @throws CorruptionError */
@@ -192,7 +192,10 @@ export class RunningChecksums {
     ({ records: this.records, metadata: this.#metadata } = this.#withPending());
   }
 
-  /** Establishes the sum: the state for which `records` was `relative` sums up to `computed`. */
+  /**
+   * Establishes the absolute sum, given that a state with the sum `relative` verified as
+   * `computed`.
+   */
   adopt(relative: number, computed: number): void {
     if (this.isKnown) return;
     this.records = (this.records + computed - relative) | 0;

@@ -1,10 +1,10 @@
-// The writing side of the backend: decides when the open batch is committed, one commit at a time.
+// The backend's write path. Decides when to commit the open batch, with one commit at a time.
 //
 //   open batch ──cut──► batch in commit ──durable──► pages of the store
 //
-// A batch is cut after an interval, when it is large, or on request, and only between two entries
-// of the log. Between two commits the file may become shorter (defragmentation.ts), or be replaced
-// by the database of the leader, which holds commits back until nobody reads the old one.
+// A batch is cut after an interval, at a size limit, or on request, but only between raft entries.
+// Between commits, the file may be truncated (defragmentation.ts) or replaced with a snapshot from
+// the leader. A pending replacement blocks commits until the old file has no readers.
 
 import { dirname } from "node:path/posix";
 import { assert } from "../base/assert.ts";
@@ -21,7 +21,7 @@ import { Defragmentation } from "./defragmentation.ts";
 import { Bucket, MetaKey } from "./schema.ts";
 import { contentsOf, encodeMark, type Store } from "./store.ts";
 
-/** How soon to check again whether all readers have left. */
+/** The polling interval while a replacement waits for readers to finish. */
 const READERS_RETRY_MS = 5;
 
 /**
@@ -43,26 +43,26 @@ export class CommitQueue {
   readonly #options: BackendOptions;
   readonly #clock: Clock;
   #store: Store;
-  /** The batch in commit, if any, and the open batch. */
+  /** The batch being committed, if any, followed by the open batch. */
   #batches: readonly Batch[] = [];
   #open: Batch = new Batch(this.chunks);
   #timer: Timer | undefined;
-  /** True while the few small changes of the open batch wait for more. */
+  /** True while the commit of a small batch is being deferred. */
   #isCalm = false;
-  /** Callbacks for when the batch in commit is durable, and for when the open one is. */
+  /** Callbacks waiting for the committing batch and for the open batch to become durable. */
   #waitingInCommit: (() => void)[] = [];
   #waiting: (() => void)[] = [];
   readonly #atNextCut: (() => void)[] = [];
   /** Called when the open batch is cut. */
   #afterOverload: (() => void) | undefined;
-  /** True when the open batch is to be committed as soon as that is possible. */
+  /** True if the open batch should be committed as soon as possible. */
   #isCutWanted = false;
   #state: "open" | "closing" | "closed" | "failed" = "open";
   #missingBuckets: readonly string[] = [];
   #replacement: Replacement | undefined;
-  /** True while the file is truncated; no commit may begin meanwhile. */
+  /** True while the file is being truncated, which blocks commits. */
   #isShortening = false;
-  /** True while no commit may begin, because the open batch has only a part of a log entry. */
+  /** True while the open batch contains a partially applied entry, which blocks commits. */
   #isPartial = false;
   #appliedIndex = 0;
   #term = 0;
@@ -87,7 +87,7 @@ export class CommitQueue {
     });
   }
 
-  /** Continues from the content of `store`, with an empty batch. */
+  /** Loads the state of `store` and starts an empty batch. */
   #beginOn(store: Store): void {
     const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = contentsOf(store);
     this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
@@ -103,7 +103,7 @@ export class CommitQueue {
     if (!store.db.freelist.isComplete) this.#findFree(store);
   }
 
-  /** Finds the free pages while the file is in use. */
+  /** Scans for free pages in the background. */
   #findFree(store: Store): void {
     store.findFree(this.#clock, (error) => {
       if (store !== this.#store || this.#state !== "open") return;
@@ -116,7 +116,7 @@ export class CommitQueue {
     return this.#store;
   }
 
-  /** The layers that reads look through: the batch in commit, if any, and the open batch. */
+  /** The batches that reads overlay on the file, oldest first. */
   get batches(): readonly Batch[] {
     return this.#batches;
   }
@@ -126,7 +126,7 @@ export class CommitQueue {
     return this.#lastMain;
   }
 
-  /** True while something is written to the file. */
+  /** True while a commit or truncation is in progress. */
   get #isBusy(): boolean {
     return this.#batches.length > 1 || this.#isShortening;
   }
@@ -188,7 +188,7 @@ export class CommitQueue {
     this.#open.hasApplied = true;
     const isCutDue = this.#isPartial && this.#isCutWanted;
     this.#isPartial = false;
-    // `change` has seen the batch only before the last change was in it.
+    // Recheck the size, because `change` ran before the last change was added.
     if (this.#isCalm) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
   }
@@ -196,7 +196,7 @@ export class CommitQueue {
   /** See `Backend.setSavedIndex`. */
   setSavedIndex(number: number): void {
     this.savedIndex = number;
-    // Without one, there is no hurry to say so.
+    // Clearing the ID does not need its own commit.
     if (number !== 0) this.change().mustCommit = true;
   }
 
@@ -211,7 +211,7 @@ export class CommitQueue {
     this.#atNextCut.push(task);
   }
 
-  /** Uses a copy of the file that was made before any change. */
+  /** Switches to a copy of the file. Only valid before any change has been made. */
   startWith(store: Store): void {
     this.#store = store;
   }
@@ -279,7 +279,7 @@ export class CommitQueue {
     this.#isCalm = false;
   }
 
-  /** Starts a commit of the open batch, or schedules one after the present commit. */
+  /** Starts committing the open batch, or schedules that for when commits are unblocked. */
   #cut(): void {
     if (this.#isBusy || this.#replacement !== undefined || this.#isPartial) {
       this.#isCutWanted = true;
@@ -295,7 +295,7 @@ export class CommitQueue {
       this.#waitingInCommit = waiting;
       this.#startCommit();
     } else if (waiting.length > 0) {
-      // Not from within this call: callers do not expect their callback before it returns.
+      // Defer the callbacks, because callers do not expect them to run synchronously.
       this.#clock.endOfTurn(() => release(waiting));
     }
   }
@@ -323,7 +323,7 @@ export class CommitQueue {
       yield* fill(tx);
       yield* defragmentation.fill(tx);
     };
-    // A generator within another takes twice the time.
+    // Delegating with yield* doubles the cost, so do it only during defragmentation.
     new CommitJob(options, defragmentation.needsCommit ? fillAndMove : fill).start();
     const task = this.#afterOverload;
     this.#afterOverload = undefined;
@@ -353,7 +353,7 @@ export class CommitQueue {
     this.#shorten();
   }
 
-  /** Truncates the file as far as it can be, unless the next commit is due. */
+  /** Truncates the file step by step, giving priority to a pending commit. */
   readonly #shorten = (): void => {
     if (this.#isBusy) return;
     this.#isShortening = this.#store.shorten(this.defragmentation.mayShrink, () => {
@@ -366,7 +366,7 @@ export class CommitQueue {
     this.#continue();
   };
 
-  /** Begins what has waited for the file. Returns false if nothing has. */
+  /** Starts a pending replacement or commit. Returns false if there is none. */
   #continue(): boolean {
     if (this.#replacement !== undefined) this.#replaceWhenFree();
     else if (this.#isCutWanted || (this.#isFull() && this.#state === "open")) this.#cut();
@@ -395,7 +395,7 @@ export class CommitQueue {
     this.#restart(from, done);
   };
 
-  /** Uses a new file with other content, and drops uncommitted changes. */
+  /** Switches to a different database and drops all uncommitted changes. */
   #restart(store: Store, done: () => void): void {
     this.#beginOn(store);
     this.#isCutWanted = false;
@@ -405,7 +405,7 @@ export class CommitQueue {
     const waiting = this.#waiting;
     this.#waiting = [];
     release(waiting);
-    // A defragmentation may have waited for the free pages of the old file.
+    // A defragmentation may have been waiting for the old file's freelist scan.
     this.defragmentation.foundFree();
     if (this.defragmentation.needsCommit) this.commit();
   }
@@ -422,30 +422,29 @@ function release(waiting: readonly (() => void)[]): void {
   for (const done of waiting) done();
 }
 
-// One commit: from a batch to the disk, in steps that hold the thread for one to three
-// milliseconds:
+// Writes one batch to disk, in steps that each block the main thread for 1 to 3 ms:
 //
-//   fill (…)  ─►  settle (…)  ─►  spill  ─►  all pages written  ─►  sync  ─►  meta  ─►  sync
+//   fill (…)  ─►  leaves (…)  ─►  spill  ─►  all pages written  ─►  sync  ─►  meta  ─►  sync
 //     │             │               │             ▲
-//     └── pages that are full ──────┴─ write off the thread
+//     └── completed pages ──────────┴─ written on the thread pool
 //
-// The meta page is written only after everything that it refers to is synced; it alone makes the
-// new state exist. Every error is final: after a failed write or sync the content of the disk is
-// unknown.
+// The meta page is the commit point, so it is written only after all pages that it refers to have
+// been synced. Errors are never retried, because the state of the disk is unknown after a failed
+// write or sync.
 
-/** bbolt's fill for a bucket that grows at its end. */
+/** The fill factor for an append-only bucket, the same as in etcd. */
 const FILL_APPEND = 0.9;
-/** The estimated cost of a step may reach this many microseconds. */
+/** The budget per step. All costs are estimates in microseconds. */
 const STEP_COST = 2000;
 const COST_APPEND = 0.5;
 const COST_CHANGE = 1.5;
 const COST_NODE = 5;
 /** Cost of checksumming one byte of a record and copying it into a page: 2 GB per second. */
 const COST_BYTE = 0.0005;
-/** Records appended between two checks whether leaves are full; fewer if they cost this much. */
+/** Full leaves are flushed after this many appended records, or after `FLUSH_COST`. */
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
-/** Limits concurrent writes: the pool's threads also serve the log, and two keep a disk busy. */
+/** Two concurrent writes keep a disk busy, and leave thread pool capacity for the WAL. */
 const WRITES_IN_FLIGHT_MAX = 2;
 
 interface CommitJobOptions {
@@ -455,7 +454,9 @@ interface CommitJobOptions {
   readonly done: (error: Error | null) => void;
 }
 
-/** Puts changes into the transaction. Yields the cost since the last yield, in microseconds. */
+/**
+ * Applies changes to the transaction. Yields the cost since the previous yield, in microseconds.
+ */
 export type Filler = (tx: Tx) => Generator<number, void>;
 
 export class CommitJob {
@@ -483,7 +484,7 @@ export class CommitJob {
     this.#later(() => this.#fill());
   }
 
-  /** Runs each step in a turn of its own of the event loop. */
+  /** Runs a step in its own event-loop iteration. */
   #later(step: () => void): void {
     this.#options.clock.endOfTurn(() => {
       if (this.#isOver) return;
@@ -533,7 +534,7 @@ export class CommitJob {
   #enqueue(runs: readonly Run[]): void {
     if (runs.length === 0) return;
     const { store } = this.#options;
-    // The output has reserved more pages than it will use.
+    // Grow the file only as far as these runs, because the output may have reserved unused pages.
     let endPage = 0;
     for (const run of runs) {
       endPage = Math.max(endPage, run.page + run.bytes.length / store.db.pageSize);
@@ -607,7 +608,7 @@ export class CommitJob {
     if (this.#writesInFlight === 0) this.#options.done(error);
   }
 
-  /** Reports a failure after the last write has ended, so that the file is no longer in use. */
+  /** Reports a failure only after all writes have completed, so that the file can be closed. */
   #report(): void {
     if (this.#writesInFlight === 0) this.#options.done(this.#failure);
   }
@@ -618,8 +619,8 @@ export class CommitJob {
 }
 
 /**
- * Applies the changes of a batch. Deletions come first, because appended leaves must not be read
- * again.
+ * Applies a batch to the transaction. Deletions come first, because leaves written by appends
+ * cannot be read back in the same transaction.
  */
 function* fillFromBatch(
   tx: Tx,

@@ -1,8 +1,8 @@
-// The error of a member that cannot start on its data. What to do about it depends on the cluster:
-// a backup that is restored on one of several members would make it differ from the others. So the
-// start replaces the general advice by one for this member, once it knows more.
+// The error for a member that cannot start because its data is corrupted or missing. The remedy
+// depends on the cluster: restoring a backup on only one of several members would make it diverge.
+// Startup code therefore replaces the generic advice once it knows the membership.
 
-/** For a member of an unknown cluster. */
+/** Used when the membership is unknown. */
 const GENERAL_ADVICE =
   'if most of the other members run, replace this one by an empty one ("etcdctl member remove", ' +
   '"etcdctl member add"); if it is the only one, or most are lost, restore the same backup on every ' +
@@ -14,7 +14,7 @@ export class DamagedError extends Error {
   readonly what: string;
   readonly #instead: string;
 
-  /** `instead` is a better way out, such as putting a file back. */
+  /** `preferredRemedy` is suggested before the generic advice, such as restoring a missing file. */
   constructor(what: string, instead?: string) {
     super();
     this.what = what;

@@ -1,13 +1,13 @@
 // The data directory of a member, with etcd's layout:
 //
 //   <data-dir>/member/snap/db                      the database
-//                         /db.corrupted            the last database found to be corrupted
+//                         /db.corrupted            the most recently quarantined database
 //                         /<term>-<index>.snap     log snapshots
 //                         /<index>.snap.db         databases received from a leader
 //                    /wal/<seq>-<index>.wal        the write-ahead log, or in --wal-dir
 //
-// Directories have mode 0700. A start removes the leftovers of interrupted work (tmp…, db.tmp…) and
-// keeps files that were set aside as `.broken`.
+// Directories have mode 0700. Startup removes temporary files (tmp…, db.tmp…) but keeps `.broken`
+// files.
 
 import { dirname } from "node:path/posix";
 import type { Job } from "../base/job.ts";
@@ -57,10 +57,12 @@ export class DataDir {
   readonly #disk: Disk;
   readonly #log: Logger;
 
-  /** @throws Error that says what is in use, or cannot be created or written */
+  /**
+   * @throws Error if the directory is locked by another process, or cannot be created or written
+   */
   static open(disk: Disk, log: Logger, options: DataDirOptions): DataDir {
     const { snap, database } = memberPaths(options);
-    // Otherwise a second start by mistake would remove files that the running member needs.
+    // Check the lock first, so that an accidental second instance does not delete files in use.
     checkUnlocked(disk, database);
     try {
       makeDirectoryDurably(disk, snap);
@@ -84,13 +86,13 @@ export class DataDir {
     this.hadDatabase = disk.exists(database);
   }
 
-  /** True from `setDatabaseAside` until there is a database again. */
+  /** True after `quarantineDatabase`, until the database has been replaced. */
   get isQuarantined(): boolean {
     const disk = this.#disk;
     return this.hasWal && !disk.exists(this.databasePath) && disk.exists(this.corruptedPath);
   }
 
-  /** Durably renames the database, replacing the one that an earlier call has set aside. */
+  /** Durably renames the database to db.corrupted, replacing any earlier file of that name. */
   setDatabaseAside(): void {
     this.#disk.rename(this.databasePath, this.corruptedPath);
     this.#disk.syncDirectory(this.snapDirectory);
@@ -101,14 +103,14 @@ export class DataDir {
   }
 
   /**
-   * @param recorded the snapshots that the log knows of
-   * @throws SnapError when one of their files is damaged.
+   * @param recorded the snapshots recorded in the WAL
+   * @throws SnapError if the file of a recorded snapshot is corrupted
    */
   checkSnapshots(recorded: readonly { readonly index: number; readonly term: number }[]): void {
     checkSnapshots(this.#disk, this.#log, this.snapDirectory, recorded);
   }
 
-  /** Returns a job that removes the files of old snapshots. It ends when one cannot be removed. */
+  /** Returns a job that deletes old snapshot files. It stops at the first failure. */
   purgeSnapshots(countMax: number): Job {
     let job: Job | undefined;
     const step = (): boolean => {
@@ -122,14 +124,14 @@ export class DataDir {
     return { step };
   }
 
-  /** Returns the path of the database that came, or will come, with the log snapshot at `index`. */
+  /** Returns the path for the database that accompanies the leader's snapshot at `index`. */
   receivedDatabasePath(index: number): string {
     return `${this.snapDirectory}/${databaseName(index)}`;
   }
 
   /**
-   * Replaces the present database, which must not be open, by the received one. @returns false when
-   * none was received for this index
+   * Replaces the database, which must be closed, with the database received for `index`.
+   * @returns false if there is no received database for that index
    */
   useReceivedDatabase(index: number): boolean {
     const path = this.receivedDatabasePath(index);
@@ -143,9 +145,7 @@ export class DataDir {
     this.#tidy(() => removeDatabasesBefore(this.#disk, this.#log, this.snapDirectory, index));
   }
 
-  /**
-   * Ignores files that cannot be removed now: nothing reads them, and the next start tries again.
-   */
+  /** Logs and ignores failures, because the files are unused and the next startup retries. */
   #tidy(remove: () => void): void {
     try {
       remove();
@@ -171,13 +171,13 @@ function removeLeftovers(disk: Disk, log: Logger, snap: string): void {
   }
 }
 
-// Checks that the member can create files where it will need to. A refusal now is better than a
-// failure days later, when the next log segment is needed.
+// Checks that the member can create files in all its directories. Failing at startup is better than
+// failing days later, when the next WAL segment is needed.
 
-/** The name of the file that etcd tries it with. */
+/** The probe file name that etcd uses. */
 const PROBE_NAME = ".touch";
 
-/** Ignores directories that do not exist. @throws Error with etcd's words */
+/** Skips directories that do not exist. @throws Error with etcd's message */
 export function checkWritable(disk: Disk, options: DataDirOptions): void {
   const { member, snap, wal } = memberPaths(options);
   probe(disk, options.dataDir, "cannot access data directory");
@@ -190,7 +190,7 @@ function probe(disk: Disk, directory: string, fault: string): void {
   if (!disk.exists(directory)) return;
   const path = `${directory}/${PROBE_NAME}`;
   try {
-    // A start that was killed right here may have left the file.
+    // A process that was killed during the probe may have left the file behind.
     if (disk.exists(path)) disk.remove(path);
     disk.open(path, { mode: "create" }).close();
     disk.remove(path);

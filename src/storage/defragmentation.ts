@@ -1,10 +1,10 @@
-// Makes the database file smaller while reads and commits go on. Each commit also moves some pages
-// from the end of the file to free ones further down (bolt/shrink.ts); while it lasts, commits
-// follow each other even if nothing else has changed. Then the file is truncated, piece by piece.
+// Online defragmentation. Each commit also relocates some pages from the end of the file to lower
+// free pages (bolt/shrink.ts), and commits are scheduled even if nothing else has changed. The file
+// is then truncated incrementally.
 //
-// Nothing is copied elsewhere, so it needs no free space on the disk, and a crash at any moment
-// leaves a complete file. What a reader of an older state needs stays; if that is at the end of the
-// file, the file becomes shorter with a commit after the reader has left.
+// Unlike etcd's copying approach, this needs no extra disk space and does not block requests. A
+// crash at any point leaves a valid file. Pages pinned by a reader are not reused, so if they are
+// at the end of the file, it shrinks only with a commit after the reader has finished.
 //
 // etcd defragments into a new file, so a plain copy of an idle member's database is always
 // consistent. Shrinking in place would overwrite and truncate pages that the copy has not read yet.
@@ -28,14 +28,14 @@ import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./disk-space.ts";
 import { createStore, type Store } from "./store.ts";
 
 /**
- * Nodes moved with a commit, each about a page. While clients write, a write of the log waits until
- * the disk has taken them.
+ * Nodes (about one page each) relocated per commit. The limit is lower while clients are writing,
+ * because WAL writes queue behind these writes.
  */
 const BUSY_WORK = 256;
 const ALONE_WORK = 2048;
-/** Clients count as writing until this long after the last change. */
+/** The member counts as idle after this long without changes. */
 const ALONE_AFTER_MS = 1000;
-/** With less free space on the disk, clients do not get half of the time: a full disk ends us. */
+/** Below this much free disk space, pacing is disabled, because a full disk is fatal. */
 const ROOM_BYTES_MIN = 4 * KEPT_FOR_LOG_BYTES;
 /** Limits the pause between two commits that only move pages. */
 const PAUSE_MAX_MS = 50;
@@ -44,7 +44,7 @@ const POSTPONE_POLL_MS = 500;
 /** A process that keeps the file open for longer is not copying it. */
 const POSTPONE_MAX_MS = 3600_000;
 
-/** The result when the database is closed meanwhile; nothing is wrong. */
+/** Reported if the database is closed during defragmentation. This does not indicate a problem. */
 class InterruptedError extends Error {
   override name = "InterruptedError";
 
@@ -63,15 +63,15 @@ interface DefragmentationParts {
 
 export class Defragmentation {
   readonly #parts: DefragmentationParts;
-  /** Those who wait for the end; empty when nothing is under way. */
+  /** Callbacks for the defragmentation in progress. Empty if there is none. */
   #requests: ((error: Error | null) => void)[] = [];
-  /** Those who wait for a commit before the beginning. */
+  /** Callbacks for requests that are waiting for their initial commit. */
   #joining: ((error: Error | null) => void)[] = [];
   #isUrgent = false;
   #shrink: Shrink | undefined;
-  /** The store that is shrunk; it may be replaced meanwhile. */
+  /** The store being shrunk, which may be replaced during defragmentation. */
   #store: Store | undefined;
-  /** True when both meta pages name a state without the end of the file. */
+  /** True once neither meta page refers to the end of the file. */
   #isSettled = false;
   #startedMs = 0;
   #before = { sizeBytes: 0, freeBytes: 0 };
@@ -92,11 +92,11 @@ export class Defragmentation {
   /** See `Backend.defragment`. */
   start(done: (error: Error | null) => void): void {
     this.#joining.push(done);
-    // What is deleted now becomes free with the next commit.
+    // Commit first, so that pending deletions free their pages.
     this.#parts.commit(() => this.#begin());
   }
 
-  /** Begins what has waited for the free pages. */
+  /** Starts any request that was waiting for the freelist scan. */
   foundFree(): void {
     this.#begin();
   }
@@ -120,7 +120,7 @@ export class Defragmentation {
     }
     this.#requests = [...this.#requests, ...this.#joining];
     this.#joining = [];
-    // Begin again, because more may have become free.
+    // Restart the sweep, because more pages may have been freed.
     this.#store = undefined;
     this.#isSettled = false;
     commit();
@@ -185,7 +185,7 @@ export class Defragmentation {
     const nowMs = clock.monotonicMs();
     if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
     this.#lastIndex = batch.appliedIndex;
-    // A commit for clients may come before the next one that is only ours.
+    // A commit for client writes may have run while a paced commit was already scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pause !== undefined) return;
     const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitBeganMs, PAUSE_MAX_MS) : 0;
     this.#pause = clock.after(pauseMs, () => {
@@ -194,12 +194,12 @@ export class Defragmentation {
     });
   }
 
-  /** Reports the end, when the file is as short as it can be. */
+  /** Called when the file cannot be truncated further. Completes a finished defragmentation. */
   shortened(): void {
     if (this.#isSettled && this.#poll === undefined) this.#end(null);
   }
 
-  /** Ends it, and starts no other. */
+  /** Interrupts any defragmentation in progress and rejects future requests. */
   close(): void {
     this.#isClosed = true;
     this.#poll?.cancel();
@@ -233,10 +233,10 @@ export class Defragmentation {
   }
 }
 
-// Defragments a database that nobody uses yet, at a start and with etcdutl: copies it without its
-// free pages, in one go. That also fills the pages that deletions have left half empty.
+// Offline defragmentation, used at startup and by etcdutl. It copies the live data to a new file,
+// which also repacks pages that deletions have left underfilled.
 
-/** Size of one transaction of a copy, which holds the branch nodes above its leaves in memory. */
+/** Bytes copied per transaction. This bounds the branch nodes held in memory. */
 const COPY_TX_BYTES = 3 << 20;
 
 interface DefragmentNowOptions {
@@ -249,8 +249,8 @@ interface DefragmentNowOptions {
 }
 
 /**
- * Replaces the store by a copy without free pages. Closes it and returns the new one.
- * @throws DiskRoomError, what the disk throws, or BoltError; then everything is as it was
+ * Replaces the store with a compacted copy, closes it, and returns the new store.
+ * @throws DiskSpaceError, BoltError or an I/O error, in which case the old store is unchanged
  */
 export function* defragmentNow(options: DefragmentNowOptions): Generator<undefined, Store> {
   const { disk, clock, log, path, metrics, store } = options;
@@ -302,7 +302,7 @@ function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
   writeMetas(copy);
 }
 
-/** Writes both metas, because one of them still names the empty database. */
+/** Writes both meta pages, because they still describe the empty database. */
 function writeMetas({ file, db }: Store): void {
   for (const meta of [db.view.meta, fallbackMeta(db.view)]) {
     file.writeNow(encodeMetaPage(meta), (meta.txid % 2) * meta.pageSize);
@@ -310,7 +310,7 @@ function writeMetas({ file, db }: Store): void {
   }
 }
 
-// The sizes of a database as fields of etcd's log lines.
+// Log fields for the database size, with etcd's field names.
 
 export function sizeFields(sizeBytes: number, sizeInUseBytes: number): Fields {
   return {

@@ -1,10 +1,10 @@
-// Checks that the disk has room for a large copy before it begins. A copy that fills the disk makes
-// the next write of the log fail, and that ends the member.
+// Checks for free disk space before a large copy. If the copy filled the disk, the next WAL write
+// would fail and the member would exit.
 
 import { humanSize } from "../base/human-size.ts";
 import type { Disk } from "../io/io.ts";
 
-/** A running member may open a new segment of its log at any moment. */
+/** Space reserved for the WAL, which may allocate a new segment at any time. */
 export const KEPT_FOR_LOG_BYTES: number = 64 << 20;
 
 export class DiskRoomError extends Error {
@@ -12,8 +12,9 @@ export class DiskRoomError extends Error {
 }
 
 /**
- * Checks that the disk of `directory` has room for `bytes`, and for `keptBytes` that stay free.
- * `what` names the copy in the error. @throws DiskRoomError
+ * Checks that the file system of `directory` has `bytes` plus `reservedBytes` free. `what`
+ * describes the copy in the error message.
+ * @throws DiskSpaceError
  */
 export function checkDiskRoom(
   disk: Disk,

@@ -1,6 +1,6 @@
-// Reads through layers: the last committed state, the batch being committed, and the open batch.
-// Records of a later layer are newer than all of an earlier one, so a record can be in one layer
-// only. Reads of small buckets ask the newest layer first.
+// Reads that merge three layers: the committed state, the batch being committed, and the open
+// batch. Each layer's revisions are higher than the previous layer's, so a record is in exactly one
+// layer. For the other buckets, the newest layer that has the key wins.
 
 import { latin1, latin1Bytes } from "../base/latin1.ts";
 import type { Batch, Change } from "./batch.ts";
@@ -50,8 +50,8 @@ export function findRecord(
 }
 
 /**
- * Visits records from a revision on until the visitor returns false. The memory it sees is never
- * reused, unless the caller passes `ReusedMemory`.
+ * Visits records from the given revision until the visitor returns false. The visited memory is
+ * never reused, unless the caller passes `ReusedMemory`.
  */
 export function scanRecords(
   view: View,
@@ -104,10 +104,10 @@ export function getValue(
   return view.bucket(bucket)?.get(key);
 }
 
-/** Visits an entry of a small bucket. Returns false to end the visits. */
+/** Visits an entry of a bucket other than `key`. Return false to stop. */
 export type EntryVisitor = (key: Uint8Array, value: Uint8Array) => false | undefined;
 
-/** Visits the entries of a small bucket in key order: all, or those behind the key `after`. */
+/** Visits the entries of a bucket other than `key` in key order, starting after `after`. */
 export function forEachEntry(
   view: View,
   batches: readonly Batch[],
@@ -122,7 +122,7 @@ export function forEachEntry(
   const before = latin1(after);
   const changed = [...changes.keys()].filter((key) => key > before).sort();
   let next = 0;
-  /** Returns false when the visitor wants no more. */
+  /** Returns false if the visitor stopped the iteration. */
   const visitChangesUntil = (end: string | null): boolean => {
     while (next < changed.length && (end === null || changed[next]! <= end)) {
       const key = changed[next++]!;

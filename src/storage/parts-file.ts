@@ -1,9 +1,9 @@
-// A file of parts, each with a checksum that also covers those before it:
+// A file of length-prefixed parts with a chained CRC:
 //
-//   length u32 │ crc32 u32 │ bytes     little-endian, one part after the other
+//   length u32 │ crc32 u32 │ bytes     little-endian, repeated
 //
-// Such a file is written once, by this process, and read once. It is a cache, so any damage only
-// means that it is of no use.
+// The file is written once and read once. It is only a cache, so a corrupted file is simply
+// ignored.
 
 import { dirname } from "node:path/posix";
 import { crc32 } from "node:zlib";
@@ -12,9 +12,9 @@ import type { Disk, Done, File } from "../io/io.ts";
 import { preferHugePages } from "../io/libc.ts";
 
 const HEADER_BYTES = 8;
-/** Parts share memory of this size: V8 collects garbage after each allocation of 64 MB or more. */
+/** Parts share blocks of this size, because V8 runs a GC after each allocation of 64 MB or more. */
 const BLOCK_BYTES = 256 << 20;
-/** The largest element of an array in a part. */
+/** Parts are aligned so that they can be viewed as any typed array. */
 const ALIGNMENT_BYTES = 8;
 
 export class PartsWriter {
@@ -23,7 +23,7 @@ export class PartsWriter {
   #position = 0;
   #crc = 0;
 
-  /** Creates the file. @throws what the disk throws */
+  /** Creates the file. @throws an I/O error */
   constructor(disk: Disk, path: string) {
     this.#disk = disk;
     this.#file = disk.open(path, { mode: "create" });
@@ -33,13 +33,13 @@ export class PartsWriter {
     return this.#file.path;
   }
 
-  /** Writes a part. Call it again only after `done`. */
+  /** Appends a part. Wait for `done` before the next call. */
   write(part: Uint8Array, done: Done): void {
     const bytes = this.#encode(part);
     this.#file.write(bytes, this.#position - bytes.length, done);
   }
 
-  /** Writes a part on this thread, at a start. @throws what the disk throws */
+  /** Appends a part synchronously, for use at startup. @throws an I/O error */
   writeNow(part: Uint8Array): void {
     const bytes = this.#encode(part);
     this.#file.writeNow(bytes, this.#position - bytes.length);
@@ -56,7 +56,7 @@ export class PartsWriter {
     return bytes;
   }
 
-  /** Closes the file. `done` follows when it is durable under its name. */
+  /** Syncs and closes the file. Calls `done` once its directory entry is durable too. */
   finish(done: Done): void {
     this.#file.sync((error) => {
       this.#file.close();
@@ -72,13 +72,13 @@ export class PartsWriter {
     });
   }
 
-  /** Makes the file durable on this thread. @throws what the disk throws */
+  /** Syncs the file and its directory synchronously. @throws an I/O error */
   finishNow(): void {
     this.#file.syncNow();
     this.#disk.syncDirectory(dirname(this.#file.path));
   }
 
-  /** Closes an incomplete file. No write may be under way. */
+  /** Closes the file without syncing. No write may be in flight. */
   close(): void {
     this.#file.close();
   }
@@ -91,15 +91,13 @@ export class PartsReader {
   #position = 0;
   #crc = 0;
 
-  /** @throws what the disk throws */
+  /** @throws an I/O error */
   constructor(disk: Disk, path: string) {
     this.#file = disk.open(path, { mode: "read" });
     this.#sizeBytes = this.#file.sizeBytes();
   }
 
-  /**
-   * Returns the next part, which the caller may keep, or undefined if there is none that is sound.
-   */
+  /** Returns the next part, which the caller may retain, or undefined at EOF or on corruption. */
   next(): Uint8Array | undefined {
     const header = new Uint8Array(HEADER_BYTES);
     if (this.#file.read(header, this.#position) < HEADER_BYTES) return undefined;

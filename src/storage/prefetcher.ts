@@ -1,27 +1,31 @@
-// Keeps reads of the database from waiting for the disk. Pages are read on the main thread, which
-// takes a microsecond while the system has them in memory. In a store larger than the memory, or
-// after a reboot, each may take milliseconds, and a list needs thousands.
+// Keeps database reads from blocking the event loop. Pages are read synchronously on the main
+// thread, which takes about 1 µs if they are in the OS page cache. After a reboot, or if the
+// database is larger than memory, each read can take milliseconds, and a range may need thousands.
 //
-//   attempt(read) ─► page in memory? ─ yes ─► true
-//                         └ no ─► `read` ends there, other threads fetch the page ─► false
-//   afterPrefetch(task) ─► the reader's next step, which repeats the attempt
+//   attempt(read) ─► page cached? ─ yes ─► true
+//                         └ no ─► abort `read`, fetch the page on the thread pool ─► false
+//   afterPrefetch(task) ─► the reader retries its attempt
 //
-// Reads outside of an attempt wait for the disk: those of a start and of tools.
+// Reads outside an attempt block on the disk. Startup and offline tools read that way.
 
 import { Fifo } from "../base/fifo.ts";
 import type { File } from "../io/io.ts";
 import type { PageSource } from "./bolt/page.ts";
 
-/** Limits concurrent fetches to half of the pool's threads, so that the log always finds one. */
+/**
+ * Limits concurrent fetches to half of the thread pool, so that WAL writes never wait for a thread.
+ */
 const FETCHES_MAX = 4;
-/** Limits the queue. Beyond it reads wait for the disk, which slows down what causes them. */
+/** Limits the queue. When it is full, reads block on the disk, which provides backpressure. */
 const WAITING_MAX = 10_000;
-/** The least to fetch: a leaf's first page tells its length, and most leaves are shorter. */
+/**
+ * The minimum fetch size. A leaf's length is unknown until it is read, and most leaves are smaller.
+ */
 const FETCH_BYTES_MIN = 32 << 10;
-/** Limits the remembered fetches: several times what one attempt may need. */
+/** Limits the set of recent fetches, to several times what one attempt can need. */
 const REMEMBERED_MAX = 4096;
 
-/** Ends an attempt. It is made once, because a stack trace costs more than a read. */
+/** Thrown to abort an attempt. It is preallocated, because a stack trace costs more than a read. */
 const MISS = new Error("the page is not in memory");
 
 interface Fetch {
@@ -32,21 +36,21 @@ interface Fetch {
 export class Prefetcher implements PageSource {
   readonly #file: File;
   readonly #prefetch: File["prefetch"];
-  /** What to fetch, and the tasks that wait for everything before them. */
+  /** Queued fetches, interleaved with tasks that wait for all earlier fetches. */
   readonly #waiting = new Fifo<Fetch | (() => void)>();
   /** Like `#waiting`, but served first. */
   readonly #urgent = new Fifo<Fetch | (() => void)>();
-  /** What the last attempt has missed, until `afterPrefetch` is called. */
+  /** The miss of the last attempt, until `afterPrefetch` is called. */
   #lastMiss: Fetch | undefined;
   /**
-   * Position → length of the last fetches. These parts are read whatever the system says, so that
-   * a reader gets its error if the disk cannot read them.
+   * Recent fetches, as position → length. These ranges are read even if they are not cached, so
+   * that a reader gets the I/O error for an unreadable page instead of retrying forever.
    */
   readonly #fetched = new Map<number, number>();
   #isAttempt = false;
   #isFetching = false;
 
-  /** `prefetch` is that of the file, but keeps it open meanwhile. */
+  /** `prefetch` wraps the file's method and keeps the file open while a fetch is in flight. */
   constructor(file: File, prefetch: File["prefetch"]) {
     this.#prefetch = prefetch;
     this.#file = file;
@@ -73,8 +77,8 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Runs `read` and returns true, or ends it at the first page that is not in memory and returns
-   * false. So `read` must leave nothing half done when it reads a page. @throws what `read` throws
+   * Runs `read` and returns true, or aborts it at the first uncached page and returns false. `read`
+   * must therefore be safe to abort at any page read. Other exceptions propagate.
    */
   attempt(read: () => void): boolean {
     const wasAttempt = this.#isAttempt;
@@ -91,8 +95,9 @@ export class Prefetcher implements PageSource {
   }
 
   /**
-   * Calls `task` when the pages that the last attempts missed are in memory; at once if none. An
-   * urgent task, one that all clients wait for, gets the last of them ahead of other readers.
+   * Calls `task` once the pages that `attempt` missed are in memory, or immediately if none were.
+   * Set `isUrgent` for a task that blocks all clients, to fetch its last miss ahead of other
+   * readers.
    */
   afterPrefetch(task: () => void, isUrgent = false): void {
     const miss = this.#lastMiss;
@@ -108,7 +113,7 @@ export class Prefetcher implements PageSource {
     return (this.#fetched.get(position) ?? 0) >= lengthBytes;
   }
 
-  /** Starts the next fetches. Calls the tasks that have none of them before them. */
+  /** Starts the next fetches, and runs the tasks that have no fetch ahead of them. */
   #fetchSome(): void {
     const fetches = new Map<number, number>();
     const ready: (() => void)[] = [];

@@ -1,10 +1,9 @@
-// Copies many records at once, side by side into one piece of memory, for large ranges.
+// Bulk record reads for large ranges. It finds each revision's leaf through the cached branch
+// pages, sorts the leaves by page ID, reads nearby leaves together without caching them, and copies
+// each record directly to its position in the output buffer.
 //
-//   revisions ─► leaf of each (branch pages, cached) ─► sorted by page ─► neighbouring pages in one
-//   read, past the cache, into `pages` ─► each record copied once, to where it belongs
-//
-// It creates no object per record and reuses all memory, so reading gigabytes leaves no garbage.
-// The caller knows all sizes beforehand, from the key index.
+// It allocates no objects per record and reuses its buffers, so reading gigabytes creates no
+// garbage. The caller knows all record sizes in advance from the key index.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -24,18 +23,18 @@ import { findRecord } from "./overlay.ts";
 import { indexOfRevision, LeafFinder, newFoundRecord } from "./revision-search.ts";
 import { Bucket, REVISION_BYTES } from "./schema.ts";
 
-/** Limits one read: larger ones gain nothing, and the processor's cache holds this much. */
+/** The maximum read size. It fits in the CPU cache, and larger reads are no faster. */
 const PAGES_BYTES = 256 << 10;
 /** Reading this many unneeded pages costs less than another system call. */
 const GAP_PAGES = 3;
-/** Limits the leaves that one call asks the disk for, because each costs a system call. */
+/** Limits the fetches that one call starts, because each miss costs a system call. */
 const MISSES_MAX = 32;
-/** Limits the records of one call. */
+/** The maximum number of records per call. */
 export const COPIES_MAX = 1024;
-/** The usual size of `piece`; a single record may need more. */
+/** The default size of `RecordCopies.bytes`. A single large record may need more. */
 const PIECE_BYTES = 384 << 10;
 
-/** The records to copy and their targets. Tombstones are not allowed. */
+/** The records to copy and their destinations. Tombstones are not allowed. */
 export class RecordCopies {
   count = 0;
   readonly mains: Float64Array = new Float64Array(COPIES_MAX);
@@ -46,7 +45,7 @@ export class RecordCopies {
   readonly targets: Uint32Array = new Uint32Array(COPIES_MAX);
   bytes: Uint8Array = new Uint8Array(0);
 
-  /** Starts over with room for `bytes`. */
+  /** Clears the list and ensures a capacity of `bytes`. */
   reset(bytes: number): void {
     this.count = 0;
     const isLarge = this.bytes.length > PIECE_BYTES;
@@ -65,12 +64,11 @@ export class RecordCopies {
 
 const found = newFoundRecord();
 /**
- * Page id and, in the lowest digits, the number of the record, so that sorting numbers sorts by
- * page.
+ * Sort keys of the form page ID × MAX_COPIES + record index, so that a numeric sort orders by page.
  */
 const wanted = new Float64Array(COPIES_MAX);
 
-/** Returns false if pages are not in memory. Several are then fetched side by side. */
+/** Returns false if some pages were not in memory. Those are then fetched concurrently. */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
   let firstInMemory = Number.POSITIVE_INFINITY;
   for (const { records } of batches) firstInMemory = Math.min(firstInMemory, records.firstMain);
@@ -99,11 +97,11 @@ function mismatchAt(main: number, sub: number): CorruptionError {
   return new CorruptionError(`revision ${main}.${sub} is missing or has the wrong size`);
 }
 
-/** Shared by all calls, because it is used only within one. Allocated when first needed. */
+/** A lazily allocated scratch buffer. It can be shared because no call retains it. */
 let pages: Uint8Array = new Uint8Array(0);
 let pagesView: DataView = viewOf(pages);
 
-/** Reads the leaves of `wanted` in runs of neighbours. */
+/** Reads the leaves in `sortKeys`, coalescing nearby pages into one read. */
 class LeafRuns {
   readonly #cache: PageCache;
   readonly #copies: RecordCopies;
@@ -154,7 +152,7 @@ class LeafRuns {
     bytes.set(leaf.bytes.subarray(start, start + size), targets[number]);
   }
 
-  /** @throws BoltError when the page is damaged */
+  /** @throws BoltError if the page is corrupted */
   #leaf(id: number, at: number, count: number): Page {
     const cached = this.#cache.cached(id);
     if (cached !== undefined) return cached;
@@ -174,7 +172,7 @@ class LeafRuns {
     return new Page(pages, pagesView, start, header);
   }
 
-  /** Returns how many pages to read for this leaf and the wanted ones near it. */
+  /** Returns how many pages to read to cover this leaf and nearby requested leaves. */
   #runLength(id: number, from: number, count: number): number {
     const idMax = id + Math.floor(PAGES_BYTES / this.#pageSize);
     let last = id;

@@ -1,7 +1,6 @@
-// The hottest read: finding one record of bucket `key` by its revision. It compares the 17 bytes of
-// the key as words: the main revision almost always decides, and its upper word is almost always
-// equal. For branch pages, which every search visits, the main revisions are extracted into an
-// array.
+// The hottest read path: looking up a record in the `key` bucket by revision. The 17-byte keys are
+// compared as 32-bit words instead of bytes, and the main revision almost always decides. Every
+// search visits the branch pages, so their main revisions are extracted into an array.
 
 import { allocUninitialized } from "../base/alloc.ts";
 import type { BucketView } from "./bolt/bucket.ts";
@@ -10,7 +9,7 @@ import { REVISION_BYTES, TOMBSTONE_BYTES } from "./schema.ts";
 
 const WORD = 2 ** 32;
 
-/** The result of the last search; one object for all searches. */
+/** A search result. Callers reuse one object for all searches. */
 export interface FoundRecord {
   /** The key begins at `keyStart`; the value is from `start` to `end`. */
   bytes: Uint8Array;
@@ -25,7 +24,7 @@ export function newFoundRecord(): FoundRecord {
 }
 
 /**
- * Finds the record of this revision, tombstone or not. Fills `found` and returns true if it exists.
+ * Looks up the record or tombstone at this revision. If it exists, fills `found` and returns true.
  */
 export function findRevision(
   bucket: BucketView,
@@ -60,7 +59,7 @@ export function findRevision(
 /** Finds the leaves of records that are requested roughly in the order of revisions. */
 export class LeafFinder {
   readonly #bucket: BucketView;
-  /** The branch page directly above the last leaf found, and the child. */
+  /** The parent of the last leaf found, and the leaf's index in it. */
   #branch: Page | undefined;
   #index = 0;
 
@@ -98,9 +97,7 @@ export function indexOfRevision(leaf: Page, main: number, sub: number): number {
   return index === leaf.count || compareAt(leaf, index, high, low, sub) !== 0 ? -1 : index;
 }
 
-/**
- * Returns the child of a branch that may contain the revision: the last not above it, or the first.
- */
+/** Returns the index of the child that may contain the revision: the last with a key ≤ it, or 0. */
 function childIndex(branch: Page, main: number, high: number, low: number, sub: number): number {
   const index = lastNotAbove(branch.searchIndex ?? indexMains(branch), main);
   if (index < 0) return 0;
@@ -123,14 +120,14 @@ function isWithin(branch: Page, index: number, high: number, low: number, sub: n
 }
 
 /**
- * Size of the memory blocks for records of uncached pages: a view of one record keeps a block
+ * The chunk size for records copied from uncached pages. A view of one record keeps its whole chunk
  * alive.
  */
 const KEPT_CHUNK_BYTES = 64 << 10;
 let keptBytes: Uint8Array = new Uint8Array(0);
 let keptUsed = 0;
 
-/** Copies bytes to memory that is never overwritten; returns their offset in `keptBytes`. */
+/** Copies bytes to memory that is never overwritten. Returns their offset in `retainedBytes`. */
 function keep(bytes: Uint8Array, start: number, length: number): number {
   if (keptUsed + length > keptBytes.length) {
     keptBytes = allocUninitialized(Math.max(KEPT_CHUNK_BYTES, length));
@@ -152,7 +149,7 @@ function indexMains(branch: Page): Float64Array {
   return mains;
 }
 
-/** Returns the last index whose number is not above `main`, or -1. */
+/** Returns the last index whose value is ≤ `main`, or -1. */
 function lastNotAbove(mains: Float64Array, main: number): number {
   let from = 0;
   let to = mains.length;
@@ -175,7 +172,7 @@ function lowerBound(page: Page, high: number, low: number, sub: number): number 
   return from;
 }
 
-/** Returns a negative number when the element's key is below the revision. */
+/** Returns a negative number if the element's key is less than the revision. */
 function compareAt(page: Page, index: number, high: number, low: number, sub: number): number {
   const { view } = page;
   const key = page.keyStart(index);

@@ -1,5 +1,6 @@
-// The layout of the database: etcd's buckets, and the encoding of keys and plain numbers. Other
-// values of the small buckets are JSON, text or protobuf; the code that writes them defines them.
+// The database schema: etcd's buckets, and the encoding of keys and integers. Other values are
+// JSON, text or protobuf, and are defined by the code that writes them. Keys that start with
+// "quorate" are our extensions.
 //
 //   bucket            key                                 value
 //   key               main u64 BE, '_', sub u64 BE (17)   mvccpb.KeyValue
@@ -8,12 +9,12 @@
 //                     confState                           JSON of the ConfState
 //                     storageVersion                      text, "3.7.0"
 //                     scheduledCompactRev, finished…      revision, 17 bytes
-//                     quorateClientCompactRev             revision, 17 bytes; ours, see Compaction
-//                     quorateIndex                        u64 BE; ours: consistent_index, unless
-//                                                         another program has written since
-//                     quorateLeaseEpoch                   two u64 BE; ours, see LeaseEpoch
-//                     quorateSavedIndex                   three u64 BE; ours, see `Mark` (store.ts)
-//                     quorateChecksums                    two u32 BE; ours, see checksum.ts
+//                     quorateClientCompactRev             revision, 17 bytes; see Compaction
+//                     quorateIndex                        u64 BE; equals consistent_index unless
+//                                                         etcd has applied entries since
+//                     quorateLeaseEpoch                   two u64 BE; see LeaseEpoch
+//                     quorateSavedIndex                   three u64 BE; see `CommitHint` (store.ts)
+//                     quorateChecksums                    two u32 BE; see checksum.ts
 //   lease             id u64 BE                           leasepb.Lease
 //   alarm             etcdserverpb.AlarmMember            empty
 //   auth              authEnabled, authRevision           0x00/0x01, u64 BE
@@ -83,8 +84,8 @@ export const ClusterKey: { readonly [name in "clusterVersion" | "downgrade"]: Ui
 export const MEMBER_REMOVED: Uint8Array = latin1Bytes("removed");
 
 /**
- * Reports whether Quorate was the last program that applied entries to a database. Another one
- * moves `consistent_index`, but not our copy of it.
+ * Reports whether Quorate was the last to apply entries to this database. etcd advances
+ * `consistent_index` but not our copy of it.
  */
 export function isOurs(records: {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
@@ -109,7 +110,7 @@ interface Revision {
   readonly sub: number;
 }
 
-/** Writes the key of a record and returns the offset behind it. */
+/** Writes a record key and returns the end offset. */
 export function writeRevision(
   target: Uint8Array,
   at: number,

@@ -1,18 +1,18 @@
-// The version of the database's content: a field of it since 3.6, which follows the cluster's
-// version. Each minor version may change what is stored, so a migration passes through all versions
-// in between and ends at the first unknown one.
+// The storage schema version, which etcd has stored in the database since 3.6 and which follows the
+// cluster version. Any minor version may change the schema, so a migration steps through each
+// intermediate version and fails at the first unknown version.
 
 export interface StorageVersion {
   readonly major: number;
   readonly minor: number;
 }
 
-/** The version that this program writes and reads. */
+/** The version that Quorate reads and writes. */
 export const STORAGE_VERSION: StorageVersion = { major: 3, minor: 7 };
 /** The first version that writes its version into the database. */
 export const FIRST_WRITTEN_MINOR = 6;
 
-/** Parses "3.7.0" or "3.7"; undefined for other texts. */
+/** Parses a version such as "3.7.0". Returns undefined if it is malformed. */
 export function parseStorageVersion(text: string): StorageVersion | undefined {
   const match = /^(\d+)\.(\d+)\.\d+/.exec(text);
   return match === null ? undefined : { major: Number(match[1]), minor: Number(match[2]) };
@@ -22,7 +22,7 @@ export function storageVersionText({ major, minor }: StorageVersion): string {
   return `${major}.${minor}.0`;
 }
 
-/** Returns, in etcd's words, why there is no migration between the versions, or undefined. */
+/** Returns etcd's error message if the migration is unsupported, and otherwise undefined. */
 export function storageVersionProblem(
   current: StorageVersion,
   target: StorageVersion,

@@ -1,5 +1,5 @@
-// An open database file: its lock, its length, and the bolt state in it. Readers pin it; a file
-// that was replaced is closed when the last reader leaves.
+// An open database file: its lock, its length and its bolt state. Readers pin the store, so a file
+// that has been replaced stays open until the last reader has finished.
 
 import { basename, dirname } from "node:path/posix";
 import { CorruptionError } from "../base/corruption-error.ts";
@@ -16,10 +16,10 @@ import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
 import { verifying } from "./verify.ts";
 
-/** The file grows by this much beyond what is needed (etcd's AllocSize). A smaller file doubles. */
+/** The growth increment (bbolt's AllocSize). A smaller file doubles instead. */
 const GROWTH_BYTES = 16 << 20;
 const SMALL_BYTES = 32 << 10;
-/** How much of the file is freed at a time: the next commit has to wait for it. */
+/** Bytes truncated per step. This is bounded because the next commit waits for the truncation. */
 const SHORTEN_BYTES = 16 << 20;
 const INITIAL_PAGES = 4;
 
@@ -28,7 +28,7 @@ export class DatabaseLockedError extends Error {
   override name = "DatabaseLockedError";
 }
 
-/** Thrown for an unusable file; the text names the file, the place and what to do. */
+/** Thrown for a corrupted database. The message includes the file, the location and the remedy. */
 export class DatabaseDamagedError extends DamagedError {
   override readonly name: string = "DatabaseDamagedError";
 
@@ -41,13 +41,15 @@ interface StoreOptions {
   readonly disk: Disk;
   readonly path: string;
   /**
-   * The free pages of a larger file may be missing at first: then `Store.findFree` must follow.
-   * With large values it reads the whole file.
+   * Files of at least this size may be opened before their freelist is rebuilt, because with large
+   * values the scan reads the whole file. The caller must then run
+   * `Store.scanFreelistInBackground`.
    */
   readonly findsFreeBelowBytes?: number | undefined;
   /**
-   * Called while the free pages are searched, with the share of the file that was read.
-   * After false, `Store.findFree` must do the rest, and `Backend.expectInUse` should follow.
+   * Called during the freelist scan with the fraction of the file read so far. If it returns false,
+   * opening completes early, and the caller must run `Store.scanFreelistInBackground` and should
+   * call `Backend.estimateSizeInUse`.
    */
   readonly keepsWaiting?: (share: number) => boolean;
 }
@@ -56,7 +58,7 @@ export class Store {
   readonly file: File;
   readonly prefetcher: Prefetcher;
   readonly db: Db;
-  /** The search for free pages, which `openingStore` may begin and `findFree` end. */
+  /** The freelist scan, which `openStoreSteps` starts and `scanFreelistInBackground` may finish. */
   readonly finding: Generator<Span, void>;
   #fileSizeBytes: number;
   #pinCount = 0;
@@ -64,7 +66,7 @@ export class Store {
   #isRetired = false;
   #afterPrefetches: (() => void) | undefined;
 
-  /** For `findsFree` see `Db`. @throws DatabaseDamagedError */
+  /** See `Db` for `loadsFreelist`. @throws DatabaseCorruptedError */
   constructor(file: File, findsFree = true) {
     this.file = file;
     this.prefetcher = new Prefetcher(file, this.prefetch);
@@ -73,7 +75,7 @@ export class Store {
     this.#fileSizeBytes = file.sizeBytes();
   }
 
-  /** Finds the free pages while the file is in use. `done` follows, unless the file is replaced. */
+  /** Finishes the freelist scan while the file is in use. Stops early if the store is retired. */
   findFree(clock: Clock, done: (error: Error | null) => void): void {
     const { pageSize } = this.db;
     const view = this.pin();
@@ -97,7 +99,7 @@ export class Store {
     clock.jobs.own.take(step);
   }
 
-  /** Reads a part into the system's memory off this thread. The file stays open until `done`. */
+  /** Loads a range into the OS page cache on the thread pool. The file stays open until `done`. */
   readonly prefetch = (position: number, lengthBytes: number, done: () => void): void => {
     this.#prefetchCount++;
     this.file.prefetch(position, lengthBytes, () => {
@@ -110,7 +112,7 @@ export class Store {
     });
   };
 
-  /** The length that this process gave the file. */
+  /** The file length as last set by this process. */
   get fileSizeBytes(): number {
     return this.#fileSizeBytes;
   }
@@ -119,7 +121,7 @@ export class Store {
     return this.#pinCount;
   }
 
-  /** Makes the file long enough for `pageCount` pages, with some reserve. */
+  /** Grows the file to hold `pageCount` pages, plus headroom. */
   growTo(pageCount: number): void {
     const neededBytes = (pageCount + 1) * this.db.pageSize;
     if (neededBytes <= this.#fileSizeBytes) return;
@@ -128,16 +130,16 @@ export class Store {
   }
 
   /**
-   * Frees a part of what the file has behind its last page and reserve. Returns false if that is
-   * little or `isAllowed` returns false; otherwise `done` follows. No commit may be under way.
+   * Truncates one step's worth of excess length, then calls `done`. Returns false without calling
+   * it if the excess is small or `isAllowed` returns false. No commit may be in progress.
    */
   shorten(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = lengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
-    // Not what the file has just grown by: it would soon grow again.
+    // Hysteresis: keep one growth increment, or the file would soon grow again.
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
     this.#fileSizeBytes -= Math.min(excessBytes, SHORTEN_BYTES);
-    // An error does no harm: then the file is longer than it needs to be.
+    // Ignore errors, because they only leave the file longer than necessary.
     this.file.shorten(this.#fileSizeBytes, () => done());
     return true;
   }
@@ -154,8 +156,8 @@ export class Store {
   }
 
   /**
-   * Closes the file after the last reader has left. No write may be under way. Calls `done` when
-   * only pins can still keep the file, and with it the lock.
+   * Closes the file once the last reader has finished. No write may be in flight. Calls `done` when
+   * no prefetch is in flight, at which point only pins can keep the file open and locked.
    */
   retire(done?: () => void): void {
     this.#isRetired = true;
@@ -182,7 +184,7 @@ export class Store {
   }
 }
 
-/** Returns how long to make a file of which `neededBytes` are in use. */
+/** Returns the file length to allocate for `neededBytes` of pages. */
 function lengthFor(neededBytes: number): number {
   if (neededBytes >= GROWTH_BYTES) return neededBytes + GROWTH_BYTES;
   let lengthBytes = SMALL_BYTES;
@@ -207,14 +209,14 @@ function lock(file: File, path: string): void {
 }
 
 /**
- * Opens and locks the database, or creates an empty one. @throws DatabaseLockedError,
- * DatabaseDamagedError, or what the disk throws
+ * Opens and locks the database, or creates an empty one.
+ * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
  */
 export function openStore(options: StoreOptions): Store {
   return Job.finish(openingStore(options));
 }
 
-/** `openStore` in steps. */
+/** The incremental form of `openStore`. */
 export function* openingStore(options: StoreOptions): Generator<undefined, Store> {
   const store = openWithoutFree(options);
   if (mayFindFreeLater(store, options)) return store;
@@ -234,15 +236,15 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
   }
 }
 
-/** Opens the file for reading; for changes its free pages must be found. */
+/** Opens the database without loading its freelist, which is enough for reading. */
 export function openWithoutFree({ disk, path }: StoreOptions): Store {
   const exists = disk.exists(path);
   const file = disk.open(path, { mode: exists ? "write" : "create" });
   try {
     lock(file, path);
     if (isUnborn(file)) writeEmpty(file);
-    // Sync existing files as well. A killed process may have left its last commit only in the
-    // system's cache; this process builds on what it reads, so that must not be lost later.
+    // Sync existing files too. A killed process may have left its last commit only in the OS page
+    // cache, and it must be durable before we rely on it.
     file.syncNow();
     disk.syncDirectory(dirname(path));
     return new Store(file, false);
@@ -253,8 +255,8 @@ export function openWithoutFree({ disk, path }: StoreOptions): Store {
 }
 
 /**
- * Reports whether a store can be used before its free pages are found. It must be known how many
- * there are, because the quota depends on it.
+ * Reports whether the freelist scan can run in the background. That requires a recorded free page
+ * count, because the quota depends on it.
  */
 function mayFindFreeLater(
   { db }: Store,
@@ -280,7 +282,7 @@ export function createStore(options: StoreOptions): Store {
   }
 }
 
-/** Removes copies that a killed defragmentation has left, and returns their names. */
+/** Removes the temporary copies left by an interrupted defragmentation, and returns their names. */
 export function removeUnfinishedCopies(disk: Disk, path: string): string[] {
   const directory = dirname(path);
   const prefix = `${basename(path)}.tmp`;
@@ -290,8 +292,8 @@ export function removeUnfinishedCopies(disk: Disk, path: string): string[] {
 }
 
 /**
- * Writes first what the metas refer to, then meta 1, then meta 0. So an incomplete file has either
- * a correct meta or nothing in its first page.
+ * Writes the data pages, then meta 1, then meta 0, syncing after each. An interrupted
+ * initialization therefore leaves either a valid meta page or an all-zero first page.
  */
 function writeEmpty(file: File): void {
   const bytes = emptyFile();
@@ -308,8 +310,8 @@ function writeEmpty(file: File): void {
 }
 
 /**
- * Reports whether the file is new or its creation was interrupted. The first commit makes it
- * longer.
+ * Reports whether the file is new or its initialization was interrupted. A file with any commit is
+ * longer than the initial size.
  */
 function isUnborn(file: File): boolean {
   const sizeBytes = file.sizeBytes();
@@ -320,7 +322,7 @@ function isUnborn(file: File): boolean {
   return isFirstPageEmpty && typeof decodeMeta(bytes, PAGE_SIZE_DEFAULT) === "string";
 }
 
-/** Adds the name of the file and a remedy to errors of bolt. */
+/** Runs `read`, and adds the file name and a remedy to any corruption error. */
 function soundly<Result>(file: File, read: () => Result): Result {
   try {
     return read();
@@ -330,12 +332,12 @@ function soundly<Result>(file: File, read: () => Result): Result {
   }
 }
 
-// Reads from a database which buckets, log entries and revisions it contains.
+// A summary of a database's contents, read when it is opened.
 
 interface StoreContents {
-  /** Empty for a database made by a member; one made by bolt alone lacks some. */
+  /** Empty for a database that a member has written. A bare bolt file lacks some buckets. */
   readonly missingBuckets: readonly string[];
-  /** Index and term of the last log entry that the database contains; 0 when it does not say. */
+  /** The index and term of the last applied entry, or 0 if they are not recorded. */
   readonly appliedIndex: number;
   readonly term: number;
   /** The newest revision in bucket `key`. */
@@ -358,8 +360,8 @@ export function contentsOf(store: Store): StoreContents {
 }
 
 /**
- * Returns the index of the last log entry that the database contains; 0 when it does not say.
- * @throws DatabaseDamagedError, DatabaseLockedError
+ * Returns the database's consistent index, or 0 if it is not recorded.
+ * @throws DatabaseCorruptedError, DatabaseLockedError
  */
 export function appliedIndexOf(options: StoreOptions): number {
   const store = openWithoutFree(options);
@@ -377,13 +379,13 @@ function lastMainOf(store: Store): number {
   return readRevision(page.bytes, page.keyStart(page.count - 1)).main;
 }
 
-// Every commit leaves a mark with facts for the next start. A program that does not know it leaves
-// it as it is, with the txid of an earlier commit.
+// Every commit stores hints that speed up the next startup. etcd does not update them, so they are
+// valid only if their txid matches the meta page's.
 
 interface Mark {
   readonly savedIndex: number;
   readonly txid: number;
-  /** As of the commit before; 0 if it was not known. */
+  /** The count as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
 }
 
@@ -397,7 +399,7 @@ export function encodeMark({ savedIndex, txid, freePageCount }: Mark): Uint8Arra
   return mark;
 }
 
-/** Returns the mark of the last commit, or undefined if another program has made it. */
+/** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
 function markOf({ view }: Db): Mark | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.savedIndex);
   if (bytes?.length !== 3 * MARK_NUMBER_BYTES) return undefined;

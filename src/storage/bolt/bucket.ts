@@ -1,5 +1,5 @@
-// Reads a bucket of one committed state. The pages of a state never change while it is the last one
-// or pinned.
+// Read access to a bucket in one committed state. A state's pages are immutable while it is the
+// latest state or is pinned by a reader.
 
 import {
   BoltError,
@@ -13,16 +13,16 @@ import {
 } from "./page.ts";
 import type { PageCache } from "./page-cache.ts";
 
-/** The value of a leaf element that is a bucket. */
+/** The value of a leaf element that represents a bucket. */
 export interface BucketHeader {
   /** Page id of the root; 0 when the bucket is inline. */
   readonly root: number;
   readonly sequence: number;
-  /** The one page of an inline bucket. */
+  /** The single page of an inline bucket. */
   readonly inline: Page | undefined;
 }
 
-/** @throws BoltError when the value at `start` is no bucket header. */
+/** @throws BoltError if `bytes[start, end)` is not a valid bucket header */
 export function readBucketHeader(bytes: Uint8Array, start: number, end: number): BucketHeader {
   if (end - start < BUCKET_HEADER_BYTES) throw new BoltError("a bucket header is too short");
   const view = viewOf(bytes);
@@ -32,12 +32,14 @@ export function readBucketHeader(bytes: Uint8Array, start: number, end: number):
   if (root !== 0) throw new BoltError(`a bucket has the invalid root page ${root}`);
   const length = end - start - BUCKET_HEADER_BYTES;
   if (length < PAGE_HEADER_BYTES) throw new BoltError("an inline bucket is too short");
-  // Copy it: a small array that does not keep a whole page alive.
+  // Copy the inline page, so that it does not keep the whole parent page alive.
   const page = bytes.slice(start + BUCKET_HEADER_BYTES, end);
   return { root, sequence, inline: parsePage(page, viewOf(page), 0, length, 0) };
 }
 
-/** Called for each entry; returns false to stop. The value directly follows the key. */
+/**
+ * Called for each entry. Return false to stop. The value immediately follows the key in `bytes`.
+ */
 export type VisitEntry = (
   bytes: Uint8Array,
   keyStart: number,
@@ -71,7 +73,7 @@ export class BucketView {
     return height;
   }
 
-  /** Returns the value as a view, which stays unchanged while it is referenced. */
+  /** Returns a zero-copy view of the value, which is never overwritten, or undefined. */
   get(key: Uint8Array): Uint8Array | undefined {
     let page = this.rootPage();
     while (!page.isLeaf) page = this.cache.page(page.child(page.childFor(key)));

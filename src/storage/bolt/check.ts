@@ -1,10 +1,10 @@
-// Checks the structure of one committed state, like `bbolt check`. etcd refuses a file that fails
-// that check, so our tests run this one after every commit. In addition, it checks that the data of
-// each element lies within its page, that inline buckets are valid, and that all leaves of a tree
-// are on one level.
+// Checks the structure of one committed state, like `bbolt check`. etcd rejects a file that fails
+// that check, so our tests run this check after every commit. It also verifies that each element's
+// data lies within its page, that inline buckets are valid, and that all leaves of a tree are at
+// the same depth.
 //
 // The check is a generator, so that a running member can spread it over many event-loop iterations.
-// It bypasses the page cache, which could hide what is in the file, and it reuses its buffers.
+// It bypasses the page cache, which could mask corruption on disk, and it reuses its buffers.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { Job } from "../../base/job.ts";
@@ -44,14 +44,14 @@ export interface CheckOptions {
   ) => void;
 }
 
-/** Runs `checkingState` to its end. */
+/** Runs `checkStateSteps` to completion. */
 export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
   return Job.finish(checkingState(source, meta, { free }));
 }
 
 /**
- * Returns the problems found, each with its page and offset; empty if there are none. Yields the
- * size of each page in bytes, or 0 if the source has to fetch the next one from disk first.
+ * Returns the problems found, each with its page and offset. Yields the size of each page read, in
+ * bytes, or 0 if the next page must first be fetched from disk.
  */
 export function* checkingState(
   source: PageSource,
@@ -167,7 +167,7 @@ class Check {
     }
     yield (1 + page.overflow) * this.#pageSize;
     for (let i = 0; !page.isLeaf && i < page.count && !this.#isOver; i++) {
-      // Everything to the left was visited, so the last key there must be smaller than this one.
+      // The left subtrees have been visited, and their last key must be less than this separator.
       if (i > 0 && walk.lastKey !== null && page.compareKey(i, walk.lastKey) <= 0) {
         this.#report(id, `key ${i} is not above all keys to its left`);
       }

@@ -1,6 +1,6 @@
-// Copies one committed state into another database in key order, page after page, so that the copy
-// has no free and no half-empty pages. It uses many transactions of the target, each as large as
-// the caller allows. The source must stay pinned meanwhile.
+// Copies one committed state into another database in key order, which leaves no free or
+// underfilled pages. The caller chooses the size of each target transaction, and must keep the
+// source pinned until the copy is complete.
 
 import type { BucketView, VisitEntry } from "./bucket.ts";
 import type { View } from "./db.ts";
@@ -11,14 +11,14 @@ import type { Tx } from "./tx.ts";
 /** Entries copied between two yields. */
 const YIELD_ENTRIES = 128;
 const YIELD_BYTES = 64 << 10;
-/** How full to make the pages: the rest is room for later changes. */
+/** The page fill factor. The remaining space absorbs later changes. */
 const FILL_COPY = 0.9;
 const COST_ENTRY = 0.5;
 const COST_BYTE = 0.0005;
 
 /**
- * Appends entries from `from` on. Returns null when there are no more, or the key to continue with
- * after about `bytesMax`. Yields the cost of each stretch in microseconds.
+ * Appends about `maxBytes` of entries, starting at `from`. Returns the key to resume at, or null at
+ * the end of the bucket. Yields the estimated cost of each chunk, in microseconds.
  */
 function* copyBucket(
   tree: Tree,
@@ -66,7 +66,7 @@ export class Copy {
     return this.#bucket === this.#names.length;
   }
 
-  /** Appends about `bytesMax` to the target, or the rest of one bucket. */
+  /** Appends about `maxBytes` to the target, stopping early at the end of a bucket. */
   *fill(tx: Tx, bytesMax: number): Generator<number, void> {
     const name = this.#names[this.#bucket]!;
     const tree = tx.bucket(name, FILL_COPY);

@@ -1,5 +1,8 @@
-// A bbolt file: its last committed state, its free pages, and the single write transaction. Pure
-// and synchronous: it reads through a `PageSource`, and the caller does the writing.
+// A database in bbolt's file format: a copy-on-write B+tree with one writer and any number of
+// pinned readers. `Db` holds the latest committed state, the freelist and the write transaction.
+//
+// This directory is synchronous and deterministic. Unlike bbolt, it does not use mmap: it reads
+// through a `PageSource` and returns the pages to write, so the caller controls all I/O.
 
 import { assert } from "../../base/assert.ts";
 import { BucketView, readBucketHeader } from "./bucket.ts";
@@ -26,7 +29,7 @@ import { PageCache } from "./page-cache.ts";
 import { scanBucket } from "./scan.ts";
 import { Tx } from "./tx.ts";
 
-/** One committed state. The last one is always readable, an older one while it is pinned. */
+/** A committed state. The latest state is always readable, and an older state only while pinned. */
 export class View {
   readonly meta: Meta;
   readonly cache: PageCache;
@@ -71,15 +74,15 @@ export class Db {
   readonly freelist: Freelist = new Freelist();
   readonly #source: PageSource;
   #view: View;
-  /** The high-water mark in the other meta page. Unknown before the first commit. */
+  /** The high-water mark in the older meta page. Unknown until the first commit. */
   #otherPageCount = Infinity;
   #tx: Tx | undefined;
-  /** Unused pages before the transaction, which adds those that it replaces. */
+  /** The unused page count at the start of the write transaction, before it freed any pages. */
   #unusedBefore = 0;
 
   /**
-   * Opens the last state. With `findsFree` false, `findingFree` must follow, now or later. @throws
-   * BoltError when the file is damaged or shorter than its last state.
+   * Opens the latest state. If `loadsFreelist` is false, the caller must run `loadFreelist` later.
+   * @throws BoltError if the file is corrupted or truncated
    */
   constructor(source: PageSource, findsFree = true) {
     const meta = lastMeta(source);
@@ -91,9 +94,10 @@ export class Db {
   }
 
   /**
-   * Finds the free pages of the last state: from its list, or by visiting all others. Until then
-   * transactions write to new pages. They may go on meanwhile if the state is pinned. Yields the
-   * pages that it reads next. @throws BoltError when a page is damaged or used twice
+   * Loads the freelist from the file, or rebuilds it by scanning the tree. Transactions may run
+   * concurrently if the scanned state is pinned, and they grow the file until free pages are found.
+   * Yields the pages it will read next, so that the caller can prefetch them.
+   * @throws BoltError if a page is corrupted or referenced twice
    */
   *findingFree(): Generator<Span, void> {
     const { meta } = this.#view;
@@ -107,24 +111,20 @@ export class Db {
     return this.#view;
   }
 
-  /** The size up to the high-water mark, as etcd reports it; the file is longer. */
+  /** The size up to the high-water mark, which is what etcd reports. The file itself is longer. */
   get sizeBytes(): number {
     return this.#view.meta.pageCount * this.pageSize;
   }
 
   /**
-   * The size of pages that the last state does not use, including those that readers of older
-   * states need.
+   * The size of the pages that the latest state does not use, even if a reader still needs them.
    */
   get freeBytes(): number {
     const isWriting = this.#tx !== undefined;
     return (isWriting ? this.#unusedBefore : this.freelist.unusedPageCount) * this.pageSize;
   }
 
-  /**
-   * How many pages the file must have for a start with either meta page. Pages behind them are part
-   * of no state that can still be read.
-   */
+  /** The number of pages that either meta page may refer to. The file can be truncated to this. */
   get neededPageCount(): number {
     return Math.max(this.#view.meta.pageCount, this.#otherPageCount);
   }
@@ -142,7 +142,7 @@ export class Db {
     return this.#tx;
   }
 
-  /** Makes a durable transaction the last state. Its runs must not be read any more. */
+  /** Publishes a durable transaction as the latest state. This invalidates its `Run` buffers. */
   committed(tx: Tx): void {
     assert(tx === this.#tx, "another transaction is under way");
     this.#tx = undefined;
@@ -162,7 +162,7 @@ export class Db {
     this.freelist.unpin(view.meta.txid);
   }
 
-  /** Returns the pages of the last state's freelist, which must exist. */
+  /** Returns the pages that store the latest state's freelist, which must exist. */
   freelistPages(): Span {
     const { freelist } = this.#view.meta;
     return { start: freelist, count: 1 + freelistHeader(this.#source, this.#view.meta).overflow };
@@ -192,14 +192,15 @@ export function emptyFile(pageSize: number = PAGE_SIZE_DEFAULT): Uint8Array {
   return bytes;
 }
 
-// Finds the free pages of a file that keeps no freelist, by visiting all others. It goes level by
-// level, reads neighbouring pages together, and only the first page of a leaf. A page that is
-// reached twice would be given away while in use, so that is an error.
+// Rebuilds the freelist of a file that does not store one, by marking all reachable pages. The scan
+// is breadth-first, coalesces reads of nearby pages, and skips the overflow pages of leaves where
+// it can. A page that is reachable twice is an error, because it could be reused while still in
+// use.
 
 const READ_BYTES_MAX = 1 << 20;
 /**
- * Pages at most this far apart are read together, with the further pages of large leaves between
- * them: a disk reads all of them faster than some of them.
+ * Pages at most this far apart are read together, including any pages in between, because one
+ * sequential read is faster than several small reads.
  */
 const STRIDE_PAGES_MAX = 16;
 /** Pages added to the freelist in a step. */
@@ -233,7 +234,7 @@ class Walk {
     this.#view = viewOf(this.#bytes);
   }
 
-  /** Marks these pages and returns the pages that they refer to. */
+  /** Marks these pages as used and returns their children. */
   *visit(ids: readonly number[]): Generator<Span, number[]> {
     const next: number[] = [];
     const countMax = this.#bytes.length / this.#pageSize;
@@ -253,7 +254,7 @@ class Walk {
     return next;
   }
 
-  /** Returns the pages in [from, to) that no visited page has used. */
+  /** Returns the unmarked pages in [from, to). */
   unusedSpans(from: number, to: number): Span[] {
     const spans: Span[] = [];
     let start = 0;

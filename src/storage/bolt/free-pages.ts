@@ -1,15 +1,16 @@
-// The free pages: one bit each, and above the bits a binary tree that knows the longest run of free
-// pages below each node. So the lowest run of a wanted length is found in as many steps as the tree
-// is high, and the end of the file stays free for cutting.
+// A page allocator: a bitmap of free pages under a segment tree that stores the longest free run in
+// each subtree. It finds the lowest run of a given length in O(log n). Preferring low pages keeps
+// the end of the file free, so that it can be truncated.
 //
-//                 longest 5                 a node also knows how long the runs at its
-//             ┌───────┴───────┐             left and right edge are, because a run may
-//         longest 3       longest 3         reach from one child into the next
+//                 longest 5                 Each node also stores the lengths of the runs
+//             ┌───────┴───────┐             at its left and right edges, because a run
+//         longest 3       longest 3         can span both children.
 //      …1 1 0 1 1 1 │ 1 1 0 0 1 1 1…
 
 import { assert } from "../../base/assert.ts";
 import { BoltError } from "./page.ts";
 
+/** A run of contiguous pages. */
 export interface Span {
   readonly start: number;
   readonly count: number;
@@ -23,14 +24,14 @@ export class FreePages {
   /** Bit n of word w is set when page 32·w + n is free. The number of words is a power of 2. */
   #words = new Uint32Array(WORDS_MIN);
   /**
-   * The runs below each node: the longest, and those at the left and right edge. The root is node
-   * 1, the children of n are 2n and 2n + 1, and the last half are the words.
+   * Per node, the lengths of the longest free run and of the runs at the left and right edges. The
+   * root is node 1, the children of n are 2n and 2n + 1, and the leaves correspond to `#words`.
    */
   #longest = new Uint32Array(2 * WORDS_MIN);
   #left = new Uint32Array(2 * WORDS_MIN);
   #right = new Uint32Array(2 * WORDS_MIN);
 
-  /** Returns the lowest page with which `count` free ones begin, or 0 if there is no such run. */
+  /** Returns the first page of the lowest run of `count` free pages, or 0 if there is none. */
   lowest(count: number): number {
     const longest = this.#longest;
     if (longest[1]! < count) return 0;
@@ -60,8 +61,8 @@ export class FreePages {
   }
 
   /**
-   * Allocates up to `countMax` contiguous pages. A shorter run that ends below page `limit` is
-   * better than a longer one beyond it. Returns null when no page is free.
+   * Allocates up to `maxCount` contiguous pages, preferring a shorter run below page `limit` to a
+   * longer run beyond it. Returns null if no page is free.
    */
   allocateUpTo(countMax: number, limit: number): Span | null {
     let count = Math.min(countMax, this.#longest[1]!);
@@ -75,7 +76,7 @@ export class FreePages {
     return { start, count };
   }
 
-  /** Adds pages that are not free yet. */
+  /** Marks pages as free. They must not be free already. */
   add(spans: readonly Span[]): void {
     const last = spans.reduce((end, { start, count }) => Math.max(end, start + count), 0);
     if (last > this.#words.length * WORD_PAGES) this.#grow(last);
@@ -88,13 +89,15 @@ export class FreePages {
     if (isBulk) this.#measure(0, this.#words.length * WORD_PAGES);
   }
 
-  /** Removes pages that are free. */
+  /** Marks free pages as allocated. */
   delete(start: number, count: number): void {
     this.#set(start, start + count, false);
     this.#measure(start, start + count);
   }
 
-  /** Returns the first page of the free run that ends directly before `end`; `end` if none does. */
+  /**
+   * Returns the first page of the free run that ends at `end` (exclusive), or `end` if none does.
+   */
   startOfRunBefore(end: number): number {
     let start = end;
     while (start > 0) {
@@ -107,7 +110,7 @@ export class FreePages {
     return start;
   }
 
-  /** Returns at least `count` contiguous pages below `limit` of which the most are free. */
+  /** Returns the window of at least `count` pages below `limit` that has the most free pages. */
   emptiest(count: number, limit: number): Span {
     const wordCount = Math.min(Math.ceil(count / WORD_PAGES), this.#words.length);
     let free = 0;
@@ -163,7 +166,7 @@ export class FreePages {
     this.pageCount += isFree ? to - from : from - to;
   }
 
-  /** Computes the nodes above the pages [from, to) again. */
+  /** Recomputes the tree nodes that cover pages [from, to). */
   #measure(from: number, to: number): void {
     const words = this.#words;
     let first = words.length + (from >>> 5);
@@ -187,7 +190,10 @@ export class FreePages {
     }
   }
 
-  /** Returns false if nothing changed. @param pages the number of pages below each child */
+  /**
+   * Recomputes a node from its children, which cover `pages` pages each. Returns whether it
+   * changed.
+   */
   #combine(node: number, pages: number): boolean {
     const [longest, left, right] = [this.#longest, this.#left, this.#right];
     const a = 2 * node;

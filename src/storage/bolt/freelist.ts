@@ -1,14 +1,14 @@
-// Tracks which pages may be written next. The life of a page:
+// Tracks which pages can be reused. The life cycle of a page is:
 //
-//   free ──allocate──► used ──free(txid f)──► pending[f] ──release──► free
+// free → (allocate) → used → (free in transaction f) → pending → (release) → free
 //
-// A page allocated in transaction a and freed in f is part of the states a … f−1. It must not be
-// overwritten while one of these is the last durable state or pinned by a reader. `release` runs
-// when a write transaction begins, when the meta pages of all earlier ones are durable. So only
-// readers count: a pending page becomes free when no reader r has a ≤ r < f.
+// A page allocated in transaction a and freed in transaction f belongs to states a through f−1. It
+// must not be overwritten while one of those is the last durable state or is pinned by a reader.
+// `release` runs at the start of a write transaction, when all earlier meta pages are durable, so
+// only readers matter: a pending page becomes free once no reader r satisfies a ≤ r < f.
 //
-// The allocating txid is recorded only while there are readers. Without readers no state before the
-// last durable one can be pinned later, so 0 ("long ago") is a safe value.
+// The allocating txid is recorded only while there are readers. Otherwise 0 is a safe default,
+// because a future reader cannot pin a state older than the last durable state.
 
 import { assert } from "../../base/assert.ts";
 import { FreePages, PageSet, type Span } from "./free-pages.ts";
@@ -26,41 +26,43 @@ export class Freelist {
   readonly #unused = new PageSet();
   /** Pages freed since the last release. */
   #pending: FreedRun[] = [];
-  /** Pages that a reader needs; checked again only after a reader has left. */
+  /** Pages that a reader still needs. They are rechecked only after a reader unpins. */
   #held: FreedRun[] = [];
   #readerHasLeft = false;
   /** The number of pages in `#pending` and `#held`. */
   #waitingPages = 0;
   /**
-   * Writers get contiguous pages only below this one, and single low pages rather than those beyond
-   * it. Set it while the end of the file is to become free.
+   * While the file is being shrunk, `allocateUpTo` prefers short runs below this page to long runs
+   * beyond it.
    */
   contiguousBelow: number = Infinity;
-  /** Pages that are to become one free run: free ones among them are kept until `openAll`. */
+  /**
+   * The region being evacuated to form one free run. Its free pages are withheld until `unreserve`.
+   */
   #closed: Span = { start: 0, count: 0 };
   #kept: Span[] = [];
   #keptPages = 0;
   readonly #readers = new Map<number, number>();
   readonly #allocatedBy = new Map<number, number>();
 
-  /** False until `found` has received all free pages of the state with which this began. */
+  /** False until `addInitial` has received all free pages of the state that was opened. */
   isComplete = false;
-  /** Roughly how many `found` has not received yet. */
+  /** The estimated number of free pages that `addInitial` has yet to receive. */
   #missingPages = 0;
   #isExpected = false;
 
-  /** Tells how many pages will be found, if that takes a while; 0 if that is not known. */
+  /** Sets an estimate of the free page count, for use during the scan. 0 means unknown. */
   expect(pageCount: number): void {
     this.#missingPages = pageCount;
     this.#isExpected = pageCount > 0;
   }
 
-  /** False while `unusedPageCount` lacks an unknown number of pages. */
+  /** True if `unusedPageCount` is usable, because the scan is complete or there is an estimate. */
   get isCounted(): boolean {
     return this.isComplete || this.#isExpected;
   }
 
-  /** Adds pages that were free at the beginning. */
+  /** Adds pages that were already free when the file was opened. */
   found(spans: readonly Span[]): void {
     this.#free.add(spans);
     for (const { start, count } of spans) {
@@ -73,16 +75,13 @@ export class Freelist {
     return this.#free.pageCount + this.#keptPages;
   }
 
-  /**
-   * The number of free pages and of those that become free with the next transaction or a leaving
-   * reader.
-   */
+  /** The number of free and pending pages, including the estimate for an incomplete scan. */
   get unusedPageCount(): number {
     const missingPages = this.isComplete ? 0 : this.#missingPages;
     return this.freePageCount + this.#waitingPages + missingPages;
   }
 
-  /** The number of unused pages that do not become free as long as there are readers. */
+  /** The number of pending pages that open readers may be keeping from reuse. */
   get heldPageCount(): number {
     return this.#readers.size === 0 ? 0 : this.#waitingPages;
   }
@@ -100,12 +99,12 @@ export class Freelist {
     return start;
   }
 
-  /** Returns the lowest page with which `count` free ones begin, or 0 if there is no such run. */
+  /** Returns the first page of the lowest run of `count` free pages, or 0 if there is none. */
   lowest(count: number): number {
     return this.#free.lowest(count);
   }
 
-  /** Allocates pages for a writer that uses them one by one. */
+  /** Allocates an extent of up to `maxCount` pages, for a writer that uses them one at a time. */
   allocateUpTo(countMax: number): Span | null {
     const span = this.#free.allocateUpTo(countMax, this.contiguousBelow);
     if (span !== null) this.#unused.delete(span.start, span.count);
@@ -123,8 +122,8 @@ export class Freelist {
   }
 
   /**
-   * Lets nobody allocate the `count` or more contiguous pages below `limit` of which the most are
-   * free, until `openAll`. Returns them.
+   * Blocks allocation in the emptiest region of at least `count` pages below `limit`, until
+   * `unreserve` is called. Returns the region.
    */
   closeEmptiest(count: number, limit: number): Span {
     this.openAll();
@@ -142,10 +141,7 @@ export class Freelist {
     this.#keptPages = 0;
   }
 
-  /**
-   * Forgets the free pages directly before `pageCount`, which is the end of the file. Returns the
-   * new end.
-   */
+  /** Drops the free pages at the end of a file of `pageCount` pages. Returns the new page count. */
   cut(pageCount: number): number {
     const start = this.#free.startOfRunBefore(pageCount);
     if (start === pageCount) return pageCount;
@@ -154,7 +150,7 @@ export class Freelist {
     return start;
   }
 
-  /** Records that the pages from `start` on became part of the state of `txid`. */
+  /** Records that transaction `txid` allocated the node that starts at page `start`. */
   recordAllocation(txid: number, start: number): void {
     if (this.#readers.size > 0) this.#allocatedBy.set(start, txid);
   }
@@ -228,11 +224,11 @@ function isNeeded(run: FreedRun, readers: readonly number[]): boolean {
   return low < readers.length && readers[low]! < run.freedBy;
 }
 
-// The list in the file: the ids of all free pages in ascending order, in pages of their own. We
-// only read it. Like etcd, we never write one: it has no checksum, and a single wrong ID would make
-// a commit overwrite live data.
+// The on-disk freelist: the IDs of all free pages in ascending order. We read it but, like etcd,
+// never write it. It has no checksum, and a single wrong ID would make a commit overwrite live
+// data.
 
-/** A count in the page header that means: the real count is in the first element. */
+/** This header count means that the actual count is stored in the first element. */
 const COUNT_ELSEWHERE = 0xffff;
 
 export function freelistHeader(source: PageSource, meta: Meta): ReturnType<typeof readHeader> {
@@ -245,7 +241,7 @@ export function freelistHeader(source: PageSource, meta: Meta): ReturnType<typeo
   return header;
 }
 
-/** Returns the free pages of a state whose file lists them. @throws BoltError */
+/** Reads the on-disk freelist of a state that has one. @throws BoltError if it is invalid */
 export function readFreelist(source: PageSource, meta: Meta): Span[] {
   const header = freelistHeader(source, meta);
   const problem = (text: string) => pageError(meta.freelist, meta.pageSize, `freelist: ${text}`);

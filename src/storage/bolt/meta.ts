@@ -1,5 +1,6 @@
-// The two meta pages. Each commit writes one of them as its last step; the valid one with the
-// larger txid names the current state. The checksum is FNV-1a 64 over the 56 bytes before it.
+// The two meta pages. A commit takes effect by writing one of them as its last step, and the valid
+// page with the higher txid defines the current state. The checksum is FNV-1a 64 over the preceding
+// 56 bytes.
 //
 //   magic u32 │ version u32 │ pageSize u32 │ flags u32 │ root page u64 │ sequence u64
 //   freelist page u64 │ high-water mark u64 │ txid u64 │ checksum u64
@@ -22,10 +23,10 @@ const VERSION = 2;
 const META_BYTES = 64;
 const CHECKSUM_OFFSET = 56;
 const FREELIST_OFFSET = 32;
-/** Stands in place of the freelist's page id when the file does not contain the list. */
+/** Both words of the freelist page ID have this value if the freelist is not stored. */
 const FREELIST_ABSENT_WORD = 0xffffffff;
 export const FREELIST_ABSENT = -1;
-/** Offset of the end of the meta data within its page. */
+/** The end offset of the meta structure within its page. */
 const META_END = PAGE_HEADER_BYTES + META_BYTES;
 
 const PAGE_SIZE_MIN = 1024;
@@ -42,9 +43,7 @@ export interface Meta {
   readonly txid: number;
 }
 
-/**
- * Decodes the meta of a page that begins at `at`. Returns a text that says what is wrong with it.
- */
+/** Decodes the meta page at offset `at`. If it is invalid, returns the reason as a string. */
 export function decodeMeta(bytes: Uint8Array, at = 0): Meta | string {
   if (bytes.length < at + META_END) return "the file ends before it";
   const view = viewOf(bytes);
@@ -84,7 +83,7 @@ function isPageSize(size: number): boolean {
   return size >= PAGE_SIZE_MIN && size <= PAGE_SIZE_MAX && (size & (size - 1)) === 0;
 }
 
-/** Encodes the whole page `meta.txid % 2` (or `page`); the rest of it is zero. */
+/** Encodes a full, zero-padded meta page. */
 export function encodeMetaPage(meta: Meta, page: number = meta.txid % 2): Uint8Array {
   const { root, freelist, pageCount } = meta;
   assert(root < pageCount, "root page is beyond the high-water mark", root, pageCount);
@@ -126,8 +125,8 @@ export function checksum(bytes: Uint8Array, start: number): { low: number; high:
 }
 
 /**
- * Returns the newer meta if it is valid, otherwise the other one. @throws BoltError when neither is
- * valid
+ * Returns the newest valid meta.
+ * @throws BoltError if both meta pages are invalid
  */
 export function readMetas(source: PageSource): Meta {
   const pageSize = detectPageSize(source);
@@ -144,14 +143,18 @@ export function readMetas(source: PageSource): Meta {
   );
 }
 
-/** Reports whether `readMetas` has only one state to choose from, which may be the older one. */
+/**
+ * Reports whether either meta page is invalid, in which case `readMetas` may return an old state.
+ */
 export function hasInvalidMeta(source: PageSource, pageSize: number): boolean {
   return [0, pageSize].some(
     (at) => typeof decodeMeta(readBytes(source, at, META_END)) === "string",
   );
 }
 
-/** Meta 0 contains the page size. If it is damaged, meta 1 lies at one of the possible sizes. */
+/**
+ * Reads the page size from meta 0. If that is corrupted, probes each possible offset for meta 1.
+ */
 function detectPageSize(source: PageSource): number {
   const first = decodeMeta(readBytes(source, 0, META_END));
   if (typeof first !== "string") return first.pageSize;

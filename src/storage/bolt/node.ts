@@ -1,9 +1,9 @@
-// A page taken apart to be changed, then written again as one or several pages.
+// A node is the mutable, in-memory form of a page, as in bbolt. It is written back as one or more
+// pages.
 //
-// An `Inode` refers to an element: its key, directly followed by its value, stays in the buffer it
-// came from (a page that was read, or a batch of new records) until it is copied into the new page.
-// Elements that are adjacent in the buffer are copied together: a leaf of new records is one
-// memcpy.
+// An `Inode` references an element without copying it. The key and value stay in their source
+// buffer (a page or a batch of new records) until the new page is built. Elements that are adjacent
+// in the source are copied together, so a leaf of new records takes a single memcpy.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -26,19 +26,17 @@ export interface Inode {
   readonly flags: number;
   /** In a branch, the page id of the child. */
   readonly page: number;
-  /** In a branch, the child as a node once it is changed; `page` is then out of date. */
+  /** In a branch, the child node once it has been modified, which makes `page` stale. */
   child: Node | undefined;
 }
 
 export interface Node {
   readonly isLeaf: boolean;
   inodes: Inode[];
-  /**
-   * The page it was read from, 0 for a new or inline one, and the number of pages that it occupies.
-   */
+  /** The source page ID (0 for a new or inline node) and the number of pages it spans. */
   page: number;
   pageCount: number;
-  /** True when something was deleted in this node or below it. */
+  /** True if something was deleted in this subtree. */
   unbalanced: boolean;
 }
 
@@ -50,7 +48,7 @@ export function newBranch(inodes: Inode[]): Node {
   return { isLeaf: false, inodes, page: 0, pageCount: 0, unbalanced: false };
 }
 
-/** Returns the element of a branch that points to `page`, with the first key of that page. */
+/** Returns a branch element that points to `page`. The key must be that page's first key. */
 export function branchInode(bytes: Uint8Array, at: number, keySize: number, page: number): Inode {
   return { bytes, at, keySize, valueSize: 0, flags: 0, page, child: undefined };
 }
@@ -73,7 +71,7 @@ export function nodeOf(page: Page): Node {
   return { isLeaf: page.isLeaf, inodes, page: page.id, pageCount, unbalanced: false };
 }
 
-/** Returns the first inode whose key is not below the given one. */
+/** Returns the index of the first inode whose key is at least the given key. */
 export function lowerBound(
   inodes: readonly Inode[],
   bytes: Uint8Array,
@@ -98,7 +96,7 @@ export function inodeBytes(inode: Inode): number {
   return ELEMENT_BYTES + inode.keySize + inode.valueSize;
 }
 
-/** Returns the size of the inodes as one page, header included. */
+/** Returns the serialized size of the inodes in bytes, including the page header. */
 export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.length): number {
   let size = PAGE_HEADER_BYTES;
   for (let i = from; i < to; i++) size += inodeBytes(inodes[i]!);
@@ -153,15 +151,13 @@ export function sharingSavesPage(leafBytes: number, addedBytes: number, pageSize
   );
 }
 
-/**
- * Returns the end of a branch page such that the rest is empty or large enough for another page.
- */
+/** Adjusts the split point of a branch so that the remainder is empty or can form a valid page. */
 function lastWithRest(from: number, fit: number, count: number): number {
   if (count - fit === 0 || count - fit >= BRANCH_COUNT_MIN) return fit;
   return fit - from > BRANCH_COUNT_MIN ? fit - 1 : count;
 }
 
-/** Where to build one page: `length` bytes at offset `at` of `bytes`, for the page id `page`. */
+/** The destination of one page: `length` bytes at offset `at` of `bytes`, for page ID `page`. */
 export interface PagePlace {
   bytes: Uint8Array;
   view: DataView;
@@ -170,7 +166,7 @@ export interface PagePlace {
   length: number;
 }
 
-/** Writes the inodes [from, to) as one page and fills the rest of its place with zeros. */
+/** Serializes inodes [from, to) as one page, zero-filling the rest of the slot. */
 export function writeNode(
   node: Node,
   from: number,

@@ -1,5 +1,5 @@
-// Collects the pages that a write transaction produces into runs: pages that are adjacent in the
-// file are adjacent in memory and go out as one write.
+// Allocates pages for a write transaction and coalesces them into runs. Pages that are adjacent in
+// the file are built adjacently in memory, so each run takes a single write.
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import { BufferPool } from "../../base/buffer-pool.ts";
@@ -18,15 +18,15 @@ import {
 } from "./page.ts";
 import type { ScanMemory } from "./scan.ts";
 
-/** Whole pages to write at offset `page` · page size. */
+/** Contiguous pages to write at file offset `page` × page size. */
 export interface Run {
   readonly page: number;
   readonly bytes: Uint8Array;
 }
 
 /**
- * Nodes are often written one by one. Reserving this many pages for those that may follow keeps
- * them together, so that they need one write instead of one each.
+ * Nodes are often spilled one at a time. Reserving an extent of at least this many pages keeps them
+ * contiguous, so that they share one write.
  */
 const EXTENT_PAGES_MIN = 64;
 
@@ -35,21 +35,21 @@ export class Output {
   readonly #txid: number;
   readonly pageSize: number;
   readonly #memory: TxMemory;
-  /** The future high-water mark. */
+  /** The high-water mark after this transaction. */
   pageCount: number;
-  /** One object, reused for each page. */
+  /** Reused for every page, to avoid allocations. */
   readonly place: PagePlace;
   #used = 0;
   #runAt = 0;
   #runPage = 0;
   #runs: Run[] = [];
-  /** Pages taken from the freelist or the end of the file and not handed out yet. */
+  /** The unused part of the current extent. */
   #extentNext = 0;
   #extentEnd = 0;
   #isFinished = false;
   /** The first page of every allocation. */
   readonly fresh: PageSet = new PageSet();
-  /** All allocations as spans, so that page caches can forget them. */
+  /** All written pages, for cache invalidation. */
   readonly written: Span[] = [];
 
   constructor(freelist: Freelist, memory: TxMemory, meta: Meta) {
@@ -63,8 +63,9 @@ export class Output {
   }
 
   /**
-   * Points `place` at `count` fresh pages. @param expected how many pages will probably follow,
-   * this one included; they are kept together if possible
+   * Allocates `count` pages and returns the slot to build them in.
+   * @param expected the estimated number of upcoming pages, including this page. They are kept
+   * contiguous if possible.
    */
   next(count: number, expected: number): PagePlace {
     const page = this.#allocate(count, expected);
@@ -96,7 +97,7 @@ export class Output {
     return runs;
   }
 
-  /** Reports whether `count` contiguous pages can be had below `page`. */
+  /** Reports whether `count` contiguous pages can be allocated below `page`. */
   hasRoomBelow(page: number, count: number): boolean {
     if (count === 1 && this.#extentNext < this.#extentEnd) return this.#extentNext < page;
     const start = this.#freelist.lowest(count);
@@ -104,9 +105,8 @@ export class Output {
   }
 
   /**
-   * Ends the output: frees pages that were reserved but not used, and lowers the high-water mark if
-   * the last pages are free. They are part of neither the previous state nor that of a reader. Only
-   * the freelist may follow.
+   * Frees the unused part of the extent, and lowers the high-water mark past any trailing free
+   * pages. That is safe because neither the previous state nor any reader refers to free pages.
    */
   finish(): void {
     this.#isFinished = true;
@@ -153,10 +153,10 @@ export class Output {
   }
 }
 
-// Memory that lives as long as a write transaction: the pages that it reads in order to change
-// them, and the blocks in which it builds new ones. The next transaction reuses it.
+// An arena for one write transaction. It holds the pages that the transaction reads and the blocks
+// in which it builds new pages. The blocks are pooled for the next transaction.
 
-/** Size of a block: a write of 1 MiB costs the thread as little as one of 4 KiB. */
+/** The block size. A 1 MiB write costs the main thread no more than a 4 KiB write. */
 const BLOCK_BYTES = 1 << 20;
 const spareBlocks = new BufferPool();
 
@@ -166,7 +166,7 @@ export class TxMemory implements ScanMemory {
   #view: DataView = viewOf(this.#bytes);
   #used = 0;
 
-  /** Returns a block of at least `lengthMin` bytes with arbitrary content. */
+  /** Returns an uninitialized block of at least `minLength` bytes. */
   block(lengthMin: number): Uint8Array {
     const block =
       lengthMin > BLOCK_BYTES ? allocUninitialized(lengthMin) : spareBlocks.acquire(BLOCK_BYTES);
@@ -179,7 +179,7 @@ export class TxMemory implements ScanMemory {
     return this.#bytes.subarray(at, at + length);
   }
 
-  /** @throws BoltError when there is no sound branch or leaf page of this id. */
+  /** @throws BoltError if `id` is not a valid branch or leaf page */
   readPage(source: PageSource, pageSize: number, id: number): Page {
     let at = this.#read(source, pageSize, id, 1);
     const header = readHeader(this.#view, at);
@@ -197,7 +197,7 @@ export class TxMemory implements ScanMemory {
     return new Page(this.#bytes, this.#view, at, header);
   }
 
-  /** Ends the transaction, after everything that it wrote is in the file. */
+  /** Returns the blocks to the pool. Call it only after all writes have completed. */
   release(): void {
     for (const block of this.#blocks) if (block.length === BLOCK_BYTES) spareBlocks.release(block);
     this.#blocks.length = 0;

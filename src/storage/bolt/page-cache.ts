@@ -1,13 +1,12 @@
-// The pages read most recently, ready to be searched.
+// A FIFO cache of parsed pages.
 //
-// Their memory comes in slabs of several pages. A slab is filled once and never written again, so a
-// view into it stays valid as long as it is referenced; evicting a slab only drops our reference.
-// Slabs are evicted oldest first. Most repeated reads are of branch pages, which therefore have
-// their own queue, and of the most recent keys.
+// Pages are stored in slabs. A slab is filled once and never overwritten, so a view into it stays
+// valid for as long as it is referenced, and eviction only drops our reference. Most repeated reads
+// are for branch pages and recent keys, so branch pages have their own queue.
 //
-// Slabs are expensive garbage: a few dozen megabytes cause a full collection, which stops a process
-// with a large key index for a long time. So a leaf enters a slab only when it is read a second
-// time; the first time it passes through a scratch page (`passingPage`).
+// Evicted slabs are expensive garbage: a few dozen megabytes trigger a full garbage collection,
+// which causes a long pause when the key index is large. So a leaf is admitted only on its second
+// read. The first read goes through a scratch buffer (`transientPage`).
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import {
@@ -22,21 +21,23 @@ import {
   viewOf,
 } from "./page.ts";
 
-/** Limits the cached leaf pages. A miss costs only 0.5 µs more, from the system's cache. */
+/** Capacity for single-page leaves. A miss served by the OS page cache costs only 0.5 µs more. */
 const LEAF_CACHE_BYTES = 24 << 20;
 /**
- * Limits the cached leaves of several pages. Copying one of their records costs nearly as much as
- * reading it, so only those that are read all the time are worth the memory.
+ * Capacity for leaves with overflow pages. It is small because copying a large record costs almost
+ * as much as reading it, so only the hottest leaves are worth caching.
  */
 const LONG_CACHE_BYTES = 4 << 20;
-/** Limits the cached branch pages: enough for all of a 2 GiB file. */
+/** Capacity for branch pages, which is enough for a 2 GiB file. */
 const BRANCH_CACHE_BYTES = 8 << 20;
 const SLAB_BYTES = 64 << 10;
-/** Longer leaves are cached at once. One with records of 10 KB has 20 to 40 KB. */
+/** Larger leaves are cached on their first read. A leaf with 10 KB records takes 20 to 40 KB. */
 const PASSING_BYTES = 64 << 10;
-/** How many leaves that passed through are remembered: about as many as are cached. */
+/**
+ * Slots in the admission filter, which remembers leaves read once. Comparable to the cache size.
+ */
 const SEEN_COUNT = 8192;
-/** The same for long leaves. It is a prime, because they often lie at equal distances. */
+/** Slots for leaves with overflow pages. A prime, because such leaves are often evenly spaced. */
 const SEEN_LONG_COUNT = 127;
 
 interface Slab {
@@ -57,9 +58,9 @@ export class PageCache {
   readonly #scratch: Uint8Array;
   readonly #scratchView: DataView;
   readonly #firstPage: Uint8Array;
-  /** The leaf in the scratch page: the next record is usually on it, too. */
+  /** The leaf in the scratch buffer. The next record requested is usually on the same leaf. */
   #passing: Page | undefined;
-  /** Page ids, at a place given by their remainder. */
+  /** The admission filter: a direct-mapped table of page IDs. */
   readonly #seen = new Float64Array(SEEN_COUNT + SEEN_LONG_COUNT);
 
   constructor(source: PageSource, pageSize: number) {
@@ -74,40 +75,42 @@ export class PageCache {
     this.#firstPage = this.#scratch.subarray(0, pageSize);
   }
 
-  /** @throws BoltError when there is no sound branch or leaf page of this id. */
+  /** @throws BoltError if `id` is not a valid branch or leaf page */
   page(id: number): Page {
     return this.#pages.get(id) ?? this.#load(id, false);
   }
 
-  /** Like `page`, but a leaf is valid only until the next call: see `isPassing`. */
+  /** Like `page`, but a leaf may be valid only until the next call. See `isTransient`. */
   passingPage(id: number): Page {
     if (this.#passing?.id === id) return this.#passing;
     return this.#pages.get(id) ?? this.#load(id, true);
   }
 
-  /** Reports whether the page is in the scratch memory: copy what you keep of it. */
+  /**
+   * Reports whether the page is in the scratch buffer. If so, copy any data that must outlive it.
+   */
   isPassing(page: Page): boolean {
     return page.bytes === this.#scratch;
   }
 
-  /** Runs `read`. Returns false if it was ended because a page has to come from the disk. */
+  /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
   attempt(read: () => void): boolean {
     if (this.source.attempt !== undefined) return this.source.attempt(read);
     read();
     return true;
   }
 
-  /** Returns the page if it is cached. A scan of everything should not fill the cache. */
+  /** Returns the page only if it is already cached, so that scans do not pollute the cache. */
   cached(id: number): Page | undefined {
     return this.#pages.get(id);
   }
 
-  /** Evicts pages that were overwritten. */
+  /** Invalidates pages that were overwritten. */
   forget(start: number, count: number): void {
     this.#ahead.forget();
     this.#passing = undefined;
-    // Set to undefined instead of deleted: a Map slows down when the same key is deleted and added
-    // often.
+    // Store undefined, because a Map slows down when the same key is repeatedly deleted and
+    // re-added.
     for (let id = start; id < start + count; id++) {
       if (this.#pages.has(id)) this.#pages.set(id, undefined);
     }
@@ -152,7 +155,7 @@ export class PageCache {
     return new Page(bytes, view, at, header);
   }
 
-  /** Reports whether the leaf passed through recently, and remembers it. */
+  /** Reports whether the leaf was read recently, and records this read. */
   #isSeen({ id, overflow }: PageHeader): boolean {
     const at = overflow === 0 ? id % SEEN_COUNT : SEEN_COUNT + (id % SEEN_LONG_COUNT);
     if (this.#seen[at] === id) return true;
@@ -182,7 +185,9 @@ class SlabQueue {
     this.#slabBytes = Math.max(SLAB_BYTES, pageSize);
   }
 
-  /** Returns a slab with room for `length` bytes at `usedBytes`. A long page gets its own slab. */
+  /**
+   * Returns a slab with `length` free bytes at `usedBytes`. An oversized page gets its own slab.
+   */
   slabFor(length: number, pages: Map<number, Page | undefined>): Slab {
     const last = this.#slabs[this.#slabs.length - 1];
     if (last !== undefined && last.usedBytes + length <= last.bytes.length) return last;
@@ -211,17 +216,14 @@ class SlabQueue {
   }
 }
 
-// Reads several pages at once when reads are sequential: a system call costs more than copying a
-// page. It recognises a sequence by the last reads, and forgets what it read ahead when a page is
+// Read-ahead for sequential access, because a system call costs more than copying a page. It
+// detects sequential access from the most recent reads, and drops its buffer whenever a page is
 // written.
 
 const AHEAD_BYTES = 128 << 10;
-/**
- * A page at most this far above the last one continues the sequence: multi-page nodes lie in
- * between.
- */
+/** The largest forward jump that still counts as sequential, to allow for overflow pages. */
 const STRIDE_PAGES_MAX = 8;
-/** How many such reads make a sequence. */
+/** The number of consecutive sequential reads that enables read-ahead. */
 const SEQUENCE_PAGES = 3;
 
 export class ReadAhead {
@@ -255,12 +257,14 @@ export class ReadAhead {
     return true;
   }
 
-  /** True when the last page was part of a sequence, so it will probably not be read again soon. */
+  /**
+   * True if the last read was part of a sequential scan, so its page is unlikely to be reread soon.
+   */
   get isInSequence(): boolean {
     return this.#sequence >= SEQUENCE_PAGES;
   }
 
-  /** Drops what was read ahead, because a page was written. */
+  /** Drops the read-ahead buffer. */
   forget(): void {
     this.#count = 0;
   }
@@ -269,7 +273,7 @@ export class ReadAhead {
     const pageSize = this.#pageSize;
     if (this.#bytes.length === 0) this.#bytes = new Uint8Array(Math.max(AHEAD_BYTES, pageSize));
     this.#first = id;
-    // A read that fails leaves nothing of use.
+    // Leave the buffer empty if the read throws.
     this.#count = 0;
     this.#count = Math.floor(this.#source.read(this.#bytes, id * pageSize) / pageSize);
   }

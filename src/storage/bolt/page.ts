@@ -1,4 +1,4 @@
-// The layout of bbolt pages, and reading them without copying.
+// The bbolt page layout, with zero-copy accessors.
 //
 //   offset 0        8       10       12         16
 //          │ id u64 │ flags │ count  │ overflow │ element 0 │ element 1 │ … │ data …
@@ -6,14 +6,14 @@
 //   branch element   pos u32 │ ksize u32 │ page id u64
 //   leaf element     flags u32 │ pos u32 │ ksize u32 │ vsize u32
 //
-// All numbers are little-endian. `pos` counts from the start of its element; a value directly
-// follows its key. A page with `overflow` n continues in the next n pages, which have no header. A
-// `Page` is a window on a larger buffer, because one object and two views per 4 KiB would cost more
-// than the reading.
+// All numbers are little-endian. `pos` is the offset of the key from the start of its element, and
+// the value immediately follows the key. A page with `overflow` n continues in the next n pages,
+// which have no header. A `Page` is an offset into a shared buffer, because allocating two views
+// for every 4 KiB would cost more than reading it.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 
-/** Thrown for a file that bbolt would not write; the text names page and offset. */
+/** Thrown for a structurally invalid file. The message usually includes the page and its offset. */
 export class BoltError extends CorruptionError {
   override name = "BoltError";
 }
@@ -27,20 +27,20 @@ export const PageFlag = { branch: 0x01, leaf: 0x02, meta: 0x04, freelist: 0x10 }
 export const BUCKET_ELEMENT = 0x01;
 /** A bucket header: root page u64 (0 = the leaf page follows inline), sequence u64. */
 export const BUCKET_HEADER_BYTES = 16;
-/** bbolt refuses to write a page with more elements. */
+/** bbolt's limit on the number of elements per page. */
 export const ELEMENT_COUNT_MAX = 0xfffe;
 
 const HIGH_WORD = 2 ** 32;
 const HIGH_WORD_MAX = 2 ** 21;
 
-/** Reads a u64 that must be a safe integer. Returns -1 for others, which no caller accepts. */
+/** Reads a little-endian u64. Returns -1, which callers treat as invalid, if it is 2^53 or more. */
 export function readUint64(view: DataView, at: number): number {
   const high = view.getUint32(at + 4, true);
   if (high >= HIGH_WORD_MAX) return -1;
   return high * HIGH_WORD + view.getUint32(at, true);
 }
 
-/** Reports whether `id` is in range. A damaged one may not even give a valid file offset. */
+/** Reports whether `id` is in range. A corrupted ID may not even map to a valid file offset. */
 export function isPageId(id: number): boolean {
   return id > 0 && id < 2 ** 32;
 }
@@ -50,19 +50,18 @@ export function writeUint64(view: DataView, at: number, value: number): void {
   view.setUint32(at + 4, Math.floor(value / HIGH_WORD), true);
 }
 
-/** The source of pages: a whole file, or one that is being written. */
+/** Read access to the database file. */
 export interface PageSource {
   /**
-   * Fills `target` from byte `position` on. Returns the number of bytes read, fewer only at the
-   * end.
+   * Fills `target` from byte offset `position`. Returns the bytes read, which is short only at EOF.
    */
   read(target: Uint8Array, position: number): number;
   sizeBytes(): number;
-  /** Runs `read`; returns false if it was ended because a page is not in memory (`Prefetcher`). */
+  /** Runs `read`. Returns false if it was aborted on a page cache miss (see `Prefetcher`). */
   attempt?(read: () => void): boolean;
 }
 
-/** A branch or leaf page. Creating it checks that no element reaches beyond it. */
+/** A branch or leaf page. Its element bounds must have been validated (see `parsePage`). */
 export class Page {
   /** 0 for the page of an inline bucket. */
   readonly id: number;
@@ -73,7 +72,7 @@ export class Page {
   readonly count: number;
   readonly overflow: number;
   readonly isLeaf: boolean;
-  /** An index that the first search builds of the keys, for later searches. */
+  /** A key index, built lazily by the first search (see revision-search.ts). */
   searchIndex: Float64Array | undefined = undefined;
   /** Offset of `pos` within an element; `ksize` follows. */
   readonly #posOffset: number;
@@ -114,7 +113,7 @@ export class Page {
     return readUint64(this.view, this.at + PAGE_HEADER_BYTES + index * ELEMENT_BYTES + 8);
   }
 
-  /** Returns the first element whose key is not below `key`, or `count`. */
+  /** Returns the index of the first element whose key is at least `key`, or `count`. */
   lowerBound(key: Uint8Array): number {
     let low = 0;
     let high = this.count;
@@ -126,16 +125,14 @@ export class Page {
     return low;
   }
 
-  /**
-   * Returns the child of a branch that may contain `key`: the last one not above it, or the first.
-   */
+  /** Returns the index of the child that may contain `key`: the last with a key ≤ `key`, or 0. */
   childFor(key: Uint8Array): number {
     const index = this.lowerBound(key);
     if (index < this.count && this.compareKey(index, key) === 0) return index;
     return index === 0 ? 0 : index - 1;
   }
 
-  /** Returns a negative number when the element's key is below `key`. */
+  /** Returns a negative number if the element's key is less than `key`, and 0 if they are equal. */
   compareKey(index: number, key: Uint8Array): number {
     const start = this.keyStart(index);
     return compareBytes(this.bytes, start, start + this.keySize(index), key, 0, key.length);
@@ -165,7 +162,7 @@ export function writeHeader(view: DataView, at: number, header: PageHeader): voi
   view.setUint32(at + 12, header.overflow, true);
 }
 
-/** Returns what is wrong with the header of the branch or leaf page `id`, or null. */
+/** Validates the header of branch or leaf page `id`. Returns the problem, or null. */
 export function headerProblem(header: PageHeader, id: number): string | null {
   if (header.id !== id) return `its header says it is page ${header.id}`;
   if (header.flags !== PageFlag.branch && header.flags !== PageFlag.leaf) {
@@ -175,7 +172,7 @@ export function headerProblem(header: PageHeader, id: number): string | null {
   return null;
 }
 
-/** Returns what is wrong with the elements of the page at `at` in `length` bytes, or null. */
+/** Validates the element bounds of the page at `at`. Returns the problem, or null. */
 export function elementsProblem(
   view: DataView,
   at: number,
@@ -201,7 +198,7 @@ export function elementsProblem(
   return null;
 }
 
-/** @throws BoltError unless `length` bytes at `at` are a sound branch or leaf page. */
+/** @throws BoltError unless the `length` bytes at `at` are a valid branch or leaf page */
 export function parsePage(
   bytes: Uint8Array,
   view: DataView,
@@ -237,7 +234,9 @@ export function viewOf(bytes: Uint8Array): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
 }
 
-/** Makes "page 12 (offset 49152): …", so that an operator finds the place with a hex viewer. */
+/**
+ * Creates an error like "page 12 (offset 49152): …", so an operator can find it in a hex viewer.
+ */
 export function pageError(id: number, pageSize: number, problem: string): BoltError {
   return new BoltError(`page ${id} (offset ${id * pageSize}): ${problem}`);
 }

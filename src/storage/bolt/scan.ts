@@ -1,5 +1,5 @@
-// Visits the entries of a bucket in key order. Leaves written together are adjacent in the file;
-// the longer a scan runs, the more of them it reads at once, bypassing the cache.
+// Scans a bucket in key order. Leaves that were written together are adjacent in the file, so the
+// scan reads ahead, doubling the read size as it goes. Leaves are not added to the page cache.
 
 import { allocUninitialized } from "../../base/alloc.ts";
 import type { BucketView, VisitEntry } from "./bucket.ts";
@@ -15,10 +15,10 @@ import {
 } from "./page.ts";
 import type { PageCache } from "./page-cache.ts";
 
-/** The largest single read: larger ones gain nothing. */
+/** The maximum read size. Larger reads are no faster. */
 const EXTENT_BYTES_MAX = 256 << 10;
 
-/** The next leaf may begin this far behind the last one to be read with it. */
+/** Leaves at most this many pages apart are read together. */
 const STRIDE_PAGES_MAX = 8;
 
 /** Provides the memory that a scan reads into. */
@@ -27,7 +27,7 @@ export interface ScanMemory {
   take(length: number): Uint8Array;
 }
 
-/** For visitors that keep nothing: the memory is overwritten after the visit. */
+/** For visitors that retain nothing. The memory is overwritten after each visit. */
 export class ReusedMemory implements ScanMemory {
   #bytes: Uint8Array = new Uint8Array(0);
 
@@ -38,12 +38,12 @@ export class ReusedMemory implements ScanMemory {
   }
 }
 
-/** For visitors that keep what they see: the memory is never reused. */
+/** For visitors that retain views of the data. The memory is never reused. */
 const freshMemory: ScanMemory = { take: (length) => allocUninitialized(length) };
 
 /**
- * Visits the entries from the first key not below `from` (null: all) until the visitor returns
- * false. Returns whether the end was reached.
+ * Visits the entries with keys ≥ `from` (null for all) until the visitor returns false. Returns
+ * true if the scan reached the end.
  */
 export function scanBucket(
   bucket: BucketView,
@@ -81,8 +81,8 @@ function scanLeaf(page: Page, from: Uint8Array | null, visit: VisitEntry): boole
 }
 
 /**
- * Reads leaves, those that lie near each other together. Between two large leaves are their further
- * pages. Branch pages come from the cache.
+ * Reads nearby leaves, and any overflow pages between them, in one extent. Branch pages come from
+ * the cache.
  */
 class ExtentReader {
   readonly #cache: PageCache;

@@ -1,48 +1,46 @@
-// Makes the file smaller, a little with each transaction: nodes from its end move to free pages
-// further down, and when nothing needs the end any more, the high-water mark falls.
+// Incremental, in-place file shrinking. Each transaction relocates some nodes from the end of the
+// file to lower free pages. Once the end is unused, the high-water mark drops.
 //
-//   used │ free
-//   ■■□■□□■■□□■□│■□□■□■      the pages behind the mark are as many as can be free
+//   ■■□■□□■■□□■□│■□□■□■      ■ used, □ free, │ target size
 //   ■■■■■□■■■□■■│□□□□□□      after one sweep over the tree
 //
-// A node of several pages needs a free run of that length. When the file does not become smaller
-// because there is none, the next sweep makes one: it moves everything away from the pages where
-// the least is in use, and they stay closed until then.
+// A multi-page node needs a contiguous free run. If fragmentation stops the file from shrinking,
+// the next sweep creates such a run by reserving the emptiest region and evacuating it.
 //
-// A leaf does not know its parent, so a sweep visits all branches, which are about one page in a
-// hundred, in the order of keys. It keeps its place between transactions. Pages that it frees are
-// given away like all others: not before the previous state and all readers have left them.
+// Leaves have no parent pointers, so a sweep visits all branch pages (about 1% of the file) in key
+// order, keeping its position across transactions. The pages that it frees follow the usual rule:
+// they are reused only when neither the previous state nor a reader needs them.
 
 import type { Db } from "./db.ts";
 import type { Span } from "./free-pages.ts";
 import type { Moves } from "./tree.ts";
 import type { Tx } from "./tx.ts";
 
-/** Nodes handled between two yields, which takes a fraction of a millisecond. */
+/** Nodes processed between yields, which takes less than a millisecond. */
 const STEP_WORK = 32;
-/** Pages that stay free below the mark: transactions need them before they free others. */
+/** Free pages to leave below the target size, because a transaction allocates before it frees. */
 const RESERVE_PAGES = 16;
 const RESERVE_SHARE = 1 / 32;
-/** A sweep that wins less is not worth the work. */
+/** A sweep that would reclaim less than this is not worthwhile. */
 const WIN_PAGES_MIN = 16;
 const WIN_SHARE_MIN = 1 / 32;
 
 interface Sweep extends Moves {
   readonly names: readonly string[];
   bucket: number;
-  /** The key with which to continue in this bucket; null at its beginning. */
+  /** The key to resume at in this bucket, or null to start from the beginning. */
   key: Uint8Array | null;
-  /** The first page behind the last one that was used at the beginning. */
+  /** The end of the used pages when the sweep started. */
   readonly pageCount: number;
 }
 
 export class Shrink {
   readonly #db: Db;
-  /** The present sweep, or the one that has just ended. */
+  /** The current or just completed sweep. */
   #sweep: Sweep | undefined;
   /**
-   * How many pages had no room when some was made for them, since the file last became smaller;
-   * Infinity if none was made.
+   * The number of stuck pages at the last evacuation, or Infinity if there has been no evacuation
+   * since the file last shrank. Used to stop when evacuating makes no progress.
    */
   #stuckBefore = Infinity;
   #isDone = false;
@@ -51,14 +49,14 @@ export class Shrink {
     this.#db = db;
   }
 
-  /** True when the file cannot become much smaller. */
+  /** True once the file cannot shrink significantly further. */
   get isDone(): boolean {
     return this.#isDone;
   }
 
   /**
-   * Moves about `workMax` nodes. Call it as the last change of a transaction. Yields the cost since
-   * the last yield, besides that of the nodes.
+   * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields 0, because
+   * its cost is counted in `tx.work`.
    */
   *step(tx: Tx, workMax: number): Generator<number, void> {
     while (!tx.settleLeaves(STEP_WORK)) yield 0;
@@ -75,7 +73,7 @@ export class Shrink {
     }
   }
 
-  /** Ends it before `isDone`. */
+  /** Stops shrinking and lifts the allocation restrictions. */
   stop(): void {
     this.#isDone = true;
     this.#db.freelist.contiguousBelow = Infinity;
@@ -113,13 +111,13 @@ export class Shrink {
   }
 
   /**
-   * Chooses pages that become one free run for the large nodes that found none. Returns null if
-   * there are no such nodes or pages.
+   * Reserves a region to evacuate for the large nodes that found no free run. Returns null if no
+   * node is stuck or no region is large enough.
    */
   #makeRoom({ stuckPages, largestStuck }: Sweep, limit: number): Span | null {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
-    // What is in use there must fit into the free pages elsewhere.
+    // The used pages in the region must fit into free pages elsewhere.
     const countMax = Math.floor((1 - RESERVE_SHARE) * freelist.freePageCount) - RESERVE_PAGES;
     const count = Math.min(stuckPages, countMax);
     return count < largestStuck ? null : freelist.closeEmptiest(count, limit);

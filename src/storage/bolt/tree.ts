@@ -1,17 +1,16 @@
-// The B+tree of one bucket while a write transaction changes it.
+// The copy-on-write B+tree of one bucket during a write transaction.
 //
-// Changing a key turns its leaf and the branches above it into `Node`s, linked by `Inode.child`;
-// the rest stays pages. After all changes `rebalance` merges nodes that deletions made too small.
-// Then `spill` writes every node to fresh pages, leaves first, and each node returns the branch
-// elements that replace it in its parent:
+// Modifying a key materializes its leaf and the branches above it as `Node`s, linked by
+// `Inode.child`. At commit, `rebalance` merges underfull nodes. Then `spill` writes every node to
+// newly allocated pages, bottom-up, and each node returns the branch elements that replace it in
+// its parent:
 //
 //          [ a  f  n ]          f's leaf has grown        [ a  f  h  k  n ]
 //            │  │  │                  ───►                  │  │  │  │  │
 //            ∙ [f…m] ∙                                      ∙ [f] [h] [k] ∙
 //
-// Pages of the last state are never changed. The hot case, appending records at the right end,
-// skips the search. `flushFull` writes full leaves while more records are appended, so that no step
-// is long.
+// Committed pages are never modified. The hot path, appending records with increasing keys, skips
+// the search. `flushFull` writes full leaves as records are appended, which keeps each step short.
 
 import { assert } from "../../base/assert.ts";
 import {
@@ -32,14 +31,14 @@ import {
 import type { Output } from "./output.ts";
 import { BoltError, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
-/** Which nodes `Tree.move` writes to other pages. */
+/** Selects the nodes that `Tree.relocate` moves. */
 export interface Moves {
-  /** Nodes move if they begin within these pages. */
+  /** Nodes that start within pages [from, to) are moved. */
   readonly from: number;
   readonly to: number;
-  /** A node moves only if there is room below this page, or below its own. */
+  /** A node moves only if there is a free run below this page or below the node's current page. */
   readonly below: number;
-  /** How many pages the nodes have for which there was no room, and how many the largest has. */
+  /** The total and the largest page count of the nodes that found no free run. */
   stuckPages: number;
   largestStuck: number;
 }
@@ -51,11 +50,14 @@ export class Tree {
   /** Set by the first change. */
   root: Node | undefined;
   #rootPage: number;
-  /** The leaf of the last change, the key at which the next leaf begins, the path to the leaf. */
+  /**
+   * A finger for nearby changes: the last modified leaf, its upper bound, and its path from the
+   * root.
+   */
   #finger: Node | undefined;
   #fingerEnd: Inode | undefined;
   #fingerPath: Node[] = [];
-  /** The last leaf, while only `append` is used. */
+  /** The rightmost leaf, cached across consecutive calls to `append`. */
   #lastLeaf: Node | undefined;
   #lastParent: Node | undefined;
   #lastLeafBytes = 0;
@@ -109,7 +111,7 @@ export class Tree {
     return inode;
   }
 
-  /** Like `put`, for a key above all others. */
+  /** Like `put`, but the key must be greater than all existing keys. */
   append(bytes: Uint8Array, at: number, keySize: number, valueSize: number): void {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const last = leaf.inodes[leaf.inodes.length - 1];
@@ -126,7 +128,9 @@ export class Tree {
     return this.#lastLeafBytes >= 2 * this.#store.pageSize;
   }
 
-  /** Writes the full leaves at the right end; the last one stays open for more records. */
+  /**
+   * Writes the full pages of the rightmost leaf. The remainder stays in memory for more appends.
+   */
   flushFull(): void {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const parent = this.#lastParent ?? this.#newRootAbove(leaf);
@@ -142,7 +146,7 @@ export class Tree {
   }
 
   /**
-   * Merges and writes leaves until `workMax` nodes were handled. Returns true when none is left.
+   * Merges and writes modified leaves, for about `maxWork` nodes. Returns true when none remain.
    */
   settleLeaves(workMax: number): boolean {
     this.#forgetPositions();
@@ -151,9 +155,9 @@ export class Tree {
   }
 
   /**
-   * Writes nodes anew to move them, in the order of keys and from the key `start` on. Merges those
-   * that are too small. Returns the key to continue with after about `workMax` nodes, or null when
-   * no more follow. Call it after `settleLeaves`.
+   * Relocates nodes by rewriting them in key order from `start`, merging underfull nodes on the
+   * way. Returns the key to resume at after about `maxWork` nodes, or null when done. Call it after
+   * `spillLeaves`.
    */
   move(moves: Moves, start: Uint8Array | null, workMax: number): Uint8Array | null {
     this.#forgetPositions();
@@ -185,7 +189,7 @@ export class Tree {
     this.root = top;
   }
 
-  /** Writes everything and returns the page of the root. */
+  /** Writes all modified nodes and returns the root's page ID. */
   spill(): number {
     let { root } = this;
     if (root === undefined) return this.#rootPage;
@@ -200,7 +204,7 @@ export class Tree {
     }
   }
 
-  /** Frees the page of the root, which becomes an inline bucket. */
+  /** Frees the root's page, when the bucket becomes inline. */
   freeRoot(): void {
     if (this.root !== undefined) freePage(this.#store, this.root);
   }
@@ -214,7 +218,7 @@ export class Tree {
       const end = this.#fingerEnd;
       if (above && (end === undefined || compareInode(end, bytes, at, keySize) > 0)) return finger;
     }
-    // The way down may end at a page that is not in memory.
+    // Clear the finger first, because the descent may be aborted by a page cache miss.
     this.#finger = undefined;
     let node = this.#loadRoot();
     this.#fingerPath = [node];
@@ -264,7 +268,7 @@ export class Tree {
     for (const node of this.#fingerPath) node.unbalanced = true;
   }
 
-  /** Works depth first. Returns true when every leaf below `node` is a page again. */
+  /** Spills leaves depth-first. Returns true once every leaf under `node` has been written. */
   #settle(node: Node, workEnd: number): boolean {
     const first = node.inodes[0];
     if (first === undefined) return true;
@@ -282,7 +286,7 @@ export class Tree {
     return true;
   }
 
-  /** @param levels how many levels of nodes are below this branch */
+  /** @param levels the height of this branch above the leaves */
   #moveBelow(
     node: Node,
     levels: number,
@@ -302,7 +306,7 @@ export class Tree {
       };
       if (store.work >= workEnd || !store.attempt(read)) return bytes.slice(at, at + keySize);
       if (levels === 1) {
-        // Merging may have put the next leaf in this place.
+        // Merging may have shifted the next leaf to this index.
         if (this.#moveLeaf(node, i, moves)) i--;
         continue;
       }
@@ -313,7 +317,7 @@ export class Tree {
     return null;
   }
 
-  /** Returns false if the leaf stays where it is. */
+  /** Returns false if the leaf could not be moved. */
   #moveLeaf(parent: Node, index: number, moves: Moves): boolean {
     const inode = parent.inodes[index]!;
     const { page } = inode;
@@ -332,7 +336,7 @@ export class Tree {
     return true;
   }
 
-  /** Returns a branch as a node if it or a leaf directly below it has to move. */
+  /** Materializes a branch if it or any node under it may have to move. */
   #branchToMove(parent: Node, index: number, levels: number, moves: Moves): Node | undefined {
     const page = this.#store.readPage(parent.inodes[index]!.page);
     this.#store.work++;
@@ -342,7 +346,7 @@ export class Tree {
     return isNeeded ? childOf(this.#store, parent, index) : undefined;
   }
 
-  /** Returns how many levels of nodes are below a branch, all of whose leaves are written. */
+  /** Returns the height of a branch whose leaves have all been written. */
   #levelsBelow(branch: Node): number {
     for (const { child, page } of branch.inodes) {
       const levels = child === undefined ? this.#levelsFrom(page) : 1 + this.#levelsBelow(child);
@@ -363,7 +367,7 @@ export class Tree {
   }
 }
 
-/** Returns the last inode whose key is not above the given one, or the first. */
+/** Returns the index of the last inode whose key is ≤ the given key, or 0. */
 function childIndex(node: Node, bytes: Uint8Array, at: number, keySize: number): number {
   const index = lowerBound(node.inodes, bytes, at, keySize);
   const inode = node.inodes[index];
@@ -375,11 +379,11 @@ function isSettled(node: Node): boolean {
   return node.inodes.every((inode) => inode.child === undefined);
 }
 
-// Merges nodes that deletions have made too small.
+// Rebalancing: merges nodes that deletions have left underfull.
 
 class Merger {
   readonly #store: TreeStore;
-  /** A smaller node is merged with a neighbour. */
+  /** A node of at most this size is merged with a sibling. */
   readonly #mergeBytes: number;
 
   constructor(store: TreeStore, mergeBytes: number) {
@@ -387,7 +391,7 @@ class Merger {
     this.#mergeBytes = mergeBytes;
   }
 
-  /** Merges children of `parent` that are too small, grandchildren first. */
+  /** Merges the underfull children of `parent`, bottom-up. */
   mergeChildren(parent: Node): void {
     parent.unbalanced = false;
     const { inodes } = parent;
@@ -435,10 +439,7 @@ class Merger {
     target.unbalanced = true;
   }
 
-  /**
-   * Merges the child with a neighbour. Returns the index of the result, or -1 if no neighbour
-   * suits.
-   */
+  /** Merges the child with a sibling. Returns the merged node's index, or -1 if no sibling fits. */
   #mergeAt(parent: Node, index: number): number {
     for (const left of [index - 1, index]) {
       if (left < 0 || left + 1 >= parent.inodes.length) continue;
@@ -452,8 +453,8 @@ class Merger {
   }
 
   /**
-   * Returns a child to merge with. It must not hold a large value, which would be written again,
-   * nor be written already.
+   * Returns a child as a merge candidate. Skips pages that this transaction has already written,
+   * and unmodified pages with overflow, because their large values would have to be rewritten.
    */
   #neighbour(parent: Node, index: number): Node | undefined {
     const { child, page } = parent.inodes[index]!;
@@ -468,17 +469,19 @@ class Merger {
   }
 }
 
-// Writes nodes to fresh pages, as many as they need.
+// Spilling: splits nodes and writes them to newly allocated pages.
 
-/** Limits the pages that the output reserves for the nodes that may follow. */
+/** Limits the extent that is reserved for upcoming nodes. */
 const EXPECTED_PAGES_MAX = 256;
 
-/** Copying this much takes as long as everything else about a node. */
+/**
+ * One unit of work: copying this many bytes costs about as much as the fixed overhead of a node.
+ */
 const BYTES_PER_WORK = 16 * 1024;
 
 class NodeWriter {
   readonly #store: TreeStore;
-  /** Larger nodes become several pages, filled up to this size. */
+  /** The fill target when a node is split. */
   readonly #fillBytes: number;
 
   constructor(store: TreeStore, fillBytes: number) {
@@ -486,7 +489,7 @@ class NodeWriter {
     this.#fillBytes = fillBytes;
   }
 
-  /** Writes a node with everything below it. Returns the elements that replace it in its parent. */
+  /** Writes a subtree. Returns the elements that replace it in its parent. */
   spill(node: Node): Inode[] {
     if (!node.isLeaf) node.inodes = this.spillChildren(node);
     freePage(this.#store, node);
@@ -527,9 +530,7 @@ class NodeWriter {
     return inodes;
   }
 
-  /**
-   * Writes the inodes [from, to) to fresh pages and returns the branch element that points there.
-   */
+  /** Writes inodes [from, to) to new pages and returns the branch element that points to them. */
   #write(node: Node, from: number, to: number): Inode {
     const { pageSize, output } = this.#store;
     const size = sizeOf(node.inodes, from, to);
@@ -545,18 +546,18 @@ class NodeWriter {
   }
 }
 
-// What the tree and its helpers need from the transaction that changes it.
+// The services that a tree needs from its transaction.
 
 export interface TreeStore {
   readonly pageSize: number;
   readonly output: Output;
   readPage(id: number): Page;
-  /** Runs `read`. Returns false if it was ended because a page has to come from the disk. */
+  /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
   attempt(read: () => void): boolean;
   free(page: number, count: number): void;
-  /** Reports whether this transaction wrote the page, which may then not be in the file yet. */
+  /** Reports whether this transaction wrote the page, in which case it may not be on disk yet. */
   isFresh(page: number): boolean;
-  /** Counts the nodes created or written, which is the cost of a step. */
+  /** The work done so far, in nodes read or written. Used to bound the length of a step. */
   work: number;
 }
 
@@ -566,14 +567,14 @@ function readNode(store: TreeStore, page: number): Node {
   return node;
 }
 
-/** Returns a child of a branch as a node; its page is read if it has not been changed yet. */
+/** Returns a branch's child as a node, reading its page if necessary. */
 function childOf(store: TreeStore, branch: Node, index: number): Node {
   const inode = branch.inodes[index]!;
   inode.child ??= readNode(store, inode.page);
   return inode.child;
 }
 
-/** Frees the page from which a node was read: its content moves to another one. */
+/** Frees the page that a node was read from. */
 function freePage(store: TreeStore, node: Node): void {
   if (node.pageCount > 0) store.free(node.page, node.pageCount);
   node.page = node.pageCount = 0;

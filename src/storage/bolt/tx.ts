@@ -1,8 +1,8 @@
-// A write transaction: it collects changes of buckets and computes the pages of the new state.
+// A write transaction: collects changes to buckets and computes the pages of the new state.
 //
-// It does no I/O. `takeRuns` returns pages as soon as they are final, `spill` the rest and the meta
-// page. The caller must write the runs, sync, write the meta page, sync, and only then call
-// `Db.committed`. Until then every read sees the previous state.
+// It performs no writes itself. `takeRuns` returns pages as soon as they are final, and `spill`
+// returns the rest along with the meta page. The caller must write the runs, sync, write the meta
+// page, sync again, and only then call `Db.committed`. Until then, reads see the previous state.
 
 import { assert } from "../../base/assert.ts";
 import type { BucketHeader } from "./bucket.ts";
@@ -20,7 +20,7 @@ import {
 } from "./page.ts";
 import { Tree, type TreeStore } from "./tree.ts";
 
-/** bbolt inlines a bucket that occupies at most this fraction of a page. */
+/** bbolt inlines a bucket that occupies at most 1/4 of a page. */
 const INLINE_PAGE_PART = 4;
 const FILL_DEFAULT = 0.5;
 
@@ -62,8 +62,8 @@ export class Tx implements TreeStore {
   }
 
   /**
-   * Returns the tree of a bucket and creates the bucket if needed. The first call decides the
-   * `fill`.
+   * Returns a bucket's tree, creating the bucket if needed. The fill factor is set by the first
+   * call.
    */
   bucket(name: string, fill: number = FILL_DEFAULT): Tree {
     let bucket = this.#buckets.get(name);
@@ -75,7 +75,7 @@ export class Tx implements TreeStore {
     return bucket.tree;
   }
 
-  /** Reads a page of the state with which this transaction began. */
+  /** Reads a page of the previous committed state. */
   readPage(id: number): Page {
     assert(!this.isFresh(id), "a transaction reads a page that it has written", id);
     const { cache } = this.#db;
@@ -94,7 +94,7 @@ export class Tx implements TreeStore {
     this.#db.freelist.free(this.txid, page, count);
   }
 
-  /** Writes changed leaves. Returns true when none is left. Call it before `spill`. */
+  /** Writes modified leaves incrementally, before `spill`. Returns true when none remain. */
   settleLeaves(workMax: number): boolean {
     const workEnd = this.work + workMax;
     for (const { tree } of this.#buckets.values()) {
@@ -107,7 +107,7 @@ export class Tx implements TreeStore {
     for (const { tree } of this.#buckets.values()) tree.rebalance();
   }
 
-  /** Ends the transaction. Call `rebalance` before. */
+  /** Finishes the transaction and returns the remaining writes. Call `rebalance` first. */
   spill(): Commit {
     assert(this.#newMeta === undefined, "a transaction is spilled twice");
     const names = new Tree(this, this.#meta.root, FILL_DEFAULT);
@@ -137,12 +137,12 @@ export class Tx implements TreeStore {
     };
   }
 
-  /** Returns pages that can be written already. */
+  /** Returns the pages that are final and can be written now. */
   takeRuns(): Run[] {
     return this.output.takeRuns();
   }
 
-  /** The meta of the state that `spill` made. */
+  /** The meta of the new state. Available after `spill`. */
   get newMeta(): Meta {
     assert(this.#newMeta !== undefined, "the transaction is not spilled");
     return this.#newMeta;

@@ -1,5 +1,5 @@
-// A backup file: the database followed by its SHA-256. The length of a database is a multiple of
-// 512, so the length shows whether a file has the hash.
+// Backup files, as written by `etcdctl snapshot save`: the database followed by its SHA-256. A
+// database's length is a multiple of 512, so the file length shows whether the hash is present.
 
 import { createHash } from "node:crypto";
 import { dirname } from "node:path/posix";
@@ -19,7 +19,7 @@ const HASH_GRANULE_BYTES = 512;
 const COPY_BYTES = 1024 * 1024;
 const SYNC_EVERY_BYTES = 64 * COPY_BYTES;
 
-/** Thrown for a backup that cannot be used; the texts are etcd's. */
+/** Thrown for an unusable backup. The messages match etcd's. */
 export class BackupError extends Error {
   override readonly name: string = "BackupError";
 }
@@ -54,7 +54,7 @@ export function copyBackup(
       digest.update(piece);
       file.writeNow(piece, at);
       at += piece.length;
-      // Otherwise the last sync would take as long as all that was shown before.
+      // Sync periodically, so that the reported progress is not followed by one long final sync.
       if (at % SYNC_EVERY_BYTES === 0) file.syncNow();
       options.onCopied?.(at, databaseBytes);
     }
@@ -82,7 +82,7 @@ export interface BackupStatus {
   readonly version: string;
 }
 
-/** Opens a database for reading. @throws BackupError, DatabaseDamagedError */
+/** Opens a database for reading. @throws BackupError, DatabaseCorruptedError */
 export function openDatabase(file: File): Store {
   const sizeBytes = file.sizeBytes();
   // The text of bbolt's error for an empty file.
@@ -91,7 +91,7 @@ export function openDatabase(file: File): Store {
   return new Store(file);
 }
 
-/** @throws BackupError when the database is not consistent in itself. */
+/** Computes `etcdutl snapshot status`. @throws BackupError if the integrity check fails */
 export function backupStatus(store: Store): BackupStatus {
   const problems = store.problems();
   if (problems.length > 0) {

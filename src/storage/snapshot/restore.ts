@@ -1,8 +1,8 @@
-// Creates the data directory of one member of a new cluster from a backup. The keys stay, the
-// membership is replaced, and a new log begins with the entries that add the members. Every member
-// of the new cluster must be made from the same backup with the same list.
+// `etcdutl snapshot restore`: creates the data directory for one member of a new cluster from a
+// backup. The keys are kept, the membership is replaced, and a new WAL starts with the entries that
+// add the members. All members must be restored from the same backup with the same member list.
 //
-//   backup ─► member/snap/db ─► members exchanged, revision raised, applied index n
+//   backup ─► member/snap/db ─► members replaced, revision bumped, applied index n
 //          ─► member/wal: conf changes 1 … n, committed, snapshot n
 //          ─► member/snap/1-n.snap, for etcd 3.6
 
@@ -21,11 +21,11 @@ import { BackupError, copyBackup } from "./backup.ts";
 import { RESTORED_PERMISSIONS, writeSnapshot } from "./snapshots.ts";
 import type { DumpedMembership } from "./v2-store.ts";
 
-/** What file systems make in the root of a volume. */
+/** Entries that a file system creates in the root of an empty volume. */
 const OF_VOLUMES: ReadonlySet<string> = new Set(["lost+found"]);
 /** The first term of the new cluster's log. */
 const TERM = 1;
-/** Makes the backend that edits the copy commit only once. */
+/** Batch limits high enough that all edits go into one commit. */
 const BATCH = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
 
 export interface RestoredMember {
@@ -56,13 +56,13 @@ export interface RestoreOptions {
    * unchanged.
    */
   readonly bumpRevision: number;
-  /** Receives how much of the backup is copied; the rest takes little time. */
+  /** Reports the progress of the copy, which dominates the restore time. */
   readonly onCopied?: (bytes: number, totalBytes: number) => void;
 }
 
 /**
- * Leaves nothing behind when it fails. @throws BackupError, DatabaseDamagedError, or what the disk
- * throws
+ * Restores a backup, and cleans up on failure.
+ * @throws BackupError, DatabaseCorruptedError, or an I/O error
  */
 export function createRestoredDataDir(options: RestoreOptions): Promise<void> {
   return new Promise((resolve, reject) => {
@@ -70,7 +70,7 @@ export function createRestoredDataDir(options: RestoreOptions): Promise<void> {
   });
 }
 
-/** Creates a data directory from a backup, and then calls `done`: the simulator has no promises. */
+/** The callback form of `createRestoredDataDir`, for the simulator, which cannot use promises. */
 export function restoreDataDir(options: RestoreOptions, done: Done): void {
   const { disk, dataDir, path, log } = options;
   const paths = memberPaths(options);
@@ -104,7 +104,7 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
       done(null);
       return;
     }
-    // After a power loss in the simulator even this throws.
+    // Run the cleanup as a step, because after a simulated power loss it can throw too.
     const removeAll: Step = (next) => {
       const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
       for (const left of [paths.member, ...log]) disk.remove(left);
@@ -138,7 +138,7 @@ function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
   if (failure !== null) next(failure);
 }
 
-/** Reports whether nothing is at `path`, or an empty directory. That may be a volume's root. */
+/** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
 function isFree(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   return disk.isDirectory(path) && filesIn(disk, path).length === 0;
@@ -152,7 +152,7 @@ function filesIn(disk: Disk, directory: string): string[] {
 function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   const { disk, clock, log, members } = options;
   const common = { disk, clock, log, path };
-  // To find the free pages of a large file would mean to read it again.
+  // Skip the freelist scan for a large file, because it would read the whole file again.
   const batch = { ...BATCH, findsFreeBelowBytes: LARGE_BYTES };
   const backend = Backend.open({ ...common, ...batch, onFatal: done });
   if (options.skipHashCheck) {
@@ -207,7 +207,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
   backend.delete(Bucket.meta, MetaKey.askedCompactRev);
 }
 
-/** Returns the steps that write the log and the `.snap` file. */
+/** Returns the steps that write the WAL and the `.snap` file. */
 function writingLog(options: RestoreOptions, walDir: string, snapDir: string): Step[] {
   const { disk, clock, log, members } = options;
   const entries = members.map(({ id, json }, at): WalEntry => {

@@ -1,9 +1,9 @@
-// The `.snap` files of a directory, and the databases received from a leader beside them.
+// Manages the files in the snap directory:
 //
-//   <term>-<index>.snap     written by every log snapshot; newest first by name
-//   <index>.snap.db         a database that belongs to the log snapshot at this index; becomes `db`
+//   <term>-<index>.snap     one per raft snapshot; the names sort chronologically
+//   <index>.snap.db         a database received with the leader's snapshot; later renamed to `db`
 //   tmp…                    a database that is still being received
-//   ….broken                a file that could not be read
+//   ….broken                an unreadable file
 
 import { crc32c } from "../../base/crc32c.ts";
 import type { Job } from "../../base/job.ts";
@@ -35,9 +35,7 @@ export function listSnapshots(disk: Disk, directory: string): string[] {
   return names.reverse();
 }
 
-/**
- * Writes a temporary file and renames it, so the snapshot is complete or absent. Durable when done.
- */
+/** Writes a `.snap` file atomically, through a temporary file. Calls `done` once it is durable. */
 export function writeSnapshot(
   disk: Disk,
   directory: string,
@@ -86,7 +84,7 @@ function putInPlace(
   }
 }
 
-/** @throws SnapError when it is damaged. */
+/** @throws SnapError if the file is corrupted */
 export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
   const file = disk.open(path, { mode: "read" });
   try {
@@ -99,9 +97,9 @@ export function readSnapshot(disk: Disk, path: string): LoadedSnapshot {
 }
 
 /**
- * Reads all snapshots. A damaged one that the log knows was complete once, which is an error.
- * Others may be the beginning of an interrupted write and are set aside. @throws SnapError when a
- * snapshot that was complete is damaged
+ * Validates all `.snap` files. An invalid file that the WAL has no record of may come from an
+ * interrupted write, and is renamed to `.broken`.
+ * @throws SnapError if the file of a recorded snapshot is corrupted
  */
 export function checkSnapshots(
   disk: Disk,
@@ -134,7 +132,7 @@ export function databaseName(index: number): string {
   return `${hex16(index)}.snap.db`;
 }
 
-/** Removes databases received for log snapshots before `index`: a newer one is in use. */
+/** Removes received databases older than `index`, which have been superseded. */
 export function removeDatabasesBefore(
   disk: Disk,
   log: Logger,
@@ -151,8 +149,8 @@ export function removeDatabasesBefore(
 }
 
 /**
- * Returns a job that removes the oldest `.snap` files and received databases above their limits,
- * one file per step: with `--snapshot-count=50`, a thousand files are due at once.
+ * Returns a job that deletes all but the newest `maxCount` `.snap` files and received databases. It
+ * deletes one file per step, because with `--snapshot-count=50` a thousand may be due together.
  */
 export function purgeSnapshots(disk: Disk, log: Logger, directory: string, countMax: number): Job {
   const names = disk.list(directory);
@@ -174,8 +172,8 @@ function isDatabase(name: string): boolean {
   return DATABASE_NAME.test(name);
 }
 
-// `<term>-<index>.snap`, both as 16 hexadecimal digits: the log position at which the snapshot was
-// taken. It contains the membership; the keys are in the database.
+// The `.snap` file format. The name is `<term>-<index>.snap`, each as 16 hexadecimal digits. The
+// file contains only the membership, because the keys are in the database.
 //
 //   snappb.snapshot { crc = CRC-32C of data, data = raftpb.Snapshot {
 //       data = membership as a v2 store, metadata { conf_state, index, term } } }
@@ -185,7 +183,7 @@ const REMEDY =
   "move the file away: etcd 3.7 starts without it, from the log and the database; older ones use " +
   "the snapshot before it";
 
-/** Thrown for a damaged `.snap` file. */
+/** Thrown for a corrupted `.snap` file. */
 export class SnapError extends Error {
   override readonly name: string = "SnapError";
   readonly path: string;
@@ -197,7 +195,7 @@ export class SnapError extends Error {
   }
 }
 
-/** Where the log begins, and the membership at that point. */
+/** The position of a raft snapshot, and the configuration at that index. */
 export interface LogSnapshot {
   readonly index: number;
   readonly term: number;
@@ -221,7 +219,7 @@ function parseSnapName(name: string): { term: number; index: number } | undefine
   return { term: Number.parseInt(match[1]!, 16), index: Number.parseInt(match[2]!, 16) };
 }
 
-/** `membership` may be a v2 store that another member has made of it. */
+/** `membership` may be an already encoded v2 store, as received from another member. */
 export function encodeSnapFile(
   snapshot: LogSnapshot,
   membership: DumpedMembership | Uint8Array,
@@ -244,7 +242,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
     const offset = data.byteOffset - bytes.byteOffset;
     throw new SnapError(path, offset, "the checksum of the data does not match");
   }
-  // Changed bits count as damage even where decoders ignore them.
+  // Compare with a re-encoding, to detect bit flips that the decoder would ignore.
   if (!isSame(encodeEnvelope({ crc, data }), bytes)) {
     throw new SnapError(path, 0, "its envelope is not as it was written");
   }

@@ -1,10 +1,10 @@
-// The membership as a dump of etcd's retired v2 store. etcd up to 3.6 starts from it, and etcd up
-// to 3.7 writes it into `.snap` files. A dump is one JSON object:
+// Encodes the membership as a dump of etcd's deprecated v2 store. etcd up to 3.6 loads it at
+// startup, and etcd up to 3.7 writes it to `.snap` files. A dump is one JSON object:
 //
 //   Root           the tree: /0/members/<id>/{raftAttributes,attributes}, /0/removed_members/<id>,
 //                  /0/version; /1 is empty. Leaves have a Value, directories Children.
-//   WatcherHub     the changes that made it, in a ring of 1000 places
-//   CurrentIndex   their number; each made the nodes that carry it as CreatedIndex
+//   WatcherHub     the event history, in a ring buffer of 1000 slots
+//   CurrentIndex   the number of events; a node's CreatedIndex is the event that created it
 //   Stats, CurrentVersion
 
 import { goJson } from "../../base/go-strings.ts";
@@ -71,14 +71,14 @@ export function encodeV2Store(membership: DumpedMembership): Uint8Array {
   return new TextEncoder().encode(store.dump());
 }
 
-/** What we read of a node in a dump. */
+/** The fields that we read from a dumped node. */
 interface DumpedNode {
   readonly Path?: string;
   readonly Value?: string;
   readonly Children?: Readonly<Record<string, DumpedNode>> | null;
 }
 
-/** @throws SyntaxError if the bytes are no dump */
+/** @throws SyntaxError if the bytes are not a valid dump */
 export function decodeV2Store(bytes: Uint8Array): DumpedMembership {
   const dump = JSON.parse(new TextDecoder().decode(bytes)) as { readonly Root?: DumpedNode };
   const childrenOf = (node: DumpedNode | undefined, name: string): Record<string, DumpedNode> => ({
@@ -151,7 +151,7 @@ class V2Store {
 
   dump(): string {
     const count = this.#index;
-    // A ring: when there are more changes than places, the oldest are overwritten.
+    // The history is a ring buffer, so new events overwrite the oldest.
     const places = new Array<string>(HISTORY_CAPACITY).fill("null");
     this.#events.forEach((event, at) => {
       places[at % HISTORY_CAPACITY] = event;

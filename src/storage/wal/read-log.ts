@@ -1,7 +1,6 @@
-// Turns the records of the files into what raft starts with: the entries after a snapshot, the last
-// hard state, and the snapshots. The checksum does not cover everything (a record's type lies
-// outside of it), so this code also checks which records may follow each other and what they may
-// contain.
+// WAL replay. Reconstructs raft's startup state from the records: the entries after a snapshot, the
+// last hard state, and the snapshot records. The CRC does not cover a record's type, so this code
+// also validates the order and contents of the records.
 
 import { crc32c } from "../../base/crc32c.ts";
 import { Job } from "../../base/job.ts";
@@ -22,7 +21,7 @@ import {
 export interface WalSnapshot {
   readonly index: number;
   readonly term: number;
-  /** Absent at index 0 and in logs of etcd before 3.5. */
+  /** Absent at index 0 and in WALs written by etcd before 3.5. */
   readonly confState: ConfState | undefined;
 }
 
@@ -30,15 +29,15 @@ export interface WalContents {
   readonly metadata: Uint8Array;
   /** Undefined when none was ever written. */
   readonly hardState: HardState | undefined;
-  /** The entry before the first of `entries`: the snapshot, unless entries were left out. */
+  /** The predecessor of `entries[0]`. This is the snapshot, unless entries were omitted. */
   readonly base: { readonly index: number; readonly term: number };
-  /** Without gaps, beginning after `base`. The entries own their data. */
+  /** The contiguous entries after `base`. They own their data. */
   readonly entries: WalEntry[];
-  /** Small entries before `entries`, with gaps, if the reader wants them. */
+  /** The small entries among those omitted before `entries`, if `includeSmall` was set. */
   readonly leftOut: readonly WalEntry[];
   /** The index of the last entry, or of the snapshot if none follow it. */
   readonly lastIndex: number;
-  /** The size of all entries after the snapshot, also of those that were replaced or left out. */
+  /** The size of all entries after the snapshot, including overwritten and omitted entries. */
   readonly sizeBytes: number;
   /** The snapshots recorded in the files that were read. */
   readonly snapshots: WalSnapshot[];
@@ -49,26 +48,26 @@ export interface WalTail {
   readonly segment: SegmentName;
   readonly offset: number;
   readonly crc: number;
-  /** True when bytes of an interrupted write lie behind `offset`. */
+  /** True if a torn write follows `offset`. */
   readonly torn: boolean;
 }
 
-/** What the reader needs of the log. */
+/** Controls which entries are loaded into memory. */
 export interface WalWish {
-  /** The database has the entries up to here, so they may be left out. */
+  /** The backend has applied the entries up to this index, so they may be omitted. */
   readonly storedIndex: number;
-  /** How many bytes of such entries to return; the newest ones, for followers that are behind. */
+  /** How many bytes of the newest applied entries to return anyway, for lagging followers. */
   readonly storedBytes?: number | undefined;
-  /** True to have the small ones of the others in `leftOut`. */
+  /** Return small omitted entries in `omitted`. */
   readonly withSmall?: boolean;
 }
 
-/** A change of the members, or what a member publishes about itself, is smaller. */
+/** The size limit for `includeSmall`. Conf changes and member attribute updates are smaller. */
 const SMALL_BYTES_MAX = 4096;
 
 /**
- * By default, a member starts with this much of what its database has. A log of 10,000 entries may
- * have gigabytes.
+ * The default for `retainBytes`. Loading everything is not an option, because 10,000 entries can
+ * amount to gigabytes.
  */
 const STORED_BYTES = SEGMENT_BYTES;
 const EVERYTHING: WalWish = { storedIndex: 0 };
@@ -76,15 +75,15 @@ const EVERYTHING: WalWish = { storedIndex: 0 };
 /** Size of the memory blocks that hold the data of small entries. */
 const CHUNK_BYTES = 256 * 1024;
 
-/** Bytes read per step: some milliseconds of the thread. */
+/** Bytes read per step, which takes a few milliseconds. */
 const STEP_BYTES = 4 * 1024 * 1024;
 
 /** The start of an empty log. */
 export const NO_SNAPSHOT: WalSnapshot = { index: 0, term: 0, confState: undefined };
 
 /**
- * Reads the entries after `from`, which the log must contain as a record. Takes no lock. @throws
- * WalError when the log is damaged; an interrupted last write is no damage
+ * Reads the entries after `from`, which must have a snapshot record in the WAL. Takes no lock.
+ * @throws WalError if the WAL is corrupted. A torn final write does not count as corruption.
  */
 export function readLog(
   disk: Disk,
@@ -100,7 +99,7 @@ interface ReadLog {
   readonly tail: WalTail;
 }
 
-/** `readLog` in steps. */
+/** The incremental form of `readLog`. */
 export function* readingLog(
   disk: Disk,
   directory: string,
@@ -118,10 +117,7 @@ export function* readingLog(
   throw new WalError(directory, undefined, "its files do not hold what their names say");
 }
 
-/**
- * Counts the oldest segments that need not be read, because the database has their entries and the
- * reader does not want them.
- */
+/** Counts the leading segments that can be skipped because all their entries would be omitted. */
 function skippable(
   disk: Disk,
   directory: string,
@@ -153,22 +149,22 @@ function sizeOf(disk: Disk, path: string): number {
 }
 
 /**
- * Returns the snapshots that the last hard state has committed, oldest first; a member starts at
- * the last one. Empty only if the log does not even contain its beginning. In logs of our first
- * versions an older record may follow that of a leader's snapshot.
+ * Returns the committed snapshots, oldest first. A member starts from the last one. The result is
+ * empty only if even the initial snapshot record is gone. It is sorted because early Quorate
+ * versions could write an older record after the record of a leader's snapshot.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
   return Job.finish(findingSnapshots(disk, directory));
 }
 
-/** `validSnapshots` in steps. */
+/** The incremental form of `validSnapshots`. */
 function* findingSnapshots(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
   return committed(yield* findingRecords(disk, directory));
 }
 
 /**
- * Returns the newest committed snapshots, oldest first: at least the last one, where a member
- * starts. Reads the files from the last one back, and only as many as that needs.
+ * Like `validSnapshots`, but reads segments from the newest backward and stops once it has found
+ * the newest committed snapshot.
  */
 export function* findingNewest(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
   const segments = lastRun(listSegments(disk, directory));
@@ -181,7 +177,7 @@ export function* findingNewest(disk: Disk, directory: string): Generator<undefin
       commit: isLast ? commit : found.commit,
     };
     const valid = committed(found);
-    // Older files end before the first entry of this one.
+    // Older segments end before this segment's first index, so they cannot have a newer snapshot.
     if (valid.length > 0 && valid.at(-1)!.index >= segments[at]!.firstIndex - 1) return valid;
   }
   return committed(found);
@@ -223,7 +219,7 @@ function* recordsOf(
   return { snapshots, commit };
 }
 
-/** Returns the metadata of a log, also of one that is damaged elsewhere. */
+/** Returns the WAL's metadata, even if the WAL is corrupted elsewhere. */
 export function metadataOf(disk: Disk, directory: string): Uint8Array | undefined {
   let metadata: Uint8Array | undefined;
   for (const segment of listSegments(disk, directory)) {
@@ -232,7 +228,7 @@ export function metadataOf(disk: Disk, directory: string): Uint8Array | undefine
       if (type === RecordType.Metadata) metadata ??= bytes.slice(dataStart, dataEnd);
     });
     try {
-      // The metadata are near the beginning, so the first step reaches them.
+      // The metadata is the second record, so one step is enough.
       reading.next();
     } catch (error) {
       if (!(error instanceof WalError)) throw error;
@@ -251,7 +247,7 @@ function lastRun(segments: readonly SegmentName[]): readonly SegmentName[] {
   return segments.slice(Math.max(0, start));
 }
 
-/** `hasEnd` says that the last of these segments is the last of the log. */
+/** `hasEnd` is true if `segments` includes the WAL's final segment. */
 function* readSegments(
   disk: Disk,
   directory: string,
@@ -288,10 +284,7 @@ function* readSegments(
   return tail;
 }
 
-/**
- * Checks that every file begins with the running checksum and the metadata, and has them nowhere
- * else.
- */
+/** Checks that CRC and metadata records are the first two records of a segment, and only those. */
 function checkOrder(reader: SegmentReader, number: number): void {
   const { type } = reader;
   if ((number === 0) !== (type === RecordType.Crc)) {
@@ -320,7 +313,7 @@ class EntryFields {
   dataEnd = 0;
   readonly #fields = new Reader(new Uint8Array(0), 0, 0);
 
-  /** Returns false when the bytes cannot be an entry. */
+  /** Returns false if the record is not a valid entry. */
   read({ bytes, dataStart, dataEnd }: SegmentReader): boolean {
     const fields = this.#fields;
     fields.reset(bytes, dataStart, dataEnd);
@@ -340,8 +333,7 @@ class EntryFields {
     if (!Number.isSafeInteger(this.term) || !Number.isSafeInteger(this.index)) return false;
     if (type !== 0 && type !== 1 && type !== 2) return false;
     this.type = type;
-    // A conf change names its changes; only one of the second kind may be empty, to leave a joint
-    // state.
+    // A V1 conf change is never empty. A V2 conf change may be, to leave a joint configuration.
     const isEmpty = this.dataStart === this.dataEnd;
     return this.term > 0 && this.index > 0 && (type !== 1 || !isEmpty);
   }
@@ -351,13 +343,13 @@ class Collector {
   readonly #from: WalSnapshot;
   readonly #storedIndex: number;
   readonly #storedBytes: number;
-  /** True if entries that the database has are not even copied. */
+  /** True if applied entries can be skipped without copying them. */
   readonly #keepsNone: boolean;
   readonly #withSmall: boolean;
   readonly #leftOut: WalEntry[] = [];
   #base: { readonly index: number; readonly term: number };
   #entries: WalEntry[] = [];
-  /** The size of `#entries`, and of all entries. */
+  /** The size of the retained entries and of all entries. */
   #keptBytes = 0;
   #sizeBytes = 0;
   readonly #snapshots: WalSnapshot[] = [];
@@ -368,7 +360,7 @@ class Collector {
   #hardState: HardState | undefined;
   #found = false;
 
-  /** `skippedBytes` is the size of the files between the snapshot and the first one to read. */
+  /** `skippedBytes` is the size of the skipped segments, if any were skipped. */
   constructor(from: WalSnapshot, wish: WalWish, skippedBytes?: number) {
     const { storedIndex, storedBytes = STORED_BYTES, withSmall = false } = wish;
     this.#withSmall = withSmall;
@@ -377,14 +369,14 @@ class Collector {
     this.#storedBytes = storedBytes;
     this.#keepsNone = storedBytes === 0 && !withSmall;
     if (skippedBytes === undefined) return;
-    // The first entry becomes the base, because it is before this one.
+    // The first entry read is below this index, so it becomes the base.
     this.#base = { index: Infinity, term: 0 };
     this.#sizeBytes = skippedBytes;
     this.#found = true;
     this.#snapshots.push(from);
   }
 
-  /** False if files were skipped that hold more than what the database has. */
+  /** False if the skipped segments contain entries that the backend has not applied. */
   get isSufficient(): boolean {
     return this.#base.index <= Math.max(this.#storedIndex, this.#from.index);
   }
@@ -431,7 +423,7 @@ class Collector {
     };
   }
 
-  /** Adds an entry. One with a known index replaces that entry and all after it. */
+  /** Adds an entry. If its index already exists, it overwrites that entry and all later entries. */
   #addEntry(reader: SegmentReader): void {
     const entry = this.#entry;
     if (!entry.read(reader)) throw reader.damaged("a record does not hold an entry");
@@ -439,9 +431,9 @@ class Collector {
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
     if (at < 0) {
-      // The entry is before the snapshot, or left out, but it still replaces everything after it.
-      // (etcd keeps those entries, and a member then votes as if its log were older than what it
-      // has acknowledged.)
+      // The entry is at or before the base, but it still truncates everything after it. (etcd keeps
+      // the truncated entries, so a member can vote as if its log were older than what it has
+      // acknowledged.)
       this.#truncate(0);
       while ((this.#leftOut.at(-1)?.index ?? 0) >= index) this.#leftOut.pop();
       this.#base = this.#from;
@@ -454,7 +446,8 @@ class Collector {
       const last = this.#base.index + entries.length;
       throw reader.damaged(`entry ${index} follows entry ${last}`);
     }
-    // Not compared with the snapshot's term: the entry may be older and replaced later in the log.
+    // Do not compare with the snapshot's term, because this entry may be overwritten later in the
+    // WAL.
     const previousTerm = at === 0 ? 0 : entries[at - 1]!.term;
     if (term < previousTerm) throw reader.damaged(`entry ${index} goes back to term ${term}`);
     this.#truncate(at);
@@ -476,7 +469,7 @@ class Collector {
     entries.length = count;
   }
 
-  /** Leaves out the oldest entries that the database has. */
+  /** Drops the oldest applied entries, down to the retention limit. */
   #leaveOut(): void {
     const entries = this.#entries;
     let count = 0;
@@ -497,7 +490,7 @@ class Collector {
     if (this.#withSmall && entry.data.length <= SMALL_BYTES_MAX) this.#leftOut.push(entry);
   }
 
-  /** Copies the data of the last entry; small ones share memory. */
+  /** Copies the current entry's data out of the read buffer. Small entries share a chunk. */
   #keep(bytes: Uint8Array): Uint8Array {
     const { dataStart, dataEnd } = this.#entry;
     const length = dataEnd - dataStart;
@@ -533,7 +526,9 @@ class Collector {
   }
 }
 
-/** Accepts term, vote and commit only: an entry decoded as a state would have more fields. */
+/**
+ * Decodes strictly, so that an entry with a corrupted record type is not taken for a hard state.
+ */
 function decodeState(reader: SegmentReader): HardState {
   const { bytes, dataStart, dataEnd } = reader;
   const state: HardState = { term: 0, vote: 0n, commit: 0 };
@@ -556,25 +551,25 @@ function equal(left: Uint8Array, right: Uint8Array): boolean {
   return left.length === right.length && left.every((byte, at) => byte === right[at]);
 }
 
-// Reads the records of one file and distinguishes three ends:
+// Reads the records of one segment, and classifies how it ends:
 //
-//   end      a zero length word, or the end of the file: everything that was written is there
-//   torn     a power failure interrupted the last write, which was never acknowledged
-//   damaged  anything else: bytes that were durable have changed
+//   end        a zero length word or EOF: all writes are complete
+//   torn       a power failure interrupted the last write, which was never acknowledged
+//   corrupted  anything else: durable data has changed
 //
-// Disks write sectors of 512 bytes completely or not at all, and a file is zero behind its last
-// record. So a torn write leaves exactly the intended record, except for whole sectors of zeros.
-// Only that is accepted as torn, and only in the last file. A length is trusted only if the
-// record's own header agrees with it: otherwise a flipped bit in a length could reach into the
-// zeros behind the last record, look like a torn write, and cost every record after it.
+// Disks write 512-byte sectors atomically, and a segment is zero-filled after its last record. A
+// torn write therefore leaves the intended record with whole sectors zeroed. Only that pattern is
+// accepted as torn, and only in the last segment. A length word is trusted only if the record's own
+// header agrees with it. Otherwise a bit flip could extend a record into the trailing zeros, which
+// would look like a torn write and silently discard every later record.
 //
-// One ambiguity remains, as in etcd: a flipped bit in a record whose data contains a whole sector
-// of zeros.
+// As in etcd, one ambiguity remains: a bit flip in a record whose data contains a whole sector of
+// zeros looks like a torn write.
 
 const SECTOR_BYTES = 512;
 /** Size of the read-ahead window; a larger record grows it. */
 const WINDOW_BYTES = 1024 * 1024;
-/** Type, crc and data length with their tags; no record with data has a longer header. */
+/** The maximum size of a record header: type, CRC and data length, with their tags. */
 const HEADER_BYTES_MAX = 2 + 6 + 6;
 const PADDED = 0x80;
 
@@ -584,7 +579,7 @@ interface SegmentReaderOptions {
   readonly isLast: boolean;
   /** The checksum at the end of the previous file; 0 for the first file that is read. */
   readonly crc: number;
-  /** False skips the data of entries, except in the last file. */
+  /** If false, entry CRCs are verified only in the last segment. */
   readonly verifyEntries: boolean;
 }
 
@@ -596,7 +591,7 @@ export class SegmentReader {
   #window: Uint8Array;
   #windowAt = 0;
   #windowLength = 0;
-  /** Offset behind the last good record. */
+  /** The end offset of the last valid record. */
   offset = 0;
   /** Running checksum up to `offset`. */
   crc: number;
@@ -606,7 +601,7 @@ export class SegmentReader {
   dataStart = 0;
   dataEnd = 0;
   #storedCrc = 0;
-  /** Where `#parseNumber` continues. */
+  /** The cursor for `#parseNumber`. */
   #parseAt = 0;
 
   constructor(options: SegmentReaderOptions) {
@@ -622,7 +617,7 @@ export class SegmentReader {
     return this.#window;
   }
 
-  /** @throws WalError when the file is damaged. */
+  /** Advances to the next record. @throws WalError if the segment is corrupted */
   next(): "record" | "end" | "torn" {
     const start = this.offset;
     this.recordOffset = start;
@@ -640,12 +635,12 @@ export class SegmentReader {
     return "record";
   }
 
-  /** Makes the error for a record with impossible content. */
+  /** Creates a WalError for the current record. */
   damaged(what: string): WalError {
     return new WalError(this.#file.path, this.recordOffset, what);
   }
 
-  /** Returns the record length from the word at `at`; negative for a word that is never written. */
+  /** Decodes the length word at `at`. Returns -1 if it is malformed. */
   #lengthAt(at: number): number {
     const bytes = this.#window;
     const low =
@@ -657,9 +652,7 @@ export class SegmentReader {
     return top === (pad === 0 ? 0 : PADDED | pad) ? length : -1;
   }
 
-  /**
-   * Parses the record. Returns false unless it has exactly the form in which records are written.
-   */
+  /** Parses the record header. Returns false unless it is in the canonical encoding. */
   #parse(start: number, end: number): boolean {
     const bytes = this.#window;
     if (end - start < 4 || bytes[start] !== 0x08 || bytes[start + 2] !== 0x10) return false;
@@ -676,7 +669,7 @@ export class SegmentReader {
     return length === end - this.#parseAt;
   }
 
-  /** Parses a varint of at most 5 bytes. Returns -1 if it is longer or has no end before `end`. */
+  /** Parses a varint of at most 5 bytes. Returns -1 if it is too long or truncated. */
   #parseNumber(end: number): number {
     const bytes = this.#window;
     let value = 0;
@@ -700,7 +693,8 @@ export class SegmentReader {
   }
 
   /**
-   * The data ends here, unless only the length word was lost: then its sector contains other bytes.
+   * A zero length word ends the segment, but only if the rest of its sector is zero too. Otherwise
+   * the length word is corrupted.
    */
   #zeroWord(start: number): "end" {
     const sectorEnd = Math.min(this.#sizeBytes, start - (start % SECTOR_BYTES) + SECTOR_BYTES);
@@ -708,7 +702,7 @@ export class SegmentReader {
     throw this.damaged("a length of zero stands before other data");
   }
 
-  /** Decides whether an invalid record is torn or damaged. */
+  /** Classifies an invalid record: returns "torn", or throws if it is corrupted. */
   #judge(start: number, length: number): "torn" {
     const bodyAt = start + FRAME_BYTES;
     const end = bodyAt + Math.max(0, length);

@@ -1,14 +1,14 @@
-// The encoding of one record of the log:
+// WAL record encoding, identical to etcd's:
 //
 //   offset  8 bytes      protobuf walpb.Record            pad
 //   ──────┬─────────────┬────────┬────────────┬──────────┬──────────────┐
 //         │ length word │ 08 type│ 10 crc     │ 1a n data│ 0 to 7 zeros │   to a multiple of 8
 //   ──────┴─────────────┴────────┴────────────┴──────────┴──────────────┘
 //
-// The length word is little-endian. Its low 56 bits are the length of the protobuf; its top byte is
-// 0 without padding and otherwise 0x80 | pad. A length word of zero ends the data of a file. The
-// crc covers the data of *all* records so far, across all files; a file begins with a record that
-// has the crc reached before it and no data.
+// The length word is little-endian. Its low 56 bits are the length of the protobuf, and its top
+// byte is 0x80 | pad, or 0 without padding. A zero length word marks the end of a segment's data.
+// The CRC is chained over the data of all records, across segments. Each segment starts with a
+// record that carries the running CRC and no data.
 
 import { BufferPool } from "../../base/buffer-pool.ts";
 import { crc32c } from "../../base/crc32c.ts";
@@ -42,16 +42,16 @@ export interface WalEntry {
 export const FRAME_BYTES = 8;
 const PADDED = 0x80;
 const CRC_BYTES_MAX = 5;
-/** A crc from this value on takes all five bytes; fifteen of sixteen do. */
+/** CRCs from this value upward (15 in 16) need a full five-byte varint. */
 const CRC_LONG = 0x1000_0000;
-/** Upper limit for frame, tags, type, crc, length, padding and the numbers of an entry or state. */
+/** An upper bound on a record's size, excluding its payload. */
 const OVERHEAD_BYTES_MAX = 80;
 
-/** Fits the usual group of one turn; a larger group grows the buffer. */
+/** Fits a typical batch. Larger batches use a pooled buffer. */
 const BUFFER_BYTES = 256 * 1024;
 const largerBuffers = new BufferPool();
 
-/** Encodes a group of records for one write. `reset` makes the buffer available again. */
+/** Encodes a batch of records for a single write. Call `reset` to reuse the buffer. */
 export class RecordEncoder {
   readonly #usual = new Uint8Array(BUFFER_BYTES);
   #bytes: Uint8Array = this.#usual;
@@ -78,7 +78,7 @@ export class RecordEncoder {
     this.#bytes = this.#usual;
   }
 
-  /** Makes room for all entries of a large group at once, because growing copies what is there. */
+  /** Reserves space for a whole batch up front, to avoid repeated copying as the buffer grows. */
   expect(entries: readonly WalEntry[]): void {
     let size = 0;
     for (let at = 0; at < entries.length; at++)
@@ -86,9 +86,7 @@ export class RecordEncoder {
     this.#reserve(size);
   }
 
-  /**
-   * Writes the fields that etcd's raft assigns, even when they are zero; it never assigns type 0.
-   */
+  /** Matches etcd's encoding: term and index are always written, and type 0 is omitted. */
   addEntry(entry: WalEntry): void {
     const { type, term, index, data } = entry;
     const length = data.length;
@@ -159,9 +157,7 @@ export class RecordEncoder {
     this.#bytes = largerBuffers.grow(this.#bytes, this.#length, needed);
   }
 
-  /**
-   * Writes what precedes the data, with room for the longest crc. Returns the offset of the data.
-   */
+  /** Writes the record header, leaving five bytes for the CRC. Returns the offset of the data. */
   #begin(type: RecordType, dataLength: number): number {
     const bytes = this.#bytes;
     let at = this.#length + FRAME_BYTES;

@@ -1,10 +1,10 @@
-// The files of a log that is being written: appends to the last segment, prepares the next one in
-// time, continues there, and removes the oldest ones when they are no longer needed.
+// Manages the WAL's segment files: appends to the active segment, preallocates the next, rotates at
+// the size limit, and purges old segments. Rotation works as follows:
 //
 //   64 MB written ─► header into the prepared file ─► rename ─► sync directory ─► done
 //
-// If there is an old segment that nobody needs, it becomes the next one: removing files of 64 MB
-// delays all writes of a disk that is told of free blocks (ext4 with `discard`), by 200 ms.
+// Obsolete segments are recycled where possible, because deleting a 64 MB file stalls all writes
+// for 200 ms on a file system with online discard (ext4 with `discard`).
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Disk, Done, File, Timer } from "../../io/io.ts";
@@ -12,20 +12,20 @@ import type { WalTail } from "./read-log.ts";
 import { listSegments, SEGMENT_BYTES, type SegmentName, segmentName } from "./segment.ts";
 import type { WalOptions } from "./wal.ts";
 
-/** The next segment is prepared when this fraction of the present one is used. */
+/** Preallocation starts when the active segment is this full. */
 const PREPARE_AT = 1 / 4;
-/** It is to be filled this many times as fast as the rest of the present one. */
+/** Preallocation must progress this much faster than the rest of the active segment fills. */
 const AHEAD_FACTOR = 1.5;
 /**
- * A write into a sparse segment forces a commit of the file system's journal, which also writes
- * pages of the database: twice the time and CPU. A member that has written this much will write
- * more, so the log moves to a filled segment as soon as one is ready.
+ * Writing to a sparse segment forces a file system journal commit, which also flushes database
+ * pages and doubles the latency and CPU cost. Once this much has been written to a sparse segment,
+ * preallocation starts, and the WAL rotates as soon as it completes.
  */
 const SPARSE_BYTES = 1024 * 1024;
 
 /**
- * The name of an old segment while it is filled with zeros. etcd writes its next segment into a
- * 0.tmp that it finds, and would read the old records behind its own.
+ * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, because etcd would
+ * use that file without zeroing it and later read the stale records.
  */
 const REUSED_NAME = "reused.tmp";
 
@@ -40,17 +40,17 @@ export class SegmentFiles {
   readonly #segments: SegmentName[];
   #file: File;
   #offset: number;
-  /** True when the log leaves the present segment before it is full. */
+  /** True if the active segment was not preallocated, in which case the WAL rotates early. */
   #isSparse = true;
   /** The next segment is prepared when the offset reaches this value. */
   #prepareAt: number;
   #next: NextSegment | undefined;
-  /** Segments before the one that holds this index are no longer needed. */
+  /** Segments before the segment that contains this index can be purged. */
   #releasedIndex = 0;
-  /** How many segments `purge` leaves. */
+  /** The number of segments that `purge` retains. */
   #segmentsMax = Number.POSITIVE_INFINITY;
   #isPurging = false;
-  /** True if a segment was used again since the last `purge`. */
+  /** True if a segment has been recycled since the last `purge`. */
   #isReusing = false;
 
   constructor(options: WalOptions, tail: WalTail) {
@@ -66,12 +66,12 @@ export class SegmentFiles {
     this.#file = this.#openTail(tail);
   }
 
-  /** Writes behind the last record; call `advance` when it has succeeded. */
+  /** Writes after the last record. Call `advance` on success. */
   write(bytes: Uint8Array, done: Done): void {
     this.#file.write(bytes, this.#offset, done);
   }
 
-  /** Returns true if the log must continue in the next segment. */
+  /** Advances the write offset. Returns true if the WAL must rotate. */
   advance(writtenBytes: number): boolean {
     this.#offset += writtenBytes;
     if (this.#offset >= this.#segmentBytes || (this.#isSparse && this.#next?.isFilled)) return true;
@@ -89,7 +89,7 @@ export class SegmentFiles {
     return false;
   }
 
-  /** Makes the first segment the next one. */
+  /** Recycles the oldest segment as the next segment. */
   #reuseFirst(): void {
     const next = this.#newSegment(REUSED_NAME);
     this.#next = next;
@@ -97,7 +97,8 @@ export class SegmentFiles {
       this.#disk.rename(`${this.#directory}/${this.#segments[0]!.name}`, next.path);
       this.#segments.shift();
       this.#isPurging = this.#isReusing = true;
-      // Until that is done, a crash may bring the old name back, with what is in the file.
+      // Do not zero the file until the rename is durable, because a crash could restore the old
+      // name.
       this.#disk.syncDirectory(this.#directory, (error) => {
         this.#isPurging = false;
         next.prepare(error === null);
@@ -109,7 +110,7 @@ export class SegmentFiles {
     }
   }
 
-  /** Writes synchronously, before the files are closed. */
+  /** Writes synchronously. Used during shutdown. */
   writeNow(bytes: Uint8Array): void {
     this.#file.writeNow(bytes, this.#offset);
     this.#offset += bytes.length;
@@ -117,8 +118,8 @@ export class SegmentFiles {
   }
 
   /**
-   * Continues in the next file, which begins with `header()`. Everything written is durable
-   * already; only name and header are not.
+   * Rotates to the next segment, which starts with `header()`. Earlier writes are already durable,
+   * so only the header and the rename need syncing.
    */
   cut(firstIndex: number, header: () => Uint8Array, done: Done): void {
     const next = this.#next ?? this.#newSegment();
@@ -143,14 +144,14 @@ export class SegmentFiles {
     });
   }
 
-  /** Allows the removal of entries before `index`. */
+  /** Allows segments that contain only entries before `index` to be purged. */
   release(index: number): void {
     this.#releasedIndex = Math.max(this.#releasedIndex, index);
   }
 
   /**
-   * Removes the oldest released segments while there are more than `segmentsMax`. Leaves them while
-   * the log grows so fast that it uses them again.
+   * Deletes the oldest released segments until `maxSegments` remain. Skipped if a segment was
+   * recycled since the last call, because a busy WAL will recycle the others too.
    */
   purge(segmentsMax: number): void {
     this.#segmentsMax = Math.max(1, segmentsMax);
@@ -193,7 +194,7 @@ export class SegmentFiles {
     this.#next?.close();
   }
 
-  /** Prepares the last file for appending: only zeros may follow the last record, durably. */
+  /** Opens the last segment for appending, and durably zeroes everything after its last record. */
   #openTail(tail: WalTail): File {
     const path = `${this.#directory}/${tail.segment.name}`;
     const file = this.#disk.open(path, { mode: "write", durable: this.#durable });
@@ -244,17 +245,17 @@ export class SegmentFiles {
   }
 }
 
-// Prepares the next segment of the log while the present one is being written. It is filled with
-// zeros, which keeps later writes short, under a name that readers ignore. Small pieces with pauses
-// between them keep the log's own writes from queueing behind it. If the log grows so fast that
-// this would take too long, the pieces are larger and there are no pauses.
+// Preallocates the next segment in the background, under a name that readers ignore. Filling it
+// with zeros makes later writes faster. The zeros are written in small, paced chunks so that WAL
+// writes do not queue behind them. If preallocation falls behind, it uses larger chunks and no
+// pauses.
 //
-// If the log needs the segment before it is filled, the rest stays sparse: 64 MB of zeros take a
-// second, and over half a minute on a busy disk, for which a leader's snapshot would have to wait.
+// If the segment is needed before it is filled, the rest stays sparse. Writing 64 MB of zeros takes
+// a second, or more than 30 s on a busy disk, which would delay installing a leader's snapshot.
 
 const PIECE_BYTES = 256 * 1024;
 const LATE_PIECE_BYTES = 1024 * 1024;
-/** Pause between pieces: 64 MB then take about a second, less than the rest of a segment lasts. */
+/** The pause between chunks. At this pace, 64 MB takes about a second. */
 const PAUSE_MS = 4;
 
 const zeros = new Uint8Array(LATE_PIECE_BYTES);
@@ -263,7 +264,7 @@ type Taker = (error: Error | null, file: File | undefined, isFilled: boolean) =>
 
 class NextSegment {
   readonly path: string;
-  /** How much of it should be filled by now. */
+  /** The fraction that should have been filled by now. */
   dueShare = 0;
   readonly #disk: Disk;
   readonly #clock: Clock;
@@ -273,7 +274,7 @@ class NextSegment {
   #file: File | undefined;
   #isReused = false;
   #filledBytes = 0;
-  /** The size of the write that is under way; 0 if there is none. */
+  /** The size of the write in flight, or 0. */
   #writingBytes = 0;
   #isClosed = false;
   #pause: Timer | undefined;
@@ -300,8 +301,8 @@ class NextSegment {
   }
 
   /**
-   * Begins to fill the file, which `exists` already if it was a segment. `take` retries after a
-   * failure and reports a second one.
+   * Starts zeroing the file. `exists` is true for a recycled segment. A failure is only logged,
+   * because `take` retries and reports the error.
    */
   prepare(exists = false): void {
     if (this.#file !== undefined || this.#isClosed) return;
@@ -314,7 +315,7 @@ class NextSegment {
     }
   }
 
-  /** Passes the file to `taker` as soon as no write to it is running. `taker` must close it. */
+  /** Passes the file to `taker` once no write is in flight. `taker` must close it. */
   take(taker: Taker): void {
     this.#taker = taker;
     this.#pause?.cancel();
@@ -350,7 +351,7 @@ class NextSegment {
       return;
     }
     this.#isReused = true;
-    // Its last record may have made it longer.
+    // A segment can exceed the nominal size by its last write.
     this.#sizeBytes = Math.max(this.#sizeBytes, this.#file.sizeBytes());
   }
 
@@ -370,7 +371,7 @@ class NextSegment {
     let file = this.#file!;
     try {
       if (!isFilled && this.#isReused) {
-        // Behind the zeros there is the rest of an old segment, which a crash could bring back.
+        // The unzeroed part still holds stale records, which could reappear after a crash.
         file.close();
         file = this.#create();
       }
@@ -421,7 +422,7 @@ class NextSegment {
     try {
       this.#disk.remove(this.path);
     } catch {
-      // Readers ignore the file, and opening the log removes it.
+      // Readers ignore the file, and it is removed when the WAL is next opened.
     }
   }
 }

@@ -1,11 +1,10 @@
-// The files of the log: `<sequence>-<index of the first entry that may be in it>.wal`, both as 16
-// hexadecimal digits. A directory holds a run of sequence numbers without gaps; older files were
-// purged.
+// WAL segment names: `<sequence>-<first index>.wal`, each as 16 hexadecimal digits. Sequence
+// numbers in a directory are contiguous, because segments are purged oldest first.
 
 import type { Disk } from "../../io/io.ts";
 import { DamagedError } from "../damaged-error.ts";
 
-/** etcd's segment size: a write that reaches it begins the next file. */
+/** etcd's segment size. The WAL rotates after the write that reaches it. */
 export const SEGMENT_BYTES = 64_000_000;
 
 export interface SegmentName {
@@ -46,8 +45,8 @@ export function hasWal(disk: Disk, directory: string): boolean {
 }
 
 /**
- * Returns the segments that hold the entries after `index`, from the last one that begins at or
- * before it. @throws WalError when no segment does, or when one is missing in between
+ * Returns the segments needed to read the entries after `index`.
+ * @throws WalError if the first of them is missing or the sequence has a gap
  */
 export function selectSegments(disk: Disk, directory: string, index: number): SegmentName[] {
   const all = listSegments(disk, directory);
@@ -64,7 +63,7 @@ export function selectSegments(disk: Disk, directory: string, index: number): Se
   return selected;
 }
 
-/** Thrown for a damaged log: the member must not start on it. */
+/** Thrown for a corrupted WAL, which prevents the member from starting. */
 export class WalError extends DamagedError {
   override readonly name: string = "WalError";
   readonly path: string;

@@ -1,15 +1,16 @@
-// The write-ahead log, in etcd's files. Everything that raft must not forget goes through `append`:
+// The write-ahead log (WAL), in etcd's file format. All of raft's durable state goes through
+// `append`:
 //
 //   append(entries, state) ─► RecordEncoder ─► one write on an O_DSYNC file ─► done
 //                                                   │ reached 64 MB
 //                                                   └► next segment (segment-files.ts) ─► done
 //
-// One group is written at a time; what arrives meanwhile is raft's next Ready, which gives group
-// commit. A hard state that changes only the commit index waits for the next write, as in etcd:
-// after a crash raft learns the commit index again.
+// Only one write is in flight at a time. Whatever arrives meanwhile forms raft's next Ready, which
+// provides group commit. As in etcd, a hard state that changes only the commit index is buffered
+// until the next write, because raft relearns the commit index after a crash.
 //
-// After a failed write the content of the disk is unknown: the log accepts no more, and the member
-// must stop.
+// After a failed write, the state of the disk is unknown. The WAL then rejects all further writes,
+// and the member must exit.
 
 import { dirname } from "node:path/posix";
 import { assert } from "../../base/assert.ts";
@@ -30,18 +31,18 @@ import { RecordEncoder, type WalEntry } from "./record.ts";
 import { SEGMENT_BYTES, segmentName } from "./segment.ts";
 import { SegmentFiles } from "./segment-files.ts";
 
-/** etcd warns about a slower sync. */
+/** etcd's threshold for the slow fdatasync warning. */
 const SLOW_SYNC_MS = 1000;
 
 interface Group {
   readonly entries: readonly WalEntry[];
   readonly hardState: HardState | undefined;
   readonly done: Done;
-  /** A snapshot with which the log starts over. */
+  /** The snapshot to reset the WAL to. */
   readonly base?: SnapshotRecord;
 }
 
-/** Copied and summed in one turn: takes about a millisecond. */
+/** Bytes to copy and checksum per event-loop iteration, which takes about a millisecond. */
 const ENCODED_PER_TURN_BYTES = 1024 * 1024;
 
 export class Wal {
@@ -55,7 +56,7 @@ export class Wal {
   readonly #files: SegmentFiles;
   #lastIndex: number;
   #sizeBytes: number;
-  /** The last hard state, written or not, for the beginning of the next segment. */
+  /** The latest hard state, possibly unwritten. Each new segment starts with it. */
   #state: HardState | undefined;
   #stateIsBuffered = false;
   readonly #snapshots: SnapshotRecords;
@@ -69,8 +70,8 @@ export class Wal {
   #failure: Error | undefined;
 
   /**
-   * Creates a log with `metadata` in it, in a directory without a log. The directory may exist and
-   * have other files: it may be a volume of its own, which cannot be replaced.
+   * Creates a WAL that contains `metadata`. The directory may already exist and contain other
+   * files, because it may be a mount point, which cannot be replaced.
    */
   static create(options: WalOptions, metadata: Uint8Array): Wal {
     const { disk, directory } = options;
@@ -83,7 +84,7 @@ export class Wal {
     encoder.addSnapshot({ index: 0, term: 0 });
     const file = disk.open(`${path}.tmp`, { mode: "create" });
     try {
-      // Sparse: writing 64 MB of zeros would delay the start, and a short log does not need them.
+      // Leave the file sparse. Zeroing 64 MB would delay startup, and a small WAL does not benefit.
       file.truncate(options.segmentBytes ?? SEGMENT_BYTES);
       file.writeNow(encoder.view(), 0);
       file.syncNow();
@@ -97,8 +98,10 @@ export class Wal {
   }
 
   /**
-   * Opens the log for appending and returns its content after the snapshot `from`. Removes the end
-   * of an interrupted write. @throws WalError when the log is damaged, Error when it is in use
+   * Opens the WAL for appending, repairs a torn final write, and returns the contents after the
+   * snapshot `from`.
+   * @throws WalError if the WAL is corrupted
+   * @throws Error if another process has it locked
    */
   static open(
     options: WalOptions,
@@ -108,7 +111,7 @@ export class Wal {
     return Job.finish(Wal.opening(options, from, wish));
   }
 
-  /** `open` in steps. */
+  /** The incremental form of `open`. */
   static *opening(
     options: WalOptions,
     from: WalSnapshot,
@@ -122,8 +125,8 @@ export class Wal {
           `write-ahead log ${directory}: another process uses it; stop that one first`,
         );
       }
-      // A killed process may have renamed files without syncing. This process builds on what it
-      // finds, so that must not be lost later.
+      // A killed process may have renamed files without syncing. Make that durable before relying
+      // on it.
       disk.syncDirectory(directory);
       disk.syncDirectory(dirname(directory));
       const { contents, tail } = yield* readingLog(disk, directory, from, wish);
@@ -152,12 +155,12 @@ export class Wal {
     this.#lastIndex = Math.max(contents.lastIndex, newest, tail.segment.firstIndex - 1);
   }
 
-  /** When the present write began, or the last one. */
+  /** The start time of the current or most recent write, on the monotonic clock. */
   get writeBeganMs(): number {
     return this.#writeBeganMs;
   }
 
-  /** The size of everything appended since the snapshot with which the log was opened. */
+  /** The bytes appended since the snapshot that the WAL was opened at. */
   get sizeBytes(): number {
     return this.#sizeBytes;
   }
@@ -177,9 +180,9 @@ export class Wal {
   }
 
   /**
-   * Makes entries and hard state durable, then calls `done`. Only one append may run at a time.
-   * Without entries and `mustSync` the state waits for the next write, and `done` is called at
-   * once.
+   * Makes the entries and hard state durable, then calls `done`. Only one append may be in
+   * progress. If there are no entries and `mustSync` is false, the hard state is buffered until the
+   * next write and `done` is called synchronously.
    */
   append(
     entries: readonly WalEntry[],
@@ -209,9 +212,9 @@ export class Wal {
   }
 
   /**
-   * Replaces the content of the log by a snapshot from a leader. The log continues behind it in a
-   * new segment, which appears completely or not at all. Entries that this member had beyond the
-   * snapshot must not reappear, because they may differ from the committed ones.
+   * Resets the WAL so that it continues after a snapshot from the leader, by atomically starting a
+   * new segment. This discards any entries beyond the snapshot, which must not reappear because
+   * they may conflict with committed entries.
    */
   startOver(base: SnapshotRecord, hardState: HardState, done: Done): void {
     assert(
@@ -230,8 +233,8 @@ export class Wal {
   }
 
   /**
-   * Records that the state at this index is stored elsewhere. When `done` is called the record is
-   * durable, or was skipped because the log has a newer snapshot.
+   * Appends a snapshot record. When `done` is called, the record is durable or was skipped because
+   * the WAL has a newer snapshot.
    */
   saveSnapshot(snapshot: SnapshotRecord, done: Done): void {
     const isComplete = snapshot.index === 0 || snapshot.confState !== undefined;
@@ -245,19 +248,19 @@ export class Wal {
     if (!this.#isWriting && this.#snapshots.areWaiting) this.#write([], undefined, undefined);
   }
 
-  /** Allows the removal of entries before `index`. */
+  /** Allows segments that contain only entries before `index` to be purged. */
   release(index: number): void {
     this.#files.release(index);
   }
 
-  /** Removes the oldest released segments while there are more than `segmentsMax`. */
+  /** Deletes the oldest released segments until `maxSegments` remain. */
   purge(segmentsMax: number): void {
     this.#files.purge(segmentsMax);
   }
 
   /**
-   * Writes the held-back state synchronously. No append may be running; a snapshot record that is
-   * being written still completes, and later ones are dropped, because the member has stopped.
+   * Flushes the buffered hard state synchronously and closes the WAL. No append may be in progress.
+   * An in-flight snapshot record still completes, and later records are dropped.
    */
   close(): void {
     assert(!this.#isAppending, "close of a log while it is appended to");
@@ -273,7 +276,7 @@ export class Wal {
     this.#lock.close();
   }
 
-  /** A lost commit index is learned again, so a failure here does not matter. */
+  /** A failure here is harmless, because raft relearns the commit index. */
   #writeLastState(): void {
     this.#encoder.addState(this.#state!);
     this.#stateIsBuffered = false;
@@ -291,7 +294,7 @@ export class Wal {
   ): void {
     const encoder = this.#encoder;
     if (this.#stateIsBuffered) {
-      // A snapshot record must not be found without the hard state that committed it.
+      // A snapshot record must be preceded by the hard state that committed it.
       const isNeeded = hardState === undefined || this.#snapshots.areWaiting;
       if (isNeeded) encoder.addState(this.#state!);
       this.#stateIsBuffered = false;
@@ -306,7 +309,10 @@ export class Wal {
     this.#encode(entries, 0, hardState);
   }
 
-  /** Encodes and writes the entries from `next` on; if they are large, encodes some per turn. */
+  /**
+   * Encodes the entries from index `next`, yielding to the event loop if they are large, then
+   * writes.
+   */
   #encode(entries: readonly WalEntry[], next: number, hardState: HardState | undefined): void {
     const encoder = this.#encoder;
     const endBytes = encoder.length + ENCODED_PER_TURN_BYTES;
@@ -351,7 +357,8 @@ export class Wal {
     this.#encoder.reset();
     if (error !== null) this.#failure = error;
     const done = this.#done;
-    // Take them first: `done` may begin the next write, whose snapshot records are not durable yet.
+    // Take these first, because `done` may start a write whose snapshot records are not yet
+    // durable.
     const snapshotsDone = this.#snapshots.takeWritten();
     this.#done = undefined;
     if (done !== undefined) {
@@ -375,7 +382,7 @@ export class Wal {
     else if (this.#snapshots.areWaiting) this.#write([], undefined, undefined);
   }
 
-  /** Fails everything that waited for the failed write. */
+  /** Fails all requests that were queued behind the failed write. */
   #refuse(error: Error): void {
     const waiting = this.#waiting;
     const snapshotsDone = this.#snapshots.takeWaiting();
@@ -387,9 +394,9 @@ export class Wal {
     for (const snapshotDone of snapshotsDone) snapshotDone(error);
   }
 
-  /** Continues in the next segment; with `base`, the log starts over there. */
+  /** Rotates to the next segment. With `base`, the new segment resets the WAL to that snapshot. */
   #cut(base?: SnapshotRecord): void {
-    // Reading from the base on begins with this segment.
+    // Naming the segment after the base makes replay from that snapshot start here.
     const firstIndex = base === undefined ? this.#lastIndex + 1 : base.index;
     const header = (): Uint8Array => {
       const encoder = this.#encoder;
@@ -405,12 +412,13 @@ export class Wal {
   }
 }
 
-// A power failure during a write leaves a torn record behind the last good one. The write was never
-// acknowledged, so the record may be removed; a copy of the file is kept beside it.
+// Torn write repair. A power failure during a write leaves a partial record after the last valid
+// record. The write was never acknowledged, so it is safe to truncate. The original segment is kept
+// as a `.broken` file.
 
 const COPY_BYTES = 1024 * 1024;
 
-/** Truncates the last file of the log behind its last good record, durably. */
+/** Durably truncates the last segment after its last valid record. */
 function repairTail(disk: Disk, log: Logger, directory: string, tail: WalTail): void {
   const path = `${directory}/${tail.segment.name}`;
   const copyPath = `${path}.broken`;
@@ -440,7 +448,7 @@ function copyFile(disk: Disk, source: File, path: string): void {
       const length = source.read(buffer, at);
       if (length === 0) break;
       const piece = buffer.subarray(0, length);
-      // Most of such a file is zeros, which need not be written.
+      // Most of the segment is zeros, which can stay sparse.
       if (piece.some((byte) => byte !== 0)) copy.writeNow(piece, at);
       at += length;
     }
@@ -451,15 +459,12 @@ function copyFile(disk: Disk, source: File, path: string): void {
   }
 }
 
-// Snapshot records on their way into the log. The newest record is where a member starts, so none
-// may follow a newer one: the entries after the older snapshot are gone, and the member would not
-// start again. That can happen when the member saves a snapshot of its own while the database of
-// its leader takes the place of all it has.
-//
-//   add ─► waiting ─ encode ─► being written ─ written ─► done
-//             └ a newer snapshot starts the log over ───► done, without a record
+// The queue of snapshot records. A member starts from the newest record, so an older record must
+// never follow a newer record: its entries are gone, and the member could not restart. That race
+// occurs when a member takes a local snapshot while it installs a snapshot from the leader. A
+// queued record that has been superseded completes without being written.
 
-/** The position of a snapshot. A configuration without `autoLeave` is written without it. */
+/** The position of a snapshot. `autoLeave` is encoded only if it is set in `confState`. */
 interface SnapshotRecord {
   readonly index: number;
   readonly term: number;
@@ -476,7 +481,7 @@ export class SnapshotRecords {
   #waiting: Waiting[] = [];
   #beingWritten: Done[] = [];
 
-  /** `newestIndex` is that of the newest snapshot in the log. */
+  /** `newestIndex` is the index of the newest snapshot in the WAL. */
   constructor(newestIndex: number) {
     this.#newestIndex = newestIndex;
   }
@@ -499,7 +504,7 @@ export class SnapshotRecords {
     this.#waiting.push({ snapshot, done });
   }
 
-  /** The log starts over with `base`: older records that still wait are left out. */
+  /** Drops the queued records that are older than `base`. */
   startOver(base: SnapshotRecord): void {
     this.#newestIndex = base.index;
     const waiting = this.#waiting;
@@ -518,14 +523,14 @@ export class SnapshotRecords {
     return lastIndex;
   }
 
-  /** Returns the callbacks of the records encoded last, to call when these are written. */
+  /** Removes and returns the callbacks of the records in the completed write. */
   takeWritten(): readonly Done[] {
     const written = this.#beingWritten;
     this.#beingWritten = [];
     return written;
   }
 
-  /** Returns the callbacks of the waiting records, which will not be written. */
+  /** Removes and returns the callbacks of the queued records, which will not be written. */
   takeWaiting(): readonly Done[] {
     const waiting = this.#waiting.map(({ done }) => done);
     this.#waiting = [];
@@ -543,11 +548,11 @@ export interface WalOptions {
   readonly durable?: boolean;
 }
 
-/** 1 ms to 8 s, as etcd's. */
+/** 1 ms to 8 s, the same buckets as etcd. */
 const SECONDS_BOUNDS = exponentialBounds(0.001, 2, 14);
 
 export class WalMetrics {
-  /** `etcd_disk_wal_fsync_duration_seconds`: write and sync are one call here. */
+  /** `etcd_disk_wal_fsync_duration_seconds`. With O_DSYNC, this equals the write duration. */
   readonly syncSeconds: Histogram = new Histogram(SECONDS_BOUNDS);
   /** `etcd_disk_wal_write_duration_seconds`. */
   readonly writeSeconds: Histogram = new Histogram(SECONDS_BOUNDS);
