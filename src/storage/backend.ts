@@ -194,14 +194,14 @@ export class Backend {
   put(bucket: string, key: Uint8Array, value: Uint8Array): void {
     assert(
       bucket !== Bucket.key && key.length > 0,
-      "put of a record or an empty key through the small buckets",
+      "put to the key bucket or with an empty key",
       bucket,
     );
     this.#queue.change().change(bucket, key, value);
   }
 
   delete(bucket: string, key: Uint8Array): void {
-    assert(bucket !== Bucket.key, "record deleted by its key");
+    assert(bucket !== Bucket.key, "delete from the key bucket must use deleteRecord");
     this.#queue.change().change(bucket, key, undefined);
   }
 

@@ -208,7 +208,7 @@ export class RecordBatch {
     if (index > 0) {
       const last = this.mainAt(index - 1);
       const grows = main > last || (main === last && sub > this.subAt(index - 1));
-      assert(grows, "record is not newer than the last: main revisions", main, last);
+      assert(grows, "record revision is not increasing (main, previous main)", main, last);
     }
     const keySize = tombstone ? TOMBSTONE_BYTES : REVISION_BYTES;
     const start = this.#chunks.reserve(keySize + valueBytes);

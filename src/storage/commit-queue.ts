@@ -218,8 +218,8 @@ export class CommitQueue {
 
   /** See `Backend.replaceBy`. */
   replaceBy(from: Store, isFree: () => boolean, done: () => void): void {
-    assert(!this.#isPartial, "the database is replaced while an entry is half applied");
-    assert(this.#replacement === undefined, "the database is replaced twice at a time");
+    assert(!this.#isPartial, "database replaced while an entry is partially applied");
+    assert(this.#replacement === undefined, "database replacement is already in progress");
     this.#replacement = { from, isFree, done };
     this.#replaceWhenFree();
   }
@@ -232,7 +232,7 @@ export class CommitQueue {
       return;
     }
     assert(this.#state === "open", "the backend is closed twice");
-    assert(!this.#isPartial, "the backend is closed while an entry is half applied");
+    assert(!this.#isPartial, "backend closed while an entry is partially applied");
     this.defragmentation.close();
     this.#state = "closing";
     this.commit(() => {
@@ -573,7 +573,7 @@ export class CommitJob {
   #afterWrites(): void {
     if (this.#commit === undefined || this.#writesInFlight > 0) return;
     const left = this.#runs.length - this.#nextRun;
-    assert(left === 0, "commit ends before all pages are written: runs left", left);
+    assert(left === 0, "commit finished with unwritten runs", left);
     const { metaPage, metaPosition } = this.#commit;
     const { file } = this.#options.store;
     this.#sync(() => {

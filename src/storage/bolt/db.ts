@@ -135,7 +135,7 @@ export class Db {
   }
 
   begin(): Tx {
-    assert(this.#tx === undefined, "a write transaction is under way");
+    assert(this.#tx === undefined, "a write transaction is already in progress");
     this.freelist.release();
     this.#unusedBefore = this.freelist.unusedPageCount;
     this.#tx = new Tx(this);
@@ -144,7 +144,7 @@ export class Db {
 
   /** Publishes a durable transaction as the latest state. This invalidates its `Run` buffers. */
   committed(tx: Tx): void {
-    assert(tx === this.#tx, "another transaction is under way");
+    assert(tx === this.#tx, "committed transaction is not the active transaction");
     this.#tx = undefined;
     for (const { start, count } of tx.output.written) this.cache.forget(start, count);
     tx.memory.release();

@@ -209,7 +209,12 @@ export function writeNode(
     element += ELEMENT_BYTES;
   }
   copy(source, sourceStart, sourceEnd, bytes, dataStart);
-  assert(data <= at + target.length, "page is larger than its place", data - at, target.length);
+  assert(
+    data <= at + target.length,
+    "page overflows its slot (size, slot size)",
+    data - at,
+    target.length,
+  );
   bytes.fill(0, data, at + target.length);
 }
 

@@ -77,7 +77,7 @@ export class Tx implements TreeStore {
 
   /** Reads a page of the previous committed state. */
   readPage(id: number): Page {
-    assert(!this.isFresh(id), "a transaction reads a page that it has written", id);
+    assert(!this.isFresh(id), "transaction read a page that it has written", id);
     const { cache } = this.#db;
     return cache.cached(id) ?? this.memory.readPage(cache.source, this.pageSize, id);
   }

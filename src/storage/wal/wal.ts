@@ -192,7 +192,7 @@ export class Wal {
   ): void {
     assert(
       !this.#isAppending && !this.#isClosed,
-      "append to a log that is closed or still being written",
+      "WAL append while closed or while another append is in progress",
     );
     if (this.#failure !== undefined) {
       done(this.#failure);
@@ -219,7 +219,7 @@ export class Wal {
   startOver(base: SnapshotRecord, hardState: HardState, done: Done): void {
     assert(
       !this.#isAppending && !this.#isClosed,
-      "append to a log that is closed or still being written",
+      "WAL reset while closed or while an append is in progress",
     );
     assert(base.confState !== undefined, "snapshot record without a configuration");
     if (this.#failure !== undefined) {
@@ -263,7 +263,7 @@ export class Wal {
    * An in-flight snapshot record still completes, and later records are dropped.
    */
   close(): void {
-    assert(!this.#isAppending, "close of a log while it is appended to");
+    assert(!this.#isAppending, "WAL closed while an append is in progress");
     this.#isClosed = true;
     if (!this.#isWriting) this.#closeFiles();
   }
