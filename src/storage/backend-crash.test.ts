@@ -1,6 +1,6 @@
-// The power fails at random moments, again and again. After each crash the database must be sound
-// and hold the state after exactly one entry of the log, not older than the last commit that was
-// reported.
+// Crash tests with repeated power failures at random times. After each crash, the database must be
+// valid and match the state after some complete raft entry, no older than the last acknowledged
+// commit.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -12,7 +12,7 @@ import type { Clock, Disk, Done, File, OpenOptions } from "../io/io.ts";
 import { Backend } from "./backend.ts";
 
 const PATH = "/data/db";
-/** `SEEDS=1000 node --test …` runs more seeds, which find more. */
+/** Set `SEEDS=1000` for a more thorough run. */
 const { SEEDS: seedsText = "24" } = process.env;
 const SEEDS = Number(seedsText);
 const CRASHES_PER_SEED = 6;
@@ -23,7 +23,7 @@ type Change =
   | { readonly kind: "put"; readonly key: string; readonly value: string }
   | { readonly kind: "delete"; readonly key: string };
 
-/** What the database must hold after some number of entries. */
+/** The expected database contents after a given number of entries. */
 class Model {
   readonly records = new Map<string, string>();
   readonly entries = new Map<string, string>();
@@ -38,7 +38,7 @@ class Model {
   }
 }
 
-/** The log: entry n is at place n − 1; the index is the main revision of its records. */
+/** A random raft log. Entry n is at position n − 1, and its records have main revision n. */
 class Log {
   readonly entries: Change[][] = [];
   readonly #random: SimRandom;
@@ -128,16 +128,13 @@ function verify(backend: Backend, model: Model): void {
 
 interface Tally {
   crashes: number;
-  /**
-   * Counts the crashes after which the last entries were there, and those after which they were
-   * not.
-   */
+  /** Counts the crashes that lost the latest entries and those that did not. */
   complete: number;
   behind: number;
   defragmented: number;
 }
 
-/** Runs one machine that crashes again and again. @throws when a check fails */
+/** Simulates one host through repeated crashes. @throws if a check fails */
 function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tally): void {
   const world = new SimWorld(seed);
   const random = world.random.fork("test");
@@ -192,8 +189,8 @@ function run(seed: number, wrap: (disk: Disk, clock: Clock) => Disk, tally: Tall
     } catch (error) {
       if (!(error instanceof PowerLoss) && !isPlanned(error)) throw error;
     }
-    // After a failed sync the system's cache may hold data that no later sync writes, and a new
-    // process cannot tell. So the machine has to be restarted, not only the process.
+    // After a failed sync, the OS page cache may hold data that no later sync will write, and a new
+    // process cannot detect that. So restart the host, not only the process.
     if (!isFatal && random.oneIn(4)) machine.kill();
     else machine.crash();
     tally.crashes++;
@@ -214,13 +211,13 @@ test("after a crash the database holds exactly one state, no older than the last
     }
   }
   assert.equal(tally.crashes, SEEDS * CRASHES_PER_SEED);
-  // The test proves something only if it reached these situations.
+  // Make sure that the test exercised both outcomes.
   assert.ok(tally.behind > SEEDS, `${tally.behind} times something was lost`);
   assert.ok(tally.complete > SEEDS / 4, `${tally.complete} times nothing was lost`);
   assert.ok(tally.defragmented > SEEDS / 4, `${tally.defragmented} defragmentations`);
 });
 
-/** A disk that reports a sync without doing it: the first sync of each commit, or the second. */
+/** A disk that silently skips either the first or the second sync of each commit. */
 class LyingDisk implements Disk {
   readonly #disk: Disk;
   readonly #clock: Clock;

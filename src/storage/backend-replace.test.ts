@@ -1,4 +1,4 @@
-// Replacing an open database by another one.
+// Tests replacing an open database, as when installing a snapshot.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -32,7 +32,7 @@ class Bench {
     });
   }
 
-  /** Opens a database that is to replace another one. */
+  /** Opens a replacement database. */
   store(path: string): Store {
     return openStore({ disk: this.disk, path });
   }

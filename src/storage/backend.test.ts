@@ -99,7 +99,7 @@ class Harness {
     this.backend = Backend.open(this.options);
   }
 
-  /** Ends the process; `change` may damage the file before the next one opens it. */
+  /** Kills the process. `change` may corrupt the file before it is reopened. */
   kill(change: () => void = () => {}): void {
     const machine = this.world.machine(1n);
     machine.kill();
@@ -412,7 +412,7 @@ test("a commit request also waits for all earlier changes", () => {
     h.backend.commit(() => order.push("third"));
   });
   h.backend.commit(() => order.push("with the second"));
-  // This is less than the commit interval: the commit does not wait for the clock.
+  // This is shorter than the commit interval, so the commit cannot be timer-driven.
   h.world.runFor(50);
   assert.deepEqual(order, ["first 1", "second 2", "with the second", "third"]);
 });
@@ -852,7 +852,7 @@ test("the opening of another program's database need not wait for its free pages
   const harness = new Harness(1, { waitsForFreeMs: 0 });
   makeMostlyFree(harness);
   const { sizeBytes } = harness.backend;
-  // The harness looks for a mark only in large files, so this one counts as another program's.
+  // The harness reads the commit hint only for large files, so this file appears to be etcd's.
   harness.kill();
   assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
   harness.backend.expectInUse(sizeBytes / 4);

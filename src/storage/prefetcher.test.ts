@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { SimWorld } from "../../test/simulation/world.ts";
 import { Prefetcher } from "./prefetcher.ts";
 
-/** Returns a prefetcher of a file that is never in memory. The test ends each fetch. */
+/** Returns a prefetcher for a file that is never cached. The test completes each fetch manually. */
 function cold() {
   const { disk } = new SimWorld(1).machine(1n);
   const file = disk.open("/db", { mode: "create" });

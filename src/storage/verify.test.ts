@@ -42,7 +42,7 @@ class Database {
     assert.ok(this.world.runUntil(() => isDone, 10_000));
   }
 
-  /** Commits new records, deletes one of them again, and changes the small buckets. */
+  /** Commits new records, deletes one of them, and changes the other buckets. */
   write(count: number): void {
     const { backend } = this;
     for (let n = 0; n < count; n++) {
@@ -58,7 +58,7 @@ class Database {
     this.wait((done) => backend.commit(done));
   }
 
-  /** Reopens the file after a commit that knows nothing of checksums, as etcd's would be. */
+  /** Reopens the file after a commit that ignores the checksums, as etcd's commits do. */
   writeAsEtcd(): void {
     this.wait((done) => this.backend.close(done));
     const store = openStore({ disk: this.io.disk, path: PATH });

@@ -8,7 +8,7 @@ import { type PageSource, viewOf, writeHeader } from "./page.ts";
 
 const PAGE_SIZE = 4096;
 
-/** A hand-made file: pages from 2 on. */
+/** A hand-built file, starting at page 2. */
 class Pages implements PageSource {
   readonly bytes: Uint8Array;
 

@@ -17,8 +17,7 @@ function sourceOf(bytes: Uint8Array): PageSource {
 }
 
 /**
- * Returns a file whose freelist begins at page 4 and has these ids; a large count is in the first
- * word.
+ * Returns a file with a freelist of these IDs at page 4. A large count goes in the first element.
  */
 function fileWithFreelist(
   ids: readonly number[],
@@ -91,7 +90,7 @@ test("an impossible freelist is refused", () => {
   assert.throws(() => freeOf(tooLong), /freelist: too long/);
 });
 
-/** A file of twelve gigabytes in which only written pages take memory. */
+/** A sparse 12 GB file. Only written pages use memory. */
 class SparseFile implements PageSource {
   readonly #pages = new Map<number, Uint8Array>();
 

@@ -5,7 +5,7 @@ import { PageCache, ReadAhead } from "./page-cache.ts";
 
 const PAGE = 64;
 
-/** A file whose pages contain their number and version; it counts the reads. */
+/** A file that counts reads. Each page contains its ID and a version. */
 function bench(pages: number) {
   const bytes = new Uint8Array(pages * PAGE);
   for (let id = 0; id < pages; id++) bytes.fill(id % 200, id * PAGE, (id + 1) * PAGE);

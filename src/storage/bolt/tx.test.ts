@@ -41,7 +41,7 @@ class TestDb {
   readonly file: MemoryFile;
   db: Db;
   shrink: Shrink | undefined;
-  /** Called when half of a transaction is written, as if the power failed then. */
+  /** Called when a transaction is half written, to simulate a power failure at that point. */
   halfway: (() => void) | undefined;
 
   constructor(pageSize = 4096) {
@@ -68,7 +68,7 @@ class TestDb {
     this.check();
   }
 
-  /** Returns the state before the last commit, which a start finds if the last meta is damaged. */
+  /** Returns the previous state, which is what opens if the newest meta page is corrupted. */
   older(): View {
     const bytes = this.file.bytes.slice();
     const at = (this.db.view.meta.txid % 2) * this.db.pageSize + 16;
@@ -76,7 +76,7 @@ class TestDb {
     return new Db(new MemoryFile(bytes)).view;
   }
 
-  /** Makes the file as small as it can be. Returns the number of transactions that it took. */
+  /** Shrinks the file as far as possible. Returns the number of transactions used. */
   shrinkToEnd(workMax: number): number {
     this.shrink = new Shrink(this.db);
     let count = 0;
@@ -111,7 +111,7 @@ function remove(tx: Tx, bucket: string, key: string): boolean {
   return tx.bucket(bucket).delete(bytes, 0, bytes.length) !== undefined;
 }
 
-/** Returns the entries in the order of the bucket. */
+/** Returns the entries in key order. */
 function content(view: View, bucket: string): Map<string, string> {
   const entries = new Map<string, string>();
   const source = view.bucket(bucket);

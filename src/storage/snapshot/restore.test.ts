@@ -52,7 +52,7 @@ class Bench {
     this.world.runUntil(() => closed);
   }
 
-  /** Makes a backup with keys a and b, b deleted again, a member to be removed, and the hash. */
+  /** Creates a backup with its hash, containing key a, deleted key b, and one old member. */
   makeBackup(path: string, options: { hash?: boolean } = {}): void {
     const backend = this.open(path);
     const put = (main: number, key: string, value: string, tombstone = false): void => {

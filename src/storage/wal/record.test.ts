@@ -27,7 +27,7 @@ function readBack(bytes: Uint8Array): { type: number; data: string }[] {
   return records;
 }
 
-/** Node and cluster id of a member that etcd 3.7.4 bootstrapped, and its first records. */
+/** The member ID, cluster ID and first records of a member bootstrapped by etcd 3.7.4. */
 const NODE = 0x9174365267f7af9n;
 const CLUSTER = 0xdd99a29d612ae0f6n;
 const CONF_CHANGE =

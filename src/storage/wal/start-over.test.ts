@@ -1,4 +1,4 @@
-// A snapshot from a leader replaces a log: after a crash either all of it is there or nothing.
+// Tests resetting the WAL to a leader's snapshot, which must be atomic across crashes.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
@@ -45,7 +45,7 @@ class Bench {
     return { disk, clock, log: silentLogger, directory: "/m/wal", segmentBytes: 8192 };
   }
 
-  /** Begins a log with uncommitted entries beyond the snapshot. */
+  /** Creates a WAL with uncommitted entries beyond the snapshot. */
   begin(): Wal {
     const wal = Wal.create(this.options(), Uint8Array.of(8, 1, 16, 2));
     this.append(wal, entries(1, 120, 2), { term: 2, vote: 1n, commit: 90 });

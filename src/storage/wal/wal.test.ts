@@ -52,7 +52,7 @@ class Bench {
     if (result !== null) throw result;
   }
 
-  /** Runs until no operation is under way. */
+  /** Runs until no operation is in progress. */
   rest(): void {
     this.world.runUntil(() => false);
   }
@@ -66,7 +66,7 @@ class Bench {
     assert.ok(this.world.runUntil(() => done));
   }
 
-  /** Returns what a new process finds after this one was killed. */
+  /** Kills the process and returns what a new process reads. */
   contents(from?: WalSnapshot): ReturnType<typeof readLog>["contents"] {
     return readLog(this.disk, "/m/wal", from ?? NO_SNAPSHOT).contents;
   }
@@ -185,8 +185,8 @@ describe("Wal", () => {
     const names = bench.disk.list("/m/wal").filter((name) => name.endsWith(".wal"));
     assert.deepEqual(names.slice(0, 3), [
       "0000000000000000-0000000000000000.wal",
-      // The first segment is sparse; the log leaves it when a quarter is used and the next one is
-      // filled.
+      // The first segment is sparse, so the WAL rotates once a quarter of it is used and the next
+      // segment is preallocated.
       "0000000000000001-0000000000000004.wal",
       "0000000000000002-000000000000000c.wal",
     ]);
@@ -215,7 +215,7 @@ describe("Wal", () => {
       bench.rest();
       bench.append(wal, [entry(++index)]);
       assert.equal(segments(), expected);
-      // A filled segment is used to its end.
+      // A preallocated segment is used in full.
       for (let at = 0; at < 3; at++) bench.append(wal, [entry(++index, 1, megabyte)]);
       bench.rest();
       bench.append(wal, [entry(++index)]);
@@ -493,7 +493,7 @@ describe("Wal", () => {
       bench.world.runFor(1);
       wal.release(index);
     }
-    // A segment that is not ready is replaced by a new one, and its blocks have to be freed.
+    // If a recycled segment is not ready in time, it is deleted and replaced, which is slow.
     assert.equal(made, 0);
     wal.close();
   });
@@ -503,7 +503,7 @@ describe("Wal", () => {
     const wal = bench.create();
     wal.purge(2);
     const check = (): void => {
-      // After a kill, etcd continues in the files of these names without truncating them.
+      // After a crash, etcd reuses files with these names without truncating them.
       for (const name of ["0.tmp", "1.tmp"]) {
         const path = `/m/wal/${name}`;
         if (!bench.disk.exists(path)) continue;

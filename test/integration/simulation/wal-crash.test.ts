@@ -1,6 +1,5 @@
-// Random operations on a disk that crashes again and again: everything acknowledged must be there
-// afterwards, and nothing that was never appended. Then the same with planted bugs, which the check
-// must find.
+// Crash tests with random operations. After each crash, the WAL must contain everything that was
+// acknowledged and nothing that was never appended. The same check must then detect injected bugs.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
@@ -61,7 +60,7 @@ const openProperly: Opener = (options) => {
   return { ...Wal.open(options, from), from };
 };
 
-/** One step of the history: the content of the log after everything up to here was written. */
+/** One step of the history: the WAL's contents after all writes up to this point. */
 interface Step {
   readonly entries: readonly WalEntry[];
   readonly state: HardState;
@@ -75,7 +74,7 @@ class Run {
   readonly #random: SimRandom;
   readonly #mistakes: Mistakes;
   readonly #segmentBytes: number;
-  /** The expected records in order; the first ones must be there, the others may. */
+  /** The history in order. A prefix is acknowledged and must survive, and the rest may survive. */
   #steps: Step[] = [{ entries: [], state: { term: 0, vote: 0n, commit: 0 }, snapshots: [] }];
   #acknowledged = 0;
   #wal: Wal | undefined;
@@ -94,7 +93,7 @@ class Run {
     this.#disk.syncDirectory("/");
   }
 
-  /** Opens the log, checks it, and works until the power fails or the process is killed. */
+  /** Opens and checks the WAL, then writes until the power fails or the process is killed. */
   round(): void {
     let hasPower = true;
     try {
@@ -148,7 +147,7 @@ class Run {
     this.#acknowledged = 0;
   }
 
-  /** Appends random records, and again when they are done. */
+  /** Keeps appending random records. */
   #work(): void {
     const wal = this.#wal;
     if (wal === undefined) return;
@@ -156,14 +155,14 @@ class Run {
     const last = this.#steps.at(-1)!;
     if (random.oneIn(6) && this.#mistakes.open === undefined) this.#snapshot(wal, last);
     if (random.oneIn(10)) {
-      // As a member does: only what a durable snapshot record covers.
+      // Like a real member, release only what a durable snapshot record covers.
       wal.release(this.#steps[this.#acknowledged]!.snapshots.at(-1)?.index ?? 0);
       wal.purge(1 + random.below(3));
     }
     const kept = Math.max(last.state.commit, last.snapshots.at(-1)?.index ?? 0);
     const overwrites = random.oneIn(6);
     const start = overwrites ? kept + random.below(last.entries.length - kept + 1) : Infinity;
-    // A torn group may have left entries of a term whose state was lost.
+    // A torn write may have left entries from a term whose hard state was lost.
     const known = Math.max(1, last.state.term, last.entries.at(-1)?.term ?? 0);
     const term = known + (overwrites || random.oneIn(10) ? 1 : 0);
     const entries: WalEntry[] = [];

@@ -1,4 +1,4 @@
-// Durable bytes that have changed: the member must refuse to start, and must not mistake the damage
+// Tests corruption of durable data. The WAL must fail to open, and must not mistake the corruption
 // for a torn write.
 
 import assert from "node:assert/strict";
@@ -17,7 +17,7 @@ const METADATA = Uint8Array.from([8, 1, 16, 2]);
 const SEGMENT_BYTES = 16 * 1024;
 const [FIRST, SECOND] = [`/w/${segmentName(0, 0)}`, `/w/${segmentName(1, 7)}`];
 
-/** Makes two segments: the first ends with its data, the second has zeros behind it. */
+/** Creates two segments. The first ends at its last record, and the second has trailing zeros. */
 function makeLog(tailBytes: number = SEGMENT_BYTES): {
   disk: SimDisk;
   lengths: Record<string, number>;
@@ -95,7 +95,7 @@ describe("a damaged write-ahead log", () => {
           disk.flipBit(path, bit);
         }
       }
-      // Harmless are padding and the checksum record at the beginning of the first file.
+      // Flips in padding and in the first segment's CRC record are harmless.
       assert.ok(harmless < 1500, `${harmless}`);
     });
   }
