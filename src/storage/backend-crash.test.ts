@@ -201,7 +201,7 @@ function isPlanned(error: unknown): boolean {
   return (error as NodeJS.ErrnoException).code === "EIO";
 }
 
-test("after a crash the database holds exactly one state, no older than the last commit", () => {
+test("a crash recovers a consistent state, no older than the last commit", () => {
   const tally: Tally = { crashes: 0, complete: 0, behind: 0, defragmented: 0 };
   for (let seed = 1; seed <= SEEDS; seed++) {
     try {
@@ -212,8 +212,8 @@ test("after a crash the database holds exactly one state, no older than the last
   }
   assert.equal(tally.crashes, SEEDS * CRASHES_PER_SEED);
   // Make sure that the test exercised both outcomes.
-  assert.ok(tally.behind > SEEDS, `${tally.behind} times something was lost`);
-  assert.ok(tally.complete > SEEDS / 4, `${tally.complete} times nothing was lost`);
+  assert.ok(tally.behind > SEEDS, `only ${tally.behind} crashes lost entries`);
+  assert.ok(tally.complete > SEEDS / 4, `only ${tally.complete} crashes lost nothing`);
   assert.ok(tally.defragmented > SEEDS / 4, `${tally.defragmented} defragmentations`);
 });
 

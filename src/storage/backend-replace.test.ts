@@ -25,7 +25,11 @@ class Bench {
   open(path: string, options: Pick<BackendOptions, "waitsForFreeMs"> = {}): Backend {
     const { clock, disk } = this.#io;
     return Backend.open({
-      ...{ clock, disk, path, log: silentLogger, ...options },
+      clock,
+      disk,
+      path,
+      log: silentLogger,
+      ...options,
       batchIntervalMs: 100,
       batchLimit: 10_000,
       onFatal: (error) => assert.fail(error),
@@ -64,7 +68,7 @@ function contentOf(backend: Backend): string {
   return Buffer.from(backend.get(Bucket.alarm, KEY) ?? []).toString();
 }
 
-test("the new content is there at once, and uncommitted changes are gone", () => {
+test("the new contents are visible immediately, and uncommitted changes are dropped", () => {
   const bench = new Bench();
   bench.make("/data/new", "new", 50);
   const backend = bench.open("/data/db");
@@ -86,7 +90,7 @@ test("the new content is there at once, and uncommitted changes are gone", () =>
   assert.equal(contentOf(bench.open("/data/db")), "after");
 });
 
-test("a defragmentation that waits for the free pages of the old file ends with the new", () => {
+test("a defragmentation waiting for the old file's freelist completes on the new file", () => {
   const bench = new Bench();
   bench.make("/data/new", "new", 50);
   const killed = bench.open("/data/killed");
@@ -141,7 +145,7 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
   assert.ok(Buffer.from(bytes).includes("old") && !Buffer.from(bytes).includes("new"));
 });
 
-test("the replaced database stays under another name that an operator gave it", () => {
+test("a hard link to the replaced database keeps the old contents", () => {
   const bench = new Bench();
   bench.make("/data/new", "new", 50);
   const backend = bench.open("/data/db");
@@ -153,7 +157,7 @@ test("the replaced database stays under another name that an operator gave it", 
   assert.equal(contentOf(bench.open("/data/kept")), "old");
 });
 
-test("a defragmentation goes on with the database that replaces the old one", () => {
+test("a defragmentation continues on the replacement database", () => {
   const bench = new Bench();
   bench.make("/data/new", "new", 50);
   const backend = bench.open("/data/db");
@@ -174,7 +178,7 @@ test("a defragmentation goes on with the database that replaces the old one", ()
   assert.equal(contentOf(bench.open("/data/db")), "after");
 });
 
-test("a defragmentation waits for a replacement that waits for readers", () => {
+test("a defragmentation waits while a replacement is blocked by readers", () => {
   const bench = new Bench();
   bench.make("/data/new", "new", 50);
   const backend = bench.open("/data/db");

@@ -81,7 +81,7 @@ class Harness {
     start(() => {
       isDone = true;
     });
-    assert.equal(isDone, false, "never from within the call");
+    assert.equal(isDone, false, "the callback is never synchronous");
     assert.equal(
       this.world.runUntil(() => isDone || this.fatal !== undefined),
       true,
@@ -177,7 +177,7 @@ test("records are found in the open batch, in the batch being committed, and on 
   check();
 });
 
-test("small buckets combine the committed state, the batch in commit and the open batch", () => {
+test("reads of other buckets merge the committed state and both batches", () => {
   const h = new Harness();
   for (const layer of [0, 1, 2]) {
     h.putRecord(10 + layer, 0, `r${layer}`);
@@ -201,7 +201,7 @@ test("small buckets combine the committed state, the batch in commit and the ope
   check();
 });
 
-test("a record can be deleted from the open batch, the batch in commit and the disk", () => {
+test("a record can be deleted from the open batch, the committing batch and the file", () => {
   const h = new Harness();
   for (const main of [1, 2, 3]) for (const sub of [0, 1]) h.putRecord(main, sub, "x");
   h.commit();
@@ -257,7 +257,7 @@ test("a new database has all buckets after its first commit", () => {
   assert.deepEqual(new Db(file).view.bucketNames(), [...ALL_BUCKETS].sort());
 });
 
-test("the log position is stored in the same commit as the changes", () => {
+test("the applied index is stored in the same commit as the changes", () => {
   const h = new Harness();
   h.putRecord(2, 0, "a");
   h.backend.setApplied(5, 2);
@@ -267,7 +267,7 @@ test("the log position is stored in the same commit as the changes", () => {
     h.backend.setApplied(6, 2);
     assert.equal(h.backend.durableAppliedIndex, 0);
   });
-  assert.equal(h.backend.durableAppliedIndex, 5, "not 6, which came after the cut");
+  assert.equal(h.backend.durableAppliedIndex, 5, "entry 6 was applied after the cut");
   assert.equal(h.backend.appliedIndex, 6);
   assert.deepEqual(h.backend.get("meta", MetaKey.consistentIndex), uint64Bytes(5));
   h.disk.kill();
@@ -309,7 +309,7 @@ test("a batch is committed after an interval, or when it is large or has many ch
   assert.equal(h.backend.durableAppliedIndex, 11, "ten changes");
   for (let sub = 0; sub < 9; sub++) h.putRecord(12, sub, "x".repeat(1 << 20));
   h.world.runFor(10);
-  assert.equal(h.backend.durableAppliedIndex, 11, "not within an entry");
+  assert.equal(h.backend.durableAppliedIndex, 11, "a batch is never cut within an entry");
   h.backend.setApplied(12, 1);
   h.world.runFor(50);
   assert.equal(h.backend.durableAppliedIndex, 12);
@@ -326,7 +326,7 @@ test("the first writes to a new database are committed within the batch interval
   }
 });
 
-test("a few small changes may wait longer than the interval, many may not", () => {
+test("a small batch is deferred beyond the batch interval, but a large batch is not", () => {
   const h = new Harness(1, { calmIntervalMs: 5000 });
   h.putRecord(100, 0, "a");
   h.commit();
@@ -342,7 +342,7 @@ test("a few small changes may wait longer than the interval, many may not", () =
   assert.equal(h.backend.durableAppliedIndex, 0);
   putMany(1);
   h.world.runFor(150);
-  assert.equal(h.backend.durableAppliedIndex, 2, "after five seconds, both");
+  assert.equal(h.backend.durableAppliedIndex, 2, "both entries are committed after five seconds");
   putMany(5000);
   h.world.runFor(110);
   assert.equal(h.backend.durableAppliedIndex, 5002);
@@ -351,10 +351,14 @@ test("a few small changes may wait longer than the interval, many may not", () =
   assert.equal(h.backend.durableAppliedIndex, 5002);
   putMany(5000);
   h.world.runFor(110);
-  assert.equal(h.backend.durableAppliedIndex, 10_003, "many do not wait with one that came before");
+  assert.equal(
+    h.backend.durableAppliedIndex,
+    10_003,
+    "a deferred batch is committed once it grows",
+  );
 });
 
-test("a growing file does not become longer and shorter with each commit", () => {
+test("the file length does not oscillate as the database grows", () => {
   const h = new Harness();
   let cuts = 0;
   const { disk } = h.options;
@@ -376,7 +380,7 @@ test("a growing file does not become longer and shorter with each commit", () =>
   assert.equal(cuts, 0);
 });
 
-test("while a commit hangs, the next batch grows and reports when it is too large", () => {
+test("during a slow commit, the next batch grows until it signals overload", () => {
   const h = new Harness(1, { batchLimit: 10 });
   h.disk.syncMs = [1000, 1001];
   let index = 0;
@@ -394,7 +398,7 @@ test("while a commit hangs, the next batch grows and reports when it is too larg
   assert.equal(h.backend.isOverloaded, true);
   h.world.runFor(1600);
   assert.equal(h.backend.durableAppliedIndex, 10);
-  assert.equal(h.backend.isOverloaded, false, "the rest is one commit");
+  assert.equal(h.backend.isOverloaded, false, "the backlog goes into one commit");
   h.world.runFor(2100);
   assert.equal(h.backend.durableAppliedIndex, 111);
 });
@@ -436,12 +440,12 @@ test("a failed write or sync is fatal", () => {
         isDone = true;
       });
       h.world.runFor(1000);
-      assert.equal(isDone, true, "the close has ended, so that the process can exit");
+      assert.equal(isDone, true, "close completes, so that the process can exit");
     }
   }
 });
 
-test("content that was read at the start survives a later power failure", () => {
+test("data read at startup survives a later power failure", () => {
   const h = new Harness();
   h.disk.syncMs = [100, 101];
   h.putRecord(1, 0, "a");
@@ -459,7 +463,7 @@ test("content that was read at the start survives a later power failure", () => 
   }
 });
 
-test("a database whose creation was interrupted at any call is created at the next start", () => {
+test("interrupted database creation completes at the next startup", () => {
   for (let seed = 1; seed <= 40; seed++) {
     for (let call = 1; call <= 12; call++) {
       const world = new SimWorld(seed);
@@ -490,7 +494,7 @@ test("a second process gets an error that the database is locked", () => {
   h.reopen();
 });
 
-test("a damaged or truncated database is refused with the position and the remedy", () => {
+test("a corrupted or truncated database is rejected with the offset and a remedy", () => {
   const h = new Harness();
   h.putRecord(1, 0, "x".repeat(10_000));
   h.commit();
@@ -502,13 +506,13 @@ test("a damaged or truncated database is refused with the position and the remed
   assert.throws(() => Backend.open(h.options), {
     name: "DatabaseDamagedError",
     what:
-      `the database /data/db is damaged: the file is truncated at offset ${size - 4096}: its ` +
+      `the database /data/db is corrupted: the file is truncated at offset ${size - 4096}: its ` +
       `last commit has ${size} bytes`,
   });
   assert.throws(() => Backend.open(h.options), DatabaseDamagedError);
 });
 
-test("the start removes leftovers of a defragmentation", () => {
+test("startup removes the temporary files of a defragmentation", () => {
   const h = new Harness();
   h.until((done) => h.backend.close(done));
   h.disk.open("/data/db.tmp.17", { mode: "create" }).close();
@@ -517,7 +521,7 @@ test("the start removes leftovers of a defragmentation", () => {
   assert.deepEqual(h.disk.list("/data"), ["db"]);
 });
 
-test("a snapshot is a complete database, and does not change while others are written", () => {
+test("a snapshot is a complete database and is unaffected by later writes", () => {
   const h = new Harness();
   for (let main = 1; main <= 300; main++) h.putRecord(main, 0, `value ${main} `.repeat(20));
   h.backend.setApplied(300, 3);
@@ -573,11 +577,11 @@ test("the hash covers the committed content, except keys that may differ between
   b.backend.put("lease", bytes("l"), bytes("1"));
   assert.equal(a.hash(), b.hash());
   b.backend.put("lease", MetaKey.term, bytes("2"));
-  assert.notEqual(a.hash(), b.hash(), "what may differ is in the bucket meta only");
+  assert.notEqual(a.hash(), b.hash(), "only keys in the meta bucket are skipped");
   assert.equal(a.backend.readTxCount, 1);
 });
 
-test("the hash describes the state at its beginning, even if changes follow", () => {
+test("the hash covers the state at its start and ignores later changes", () => {
   const h = new Harness();
   for (let i = 0; i < 300; i++) h.putRecord(2 + i, 0, `value ${i} `.repeat(20));
   h.commit();
@@ -597,7 +601,7 @@ test("the hash describes the state at its beginning, even if changes follow", ()
   assert.equal(job!.value, hash);
 });
 
-test("defragmentation returns free pages and keeps the content", () => {
+test("defragmentation reclaims free pages and preserves the contents", () => {
   const h = new Harness();
   for (let main = 1; main <= 5000; main++) h.putRecord(main, 0, `value ${main} `.repeat(30));
   for (let i = 0; i < 1000; i++) h.backend.put("lease", bytes(`lease ${i}`), bytes("x".repeat(50)));
@@ -622,7 +626,7 @@ test("defragmentation returns free pages and keeps the content", () => {
   assert.equal(h.records().length, 501);
 });
 
-test("changes go on during a defragmentation", () => {
+test("writes continue during a defragmentation", () => {
   for (const seed of [1, 2]) {
     const h = new Harness(seed, { batchIntervalMs: 0.2, batchLimit: 50 });
     const random = h.world.random.fork("test");
@@ -669,7 +673,7 @@ test("changes go on during a defragmentation", () => {
     while (!isDone) {
       h.world.runFor(1);
       if (!isDone) for (let i = 0; i < 50 * seed; i++) apply();
-      assert.ok(main < 400_000, "it comes to an end");
+      assert.ok(main < 400_000, "the defragmentation terminates");
     }
     assert.ok(main > 2000, `${main}`);
     check();
@@ -683,7 +687,7 @@ test("changes go on during a defragmentation", () => {
   }
 });
 
-test("a snapshot stays complete when the file becomes shorter than it", () => {
+test("a snapshot stays complete when the file is truncated below its size", () => {
   const h = new Harness();
   const put = (from: number, to: number) => {
     for (let main = from; main <= to; main++) h.putRecord(main, 0, `value ${main} `.repeat(50));
@@ -710,7 +714,7 @@ test("a snapshot stays complete when the file becomes shorter than it", () => {
   assert.equal(expected.length, 100);
 });
 
-test("a second defragmentation also returns what became free during the first", () => {
+test("a second defragmentation also reclaims pages freed during the first", () => {
   const h = new Harness();
   for (let main = 1; main <= 3000; main++) h.putRecord(main, 0, "value ".repeat(100));
   h.commit();
@@ -752,7 +756,7 @@ test("closing during a defragmentation loses no data", () => {
   }
 });
 
-test("an interrupted defragmentation is not an error and ends once", () => {
+test("an interrupted defragmentation is not fatal and calls back once", () => {
   const errors: string[] = [];
   const log = { ...silentLogger, error: (message: string) => errors.push(message) };
   const h = new Harness(7, { log });
@@ -825,7 +829,7 @@ function makeMostlyFree(harness: Harness): void {
   harness.commit();
 }
 
-test("a killed database is in use while its free pages are found", () => {
+test("after a crash, the database is usable during the freelist scan", () => {
   const harness = new Harness(1, { findsFreeBelowBytes: 0 });
   makeMostlyFree(harness);
   harness.putRecord(3999, 1, "w");
@@ -836,7 +840,7 @@ test("a killed database is in use while its free pages are found", () => {
   harness.kill();
   assert.ok(calls.read - reads < 30, "it reads only a few pages");
   const differenceBytes = Math.abs(harness.backend.sizeInUseBytes - sizeInUseBytes);
-  assert.ok(differenceBytes < sizeBytes / 20, `${differenceBytes} bytes more or less are in use`);
+  assert.ok(differenceBytes < sizeBytes / 20, `the size in use is off by ${differenceBytes} bytes`);
   harness.putRecord(4000, 0, "w".repeat(1000));
   // A defragmentation waits for the free pages.
   harness.defragment();
@@ -848,7 +852,7 @@ test("a killed database is in use while its free pages are found", () => {
   assert.equal(harness.records().length, 102);
 });
 
-test("the opening of another program's database need not wait for its free pages", () => {
+test("a database written by etcd can be opened before its freelist scan completes", () => {
   const harness = new Harness(1, { waitsForFreeMs: 0 });
   makeMostlyFree(harness);
   const { sizeBytes } = harness.backend;
@@ -866,7 +870,7 @@ test("the opening of another program's database need not wait for its free pages
   assert.equal(harness.records().length, 102);
 });
 
-test("a database that is closed before its free pages are found has no list of them", () => {
+test("closing during the freelist scan does not store a partial freelist", () => {
   const harness = new Harness(1, { findsFreeBelowBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
@@ -878,7 +882,7 @@ test("a database that is closed before its free pages are found has no list of t
   assert.equal(harness.records().length, 3999);
 });
 
-test("a damaged page that is found later is fatal if there is no corruption handler", () => {
+test("corruption found by the background scan is fatal without a corruption handler", () => {
   const harness = new Harness(1, { findsFreeBelowBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
@@ -891,7 +895,7 @@ test("a damaged page that is found later is fatal if there is no corruption hand
   assert.match(harness.fatal!.message, /^page \d+ .*its header/);
 });
 
-test("what is in use does not seem to shrink during a commit", () => {
+test("the reported size in use does not dip during a commit", () => {
   const harness = new Harness(5);
   const { backend, world } = harness;
   const used = (): number => backend.sizeInUseBytes + backend.uncommittedBytes;

@@ -54,13 +54,13 @@ function patienceOf(options: BackendOptions): (share: number) => boolean {
   return (share) => {
     const tookMs = clock.monotonicMs() - beganMs;
     if (tookMs >= waitsForFreeMs) {
-      log.info("the search for free pages goes on in the background");
+      log.info("continuing the freelist scan in the background");
       return false;
     }
     if (tookMs - loggedMs < PROGRESS_MS || share === 0) return true;
     loggedMs = tookMs;
     const leftSeconds = Math.ceil((tookMs * (1 / share - 1)) / 1000);
-    log.info("looking for free pages", { remaining: durationText(1000 * leftSeconds) });
+    log.info("scanning for free pages", { remaining: durationText(1000 * leftSeconds) });
     return true;
   };
 }
@@ -398,7 +398,7 @@ export class Backend {
     expectChecksum("records", checksums.records, computed);
   }
 
-  /** True if a meta page is damaged, so that the last commit may have been rolled back. */
+  /** True if a meta page is corrupted, so that the last commit may have been rolled back. */
   get hasInvalidMeta(): boolean {
     const { file, db } = this.#queue.store;
     return hasInvalidMeta(file, db.pageSize);

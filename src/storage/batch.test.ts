@@ -16,7 +16,7 @@ const stepsArbitrary = fc.array(
   { maxLength: 400, size: "max" },
 );
 
-test("records are found by revision, with the bytes that were written", () => {
+test("records are found by revision and return the bytes that were written", () => {
   fc.assert(
     fc.property(stepsArbitrary, (steps) => {
       const chunks = new RecordChunks();
@@ -51,7 +51,7 @@ test("records are found by revision, with the bytes that were written", () => {
   );
 });
 
-test("a batch of many records continues in further blocks", () => {
+test("a large batch spans several blocks", () => {
   const chunks = new RecordChunks();
   const batch = new RecordBatch(chunks);
   const count = 40_000;
@@ -77,7 +77,7 @@ function isNext(
   return next !== undefined && next.main === record.main && next.sub === record.sub + 1;
 }
 
-test("a record that is not newer than the last one is an error", () => {
+test("a record with a non-increasing revision is an error", () => {
   const batch = new RecordBatch(new RecordChunks());
   batch.reserve(5, 1, false, 0);
   for (const [main, sub] of [
@@ -85,10 +85,7 @@ test("a record that is not newer than the last one is an error", () => {
     [5, 0],
     [4, 9],
   ] as const) {
-    assert.throws(
-      () => batch.reserve(main, sub, false, 0),
-      /record is not newer than the last: main revisions/,
-    );
+    assert.throws(() => batch.reserve(main, sub, false, 0), /record revision is not increasing/);
   }
   batch.reserve(5, 2, true, 0);
 });

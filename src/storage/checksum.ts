@@ -95,7 +95,8 @@ function metadataChecksum(view: View): number {
   for (const name of view.bucketNames()) {
     if (name === Bucket.key) continue;
     const bucket = view.bucket(name);
-    if (bucket === undefined) throw new CorruptionError(`bucket ${JSON.stringify(name)} is lost`);
+    if (bucket === undefined)
+      throw new CorruptionError(`bucket ${JSON.stringify(name)} is unreadable`);
     const visit = (bytes: Uint8Array, keyStart: number, keySize: number, valueSize: number) => {
       addEntry(sums, 1, name, bytes, keyStart, keySize, valueSize);
       return true;

@@ -81,7 +81,8 @@ export class CommitQueue {
     this.#store = store;
     this.#beginOn(store);
     this.defragmentation = new Defragmentation({
-      ...{ options, metrics: this.metrics },
+      options,
+      metrics: this.metrics,
       store: () => this.#store,
       commit: (done) => this.commit(done),
     });

@@ -4,9 +4,9 @@
 
 /** Used when the membership is unknown. */
 const GENERAL_ADVICE =
-  'if most of the other members run, replace this one by an empty one ("etcdctl member remove", ' +
-  '"etcdctl member add"); if it is the only one, or most are lost, restore the same backup on every ' +
-  'host ("etcdutl snapshot restore")';
+  'if the other members have a quorum, replace this member ("etcdctl member remove", ' +
+  '"etcdctl member add"); if it is the only member or quorum is lost, restore the same backup ' +
+  'on every host ("etcdutl snapshot restore")';
 
 export class DamagedError extends Error {
   override readonly name: string = "DamagedError";

@@ -48,7 +48,7 @@ describe("DataDir", () => {
     assert.deepEqual(disk.list(directory.snapDirectory), ["0000000000000002.snap.db"]);
   });
 
-  it("finds existing files, also with a separate directory for the log", () => {
+  it("finds existing files, even with a separate WAL directory", () => {
     const { disk, world } = bench();
     const options = { dataDir: "/data", walDir: "/fast/wal" };
     const first = DataDir.open(disk, silentLogger, options);
@@ -89,7 +89,7 @@ describe("DataDir", () => {
     assert.deepEqual(disk.list(snapDirectory), ["db"]);
   });
 
-  it("moves a received database to its place", () => {
+  it("renames a received database into place", () => {
     const { disk } = bench();
     const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
     assert.equal(directory.useReceivedDatabase(7), false);
@@ -101,7 +101,7 @@ describe("DataDir", () => {
     assert.deepEqual(disk.list(directory.snapDirectory), ["db"]);
   });
 
-  it("says why the directory cannot be used, in etcd's words", () => {
+  it("reports an unusable directory with etcd's message", () => {
     const { disk } = bench();
     disk.failAt("makeDirectory", 1, "EROFS");
     assert.throws(
@@ -113,7 +113,7 @@ describe("DataDir", () => {
 
 const OPTIONS = { dataDir: "/data/m1.etcd", walDir: undefined };
 
-test("a directory that cannot be written is refused with etcd's words", () => {
+test("an unwritable directory is rejected with etcd's message", () => {
   const machine = new SimWorld(1).machine(1n);
   machine.start();
   const { disk } = machine;
@@ -134,30 +134,34 @@ test("a directory that cannot be written is refused with etcd's words", () => {
 
 const MB = 1 << 20;
 
-test("a copy that does not fit is refused with the needed and the free space", () => {
+test("a copy that does not fit is rejected with the required and the free space", () => {
   const disk = new SimWorld(1).machine(1n).disk;
   disk.roomBytes = 100 * MB;
   checkDiskRoom(disk, "/data", "a copy", 36 * MB, 64 * MB);
   assert.throws(
     () => checkDiskRoom(disk, "/data", "a copy", 37 * MB, 64 * MB),
     new DiskRoomError(
-      "the disk has no room for a copy: it takes 39 MB and 67 MB are kept free for the log, " +
-        "but 105 MB are free in /data",
+      "not enough disk space for a copy: it needs 39 MB plus 67 MB reserved for the WAL, " +
+        "but only 105 MB is free in /data",
     ),
   );
   assert.throws(
     () => checkDiskRoom(disk, "/data", "a copy", 101 * MB, 0),
-    /: it takes 106 MB, but 105 MB are free in \/data$/,
+    /: it needs 106 MB, but only 105 MB is free in \/data$/,
   );
 });
 
-test("only an offline defragmentation needs room on the disk", () => {
+test("only offline defragmentation needs free disk space", () => {
   const world = new SimWorld(2);
   const { clock, disk } = world.machine(1n).start();
   disk.makeDirectory("/data");
   const limits = { batchIntervalMs: 100, batchLimit: 10_000 };
   const backend = Backend.open({
-    ...{ disk, clock, log: silentLogger, path: "/data/db", ...limits },
+    disk,
+    clock,
+    log: silentLogger,
+    path: "/data/db",
+    ...limits,
     onFatal: (error) => assert.fail(error),
   });
   world.machine(1n).disk.roomBytes = 100;

@@ -25,9 +25,9 @@ export function checkDiskRoom(
 ): void {
   const freeBytes = disk.freeBytes(directory);
   if (bytes + keptBytes <= freeBytes) return;
-  const kept = keptBytes === 0 ? "" : ` and ${humanSize(keptBytes)} are kept free for the log`;
+  const kept = keptBytes === 0 ? "" : ` plus ${humanSize(keptBytes)} reserved for the WAL`;
   throw new DiskRoomError(
-    `the disk has no room for ${what}: it takes ${humanSize(bytes)}${kept}, ` +
-      `but ${humanSize(freeBytes)} are free in ${directory}`,
+    `not enough disk space for ${what}: it needs ${humanSize(bytes)}${kept}, ` +
+      `but only ${humanSize(freeBytes)} is free in ${directory}`,
   );
 }

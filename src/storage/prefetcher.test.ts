@@ -33,7 +33,7 @@ test("four fetches run at a time, and each reader continues once with its page",
     prefetcher.afterPrefetch(() => continued.push(attempt(page) ? page : -1));
   }
   prefetcher.afterPrefetch(() => continued.push(99));
-  assert.equal(continued.pop(), 99, "a reader that has missed nothing waits");
+  assert.equal(continued.pop(), 99, "a reader without a miss does not wait");
   for (; fetches.length > 0; fetches.pop()!()) assert.ok(fetches.length <= 4);
   assert.deepEqual(
     continued.toSorted((a, b) => a - b),
@@ -41,7 +41,7 @@ test("four fetches run at a time, and each reader continues once with its page",
   );
 });
 
-test("the reader gets the error of an unreadable page, and later reads are no attempts", () => {
+test("a reader gets the I/O error of an unreadable page, and later reads block as usual", () => {
   const { disk, fetches, read, attempt } = cold();
   disk.failAt("read", 1, "EIO");
   assert.equal(attempt(1), false);
@@ -51,7 +51,7 @@ test("the reader gets the error of an unreadable page, and later reads are no at
   assert.deepEqual([disk.waitedCount, fetches], [1, []]);
 });
 
-test("attempts wait for the disk when the queue is full", () => {
+test("attempts block on the disk when the queue is full", () => {
   const { attempt } = cold();
   for (let page = 0; !attempt(page); page++) assert.ok(page < 20_000);
 });

@@ -160,7 +160,7 @@ class LeafRuns {
     const pageSize = this.#pageSize;
     const header = readHeader(pagesView, (id - this.#first) * pageSize);
     let problem = headerProblem(header, id);
-    if (problem === null && header.flags !== PageFlag.leaf) problem = "a leaf is expected";
+    if (problem === null && header.flags !== PageFlag.leaf) problem = "expected a leaf page";
     const length = (1 + header.overflow) * pageSize;
     if (problem === null && id + header.overflow >= this.#first + this.#pageCount) {
       if (length > pages.length) return this.#cache.page(id);
@@ -190,6 +190,6 @@ class LeafRuns {
     this.#pageCount = pageCount;
     const target = pages.subarray(0, this.#pageCount * pageSize);
     const read = this.#cache.source.read(target, id * pageSize);
-    if (read < target.length) throw pageError(id, pageSize, "the file ends behind it");
+    if (read < target.length) throw pageError(id, pageSize, "unexpected end of file");
   }
 }

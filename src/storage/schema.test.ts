@@ -15,7 +15,7 @@ test("the key of a record is main, '_', sub, and 't' for a tombstone", () => {
   assert.throws(() => readRevision(new Uint8Array(17)), /CorruptionError: malformed revision/);
 });
 
-test("revisions are decoded to the encoded numbers, and their order is that of the bytes", () => {
+test("revisions round-trip and sort in byte order", () => {
   const part = fc.oneof(fc.nat(300), fc.maxSafeNat());
   fc.assert(
     fc.property(part, part, part, part, (main, sub, otherMain, otherSub) => {

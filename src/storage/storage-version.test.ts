@@ -13,13 +13,13 @@ test("known versions can be migrated to each other", () => {
   }
 });
 
-test("a migration ends at the first unknown version", () => {
+test("a migration fails at the first unknown version", () => {
   assert.equal(problem("3.7.0", "3.9.0"), 'version "3.8.0" is not supported');
   assert.equal(problem("3.9.0", "3.7.0"), 'version "3.9.0" is not supported');
   assert.equal(problem("3.4.0", "3.7.0"), 'version "3.5.0" is not supported');
   assert.equal(problem("4.0.0", "3.7.0"), "changing major storage version is not supported");
 });
 
-test("texts that are not versions are refused", () => {
+test("malformed versions are rejected", () => {
   for (const text of ["", "x", "3", "3.x.0"]) assert.equal(parseStorageVersion(text), undefined);
 });

@@ -33,7 +33,7 @@ export class DatabaseDamagedError extends DamagedError {
   override readonly name: string = "DatabaseDamagedError";
 
   constructor(path: string, reason: string) {
-    super(`the database ${path} is damaged: ${reason}`);
+    super(`the database ${path} is corrupted: ${reason}`);
   }
 }
 

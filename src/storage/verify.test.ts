@@ -152,7 +152,7 @@ test("copying the database for a defragmentation does not hide corruption", () =
   assert.match(database.backend.problems().join(), /checksum mismatch in keys and values/);
 });
 
-test("a snapshot's second meta page has valid checksums exactly if its first one has", () => {
+test("a snapshot's second meta page has valid checksums if and only if the first does", () => {
   const database = new Database();
   const fallbackOfSnapshot = (): View => {
     let bytes = Buffer.alloc(0);

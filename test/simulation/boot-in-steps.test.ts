@@ -67,8 +67,8 @@ test("a start tells the time left while it looks for free pages, and waits five 
   const told: unknown[] = [];
   let leftAtMs = 0;
   const info = (message: string, fields: Fields = {}): void => {
-    if (message.endsWith("goes on in the background")) leftAtMs = clock.monotonicMs();
-    if (message === "looking for free pages") told.push(fields["remaining"]);
+    if (message.endsWith("scan in the background")) leftAtMs = clock.monotonicMs();
+    if (message === "scanning for free pages") told.push(fields["remaining"]);
   };
   const named = () => ({ ...log, info });
   const parts = { world: { ...world, clock }, options, log: { ...log, named }, onFatal: () => {} };

@@ -128,7 +128,7 @@ test("no room for a copy: the start logs a warning and goes on", () => {
   };
   atOnce(backend, { bootstrapDefragThresholdBytes: 1 }, { ...silentLogger, warn });
   assert.equal(backend.sizeBytes, sizeBytes);
-  assert.match(String(warnings[0]?.["error"]), /the disk has no room for a copy/);
+  assert.match(String(warnings[0]?.["error"]), /not enough disk space for a copy/);
 });
 
 test("a full disk: the error is logged and the database is unchanged", () => {

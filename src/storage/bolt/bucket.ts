@@ -24,14 +24,14 @@ export interface BucketHeader {
 
 /** @throws BoltError if `bytes[start, end)` is not a valid bucket header */
 export function readBucketHeader(bytes: Uint8Array, start: number, end: number): BucketHeader {
-  if (end - start < BUCKET_HEADER_BYTES) throw new BoltError("a bucket header is too short");
+  if (end - start < BUCKET_HEADER_BYTES) throw new BoltError("bucket header is too short");
   const view = viewOf(bytes);
   const root = readUint64(view, start);
   const sequence = readUint64(view, start + 8);
   if (isPageId(root)) return { root, sequence, inline: undefined };
-  if (root !== 0) throw new BoltError(`a bucket has the invalid root page ${root}`);
+  if (root !== 0) throw new BoltError(`bucket has invalid root page ${root}`);
   const length = end - start - BUCKET_HEADER_BYTES;
-  if (length < PAGE_HEADER_BYTES) throw new BoltError("an inline bucket is too short");
+  if (length < PAGE_HEADER_BYTES) throw new BoltError("inline bucket is too short");
   // Copy the inline page, so that it does not keep the whole parent page alive.
   const page = bytes.slice(start + BUCKET_HEADER_BYTES, end);
   return { root, sequence, inline: parsePage(page, viewOf(page), 0, length, 0) };

@@ -74,34 +74,34 @@ const CASES: [string, Pages, Span[] | undefined, string[]][] = [
     "order within a page",
     new Pages(3).leaf(2, "b", "a"),
     undefined,
-    ["page 2 (offset 8192): key 1 is not above the one before"],
+    ["page 2 (offset 8192): key 1 is not greater than the previous key"],
   ],
   [
     "equal keys",
     new Pages(3).leaf(2, "a", "a"),
     undefined,
-    ["page 2 (offset 8192): key 1 is not above the one before"],
+    ["page 2 (offset 8192): key 1 is not greater than the previous key"],
   ],
   [
     "below the branch key",
     new Pages(4).branch(2, ["m", 3]).leaf(3, "a"),
     undefined,
-    ["page 3 (offset 12288): key 0 is below that of its branch"],
+    ["page 3 (offset 12288): key 0 is less than its parent's separator key"],
   ],
   [
     "above the next branch key",
     new Pages(5).branch(2, ["a", 3], ["k", 4]).leaf(3, "a", "k").leaf(4, "l"),
     undefined,
     [
-      "page 3 (offset 12288): key 1 is not below the next of its branch",
-      "page 2 (offset 8192): key 1 is not above all keys to its left",
+      "page 3 (offset 12288): key 1 is not less than its parent's next separator key",
+      "page 2 (offset 8192): key 1 is not greater than all keys to its left",
     ],
   ],
   [
-    "a page referred to twice",
+    "a page referenced twice",
     new Pages(4).branch(2, ["a", 3], ["k", 3]).leaf(3, "a"),
     undefined,
-    ["page 3 (offset 12288): is referred to more than once"],
+    ["page 3 (offset 12288): is referenced more than once"],
   ],
   [
     "a page that does not exist",
@@ -136,7 +136,7 @@ const CASES: [string, Pages, Span[] | undefined, string[]][] = [
     ],
     [
       "page 3 (offset 12288): is free beyond the high-water mark",
-      "page 3 (offset 12288): is free twice",
+      "page 3 (offset 12288): is in the freelist twice",
       "page 3 (offset 12288): is free beyond the high-water mark",
     ],
   ],
@@ -144,7 +144,7 @@ const CASES: [string, Pages, Span[] | undefined, string[]][] = [
     "leaves on two levels",
     new Pages(6).branch(2, ["a", 3], ["k", 4]).leaf(3, "a").branch(4, ["k", 5]).leaf(5, "k"),
     undefined,
-    ["page 5 (offset 20480): is a leaf on another level"],
+    ["page 5 (offset 20480): is a leaf at the wrong depth"],
   ],
 ];
 
@@ -154,7 +154,7 @@ test("a violation of each rule is reported", () => {
   }
 });
 
-test("damaged headers and elements are reported", () => {
+test("corrupted headers and elements are reported", () => {
   const damaged = (change: (view: DataView) => void) => {
     const pages = new Pages(4).leaf(2, "a", "b");
     change(viewOf(pages.bytes));
@@ -164,19 +164,19 @@ test("damaged headers and elements are reported", () => {
   const header = { id: 2, flags: 2, count: 2, overflow: 0 };
   const place = "page 2 (offset 8192): ";
   for (const [change, text] of [
-    [(view) => writeHeader(view, at, { ...header, id: 3 }), "its header says it is page 3"],
+    [(view) => writeHeader(view, at, { ...header, id: 3 }), "header has page ID 3"],
     [(view) => writeHeader(view, at, { ...header, count: 300 }), "300 elements do not fit"],
     [
       (view) => writeHeader(view, at, { ...header, overflow: 9 }),
-      "reaches beyond the end of the file",
+      "extends past the end of the file",
     ],
     [
       (view) => writeHeader(view, at, { ...header, flags: 6 }),
-      "a branch or leaf page is expected, its flags are 0x6",
+      "expected a branch or leaf page, found flags 0x6",
     ],
     [(view) => view.setUint32(at + 24, 0, true), "element 0 has no key"],
-    [(view) => view.setUint32(at + 20, 1, true), "the data of element 0 begins too early"],
-    [(view) => view.setUint32(at + 44, 5000, true), "element 1 reaches beyond the page"],
+    [(view) => view.setUint32(at + 20, 1, true), "data of element 0 overlaps the element headers"],
+    [(view) => view.setUint32(at + 44, 5000, true), "element 1 extends past the end of the page"],
   ] as [(view: DataView) => void, string][]) {
     assert.equal(damaged(change), place + text);
   }

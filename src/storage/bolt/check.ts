@@ -101,7 +101,7 @@ class Check {
   markFree(spans: readonly Span[]): void {
     for (const { start, count } of spans) {
       for (let page = start; page < start + count; page++) {
-        if (this.#free.has(page)) this.#report(page, "is free twice");
+        if (this.#free.has(page)) this.#report(page, "is in the freelist twice");
         if (page >= this.#pageCount) this.#report(page, "is free beyond the high-water mark");
         this.#free.add(page);
       }
@@ -111,7 +111,7 @@ class Check {
   reserve(first: number, count: number, what: string): void {
     for (let page = first; page < first + count && !this.#isOver; page++) {
       if (page >= this.#pageCount) this.#report(page, `${what} beyond the high-water mark`);
-      if (this.#reached.has(page)) this.#report(page, "is referred to more than once");
+      if (this.#reached.has(page)) this.#report(page, "is referenced more than once");
       if (this.#free.has(page)) this.#report(page, `${what} page is free`);
       this.#reached.add(page);
     }
@@ -120,7 +120,7 @@ class Check {
   freelist(page: number): void {
     this.#source.read(this.#firstPage, page * this.#pageSize);
     const header = readHeader(viewOf(this.#firstPage), 0);
-    if (header.flags !== PageFlag.freelist) this.#report(page, "should hold the freelist");
+    if (header.flags !== PageFlag.freelist) this.#report(page, "is not a freelist page");
     else this.reserve(page, 1 + header.overflow, "freelist");
   }
 
@@ -161,7 +161,7 @@ class Check {
     this.#checkOrder(page, low, high);
     if (page.isLeaf) {
       if (walk.leafDepth < 0) walk.leafDepth = depth;
-      if (walk.leafDepth !== depth) this.#report(id, "is a leaf on another level");
+      if (walk.leafDepth !== depth) this.#report(id, "is a leaf at the wrong depth");
       if (page.count > 0) walk.lastKey = keyOf(page, page.count - 1).slice();
       if (this.#visitEntries(walk.bucket, page, id)) yield* this.#subBuckets(page, depth);
     }
@@ -169,7 +169,7 @@ class Check {
     for (let i = 0; !page.isLeaf && i < page.count && !this.#isOver; i++) {
       // The left subtrees have been visited, and their last key must be less than this separator.
       if (i > 0 && walk.lastKey !== null && page.compareKey(i, walk.lastKey) <= 0) {
-        this.#report(id, `key ${i} is not above all keys to its left`);
+        this.#report(id, `key ${i} is not greater than all keys to its left`);
       }
       const next = i + 1 < page.count ? keyOf(page, i + 1) : high;
       yield* this.#tree(walk, page.child(i), keyOf(page, i), next, depth + 1);
@@ -196,7 +196,7 @@ class Check {
   #readPage(id: number, depth: number): Page {
     const pageSize = this.#pageSize;
     if (id < 2 || id >= this.#pageCount) throw new BoltError("is beyond the high-water mark");
-    if (this.#reached.has(id)) throw new BoltError("is referred to more than once");
+    if (this.#reached.has(id)) throw new BoltError("is referenced more than once");
     if (!this.#readAhead.read(id, this.#firstPage)) throw new BoltError(BEYOND_FILE);
     const header = readHeader(viewOf(this.#firstPage), 0);
     const problem = headerProblem(header, id);
@@ -220,16 +220,16 @@ class Check {
       const nextStart = page.keyStart(i);
       const nextEnd = nextStart + page.keySize(i);
       if (i > 0 && compareBytes(bytes, start, end, bytes, nextStart, nextEnd) >= 0) {
-        this.#report(id, `key ${i} is not above the one before`);
+        this.#report(id, `key ${i} is not greater than the previous key`);
       }
       start = nextStart;
       end = nextEnd;
     }
     if (low !== null && page.compareKey(0, low) < 0) {
-      this.#report(id, "key 0 is below that of its branch");
+      this.#report(id, "key 0 is less than its parent's separator key");
     }
     if (high !== null && page.compareKey(count - 1, high) >= 0) {
-      this.#report(id, `key ${count - 1} is not below the next of its branch`);
+      this.#report(id, `key ${count - 1} is not less than its parent's next separator key`);
     }
   }
 
@@ -278,7 +278,7 @@ class Check {
   }
 }
 
-const BEYOND_FILE = "reaches beyond the end of the file";
+const BEYOND_FILE = "extends past the end of the file";
 
 function keyOf(page: Page, index: number): Uint8Array {
   const start = page.keyStart(index);

@@ -69,7 +69,7 @@ test("a freelist with more than 65534 ids has its count in the first element", (
   );
 });
 
-test("an impossible freelist is refused", () => {
+test("an invalid freelist is rejected", () => {
   for (const [ids, text] of [
     [[5, 5], "id 5 is out of order"],
     [[7, 6], "id 6 is out of order"],
@@ -84,7 +84,7 @@ test("an impossible freelist is refused", () => {
   assert.throws(() => freeOf(tooMany), /5000 ids do not fit/);
   const noList = fileWithFreelist([5], 10, false);
   viewOf(noList).setUint16(4 * 4096 + 8, PageFlag.leaf, true);
-  assert.throws(() => freeOf(noList), /it should hold the freelist and does not/);
+  assert.throws(() => freeOf(noList), /not a freelist page/);
   const tooLong = fileWithFreelist([5], 10, false);
   viewOf(tooLong).setUint32(4 * 4096 + 12, 6, true);
   assert.throws(() => freeOf(tooLong), /freelist: too long/);
@@ -147,7 +147,7 @@ test("pages beyond eleven gigabytes can be written and read", () => {
   assert.ok(db.view.bucket("key")!.header.root > pageCount);
 });
 
-test("pages that refer to each other in a circle are refused", () => {
+test("a cycle of page references is rejected", () => {
   const bytes = new Uint8Array(10 * 4096);
   const meta = { pageSize: 4096, root: 5, sequence: 0, freelist: -1, pageCount: 10 };
   for (const txid of [6, 7]) bytes.set(encodeMetaPage({ ...meta, txid }), (txid % 2) * 4096);
@@ -162,5 +162,7 @@ test("pages that refer to each other in a circle are refused", () => {
     writeUint64(view, id * 4096 + 24, child);
     bytes[id * 4096 + 32] = 97;
   }
-  assert.throws(() => freeOf(bytes), { message: "page 5 (offset 20480): it is used twice" });
+  assert.throws(() => freeOf(bytes), {
+    message: "page 5 (offset 20480): referenced more than once",
+  });
 });

@@ -271,11 +271,11 @@ class Walk {
 
   #read(first: number, count: number): void {
     if (first < 2 || first + count > this.#pageCount) {
-      throw this.#error(first, `referred to, but the file has ${this.#pageCount} pages`);
+      throw this.#error(first, `out of range: the file has ${this.#pageCount} pages`);
     }
     const target = this.#bytes.subarray(0, count * this.#pageSize);
     const length = this.#source.read(target, first * this.#pageSize);
-    if (length < target.length) throw this.#error(first, "the file ends before it");
+    if (length < target.length) throw this.#error(first, "unexpected end of file");
   }
 
   #visitPage(id: number, index: number, next: number[]): void {
@@ -324,16 +324,16 @@ class Walk {
   #readAt(id: number, offset: number, length: number): Uint8Array {
     const bytes = new Uint8Array(length);
     const count = this.#source.read(bytes, id * this.#pageSize + offset);
-    if (count < length) throw this.#error(id, "the file ends within it");
+    if (count < length) throw this.#error(id, "unexpected end of file");
     return bytes;
   }
 
   #mark(first: number, count: number): void {
     if (first + count > this.#pageCount) {
-      throw this.#error(first, `it takes ${count} pages, the file has ${this.#pageCount}`);
+      throw this.#error(first, `spans ${count} pages, but the file has only ${this.#pageCount}`);
     }
     for (let page = first; page < first + count; page++) {
-      if (this.#used.has(page)) throw this.#error(page, "it is used twice");
+      if (this.#used.has(page)) throw this.#error(page, "referenced more than once");
       this.#used.add(page);
     }
   }

@@ -71,7 +71,7 @@ test("allocated pages were free, are contiguous, and are allocated once", () => 
       );
       for (const { start, count } of listed) {
         for (let page = start; page < start + count; page++) assert.ok(free.has(page));
-        assert.ok(!free.has(start - 1) && !free.has(start + count), "neighbours are merged");
+        assert.ok(!free.has(start - 1) && !free.has(start + count), "neighbors are merged");
       }
     }),
   );

@@ -89,7 +89,11 @@ test("no page of the last state or of a pinned one is allocated", () => {
       }
       while (world.pinCount > 0) world.unpin(0);
       world.freelist.release();
-      assert.equal(world.freelist.freePageCount, world.reusable(), "without readers all is free");
+      assert.equal(
+        world.freelist.freePageCount,
+        world.reusable(),
+        "without readers, all unused pages are free",
+      );
     }),
     { numRuns: 300 },
   );

@@ -236,7 +236,7 @@ export function freelistHeader(source: PageSource, meta: Meta): ReturnType<typeo
   source.read(bytes, meta.freelist * meta.pageSize);
   const header = readHeader(viewOf(bytes), 0);
   if (header.id !== meta.freelist || header.flags !== PageFlag.freelist) {
-    throw pageError(meta.freelist, meta.pageSize, "it should hold the freelist and does not");
+    throw pageError(meta.freelist, meta.pageSize, "not a freelist page");
   }
   return header;
 }

@@ -19,7 +19,7 @@ const metaArbitrary: fc.Arbitrary<Meta> = fc
     return { ...meta, root: page(fractions[0]), freelist };
   });
 
-test("a meta page is decoded to the values that were encoded", () => {
+test("a meta page round-trips", () => {
   fc.assert(
     fc.property(metaArbitrary, (meta) => {
       const page = encodeMetaPage(meta);
@@ -51,12 +51,12 @@ test("the checksum is FNV-1a 64", () => {
   );
 });
 
-test("numbers beyond 2^53 are refused, not rounded", () => {
+test("numbers beyond 2^53 are rejected, not rounded", () => {
   const page = encodeMetaPage(decodeMeta(emptyFile()) as Meta);
   page[16 + 48 + 7] = 1;
   const sum = checksum(page, 16);
   const view = new DataView(page.buffer);
   view.setUint32(16 + 56, sum.low, true);
   view.setUint32(16 + 60, sum.high, true);
-  assert.equal(decodeMeta(page), "a counter beyond 2^53");
+  assert.equal(decodeMeta(page), "txid or sequence exceeds 2^53");
 });

@@ -45,7 +45,7 @@ export interface Meta {
 
 /** Decodes the meta page at offset `at`. If it is invalid, returns the reason as a string. */
 export function decodeMeta(bytes: Uint8Array, at = 0): Meta | string {
-  if (bytes.length < at + META_END) return "the file ends before it";
+  if (bytes.length < at + META_END) return "unexpected end of file";
   const view = viewOf(bytes);
   const meta = at + PAGE_HEADER_BYTES;
   if (view.getUint32(meta, true) !== MAGIC) return "not a bbolt file (magic number)";
@@ -76,7 +76,7 @@ function fieldsProblem(meta: Meta, freelistAbsent: boolean): string | null {
   if (!freelistAbsent && (meta.freelist < 2 || meta.freelist >= pageCount)) {
     return `freelist page ${meta.freelist} of ${pageCount}`;
   }
-  return txid < 0 || sequence < 0 ? "a counter beyond 2^53" : null;
+  return txid < 0 || sequence < 0 ? "txid or sequence exceeds 2^53" : null;
 }
 
 function isPageSize(size: number): boolean {
@@ -138,7 +138,7 @@ export function readMetas(source: PageSource): Meta {
   if (typeof first !== "string") return first;
   if (typeof second !== "string") return second;
   throw new BoltError(
-    `both meta pages are damaged: page 0 (offset 0): ${first}; ` +
+    `both meta pages are corrupted: page 0 (offset 0): ${first}; ` +
       `page 1 (offset ${pageSize}): ${second}`,
   );
 }

@@ -51,7 +51,7 @@ const nodeArbitrary: fc.Arbitrary<Node> = fc
     return node;
   });
 
-test("a page is decoded to the elements that were encoded, and its unused part is zero", () => {
+test("a page round-trips, and its unused space is zeroed", () => {
   fc.assert(
     fc.property(nodeArbitrary, fc.nat(100), (node, at) => {
       const size = sizeOf(node.inodes);
@@ -71,7 +71,7 @@ test("a page is decoded to the elements that were encoded, and its unused part i
       assert.ok(bytes.subarray(at + size, at + length).every((byte) => byte === 0));
       assert.ok(
         bytes.subarray(at + length).every((byte) => byte === 0xff),
-        "nothing behind it",
+        "nothing is written past the page",
       );
     }),
     { numRuns: 50 },
@@ -90,7 +90,7 @@ test("pages are filled to the requested size, and branches have at least two ele
         if (!node.isLeaf && node.inodes.length > 1) assert.ok(count > 1, "a branch of one child");
         if (end < node.inodes.length) {
           const withNext = sizeOf(node.inodes, from, end + 1);
-          assert.ok(withNext > fillBytes || !node.isLeaf, "there was room for the next");
+          assert.ok(withNext > fillBytes || !node.isLeaf, "the next element would have fit");
         }
         // The last element of a multi-page leaf is there only if that saves a page.
         if (node.isLeaf && size > PAGE_SIZE && count > 1) {

@@ -188,7 +188,11 @@ export class TxMemory implements ScanMemory {
     const pageCount = 1 + header.overflow;
     if (pageCount > 1) {
       if ((id + pageCount) * pageSize > source.sizeBytes()) {
-        throw pageError(id, pageSize, `${header.overflow} overflow pages reach beyond the file`);
+        throw pageError(
+          id,
+          pageSize,
+          `${header.overflow} overflow pages extend past the end of the file`,
+        );
       }
       at = this.#read(source, pageSize, id, pageCount);
     }
@@ -207,7 +211,7 @@ export class TxMemory implements ScanMemory {
     const at = this.#reserve(pageCount * pageSize);
     const target = this.#bytes.subarray(at, at + pageCount * pageSize);
     if (source.read(target, id * pageSize) < target.length) {
-      throw pageError(id, pageSize, "the file ends within it");
+      throw pageError(id, pageSize, "unexpected end of file");
     }
     return at;
   }

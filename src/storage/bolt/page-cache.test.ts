@@ -22,7 +22,7 @@ function bench(pages: number) {
   return { bytes, source, ahead: new ReadAhead(source, PAGE), page: new Uint8Array(PAGE) };
 }
 
-test("sequential pages are read with few calls, others one by one", () => {
+test("sequential reads are batched, and random reads are not", () => {
   const { source, ahead, page } = bench(5000);
   for (let id = 10; id < 1500; id += 1 + (id % 3)) {
     assert.ok(ahead.read(id, page));
@@ -40,7 +40,7 @@ test("sequential pages are read with few calls, others one by one", () => {
   assert.equal(source.reads, 7);
 });
 
-test("pages that were written meanwhile are read again", () => {
+test("overwritten pages are reread", () => {
   const { bytes, ahead, page } = bench(100);
   for (let id = 0; id < 10; id++) ahead.read(id, page);
   bytes.fill(250, 11 * PAGE, 12 * PAGE);
@@ -85,7 +85,7 @@ function withLongLeaves(ids: readonly number[]): PageCache {
   );
 }
 
-test("long leaves take little of the cache, and only when they are read again soon", () => {
+test("large leaves use little cache, and only if they are reread soon", () => {
   const ids = Array.from({ length: 1000 }, (_, at) => 10 + 10 * at);
   const cache = withLongLeaves(ids);
   const cachedCount = (): number => ids.filter((id) => cache.cached(id) !== undefined).length;

@@ -132,7 +132,11 @@ export class PageCache {
       return this.#passing;
     }
     if (length > pageSize && id * pageSize + length > this.source.sizeBytes()) {
-      throw pageError(id, pageSize, `${header.overflow} overflow pages reach beyond the file`);
+      throw pageError(
+        id,
+        pageSize,
+        `${header.overflow} overflow pages extend past the end of the file`,
+      );
     }
     const leaves = length > pageSize ? this.#longLeaves : this.#leaves;
     const slab = (isBranch ? this.#branches : leaves).slabFor(length, this.#pages);
@@ -169,7 +173,7 @@ export class PageCache {
   }
 
   #ended(id: number): Error {
-    return pageError(id, this.pageSize, "the file ends within it");
+    return pageError(id, this.pageSize, "unexpected end of file");
   }
 }
 

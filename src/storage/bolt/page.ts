@@ -164,11 +164,11 @@ export function writeHeader(view: DataView, at: number, header: PageHeader): voi
 
 /** Validates the header of branch or leaf page `id`. Returns the problem, or null. */
 export function headerProblem(header: PageHeader, id: number): string | null {
-  if (header.id !== id) return `its header says it is page ${header.id}`;
+  if (header.id !== id) return `header has page ID ${header.id}`;
   if (header.flags !== PageFlag.branch && header.flags !== PageFlag.leaf) {
-    return `a branch or leaf page is expected, its flags are 0x${header.flags.toString(16)}`;
+    return `expected a branch or leaf page, found flags 0x${header.flags.toString(16)}`;
   }
-  if (header.flags === PageFlag.branch && header.count === 0) return "a branch page without keys";
+  if (header.flags === PageFlag.branch && header.count === 0) return "branch page has no keys";
   return null;
 }
 
@@ -191,8 +191,10 @@ export function elementsProblem(
     if (!isLeaf && !isPageId(readUint64(view, element + 8)))
       return `element ${i} has no valid child`;
     if (keySize === 0) return `element ${i} has no key`;
-    if (element + pos < at + elementsEnd) return `the data of element ${i} begins too early`;
-    if (element + pos + keySize + valueSize > end) return `element ${i} reaches beyond the page`;
+    if (element + pos < at + elementsEnd)
+      return `data of element ${i} overlaps the element headers`;
+    if (element + pos + keySize + valueSize > end)
+      return `element ${i} extends past the end of the page`;
     element += ELEMENT_BYTES;
   }
   return null;

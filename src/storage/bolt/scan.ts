@@ -135,7 +135,7 @@ class ExtentReader {
     this.#bytes = this.#memory.take(pageCount * this.#pageSize);
     this.#view = viewOf(this.#bytes);
     const read = this.#cache.source.read(this.#bytes, id * this.#pageSize);
-    if (read < this.#bytes.length) throw pageError(id, this.#pageSize, "the file ends behind it");
+    if (read < this.#bytes.length) throw pageError(id, this.#pageSize, "unexpected end of file");
   }
 
   #leaf(at: number, header: PageHeader): Page {
@@ -144,7 +144,11 @@ class ExtentReader {
     if (!isRead) {
       const end = (id + 1 + overflow) * this.#pageSize;
       if (end > this.#cache.source.sizeBytes()) {
-        throw pageError(id, this.#pageSize, `${overflow} overflow pages reach beyond the file`);
+        throw pageError(
+          id,
+          this.#pageSize,
+          `${overflow} overflow pages extend past the end of the file`,
+        );
       }
       this.#fill(id, 1 + overflow);
     }

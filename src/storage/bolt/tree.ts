@@ -116,7 +116,7 @@ export class Tree {
     const leaf = this.#lastLeaf ?? this.#findLastLeaf();
     const last = leaf.inodes[leaf.inodes.length - 1];
     if (last !== undefined && compareInode(last, bytes, at, keySize) >= 0) {
-      throw new BoltError("an appended key is not above the last");
+      throw new BoltError("appended key is not greater than the last key");
     }
     const inode = { bytes, at, keySize, valueSize, flags: 0, page: 0, child: undefined };
     leaf.inodes.push(inode);

@@ -199,7 +199,7 @@ test("values larger than a page have their own contiguous pages", () => {
   for (let round = 0; round < 5; round++) {
     store.commit((tx) => put(tx, "key", "k5", values[5]!));
   }
-  assert.ok(store.db.sizeBytes <= sizeBytes, "freed runs are used again");
+  assert.ok(store.db.sizeBytes <= sizeBytes, "freed runs are reused");
 });
 
 test("with many buckets, the root bucket becomes a tree", () => {
@@ -282,7 +282,7 @@ test("deleting most entries merges pages", () => {
   assert.ok(used < 500 * 276 * 2.2, `${used} bytes in use`);
 });
 
-test("settling leaves in steps gives the same content as writing them at once", () => {
+test("spilling leaves incrementally gives the same contents as a single spill", () => {
   const keyOf = (i: number) => `key-${String(i).padStart(6, "0")}`;
   const build = (workMax: number | null) => {
     const store = new TestDb();
@@ -307,7 +307,7 @@ test("settling leaves in steps gives the same content as writing them at once", 
   for (const workMax of [1, 10, 1e9]) assert.deepEqual(build(workMax), expected);
 });
 
-test("a tree that shrinks to one settled leaf can still be read", () => {
+test("a tree that shrinks to one spilled leaf can still be read", () => {
   const store = new TestDb();
   store.commit((tx) => {
     for (let i = 0; i < 400; i++) put(tx, "key", `key-${1000 + i}`, "x".repeat(100));
@@ -337,11 +337,11 @@ test("a pinned state can still be read after later commits", () => {
   store.check(pinned);
   store.db.unpin(pinned);
   for (let round = 30; round < 35; round++) fill(round);
-  assert.ok(store.db.sizeBytes < grown, "what the reader held at the end is cut off");
+  assert.ok(store.db.sizeBytes < grown, "the file shrinks once the reader has finished");
   assert.equal(store.db.freelist.readerCount, 0);
 });
 
-test("a file without its last pages is refused, and the error has the offset", () => {
+test("a truncated file is rejected with its offset", () => {
   const store = new TestDb();
   store.commit((tx) => put(tx, "key", "k", new Uint8Array(20_000)));
   store.file.bytes = store.file.bytes.slice(0, store.db.sizeBytes - 1);
@@ -352,7 +352,7 @@ test("a file without its last pages is refused, and the error has the offset", (
   });
 });
 
-test("one damaged meta page loses at most the last commit, two are an error", () => {
+test("one corrupted meta page loses at most the last commit, and two are an error", () => {
   const store = new TestDb();
   store.commit((tx) => put(tx, "key", "k", "1"));
   store.commit((tx) => put(tx, "key", "k", "2"));
@@ -370,12 +370,12 @@ test("one damaged meta page loses at most the last commit, two are an error", ()
   damage(16 + 20, 4096 + 16);
   assert.throws(() => store.reopen(), {
     message:
-      "both meta pages are damaged: page 0 (offset 0): checksum mismatch; " +
+      "both meta pages are corrupted: page 0 (offset 0): checksum mismatch; " +
       "page 1 (offset 4096): not a bbolt file (magic number)",
   });
 });
 
-test("every page size is accepted, even if the first meta page is damaged", () => {
+test("every page size is accepted, even if the first meta page is corrupted", () => {
   for (let pageSize = 1024; pageSize <= 65536; pageSize *= 2) {
     const store = new TestDb(pageSize);
     store.commit((tx) => put(tx, "key", "a", "1"));
@@ -391,7 +391,7 @@ test("every page size is accepted, even if the first meta page is damaged", () =
   }
 });
 
-test("a damaged page causes an error with its number, not a wrong result", () => {
+test("a corrupted page causes an error with its ID, not a wrong result", () => {
   const store = new TestDb();
   store.commit((tx) => {
     for (let i = 0; i < 100; i++) put(tx, "key", `k${i}`, "x".repeat(100));
@@ -400,15 +400,15 @@ test("a damaged page causes an error with its number, not a wrong result", () =>
   const child = store.db.cache.page(root).child(0);
   store.file.bytes[child * 4096] = 99;
   assert.throws(() => store.reopen(), {
-    message: `page ${child} (offset ${child * 4096}): its header says it is page 99`,
+    message: `page ${child} (offset ${child * 4096}): header has page ID 99`,
   });
   store.file.bytes[child * 4096] = child;
   store.reopen();
   store.file.bytes[child * 4096 + 16 + 8 + 3] = 0x7f;
-  assert.throws(() => content(store.db.view, "key"), /element 0 reaches beyond the page/);
+  assert.throws(() => content(store.db.view, "key"), /element 0 extends past the end of the page/);
 });
 
-test("shrinking moves what is left to the beginning of the file", () => {
+test("shrinking moves live pages to the start of the file", () => {
   for (const [workMax, size] of [
     [1, 100],
     [40, 100],
@@ -443,7 +443,7 @@ test("shrinking moves what is left to the beginning of the file", () => {
   }
 });
 
-test("shrinking makes room for nodes that are larger than every free run", () => {
+test("shrinking evacuates a region for nodes larger than any free run", () => {
   const store = new TestDb();
   const names = Array.from({ length: 3000 }, (_, i) => `key-${String(i).padStart(6, "0")}`);
   store.commit((tx) => {
@@ -463,7 +463,7 @@ test("shrinking makes room for nodes that are larger than every free run", () =>
   assert.equal(content(store.db.view, "key").size, 753);
 });
 
-test("a file does not become shorter than a pinned state needs", () => {
+test("the file does not shrink below a pinned state", () => {
   const store = new TestDb();
   store.commit((tx) => {
     for (let i = 0; i < 2000; i++) put(tx, "key", `key-${i}`, "x".repeat(1000));
@@ -500,7 +500,7 @@ const stepArbitrary: fc.Arbitrary<Step> = fc.record({
   ),
 });
 
-test("random puts, deletes, commits, readers and reopenings give the content of a Map", () => {
+test("random puts, deletes, commits, pins and reopens match a Map", () => {
   const keyOf = (n: number) => `key-${n % 7}-${String(n).repeat(1 + (n % 3))}`;
   fc.assert(
     fc.property(

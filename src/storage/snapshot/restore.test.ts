@@ -89,8 +89,16 @@ class Bench {
     let outcome: Error | true | undefined;
     const { clock, disk } = this.io;
     createRestoredDataDir({
-      ...{ clock, disk, log: silentLogger, path: "/b/backup", dataDir: "/r", walDir: undefined },
-      ...{ skipHashCheck: false, memberId: 2n, clusterId: 9n, bumpRevision: 0 },
+      clock,
+      disk,
+      log: silentLogger,
+      path: "/b/backup",
+      dataDir: "/r",
+      walDir: undefined,
+      skipHashCheck: false,
+      memberId: 2n,
+      clusterId: 9n,
+      bumpRevision: 0,
       members: [member(1n, "m1"), member(2n, "m2")],
       ...changes,
     }).then(
@@ -126,19 +134,19 @@ describe("backupStatus", () => {
     assert.notEqual(hashOf(bench), before);
   });
 
-  it("refuses a file that is not a database", () => {
+  it("rejects a file that is not a database", () => {
     const { disk } = new Bench();
     const file = disk.open("/b/x", { mode: "create" });
     assert.throws(() => openDatabase(file), /^BackupError: write \/b\/x: bad file descriptor$/);
     file.writeNow(new Uint8Array(7000).fill(7), 0);
     assert.throws(() => openDatabase(file), /^BackupError: file size too small 7000$/);
     file.writeNow(new Uint8Array(9000).fill(7), 0);
-    assert.throws(() => openDatabase(file), /is damaged/);
+    assert.throws(() => openDatabase(file), /is corrupted/);
   });
 });
 
 describe("createRestoredDataDir", () => {
-  it("keeps the keys, replaces the members and begins a log", async () => {
+  it("keeps the keys, replaces the members and starts a new WAL", async () => {
     const bench = new Bench();
     bench.makeBackup("/b/backup");
     await bench.restore();
@@ -154,7 +162,7 @@ describe("createRestoredDataDir", () => {
       '1 {"id":1,"peerURLs":["http://m1:2380"],"name":"m1"}',
       '2 {"id":2,"peerURLs":["http://m2:2380"],"name":"m2"}',
     ]);
-    backend.forEach(Bucket.membersRemoved, () => assert.fail("none is removed"));
+    backend.forEach(Bucket.membersRemoved, () => assert.fail("the removed members are cleared"));
     const revisions: number[] = [];
     backend.scanRecords(0, 0, (main) => revisions.push(main) > 0);
     assert.deepEqual(revisions, [2, 3, 4]);
@@ -177,7 +185,7 @@ describe("createRestoredDataDir", () => {
     assert.match(text(loaded.data), /http:\/\/m2:2380/);
   });
 
-  it("raises the revision and schedules the compaction of all earlier ones", async () => {
+  it("bumps the revision and schedules the compaction of all earlier revisions", async () => {
     const bench = new Bench();
     bench.makeBackup("/b/backup");
     await bench.restore({ bumpRevision: 1000, walDir: "/fast/wal" });
@@ -230,7 +238,7 @@ describe("createRestoredDataDir", () => {
     assert.match(String(warnings), /^checksum mismatch in keys and values/);
   });
 
-  it("accepts volumes, whose roots exist, and leaves them empty if it fails", async () => {
+  it("accepts existing volume roots, and leaves them empty on failure", async () => {
     const bench = new Bench();
     bench.makeBackup("/b/backup");
     for (const root of ["/w", "/r"]) bench.disk.makeDirectory(`${root}/lost+found`);
@@ -252,7 +260,7 @@ describe("createRestoredDataDir", () => {
     await assert.rejects(bench.restore({ dataDir: "/r2", path: "/b/none" }), { code: "ENOENT" });
   });
 
-  it("survives a crash after its end, and can be repeated after one before its end", async () => {
+  it("is durable once complete, and can be retried after an earlier crash", async () => {
     let repeated = 0;
     for (let seed = 0; seed < 24; seed++) {
       const bench = new Bench(seed);

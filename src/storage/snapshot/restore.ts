@@ -159,7 +159,8 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
     // This is how an operator salvages a database that fails its checksum. The flag is also needed
     // for every plain copy of `db`, so the operator may not know about the corruption.
     const [error] = backend.problems();
-    if (error !== undefined) log.warn("restoring a corrupted database as it is", { error });
+    if (error !== undefined)
+      log.warn("restoring a corrupted database without repairing it", { error });
     backend.discardChecksum();
   }
   log.info("Trimming membership information from the backend...");

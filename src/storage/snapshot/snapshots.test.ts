@@ -169,7 +169,7 @@ describe(".snap files", () => {
     assert.deepEqual(loaded.data, encodeV2Store(membership));
   });
 
-  it("are refused if any bit has changed", () => {
+  it("are rejected after any bit flip", () => {
     const small: DumpedMembership = { members: [], removed: [], version: undefined };
     const intact = encodeSnapFile({ index: 5, term: 2, confState }, small);
     const path = "/s/x.snap";
@@ -181,7 +181,7 @@ describe(".snap files", () => {
     assert.equal(decodeSnapFile(path, intact).index, 5);
   });
 
-  it("stop the start if a recorded one is damaged; other damaged ones are renamed", () => {
+  it("fail startup if corrupted and recorded in the WAL, and are renamed otherwise", () => {
     const bench = new Bench();
     bench.write(5);
     bench.write(9);

@@ -180,8 +180,8 @@ function isDatabase(name: string): boolean {
 
 const NAME = /^([0-9a-f]{16})-([0-9a-f]{16})\.snap$/;
 const REMEDY =
-  "move the file away: etcd 3.7 starts without it, from the log and the database; older ones use " +
-  "the snapshot before it";
+  "move the file away: etcd 3.7 starts without it, from the WAL and the database; older versions use " +
+  "the previous snapshot";
 
 /** Thrown for a corrupted `.snap` file. */
 export class SnapError extends Error {
@@ -244,7 +244,7 @@ export function decodeSnapFile(path: string, bytes: Uint8Array): LoadedSnapshot 
   }
   // Compare with a re-encoding, to detect bit flips that the decoder would ignore.
   if (!isSame(encodeEnvelope({ crc, data }), bytes)) {
-    throw new SnapError(path, 0, "its envelope is not as it was written");
+    throw new SnapError(path, 0, "its envelope is not canonically encoded");
   }
   const snapshot = decode(path, "its content", () => decodeSnapshot(data));
   const metadata = snapshot.metadata;

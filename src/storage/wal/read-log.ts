@@ -114,7 +114,7 @@ export function* readingLog(
     const tail = yield* readSegments(disk, directory, segments.slice(count), true, visit);
     if (collector.isSufficient) return { contents: collector.contents(directory), tail };
   }
-  throw new WalError(directory, undefined, "its files do not hold what their names say");
+  throw new WalError(directory, undefined, "segment contents do not match the segment names");
 }
 
 /** Counts the leading segments that can be skipped because all their entries would be omitted. */
@@ -288,10 +288,10 @@ function* readSegments(
 function checkOrder(reader: SegmentReader, number: number): void {
   const { type } = reader;
   if ((number === 0) !== (type === RecordType.Crc)) {
-    throw reader.damaged("a checksum record must be the first of a file, and only that");
+    throw reader.damaged("missing or misplaced CRC record");
   }
   if ((number === 1) !== (type === RecordType.Metadata)) {
-    throw reader.damaged("the metadata record must be the second of a file, and only that");
+    throw reader.damaged("missing or misplaced metadata record");
   }
 }
 
@@ -398,7 +398,7 @@ class Collector {
       case RecordType.Crc:
         return;
       default:
-        throw reader.damaged(`a record has the unknown type ${reader.type}`);
+        throw reader.damaged(`unknown record type ${reader.type}`);
     }
   }
 
@@ -406,27 +406,32 @@ class Collector {
     const metadata = this.#metadata;
     if (metadata === undefined) throw new WalError(directory, undefined, "it has no metadata");
     if (!this.#found) {
-      const what = `it does not hold the snapshot at index ${this.#from.index}`;
+      const what = `no snapshot record at index ${this.#from.index}`;
       throw new WalError(directory, undefined, what);
     }
     const hardState = this.#hardState;
     const { index, term } = this.#base;
     const lastIndex = index + this.#entries.length;
     if (hardState !== undefined && hardState.commit > lastIndex) {
-      const what = `its state commits entry ${hardState.commit}, but its last is ${lastIndex}`;
+      const what = `commit index ${hardState.commit} is beyond the last entry ${lastIndex}`;
       throw new WalError(directory, undefined, what);
     }
     return {
-      ...{ metadata, hardState, base: { index, term }, entries: this.#entries, lastIndex },
+      metadata,
+      hardState,
+      base: { index, term },
+      entries: this.#entries,
+      lastIndex,
       leftOut: this.#leftOut,
-      ...{ sizeBytes: this.#sizeBytes, snapshots: this.#snapshots },
+      sizeBytes: this.#sizeBytes,
+      snapshots: this.#snapshots,
     };
   }
 
   /** Adds an entry. If its index already exists, it overwrites that entry and all later entries. */
   #addEntry(reader: SegmentReader): void {
     const entry = this.#entry;
-    if (!entry.read(reader)) throw reader.damaged("a record does not hold an entry");
+    if (!entry.read(reader)) throw reader.damaged("malformed entry record");
     const { term, index } = entry;
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
@@ -449,7 +454,7 @@ class Collector {
     // Do not compare with the snapshot's term, because this entry may be overwritten later in the
     // WAL.
     const previousTerm = at === 0 ? 0 : entries[at - 1]!.term;
-    if (term < previousTerm) throw reader.damaged(`entry ${index} goes back to term ${term}`);
+    if (term < previousTerm) throw reader.damaged(`entry ${index} regresses to term ${term}`);
     this.#truncate(at);
     if (at === 0 && this.#keepsNone && index <= this.#storedIndex) {
       this.#base = { index, term };
@@ -508,7 +513,7 @@ class Collector {
     const metadata = reader.bytes.slice(reader.dataStart, reader.dataEnd);
     const known = this.#metadata;
     if (known !== undefined && !equal(known, metadata)) {
-      throw reader.damaged("the metadata differs from that of the file before");
+      throw reader.damaged("metadata differs from the previous segment's");
     }
     this.#metadata = metadata;
   }
@@ -518,7 +523,7 @@ class Collector {
     const { index, term } = this.#from;
     if (snapshot.index === index) {
       if (snapshot.term !== term) {
-        throw reader.damaged(`snapshot ${index} is of term ${snapshot.term}, not ${term}`);
+        throw reader.damaged(`snapshot ${index} has term ${snapshot.term}, expected ${term}`);
       }
       this.#found = true;
     }
@@ -532,17 +537,17 @@ class Collector {
 function decodeState(reader: SegmentReader): HardState {
   const { bytes, dataStart, dataEnd } = reader;
   const state: HardState = { term: 0, vote: 0n, commit: 0 };
-  if (bytes[dataStart] !== 0x08) throw reader.damaged("a record does not hold a state");
+  if (bytes[dataStart] !== 0x08) throw reader.damaged("malformed hard state record");
   const fields = new Reader(bytes, dataStart, dataEnd);
   while (fields.at < fields.end) {
     const tag = fields.tag();
     if (tag === 0x08) state.term = fields.uint64();
     else if (tag === 0x10) state.vote = fields.bigUint64();
     else if (tag === 0x18) state.commit = fields.uint64();
-    else throw reader.damaged("a record does not hold a state as its type says");
+    else throw reader.damaged("malformed hard state record");
   }
   if (!Number.isSafeInteger(state.term) || !Number.isSafeInteger(state.commit)) {
-    throw reader.damaged("the numbers of a state are out of range");
+    throw reader.damaged("hard state is out of range");
   }
   return state;
 }
@@ -622,7 +627,7 @@ export class SegmentReader {
     const start = this.offset;
     this.recordOffset = start;
     if (start === this.#sizeBytes) return "end";
-    if (this.#sizeBytes - start < FRAME_BYTES) return this.#torn("it ends inside a record");
+    if (this.#sizeBytes - start < FRAME_BYTES) return this.#torn("truncated record");
     const word = this.#load(start, FRAME_BYTES);
     const length = this.#lengthAt(word);
     if (length === 0) return this.#zeroWord(start);
@@ -699,7 +704,7 @@ export class SegmentReader {
   #zeroWord(start: number): "end" {
     const sectorEnd = Math.min(this.#sizeBytes, start - (start % SECTOR_BYTES) + SECTOR_BYTES);
     if (this.#isZero(start, sectorEnd)) return "end";
-    throw this.damaged("a length of zero stands before other data");
+    throw this.damaged("zero record length followed by data");
   }
 
   /** Classifies an invalid record: returns "torn", or throws if it is corrupted. */
@@ -707,23 +712,24 @@ export class SegmentReader {
     const bodyAt = start + FRAME_BYTES;
     const end = bodyAt + Math.max(0, length);
     // Only zeros follow, so nothing can be lost.
-    if (this.#isZero(bodyAt, this.#sizeBytes)) return this.#torn("stray bits stand behind it");
-    if (length < 0) throw this.damaged("the length word of a record is not valid");
+    if (this.#isZero(bodyAt, this.#sizeBytes))
+      return this.#torn("trailing garbage after the last record");
+    if (length < 0) throw this.damaged("invalid record length");
     const sectorEnd = start - (start % SECTOR_BYTES) + SECTOR_BYTES;
     const headerEnd = Math.min(bodyAt + HEADER_BYTES_MAX, end);
     const nextEnd = Math.min(end, sectorEnd + SECTOR_BYTES, this.#sizeBytes);
     const lost = headerEnd > sectorEnd && this.#isZero(sectorEnd, nextEnd);
-    if (lost) return this.#torn("a sector of its last record was not written");
+    if (lost) return this.#torn("partially written record");
     if (!this.#headerAgrees(bodyAt, length)) {
-      throw this.damaged("the header of a record does not agree with its length");
+      throw this.damaged("record header does not match its length");
     }
-    if (end > this.#sizeBytes) return this.#torn("it ends inside a record");
+    if (end > this.#sizeBytes) return this.#torn("truncated record");
     for (let at = bodyAt; at < end; ) {
       const next = Math.min(end, at - (at % SECTOR_BYTES) + SECTOR_BYTES);
-      if (this.#isZero(at, next)) return this.#torn("a sector of its last record was not written");
+      if (this.#isZero(at, next)) return this.#torn("partially written record");
       at = next;
     }
-    throw this.damaged("the checksum of a record does not match");
+    throw this.damaged("record checksum mismatch");
   }
 
   #headerAgrees(bodyAt: number, length: number): boolean {
@@ -735,7 +741,7 @@ export class SegmentReader {
   }
 
   #torn(what: string): "torn" {
-    if (!this.#isLast) throw this.damaged(`${what}, but it is not the last file`);
+    if (!this.#isLast) throw this.damaged(`${what} in a segment that is not the last`);
     return "torn";
   }
 

@@ -57,7 +57,7 @@ describe("RecordEncoder", () => {
     assert.equal(hex(encoder.view()), GO_BYTES);
   });
 
-  it("encodes records that are read back, with any crc, term, index and data", () => {
+  it("round-trips records with any CRC, term, index and data", () => {
     const entry: fc.Arbitrary<WalEntry> = fc.record({
       type: fc.constantFrom(0 as const, 1 as const, 2 as const),
       term: fc.integer({ min: 1, max: 2 ** 40 }),
@@ -82,7 +82,7 @@ describe("RecordEncoder", () => {
     fc.assert(property, { numRuns: 200 });
   });
 
-  it("writes zeros as padding, not bytes of an earlier group", () => {
+  it("pads with zeros, not with stale bytes from an earlier batch", () => {
     const encoder = new RecordEncoder(0);
     encoder.addEntry({ type: 0, term: 1, index: 1, data: new Uint8Array(100).fill(255) });
     encoder.reset();

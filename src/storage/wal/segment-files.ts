@@ -105,7 +105,7 @@ export class SegmentFiles {
       });
     } catch (error) {
       this.#isPurging = false;
-      this.#log.warn("failed to use a segment again", { path: next.path, error });
+      this.#log.warn("failed to recycle a WAL segment", { path: next.path, error });
       next.prepare();
     }
   }
@@ -413,7 +413,7 @@ class NextSegment {
       return;
     }
     const fields = { path: this.path, error };
-    this.#log.warn("failed to prepare the next segment of the write-ahead log", fields);
+    this.#log.warn("failed to preallocate the next WAL segment", fields);
   }
 
   #discard(): void {

@@ -52,7 +52,11 @@ export function selectSegments(disk: Disk, directory: string, index: number): Se
   const all = listSegments(disk, directory);
   const start = all.findLastIndex((segment) => segment.firstIndex <= index);
   if (start < 0) {
-    throw new WalError(directory, undefined, `no segment holds the entries after index ${index}`);
+    throw new WalError(
+      directory,
+      undefined,
+      `no segment contains the entries after index ${index}`,
+    );
   }
   const selected = all.slice(start);
   for (let at = 1; at < selected.length; at++) {

@@ -71,8 +71,8 @@ class Bench {
   }
 }
 
-describe("Wal that starts over", () => {
-  it("drops the entries behind the snapshot and continues there", () => {
+describe("Wal.resetToSnapshot", () => {
+  it("drops the entries beyond the snapshot and continues after it", () => {
     const bench = new Bench(1);
     const wal = bench.begin();
     bench.startOver(wal);
@@ -106,7 +106,7 @@ describe("Wal that starts over", () => {
     );
   });
 
-  it("skips the records of older snapshots, before and after", () => {
+  it("skips older snapshot records, whether queued before or after the reset", () => {
     const bench = new Bench(1);
     const wal = bench.begin();
     const done: string[] = [];
@@ -157,7 +157,7 @@ describe("Wal that starts over", () => {
     assert.equal(Wal.open(options, BASE).contents.entries.length, 3);
   });
 
-  it("is complete or has not begun after a crash", () => {
+  it("is atomic across a crash", () => {
     const found = { before: 0, after: 0 };
     for (let seed = 1; seed <= 200; seed++) {
       const bench = new Bench(seed);
@@ -178,7 +178,7 @@ describe("Wal that starts over", () => {
         assert.deepEqual(contents.hardState, AFTER);
         assert.deepEqual(contents.entries, []);
       } else {
-        assert.ok(!wasDone, `seed ${seed}: what was done is there`);
+        assert.ok(!wasDone, `seed ${seed}: an acknowledged reset was lost`);
         found.before++;
         assert.equal(contents.hardState?.commit, 90);
         assert.equal(contents.entries.length, 120);

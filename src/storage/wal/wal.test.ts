@@ -79,7 +79,7 @@ function entry(index: number, term = 1, length = 10): WalEntry {
 const state = (term: number, commit: number): HardState => ({ term, vote: 1n, commit });
 
 describe("Wal", () => {
-  it("begins with its metadata only", () => {
+  it("initially contains only its metadata", () => {
     const bench = new Bench();
     assert.equal(hasWal(bench.disk, "/m/wal"), false);
     bench.create().close();
@@ -94,7 +94,7 @@ describe("Wal", () => {
     wal.close();
   });
 
-  it("begins in the root of a volume, which can be neither removed nor replaced", () => {
+  it("can be created in the root of a volume, which cannot be removed or replaced", () => {
     const bench = new Bench();
     bench.disk.makeDirectory("/m/wal/lost+found");
     const { remove, rename } = bench.disk;
@@ -106,7 +106,7 @@ describe("Wal", () => {
     assert.equal(bench.disk.list("/m/wal").at(-1), "lost+found");
   });
 
-  it("returns the appended entries, over several openings", () => {
+  it("returns the appended entries across reopens", () => {
     const bench = new Bench(1_000_000);
     let wal = bench.create();
     bench.append(wal, [entry(1), entry(2, 1, 0)], state(1, 0));
@@ -126,7 +126,7 @@ describe("Wal", () => {
     assert.deepEqual(contents.hardState, state(2, 2));
   });
 
-  it("replaces entries by later ones with the same index", () => {
+  it("overwrites entries that are appended again with the same index", () => {
     const bench = new Bench(1_000_000);
     const wal = bench.create();
     bench.append(wal, [entry(1), entry(2), entry(3)]);
@@ -136,7 +136,7 @@ describe("Wal", () => {
     assert.deepEqual(bench.contents().entries, [entry(1), entry(2, 2), entry(3, 3)]);
   });
 
-  it("holds back a state that only changes the commit index until the next write or the close", () => {
+  it("buffers a commit-only hard state until the next write or close", () => {
     const bench = new Bench();
     const wal = bench.create();
     bench.append(wal, [entry(1)], state(1, 0));
@@ -152,7 +152,7 @@ describe("Wal", () => {
     assert.deepEqual(bench.contents().hardState, state(1, 2));
   });
 
-  it("can be closed although the disk has no room for a commit index", () => {
+  it("can be closed even if the disk is too full for the commit index", () => {
     for (const call of ["write", "sync"] as const) {
       const bench = new Bench();
       const wal = bench.create();
@@ -160,12 +160,12 @@ describe("Wal", () => {
       bench.append(wal, [], state(1, 1), false);
       bench.disk.failAt(call, 1, "ENOSPC");
       wal.close();
-      assert.deepEqual(bench.warnings, ["failed to save the commit index at the end"]);
+      assert.deepEqual(bench.warnings, ["failed to save the commit index at shutdown"]);
       assert.equal(bench.open().contents.entries.length, 1);
     }
   });
 
-  it("writes a changed term or vote at once, and a group in one write", () => {
+  it("writes a term or vote change immediately, and a batch in one write", () => {
     const bench = new Bench();
     const wal = bench.create();
     const written = bench.disk.calls.write;
@@ -173,10 +173,10 @@ describe("Wal", () => {
     assert.deepEqual(bench.contents().hardState, state(1, 0));
     bench.append(wal, [entry(1), entry(2), entry(3)], state(1, 1));
     assert.equal(bench.disk.calls.write, written + 2);
-    assert.equal(bench.disk.calls.sync, 2, "the durable file needs no syncs but at its opening");
+    assert.equal(bench.disk.calls.sync, 2, "an O_DSYNC file is synced only when it is opened");
   });
 
-  it("continues in the next segment when one is full", () => {
+  it("rotates to the next segment when one is full", () => {
     const bench = new Bench(4096);
     const wal = bench.create();
     for (let index = 1; index <= 40; index++) {
@@ -200,7 +200,7 @@ describe("Wal", () => {
     assert.equal(bench.contents().entries.at(-1)!.term, 2);
   });
 
-  it("leaves a large sparse segment after the first megabyte, also after a restart", () => {
+  it("rotates out of a sparse segment after 1 MiB, even after a restart", () => {
     const megabyte = 1024 * 1024;
     const bench = new Bench(16 * megabyte);
     const segments = (): number => {
@@ -226,7 +226,7 @@ describe("Wal", () => {
     assert.equal(bench.contents().entries.length, index);
   });
 
-  it("has the last state at the beginning of every segment", () => {
+  it("starts every segment with the latest hard state", () => {
     const bench = new Bench(4096);
     const wal = bench.create();
     bench.append(wal, [entry(1)], state(7, 1));
@@ -242,7 +242,7 @@ describe("Wal", () => {
     assert.deepEqual(bench.contents({ index: 19, term: 7, confState }).hardState, state(7, 19));
   });
 
-  it("prepares the next segment in time and pauses between writes", () => {
+  it("preallocates the next segment in time, with pauses between writes", () => {
     const bench = new Bench(2_000_000);
     const wal = bench.create();
     bench.append(wal, [entry(1, 1, 100_000)]);
@@ -259,7 +259,7 @@ describe("Wal", () => {
     assert.equal(bench.contents().entries.length, 4);
   });
 
-  it("refuses overlapping appends, but accepts a snapshot record at any time", () => {
+  it("rejects overlapping appends, but accepts a snapshot record at any time", () => {
     const bench = new Bench();
     const wal = bench.create();
     const seen: string[] = [];
@@ -269,10 +269,10 @@ describe("Wal", () => {
     });
     assert.throws(
       () => wal.append([entry(2)], undefined, true, () => {}),
-      /append to a log that is closed or still being written/,
+      /WAL append while closed or while another append is in progress/,
     );
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => seen.push("snapshot 1"));
-    assert.throws(() => wal.close(), /while it is appended to/);
+    assert.throws(() => wal.close(), /WAL closed while an append is in progress/);
     bench.world.runFor(100);
     wal.saveSnapshot({ index: 2, term: 1, confState }, () => seen.push("snapshot 2"));
     wal.append([entry(3)], state(1, 2), true, () => seen.push("append 3"));
@@ -296,7 +296,7 @@ describe("Wal", () => {
     );
   });
 
-  it("finishes a snapshot record that is being written when it is closed, and drops later ones", () => {
+  it("finishes an in-flight snapshot record on close, and drops later records", () => {
     const bench = new Bench();
     const wal = bench.create();
     bench.append(wal, [entry(1), entry(2)], state(1, 2));
@@ -322,7 +322,7 @@ describe("Wal", () => {
     assert.equal(bench.open().contents.entries.length, 1);
   });
 
-  it("opens at a snapshot with its configuration, and refuses a snapshot that it does not contain", () => {
+  it("opens at a recorded snapshot, and rejects an unknown snapshot", () => {
     const bench = new Bench();
     const wal = bench.create();
     bench.append(wal, [entry(1), entry(2), entry(3, 2)], state(2, 3));
@@ -331,12 +331,12 @@ describe("Wal", () => {
     const snapshot = validSnapshots(bench.disk, "/m/wal").at(-1)!;
     assert.deepEqual(snapshot, { index: 2, term: 1, confState });
     assert.deepEqual(bench.contents(snapshot).entries, [entry(3, 2)]);
-    assert.throws(() => bench.open({ ...snapshot, term: 2 }), /snapshot 2 is of term 1, not 2/);
-    assert.throws(() => bench.open({ ...snapshot, index: 1 }), /not hold the snapshot at index 1/);
+    assert.throws(() => bench.open({ ...snapshot, term: 2 }), /snapshot 2 has term 1, expected 2/);
+    assert.throws(() => bench.open({ ...snapshot, index: 1 }), /no snapshot record at index 1/);
     assert.throws(() => wal.saveSnapshot({ index: 3, term: 2, confState: undefined }, () => {}));
   });
 
-  it("drops entries that were replaced by one before the snapshot", () => {
+  it("drops entries that were truncated by an entry before the snapshot", () => {
     const bench = new Bench();
     const wal = bench.create();
     bench.append(wal, [entry(1), entry(2), entry(3), entry(4)]);
@@ -362,7 +362,7 @@ describe("Wal", () => {
     return last;
   }
 
-  it("does not read the files whose entries the database has", () => {
+  it("skips segments whose entries the backend has applied", () => {
     let skippedCount = 0;
     for (let seed = 1; seed <= 100; seed++) {
       const random = new SimRandom(seed);
@@ -387,7 +387,7 @@ describe("Wal", () => {
       const { contents } = readLog(bench.disk, "/m/wal", NO_SNAPSHOT, wish);
       skippedCount += skipped.size;
       const { base, entries } = contents;
-      assert.ok(base.index <= storedIndex, `seed ${seed}: all others are there`);
+      assert.ok(base.index <= storedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
       assert.equal(contents.lastIndex, last);
@@ -397,7 +397,7 @@ describe("Wal", () => {
     assert.ok(skippedCount > 100, `${skippedCount} files were skipped`);
   });
 
-  it("leaves out old entries that the database has", () => {
+  it("omits old entries that the backend has applied", () => {
     for (let seed = 1; seed <= 30; seed++) {
       const random = new SimRandom(seed);
       const bench = new Bench(1_000_000);
@@ -409,7 +409,7 @@ describe("Wal", () => {
       const wish = { storedIndex, storedBytes: 3000, withSmall: true };
       const { contents } = readLog(bench.disk, "/m/wal", NO_SNAPSHOT, wish);
       const { base, entries, lastIndex } = contents;
-      assert.ok(base.index <= storedIndex, `seed ${seed}: all others are there`);
+      assert.ok(base.index <= storedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
       assert.deepEqual(contents.leftOut, all.entries.slice(0, base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
@@ -421,7 +421,7 @@ describe("Wal", () => {
     }
   });
 
-  it("raises its last index to that of a snapshot from elsewhere and continues after it", () => {
+  it("advances its last index to a leader's snapshot and continues after it", () => {
     const bench = new Bench(4096);
     const wal = bench.create();
     bench.append(wal, [entry(1)], state(1, 1));
@@ -437,7 +437,7 @@ describe("Wal", () => {
     assert.equal(second!.firstIndex, 102);
   });
 
-  it("purges only released segments, down to a number", () => {
+  it("purges only released segments, down to the retention limit", () => {
     const bench = new Bench(4096);
     const wal = bench.create();
     for (let index = 1; index <= 60; index++) bench.append(wal, [entry(index, 1, 500)]);
@@ -455,7 +455,7 @@ describe("Wal", () => {
     assert.deepEqual(listSegments(bench.disk, "/m/wal"), before.slice(-2));
   });
 
-  it("uses released segments again while it grows", () => {
+  it("recycles released segments as it grows", () => {
     const bench = new Bench(2_000_000);
     const wal = bench.create();
     wal.purge(2);
@@ -477,7 +477,7 @@ describe("Wal", () => {
     assert.equal(wal.lastIndex, count);
   });
 
-  it("fills the next segment in time, however fast the log grows", () => {
+  it("preallocates the next segment in time at any write rate", () => {
     const bench = new Bench(16 << 20);
     const wal = bench.create();
     wal.purge(2);
@@ -498,7 +498,7 @@ describe("Wal", () => {
     wal.close();
   });
 
-  it("leaves no old records where etcd would write over them", () => {
+  it("leaves no stale records in files that etcd would reuse", () => {
     const bench = new Bench(2_000_000);
     const wal = bench.create();
     wal.purge(2);
@@ -528,12 +528,12 @@ describe("Wal", () => {
   it("can be opened by one process at a time", () => {
     const bench = new Bench();
     const wal = bench.create();
-    assert.throws(() => bench.open(), /another process uses it; stop that one first/);
+    assert.throws(() => bench.open(), /locked by another process; stop that process first/);
     wal.close();
     bench.open().wal.close();
   });
 
-  it("names what is missing", () => {
+  it("reports which segment is missing", () => {
     const bench = new Bench(4096);
     const wal = bench.create();
     for (let index = 1; index <= 40; index++) bench.append(wal, [entry(index, 1, 500)]);
@@ -542,7 +542,7 @@ describe("Wal", () => {
     bench.disk.remove(`/m/wal/${names[1]}`);
     assert.throws(() => bench.open(), /segment with sequence 1 is missing/);
     bench.disk.remove(`/m/wal/${names[0]}`);
-    assert.throws(() => bench.open(), /no segment holds the entries after index 0/);
+    assert.throws(() => bench.open(), /no segment contains the entries after index 0/);
   });
 });
 
@@ -568,7 +568,7 @@ describe("Wal when the disk fails", () => {
     });
   }
 
-  it("reports every failure during a change of segments, and loses no entries", () => {
+  it("reports any failure during rotation, and loses no entries", () => {
     let failures = 0;
     for (let call = 1; call < 12; call++) {
       const bench = new Bench(4096);
@@ -592,20 +592,20 @@ describe("Wal when the disk fails", () => {
     assert.ok(failures >= 4, `${failures}`);
   });
 
-  it("tries again if the next segment could not be prepared", () => {
+  it("retries if preallocating the next segment failed", () => {
     const bench = new Bench(2_000_000);
     const wal = bench.create();
     bench.append(wal, [entry(1, 1, 600_000)]);
     bench.disk.failAt("write", 2, "ENOSPC");
     bench.world.runFor(1000);
-    assert.deepEqual(bench.warnings, ["failed to prepare the next segment of the write-ahead log"]);
+    assert.deepEqual(bench.warnings, ["failed to preallocate the next WAL segment"]);
     assert.equal(bench.disk.list("/m/wal").length, 1);
     bench.append(wal, [entry(2, 1, 1_600_000)]);
     bench.append(wal, [entry(3)]);
     assert.equal(listSegments(bench.disk, "/m/wal").length, 2);
   });
 
-  it("reports the system's error for a directory that cannot be read", () => {
+  it("reports the I/O error for an unreadable directory", () => {
     const bench = new Bench();
     bench.create().close();
     bench.disk.failAt("read", 1, "EIO");

@@ -122,7 +122,7 @@ export class Wal {
     try {
       if (!lock.tryLock("exclusive")) {
         throw new Error(
-          `write-ahead log ${directory}: another process uses it; stop that one first`,
+          `write-ahead log ${directory}: locked by another process; stop that process first`,
         );
       }
       // A killed process may have renamed files without syncing. Make that durable before relying
@@ -283,7 +283,7 @@ export class Wal {
     try {
       this.#files.writeNow(this.#encoder.view());
     } catch (error) {
-      this.#log.warn("failed to save the commit index at the end", { error });
+      this.#log.warn("failed to save the commit index at shutdown", { error });
     }
   }
 

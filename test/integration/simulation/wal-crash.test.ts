@@ -142,7 +142,7 @@ class Run {
       state.commit <= step.state.commit &&
       (step.snapshots.at(-1)?.index ?? 0) === from.index;
     const found = candidates.find(isThis);
-    assert.ok(found !== undefined, "what is in the log was never, or is no longer, its content");
+    assert.ok(found !== undefined, "the WAL's contents are stale or were never written");
     this.#steps = [{ ...found, state }];
     this.#acknowledged = 0;
   }
@@ -234,7 +234,7 @@ function runSeed(seed: number, mistakes: Mistakes = {}): Run {
   return run;
 }
 
-describe("Wal on a disk that crashes", () => {
+describe("Wal crash recovery", () => {
   it("has all acknowledged entries and no others", () => {
     let acknowledged = 0;
     let torn = 0;
@@ -248,10 +248,10 @@ describe("Wal on a disk that crashes", () => {
       }
     }
     assert.ok(acknowledged > 2000, `only ${acknowledged} appends were acknowledged`);
-    assert.ok(torn > 20, `only ${torn} torn ends were repaired`);
+    assert.ok(torn > 20, `only ${torn} torn writes were repaired`);
   });
 
-  it("detects a caller that answers before the entry is durable", () => {
+  it("detects a caller that acknowledges before the entry is durable", () => {
     const found = countFound(50, { acknowledgeEarly: true });
     assert.ok(found > 15, `${found} of 50 seeds`);
   });
@@ -273,7 +273,7 @@ function countFound(seeds: number, mistakes: Mistakes): number {
     try {
       runSeed(seed, mistakes);
     } catch (error) {
-      assert.match((error as Error).message, /never, or is no longer/);
+      assert.match((error as Error).message, /stale or were never written/);
       found++;
     }
   }

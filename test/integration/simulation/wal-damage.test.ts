@@ -64,8 +64,8 @@ function makeLog(tailBytes: number = SEGMENT_BYTES): {
 
 const read = (disk: SimDisk): ReturnType<typeof readLog> => readLog(disk, "/w", NO_SNAPSHOT);
 
-describe("a damaged write-ahead log", () => {
-  it("is valid before the damage", () => {
+describe("a corrupted WAL", () => {
+  it("is valid before it is corrupted", () => {
     const { disk } = makeLog();
     const { contents, tail } = read(disk);
     assert.equal(contents.entries.length, 12);
@@ -74,10 +74,10 @@ describe("a damaged write-ahead log", () => {
   });
 
   for (const [where, tailBytes, paths] of [
-    ["with zeros behind it", SEGMENT_BYTES, [FIRST, SECOND]],
-    ["that ends with its data", 0, [SECOND]],
+    ["with trailing zeros", SEGMENT_BYTES, [FIRST, SECOND]],
+    ["without trailing zeros", 0, [SECOND]],
   ] as const) {
-    it(`is refused after any flipped bit in a log ${where}`, () => {
+    it(`is rejected after any bit flip in a WAL ${where}`, () => {
       const { disk, lengths } = makeLog(tailBytes);
       const { contents: intact } = read(disk);
       let harmless = 0;
@@ -100,7 +100,7 @@ describe("a damaged write-ahead log", () => {
     });
   }
 
-  it("loses no records through a flipped bit behind the data", () => {
+  it("loses no records to a bit flip after the last record", () => {
     const { disk, lengths } = makeLog();
     const { contents: intact } = read(disk);
     for (let bit = 0; bit < 64; bit++) {
@@ -113,7 +113,7 @@ describe("a damaged write-ahead log", () => {
     }
   });
 
-  it("is refused with file, position and remedy", () => {
+  it("is rejected with the file, offset and remedy", () => {
     const { disk } = makeLog();
     disk.flipBit(FIRST, 300 * 8);
     assert.throws(
@@ -124,22 +124,22 @@ describe("a damaged write-ahead log", () => {
         assert.ok(error.offset! > 100 && error.offset! <= 300, `${error.offset}`);
         assert.match(
           error.message,
-          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: the checksum .*; if most of/,
+          /^write-ahead log \/w\/0{16}-0{16}\.wal at byte \d+: record checksum mismatch; if the other members/,
         );
         return true;
       },
     );
   });
 
-  it("is not repaired if a segment that others follow has a sector of zeros", () => {
+  it("is not repaired if a non-final segment has a zeroed sector", () => {
     const { disk } = makeLog();
     const file = disk.open(FIRST, { mode: "write" });
     file.writeNow(new Uint8Array(512), 512);
     file.close();
-    assert.throws(() => read(disk), /not the last file|length of zero|does not agree/);
+    assert.throws(() => read(disk), /is not the last|zero record length|does not match its length/);
   });
 
-  it("is repaired at its end, with a copy and a warning, and stays valid", () => {
+  it("has a torn tail repaired, with a backup copy and a warning", () => {
     const { disk, lengths } = makeLog();
     const end = lengths[SECOND]!;
     const file = disk.open(SECOND, { mode: "write" });
@@ -162,7 +162,7 @@ describe("a damaged write-ahead log", () => {
     assert.equal(again.contents.entries.length, kept);
   });
 
-  it("is refused if it belongs to another member or mixes two logs", () => {
+  it("is rejected if it belongs to another member or mixes two WALs", () => {
     const { disk } = makeLog();
     const encoder = new RecordEncoder(0);
     encoder.addCrc();
