@@ -156,10 +156,10 @@ test("messages of unknown types change nothing except the term", () => {
   raft.step(message({ type: 99 as MessageType, from: 2n, term: 7 }));
   assert.equal(raft.term, 7);
   for (const role of ["follower", "leader"]) {
-    const one = role === "leader" ? leaderOf(1n, 2n) : raft;
-    const before = one.status();
-    one.step(message({ type: 99 as MessageType, from: 2n, term: one.term }));
-    assert.deepEqual(one.status(), before);
+    const member = role === "leader" ? leaderOf(1n, 2n) : raft;
+    const before = member.status();
+    member.step(message({ type: 99 as MessageType, from: 2n, term: member.term }));
+    assert.deepEqual(member.status(), before);
   }
 });
 
@@ -177,7 +177,7 @@ test("the number of unconfirmed reads is limited", () => {
   raft.step(message({ type: MessageType.MsgAppResp, from: 2n, term: raft.term, index: 1 }));
   drain(raft);
   for (let count = 0; count < 10_000; count++) raft.readIndex(noData);
-  const heartbeat = raft.ready().messages.find((one) => one.type === MessageType.MsgHeartbeat);
+  const heartbeat = raft.ready().messages.find((sent) => sent.type === MessageType.MsgHeartbeat);
   const position = new DataView(heartbeat!.context.buffer).getBigUint64(0, true);
   assert.equal(position, 4096n);
 });

@@ -15,18 +15,18 @@ export interface BackendOptions {
    * A longer commit interval for small batches. Deferring them is safe because the WAL has the
    * changes, and worthwhile because a commit costs as much as 20 puts. Default: `batchIntervalMs`.
    */
-  readonly calmIntervalMs?: number | undefined;
+  readonly smallBatchIntervalMs?: number | undefined;
   /** The number of changes that triggers a commit immediately. */
   readonly batchLimit: number;
   /** The size of the open batch at which backpressure starts. Default: `OVERLOAD_BYTES`. */
   readonly overloadBytes?: number | undefined;
   /** See `StoreOptions`. */
-  readonly findsFreeBelowBytes?: number | undefined;
+  readonly backgroundScanMinBytes?: number | undefined;
   /**
    * How long opening waits for the freelist scan if the file does not record its free page count.
    * After that, the scan continues in the background. Default: no limit.
    */
-  readonly waitsForFreeMs?: number | undefined;
+  readonly freelistScanWaitMs?: number | undefined;
   /**
    * Called after a failed write or sync. The state of the disk is unknown, so the process must
    * exit.

@@ -10,7 +10,7 @@ import type { BackendOptions } from "./backend-options.ts";
 import { Bucket } from "./schema.ts";
 import { openStore, type Store } from "./store.ts";
 
-class Bench {
+class Fixture {
   readonly world = new SimWorld(1);
   readonly #io = this.world.machine(1n).start();
 
@@ -22,7 +22,7 @@ class Bench {
     return this.#io.disk;
   }
 
-  open(path: string, options: Pick<BackendOptions, "waitsForFreeMs"> = {}): Backend {
+  open(path: string, options: Pick<BackendOptions, "freelistScanWaitMs"> = {}): Backend {
     const { clock, disk } = this.#io;
     return Backend.open({
       clock,
@@ -69,40 +69,40 @@ function contentOf(backend: Backend): string {
 }
 
 test("the new contents are visible immediately, and uncommitted changes are dropped", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const backend = bench.open("/data/db");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const backend = fixture.open("/data/db");
   put(backend, "committed", 10);
-  bench.wait((done) => backend.commit(done));
+  fixture.wait((done) => backend.commit(done));
   put(backend, "open", 11);
   const called: string[] = [];
   backend.commit(() => called.push("commit"));
   put(backend, "more", 12);
   backend.commit(() => called.push("later commit"));
-  bench.wait((done) => backend.replaceBy(bench.store("/data/new"), () => true, done));
+  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
   assert.equal(contentOf(backend), "new");
   assert.equal(backend.appliedIndex, 50);
   assert.equal(backend.durableAppliedIndex, 50);
   assert.deepEqual(called, ["commit", "later commit"]);
-  assert.equal(bench.disk.exists("/data/new"), false);
+  assert.equal(fixture.disk.exists("/data/new"), false);
   put(backend, "after", 51);
-  bench.wait((done) => backend.close(done));
-  assert.equal(contentOf(bench.open("/data/db")), "after");
+  fixture.wait((done) => backend.close(done));
+  assert.equal(contentOf(fixture.open("/data/db")), "after");
 });
 
 test("a defragmentation waiting for the old file's freelist completes on the new file", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const killed = bench.open("/data/killed");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const killed = fixture.open("/data/killed");
   for (let main = 1; main < 4000; main++) killed.reserveRecord(main, 0, false, 1000);
-  bench.wait((done) => killed.commit(done));
-  replaceFile(bench.disk, "/data/db", fileContent(bench.disk, "/data/killed"));
-  const backend = bench.open("/data/db", { waitsForFreeMs: 0 });
-  bench.wait((done) => {
+  fixture.wait((done) => killed.commit(done));
+  replaceFile(fixture.disk, "/data/db", fileContent(fixture.disk, "/data/killed"));
+  const backend = fixture.open("/data/db", { freelistScanWaitMs: 0 });
+  fixture.wait((done) => {
     backend.defragment(done);
     const replace = (): void =>
       backend.replaceBy(
-        bench.store("/data/new"),
+        fixture.store("/data/new"),
         () => true,
         () => {},
       );
@@ -112,12 +112,12 @@ test("a defragmentation waiting for the old file's freelist completes on the new
 });
 
 test("a replacement waits for readers, and a pinned snapshot keeps its content", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const backend = bench.open("/data/db");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   let pinned: { sizeBytes: number; read(at: number, target: Uint8Array): number; close(): void };
-  bench.wait((done) =>
+  fixture.wait((done) =>
     backend.snapshot((snapshot) => {
       pinned = snapshot;
       done();
@@ -126,17 +126,17 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
   let isFree = false;
   let isReplaced = false;
   backend.replaceBy(
-    bench.store("/data/new"),
+    fixture.store("/data/new"),
     () => isFree,
     () => {
       isReplaced = true;
     },
   );
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   assert.equal(isReplaced, false);
   assert.equal(contentOf(backend), "old");
   isFree = true;
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   assert.equal(isReplaced, true);
   assert.equal(contentOf(backend), "new");
   const bytes = new Uint8Array(pinned!.sizeBytes);
@@ -146,56 +146,56 @@ test("a replacement waits for readers, and a pinned snapshot keeps its content",
 });
 
 test("a hard link to the replaced database keeps the old contents", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const backend = bench.open("/data/db");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const backend = fixture.open("/data/db");
   put(backend, "old", 10);
-  bench.wait((done) => backend.commit(done));
-  bench.world.machine(1n).disk.link("/data/db", "/data/kept");
-  bench.wait((done) => backend.replaceBy(bench.store("/data/new"), () => true, done));
-  bench.world.runFor(1000);
-  assert.equal(contentOf(bench.open("/data/kept")), "old");
+  fixture.wait((done) => backend.commit(done));
+  fixture.world.machine(1n).disk.link("/data/db", "/data/kept");
+  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
+  fixture.world.runFor(1000);
+  assert.equal(contentOf(fixture.open("/data/kept")), "old");
 });
 
 test("a defragmentation continues on the replacement database", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const backend = bench.open("/data/db");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const backend = fixture.open("/data/db");
   put(backend, "old", 10);
-  bench.wait((done) => backend.commit(done));
+  fixture.wait((done) => backend.commit(done));
   let result = "running";
   backend.defragment((error) => {
     result = String(error);
   });
-  bench.world.runFor(0.01);
-  bench.wait((done) => backend.replaceBy(bench.store("/data/new"), () => true, done));
+  fixture.world.runFor(0.01);
+  fixture.wait((done) => backend.replaceBy(fixture.store("/data/new"), () => true, done));
   assert.equal(result, "running");
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   assert.equal(result, "null");
   assert.equal(contentOf(backend), "new");
   put(backend, "after", 51);
-  bench.wait((done) => backend.close(done));
-  assert.equal(contentOf(bench.open("/data/db")), "after");
+  fixture.wait((done) => backend.close(done));
+  assert.equal(contentOf(fixture.open("/data/db")), "after");
 });
 
 test("a defragmentation waits while a replacement is blocked by readers", () => {
-  const bench = new Bench();
-  bench.make("/data/new", "new", 50);
-  const backend = bench.open("/data/db");
+  const fixture = new Fixture();
+  fixture.make("/data/new", "new", 50);
+  const backend = fixture.open("/data/db");
   put(backend, "old", 10);
   const called: string[] = [];
   let isFree = false;
   backend.replaceBy(
-    bench.store("/data/new"),
+    fixture.store("/data/new"),
     () => isFree,
     () => called.push("replaced"),
   );
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   backend.defragment((error) => called.push(`defragmented: ${error}`));
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   assert.deepEqual(called, []);
   isFree = true;
-  bench.world.runFor(1000);
+  fixture.world.runFor(1000);
   assert.deepEqual(called, ["replaced", "defragmented: null"]);
   assert.equal(contentOf(backend), "new");
 });

@@ -9,7 +9,7 @@ import type { BackendSnapshot } from "./backend-snapshot.ts";
 import { Db } from "./bolt/db.ts";
 import { decodeMeta, type Meta } from "./bolt/meta.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, uint64Bytes } from "./schema.ts";
-import { DatabaseDamagedError, DatabaseLockedError } from "./store.ts";
+import { DatabaseCorruptedError, DatabaseLockedError } from "./store.ts";
 
 const PATH = "/data/db";
 
@@ -317,7 +317,7 @@ test("a batch is committed after an interval, or when it is large or has many ch
 });
 
 test("the first writes to a new database are committed within the batch interval", () => {
-  const h = new Harness(1, { calmIntervalMs: 5000 });
+  const h = new Harness(1, { smallBatchIntervalMs: 5000 });
   for (let index = 1; index <= 10; index++) {
     h.putRecord(index, 0, "a");
     h.backend.setApplied(index, 1);
@@ -327,7 +327,7 @@ test("the first writes to a new database are committed within the batch interval
 });
 
 test("a small batch is deferred beyond the batch interval, but a large batch is not", () => {
-  const h = new Harness(1, { calmIntervalMs: 5000 });
+  const h = new Harness(1, { smallBatchIntervalMs: 5000 });
   h.putRecord(100, 0, "a");
   h.commit();
   let index = 0;
@@ -504,12 +504,12 @@ test("a corrupted or truncated database is rejected with the offset and a remedy
   file.truncate(size - 4096);
   file.close();
   assert.throws(() => Backend.open(h.options), {
-    name: "DatabaseDamagedError",
-    what:
+    name: "DatabaseCorruptedError",
+    problem:
       `the database /data/db is corrupted: the file is truncated at offset ${size - 4096}: its ` +
       `last commit has ${size} bytes`,
   });
-  assert.throws(() => Backend.open(h.options), DatabaseDamagedError);
+  assert.throws(() => Backend.open(h.options), DatabaseCorruptedError);
 });
 
 test("startup removes the temporary files of a defragmentation", () => {
@@ -830,7 +830,7 @@ function makeMostlyFree(harness: Harness): void {
 }
 
 test("after a crash, the database is usable during the freelist scan", () => {
-  const harness = new Harness(1, { findsFreeBelowBytes: 0 });
+  const harness = new Harness(1, { backgroundScanMinBytes: 0 });
   makeMostlyFree(harness);
   harness.putRecord(3999, 1, "w");
   harness.commit();
@@ -853,13 +853,13 @@ test("after a crash, the database is usable during the freelist scan", () => {
 });
 
 test("a database written by etcd can be opened before its freelist scan completes", () => {
-  const harness = new Harness(1, { waitsForFreeMs: 0 });
+  const harness = new Harness(1, { freelistScanWaitMs: 0 });
   makeMostlyFree(harness);
   const { sizeBytes } = harness.backend;
   // The harness reads the commit hint only for large files, so this file appears to be etcd's.
   harness.kill();
   assert.equal(harness.backend.sizeInUseBytes, sizeBytes);
-  harness.backend.expectInUse(sizeBytes / 4);
+  harness.backend.estimateSizeInUse(sizeBytes / 4);
   assert.ok(Math.abs(harness.backend.sizeInUseBytes - sizeBytes / 4) < 4096);
   harness.putRecord(4000, 0, "w");
   harness.commit();
@@ -871,7 +871,7 @@ test("a database written by etcd can be opened before its freelist scan complete
 });
 
 test("closing during the freelist scan does not store a partial freelist", () => {
-  const harness = new Harness(1, { findsFreeBelowBytes: 0 });
+  const harness = new Harness(1, { backgroundScanMinBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
   harness.kill();
@@ -883,7 +883,7 @@ test("closing during the freelist scan does not store a partial freelist", () =>
 });
 
 test("corruption found by the background scan is fatal without a corruption handler", () => {
-  const harness = new Harness(1, { findsFreeBelowBytes: 0 });
+  const harness = new Harness(1, { backgroundScanMinBytes: 0 });
   for (let main = 2; main < 4000; main++) harness.putRecord(main, 0, "v".repeat(1000));
   harness.commit();
   harness.kill(() => {
@@ -892,7 +892,7 @@ test("corruption found by the background scan is fatal without a corruption hand
     harness.disk.flipBit(PATH, 8 * 4096 * page);
   });
   assert.ok(harness.world.runUntil(() => harness.fatal !== undefined));
-  assert.match(harness.fatal!.message, /^page \d+ .*its header/);
+  assert.match(harness.fatal!.message, /^page \d+ .*header has page ID/);
 });
 
 test("the reported size in use does not dip during a commit", () => {

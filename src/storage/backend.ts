@@ -39,7 +39,7 @@ import {
 import { copyRecords, type RecordCopies } from "./record-copies.ts";
 import { newFoundRecord } from "./revision-search.ts";
 import { Bucket, MetaKey } from "./schema.ts";
-import { openingStore, removeUnfinishedCopies, type Store } from "./store.ts";
+import { openStoreSteps, removeUnfinishedCopies, type Store } from "./store.ts";
 import { Verification } from "./verify.ts";
 
 const PROGRESS_MS = 1000;
@@ -47,19 +47,19 @@ const PROGRESS_MS = 1000;
 /**
  * Returns a `StoreOptions.shouldWaitForScan` callback that also logs the estimated time remaining.
  */
-function patienceOf(options: BackendOptions): (share: number) => boolean {
-  const { clock, log, waitsForFreeMs = Infinity } = options;
-  const beganMs = clock.monotonicMs();
+function scanWaitPolicy(options: BackendOptions): (progress: number) => boolean {
+  const { clock, log, freelistScanWaitMs = Infinity } = options;
+  const startMs = clock.monotonicMs();
   let loggedMs = 0;
-  return (share) => {
-    const tookMs = clock.monotonicMs() - beganMs;
-    if (tookMs >= waitsForFreeMs) {
+  return (progress) => {
+    const tookMs = clock.monotonicMs() - startMs;
+    if (tookMs >= freelistScanWaitMs) {
       log.info("continuing the freelist scan in the background");
       return false;
     }
-    if (tookMs - loggedMs < PROGRESS_MS || share === 0) return true;
+    if (tookMs - loggedMs < PROGRESS_MS || progress === 0) return true;
     loggedMs = tookMs;
-    const leftSeconds = Math.ceil((tookMs * (1 / share - 1)) / 1000);
+    const leftSeconds = Math.ceil((tookMs * (1 / progress - 1)) / 1000);
     log.info("scanning for free pages", { remaining: durationText(1000 * leftSeconds) });
     return true;
   };
@@ -77,12 +77,12 @@ export class Backend {
    * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
    */
   static open(options: BackendOptions): Backend {
-    return Job.finish(Backend.opening(options));
+    return Job.finish(Backend.openSteps(options));
   }
 
   /** The incremental form of `open`. It may scan the whole file if etcd was the last writer. */
-  static *opening(options: BackendOptions): Generator<undefined, Backend> {
-    const store = yield* openingStore({ ...options, keepsWaiting: patienceOf(options) });
+  static *openSteps(options: BackendOptions): Generator<undefined, Backend> {
+    const store = yield* openStoreSteps({ ...options, shouldWaitForScan: scanWaitPolicy(options) });
     try {
       for (const name of removeUnfinishedCopies(options.disk, options.path)) {
         options.log.warn("removed an unfinished copy of the database", { name });
@@ -125,7 +125,7 @@ export class Backend {
         !found.tombstone
       );
     } catch (error) {
-      throw this.#reported(error);
+      throw this.#reportCorruption(error);
     }
   }
 
@@ -146,7 +146,7 @@ export class Backend {
     try {
       return copyRecords(this.#queue.store.db.view, this.#queue.batches, copies);
     } catch (error) {
-      throw this.#reported(error);
+      throw this.#reportCorruption(error);
     }
   }
 
@@ -170,7 +170,7 @@ export class Backend {
     try {
       scanRecords(this.#queue.store.db.view, this.#queue.batches, fromMain, fromSub, visit, memory);
     } catch (error) {
-      throw this.#reported(error);
+      throw this.#reportCorruption(error);
     }
   }
 
@@ -187,7 +187,7 @@ export class Backend {
     try {
       return getValue(this.#queue.store.db.view, this.#queue.batches, bucket, key);
     } catch (error) {
-      throw this.#reported(error);
+      throw this.#reportCorruption(error);
     }
   }
 
@@ -213,7 +213,7 @@ export class Backend {
     try {
       forEachEntry(this.#queue.store.db.view, this.#queue.batches, bucket, visit, after);
     } catch (error) {
-      throw this.#reported(error);
+      throw this.#reportCorruption(error);
     }
   }
 
@@ -303,10 +303,10 @@ export class Backend {
   /**
    * Supplies an estimate of `sizeInUseBytes` for the freelist scan, unless the file recorded one.
    */
-  expectInUse(bytes: number): void {
+  estimateSizeInUse(bytes: number): void {
     const { freelist, pageSize } = this.#queue.store.db;
-    if (freelist.isCounted) return;
-    freelist.expect(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
+    if (freelist.hasCount) return;
+    freelist.setEstimate(Math.max(0, Math.floor((this.sizeInUseBytes - bytes) / pageSize)));
   }
 
   /**
@@ -346,7 +346,7 @@ export class Backend {
       try {
         snapshot = new BackendSnapshot(this.#queue.store, clock, this.metrics);
       } catch (error) {
-        failed(this.#reported(error) as Error);
+        failed(this.#reportCorruption(error) as Error);
         return;
       }
       const { job, finish } = this.verify();
@@ -380,7 +380,7 @@ export class Backend {
       store.unpin(view);
       const { result } = job;
       // Corruption in a file that has since been replaced is no reason for a quarantine.
-      if (result instanceof Error && store === this.#queue.store) this.#reported(result);
+      if (result instanceof Error && store === this.#queue.store) this.#reportCorruption(result);
       if (result instanceof Error) return result;
       if (result !== undefined && !isKnown) checksums.adopt(records, result.records);
       return null;
@@ -415,7 +415,7 @@ export class Backend {
   }
 
   /** Notifies the owner if `error` is corruption, and returns it. */
-  #reported(error: unknown): unknown {
+  #reportCorruption(error: unknown): unknown {
     if (error instanceof CorruptionError) this.#options.onCorruption?.(error);
     return error;
   }
@@ -456,8 +456,8 @@ export class Backend {
    * database has no readers. Uncommitted changes are dropped. Pending commit callbacks are called,
    * because the new database supersedes their changes. A failure is fatal.
    */
-  replaceBy(from: Store, isFree: () => boolean, done: () => void): void {
-    this.#queue.replaceBy(from, isFree, done);
+  replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
+    this.#queue.replaceBy(from, isUnused, done);
   }
 
   /** Returns the problems that `bbolt check` would report for the last committed state. */
@@ -508,8 +508,8 @@ export class HashJob implements Job {
   }
 
   /** Hashes about `countMax` entries. Returns true when the hash is complete. */
-  step(countMax: number = STEP_ENTRIES): boolean {
-    let left = countMax;
+  step(maxEntries: number = STEP_ENTRIES): boolean {
+    let left = maxEntries;
     this.#store.prefetcher.attempt(() => {
       while (left > 0 && this.#bucket < this.#names.length) left = this.#hashBucket(left);
     });
@@ -530,12 +530,12 @@ export class HashJob implements Job {
   }
 
   /** Returns the remaining entry budget, which is positive only if the bucket is finished. */
-  #hashBucket(countMax: number): number {
+  #hashBucket(maxEntries: number): number {
     const name = this.#names[this.#bucket]!;
-    const bytesOfName = Buffer.from(this.#from === null ? name : "");
-    let crc = crc32c(bytesOfName, 0, bytesOfName.length, this.#crc);
+    const nameBytes = Buffer.from(this.#from === null ? name : "");
+    let crc = crc32c(nameBytes, 0, nameBytes.length, this.#crc);
     const isMeta = name === Bucket.meta;
-    let left = countMax;
+    let left = maxEntries;
     const isComplete = scanBucket(
       this.#view.bucket(name)!,
       this.#from,

@@ -15,7 +15,7 @@ import {
 } from "./schema.ts";
 
 /** A batch is cut at this size. Committing it takes 10 ms of main-thread time, in several steps. */
-const BATCH_BYTES_MAX = 8 << 20;
+const MAX_BATCH_BYTES = 8 << 20;
 /** The size that the open batch may reach during a slow commit before backpressure starts. */
 export const OVERLOAD_BYTES: number = 64 << 20;
 const OVERLOAD_BATCHES = 10;
@@ -63,21 +63,21 @@ export class Batch {
 
   /** Reports whether the batch should be committed now. */
   isFull(limit: number): boolean {
-    return this.records.count + this.changeCount >= limit || this.sizeBytes >= BATCH_BYTES_MAX;
+    return this.records.count + this.changeCount >= limit || this.sizeBytes >= MAX_BATCH_BYTES;
   }
 
   /** Reports whether the batch has only a few small changes. */
   get isSmall(): boolean {
     const count = this.records.count + this.changeCount;
-    const bytesMax = Math.min(SMALL_BYTES, (count + 1) * SMALL_CHANGE_BYTES);
-    return count < SMALL_COUNT && this.sizeBytes < bytesMax;
+    const maxBytes = Math.min(SMALL_BYTES, (count + 1) * SMALL_CHANGE_BYTES);
+    return count < SMALL_COUNT && this.sizeBytes < maxBytes;
   }
 
   /** Reports whether this batch has grown enough during a slow commit to require backpressure. */
-  isOverloaded(limit: number, bytesMax: number = OVERLOAD_BYTES): boolean {
+  isOverloaded(limit: number, maxBytes: number = OVERLOAD_BYTES): boolean {
     if (!this.isFull(limit)) return false;
     const count = this.records.count + this.changeCount;
-    return count > OVERLOAD_BATCHES * limit || this.sizeBytes > bytesMax;
+    return count > OVERLOAD_BATCHES * limit || this.sizeBytes > maxBytes;
   }
 
   change(bucket: string, key: Uint8Array, value: Uint8Array | undefined): void {
@@ -152,12 +152,12 @@ class DeletedRecords {
 /** Chunk size: a view of one small record keeps this much memory alive. */
 const CHUNK_BYTES = 256 << 10;
 /** V8 allocates typed arrays of up to 64 bytes on its heap, which is cheap for small batches. */
-const CAPACITY_MIN = 8;
+const MIN_CAPACITY = 8;
 /** Records per block, as a power of two. A typical batch fits in one block. */
 const BLOCK_BITS = 14;
 const BLOCK_RECORDS = 1 << BLOCK_BITS;
 const BLOCK_MASK = BLOCK_RECORDS - 1;
-const SUB_MAX = 2 ** 32 - 1;
+const MAX_SUB_REVISION = 2 ** 32 - 1;
 
 interface Block {
   readonly mains: Float64Array;
@@ -191,8 +191,8 @@ export class RecordBatch {
   /** The chunks that contain the records, oldest first. */
   readonly #buffers: Uint8Array[] = [];
   /** Only the first block grows. The others are allocated at full size. */
-  readonly #blocks: Block[] = [newBlock(CAPACITY_MIN)];
-  #capacity = CAPACITY_MIN;
+  readonly #blocks: Block[] = [newBlock(MIN_CAPACITY)];
+  #capacity = MIN_CAPACITY;
   count = 0;
   sizeBytes = 0;
 
@@ -204,7 +204,7 @@ export class RecordBatch {
   reserve(main: number, sub: number, tombstone: boolean, valueBytes: number): number {
     const index = this.count;
     if (index === this.#capacity) this.#grow();
-    assert(sub <= SUB_MAX, "transaction has too many changes", sub);
+    assert(sub <= MAX_SUB_REVISION, "transaction has too many changes", sub);
     if (index > 0) {
       const last = this.mainAt(index - 1);
       const grows = main > last || (main === last && sub > this.subAt(index - 1));

@@ -19,7 +19,7 @@ import type { Commit, Tx } from "./bolt/tx.ts";
 import { addEntry, type Checksums, RunningChecksums } from "./checksum.ts";
 import { Defragmentation } from "./defragmentation.ts";
 import { Bucket, MetaKey } from "./schema.ts";
-import { contentsOf, encodeMark, type Store } from "./store.ts";
+import { contentsOf, encodeCommitHint, type Store } from "./store.ts";
 
 /** The polling interval while a replacement waits for readers to finish. */
 const READERS_RETRY_MS = 5;
@@ -32,7 +32,7 @@ const DEFERRAL_MIN_REVISION = 100;
 
 interface Replacement {
   readonly from: Store;
-  readonly isFree: () => boolean;
+  readonly isUnused: () => boolean;
   readonly done: () => void;
 }
 
@@ -48,7 +48,7 @@ export class CommitQueue {
   #open: Batch = new Batch(this.chunks);
   #timer: Timer | undefined;
   /** True while the commit of a small batch is being deferred. */
-  #isCalm = false;
+  #isDeferred = false;
   /** Callbacks waiting for the committing batch and for the open batch to become durable. */
   #waitingInCommit: (() => void)[] = [];
   #waiting: (() => void)[] = [];
@@ -56,12 +56,12 @@ export class CommitQueue {
   /** Called when the open batch is cut. */
   #afterOverload: (() => void) | undefined;
   /** True if the open batch should be committed as soon as possible. */
-  #isCutWanted = false;
+  #isCutPending = false;
   #state: "open" | "closing" | "closed" | "failed" = "open";
   #missingBuckets: readonly string[] = [];
   #replacement: Replacement | undefined;
   /** True while the file is being truncated, which blocks commits. */
-  #isShortening = false;
+  #isTruncating = false;
   /** True while the open batch contains a partially applied entry, which blocks commits. */
   #isPartial = false;
   #appliedIndex = 0;
@@ -79,7 +79,7 @@ export class CommitQueue {
     this.#options = options;
     this.#clock = options.clock;
     this.#store = store;
-    this.#beginOn(store);
+    this.#load(store);
     this.defragmentation = new Defragmentation({
       options,
       metrics: this.metrics,
@@ -89,7 +89,7 @@ export class CommitQueue {
   }
 
   /** Loads the state of `store` and starts an empty batch. */
-  #beginOn(store: Store): void {
+  #load(store: Store): void {
     const { missingBuckets, appliedIndex, term, lastMain, savedIndex } = contentsOf(store);
     this.checksums = new RunningChecksums(store.db.view, lastMain === 0);
     this.#store = store;
@@ -101,15 +101,15 @@ export class CommitQueue {
     this.#open = this.#newBatch();
     this.#open.mustCommit = missingBuckets.length > 0;
     this.#batches = [this.#open];
-    if (!store.db.freelist.isComplete) this.#findFree(store);
+    if (!store.db.freelist.isComplete) this.#scanFreelist(store);
   }
 
   /** Scans for free pages in the background. */
-  #findFree(store: Store): void {
-    store.findFree(this.#clock, (error) => {
+  #scanFreelist(store: Store): void {
+    store.scanFreelistInBackground(this.#clock, (error) => {
       if (store !== this.#store || this.#state !== "open") return;
       if (error !== null) this.#fail(error);
-      else this.defragmentation.foundFree();
+      else this.defragmentation.onFreelistLoaded();
     });
   }
 
@@ -129,7 +129,7 @@ export class CommitQueue {
 
   /** True while a commit or truncation is in progress. */
   get #isBusy(): boolean {
-    return this.#batches.length > 1 || this.#isShortening;
+    return this.#batches.length > 1 || this.#isTruncating;
   }
 
   get appliedIndex(): number {
@@ -161,19 +161,20 @@ export class CommitQueue {
   /** Returns the open batch for a change, and schedules its commit. */
   change(): Batch {
     assert(this.#state === "open" || this.#state === "failed", "change of a closed backend");
-    if (this.#isCalm && !this.#open.isSmall) this.#stopTimer();
-    if (this.#timer === undefined && !this.#isCutWanted) {
-      this.#timer = this.#clock.after(this.#options.batchIntervalMs, this.#cutUnlessCalm);
+    if (this.#isDeferred && !this.#open.isSmall) this.#stopTimer();
+    if (this.#timer === undefined && !this.#isCutPending) {
+      this.#timer = this.#clock.after(this.#options.batchIntervalMs, this.#cutOrDefer);
     }
     return this.#open;
   }
 
-  readonly #cutUnlessCalm = (): void => {
-    const { batchIntervalMs, calmIntervalMs = 0 } = this.#options;
-    const mayDefer = calmIntervalMs > batchIntervalMs && this.#lastMain >= DEFERRAL_MIN_REVISION;
-    this.#isCalm = !this.#isCalm && this.#open.isSmall && mayDefer;
-    if (this.#isCalm) {
-      this.#timer = this.#clock.after(calmIntervalMs - batchIntervalMs, this.#cutUnlessCalm);
+  readonly #cutOrDefer = (): void => {
+    const { batchIntervalMs, smallBatchIntervalMs = 0 } = this.#options;
+    const mayDefer =
+      smallBatchIntervalMs > batchIntervalMs && this.#lastMain >= DEFERRAL_MIN_REVISION;
+    this.#isDeferred = !this.#isDeferred && this.#open.isSmall && mayDefer;
+    if (this.#isDeferred) {
+      this.#timer = this.#clock.after(smallBatchIntervalMs - batchIntervalMs, this.#cutOrDefer);
     } else this.#cut();
   };
 
@@ -187,10 +188,10 @@ export class CommitQueue {
     this.#appliedIndex = this.#open.appliedIndex = index;
     this.#term = this.#open.term = term;
     this.#open.hasApplied = true;
-    const isCutDue = this.#isPartial && this.#isCutWanted;
+    const isCutDue = this.#isPartial && this.#isCutPending;
     this.#isPartial = false;
     // Recheck the size, because `change` ran before the last change was added.
-    if (this.#isCalm) this.change();
+    if (this.#isDeferred) this.change();
     if (isCutDue || this.#isFull()) this.#cut();
   }
 
@@ -218,11 +219,11 @@ export class CommitQueue {
   }
 
   /** See `Backend.replaceBy`. */
-  replaceBy(from: Store, isFree: () => boolean, done: () => void): void {
+  replaceBy(from: Store, isUnused: () => boolean, done: () => void): void {
     assert(!this.#isPartial, "database replaced while an entry is partially applied");
     assert(this.#replacement === undefined, "database replacement is already in progress");
-    this.#replacement = { from, isFree, done };
-    this.#replaceWhenFree();
+    this.#replacement = { from, isUnused, done };
+    this.#replaceWhenUnused();
   }
 
   /** See `Backend.close`. */
@@ -245,7 +246,7 @@ export class CommitQueue {
 
   #closeIfIdle(): void {
     const done = this.#whenIdle;
-    if (done === undefined || this.#isCommitting || this.#isShortening) return;
+    if (done === undefined || this.#isCommitting || this.#isTruncating) return;
     this.#whenIdle = undefined;
     this.#store.retire(done);
   }
@@ -277,19 +278,19 @@ export class CommitQueue {
   #stopTimer(): void {
     this.#timer?.cancel();
     this.#timer = undefined;
-    this.#isCalm = false;
+    this.#isDeferred = false;
   }
 
   /** Starts committing the open batch, or schedules that for when commits are unblocked. */
   #cut(): void {
     if (this.#isBusy || this.#replacement !== undefined || this.#isPartial) {
-      this.#isCutWanted = true;
+      this.#isCutPending = true;
       return;
     }
     if (this.#state === "failed") return;
-    this.#isCutWanted = false;
+    this.#isCutPending = false;
     this.#stopTimer();
-    release(this.#atNextCut.splice(0));
+    runCallbacks(this.#atNextCut.splice(0));
     const waiting = this.#waiting;
     this.#waiting = [];
     if (this.#isCommitNeeded()) {
@@ -297,19 +298,19 @@ export class CommitQueue {
       this.#startCommit();
     } else if (waiting.length > 0) {
       // Defer the callbacks, because callers do not expect them to run synchronously.
-      this.#clock.endOfTurn(() => release(waiting));
+      this.#clock.endOfTurn(() => runCallbacks(waiting));
     }
   }
 
   #startCommit(): void {
     const batch = this.#open;
     const { db } = this.#store;
-    const mark = encodeMark({
+    const hint = encodeCommitHint({
       savedIndex: this.savedIndex,
       txid: db.view.meta.txid + 1,
-      freePageCount: db.freelist.isCounted ? db.freelist.unusedPageCount : 0,
+      freePageCount: db.freelist.hasCount ? db.freelist.unusedPageCount : 0,
     });
-    batch.change(Bucket.meta, MetaKey.savedIndex, mark);
+    batch.change(Bucket.meta, MetaKey.savedIndex, hint);
     batch.seal();
     this.#open = this.#newBatch();
     this.#batches = [batch, this.#open];
@@ -348,39 +349,39 @@ export class CommitQueue {
     this.#lastMain = Math.max(this.#lastMain, batch.records.lastMain);
     const waiting = this.#waitingInCommit;
     this.#waitingInCommit = [];
-    release(waiting);
+    runCallbacks(waiting);
     if (this.#state === "closed") return;
     this.defragmentation.committed(batch);
-    this.#shorten();
+    this.#truncate();
   }
 
   /** Truncates the file step by step, giving priority to a pending commit. */
-  readonly #shorten = (): void => {
+  readonly #truncate = (): void => {
     if (this.#isBusy) return;
-    this.#isShortening = this.#store.shorten(this.defragmentation.mayShrink, () => {
-      this.#isShortening = false;
+    this.#isTruncating = this.#store.truncateStep(this.defragmentation.mayShrink, () => {
+      this.#isTruncating = false;
       if (this.#state === "failed") this.#closeIfIdle();
-      else if (!this.#continue()) this.#shorten();
+      else if (!this.#runPending()) this.#truncate();
     });
-    if (this.#isShortening) return;
-    this.defragmentation.shortened();
-    this.#continue();
+    if (this.#isTruncating) return;
+    this.defragmentation.onTruncated();
+    this.#runPending();
   };
 
   /** Starts a pending replacement or commit. Returns false if there is none. */
-  #continue(): boolean {
-    if (this.#replacement !== undefined) this.#replaceWhenFree();
-    else if (this.#isCutWanted || (this.#isFull() && this.#state === "open")) this.#cut();
+  #runPending(): boolean {
+    if (this.#replacement !== undefined) this.#replaceWhenUnused();
+    else if (this.#isCutPending || (this.#isFull() && this.#state === "open")) this.#cut();
     else return false;
     return true;
   }
 
-  readonly #replaceWhenFree = (): void => {
+  readonly #replaceWhenUnused = (): void => {
     const replacement = this.#replacement;
     if (replacement === undefined || this.#isBusy || this.#state === "failed") return;
-    const { from, isFree, done } = replacement;
-    if (!isFree()) {
-      this.#clock.after(READERS_RETRY_MS, this.#replaceWhenFree);
+    const { from, isUnused, done } = replacement;
+    if (!isUnused()) {
+      this.#clock.after(READERS_RETRY_MS, this.#replaceWhenUnused);
       return;
     }
     const { disk, path } = this.#options;
@@ -398,16 +399,16 @@ export class CommitQueue {
 
   /** Switches to a different database and drops all uncommitted changes. */
   #restart(store: Store, done: () => void): void {
-    this.#beginOn(store);
-    this.#isCutWanted = false;
+    this.#load(store);
+    this.#isCutPending = false;
     this.#stopTimer();
     done();
-    release(this.#atNextCut.splice(0));
+    runCallbacks(this.#atNextCut.splice(0));
     const waiting = this.#waiting;
     this.#waiting = [];
-    release(waiting);
+    runCallbacks(waiting);
     // A defragmentation may have been waiting for the old file's freelist scan.
-    this.defragmentation.foundFree();
+    this.defragmentation.onFreelistLoaded();
     if (this.defragmentation.needsCommit) this.commit();
   }
 
@@ -419,7 +420,7 @@ export class CommitQueue {
   }
 }
 
-function release(waiting: readonly (() => void)[]): void {
+function runCallbacks(waiting: readonly (() => void)[]): void {
   for (const done of waiting) done();
 }
 
@@ -434,7 +435,7 @@ function release(waiting: readonly (() => void)[]): void {
 // write or sync.
 
 /** The fill factor for an append-only bucket, the same as in etcd. */
-const FILL_APPEND = 0.9;
+const APPEND_FILL_FACTOR = 0.9;
 /** The budget per step. All costs are estimates in microseconds. */
 const STEP_COST = 2000;
 const COST_APPEND = 0.5;
@@ -446,7 +447,7 @@ const COST_BYTE = 0.0005;
 const FLUSH_RECORDS = 64;
 const FLUSH_COST = 200;
 /** Two concurrent writes keep a disk busy, and leave thread pool capacity for the WAL. */
-const WRITES_IN_FLIGHT_MAX = 2;
+const MAX_WRITES_IN_FLIGHT = 2;
 
 interface CommitJobOptions {
   readonly store: Store;
@@ -471,7 +472,7 @@ export class CommitJob {
   #writesInFlight = 0;
   #rebalanceMs = 0;
   #commit: Commit | undefined;
-  #isOver = false;
+  #isFinished = false;
   #failure: Error | null = null;
 
   constructor(options: CommitJobOptions, fill: Filler) {
@@ -488,7 +489,7 @@ export class CommitJob {
   /** Runs a step in its own event-loop iteration. */
   #later(step: () => void): void {
     this.#options.clock.endOfTurn(() => {
-      if (this.#isOver) return;
+      if (this.#isFinished) return;
       try {
         step();
       } catch (error) {
@@ -503,7 +504,7 @@ export class CommitJob {
     do {
       const { value, done } = this.#filling.next();
       if (done === true) {
-        this.#settle();
+        this.#spillLeaves();
         return;
       }
       cost += value;
@@ -512,12 +513,12 @@ export class CommitJob {
     prefetcher.afterPrefetch(() => this.#later(() => this.#fill()), true);
   }
 
-  #settle(): void {
+  #spillLeaves(): void {
     const startMs = this.#nowMs();
-    const isSettled = this.tx.settleLeaves(STEP_COST / COST_NODE);
+    const isSettled = this.tx.spillLeaves(STEP_COST / COST_NODE);
     this.#enqueue(this.tx.takeRuns());
     this.#rebalanceMs += this.#nowMs() - startMs;
-    this.#later(() => (isSettled ? this.#spill() : this.#settle()));
+    this.#later(() => (isSettled ? this.#spill() : this.#spillLeaves()));
   }
 
   #spill(): void {
@@ -547,7 +548,7 @@ export class CommitJob {
 
   #pump(): void {
     const { file, db } = this.#options.store;
-    while (this.#writesInFlight < WRITES_IN_FLIGHT_MAX && this.#nextRun < this.#runs.length) {
+    while (this.#writesInFlight < MAX_WRITES_IN_FLIGHT && this.#nextRun < this.#runs.length) {
       const { page, bytes } = this.#runs[this.#nextRun]!;
       this.#nextRun++;
       this.#writesInFlight++;
@@ -561,7 +562,7 @@ export class CommitJob {
 
   readonly #onWritten = (error: Error | null): void => {
     this.#writesInFlight--;
-    if (this.#isOver) {
+    if (this.#isFinished) {
       this.#report();
     } else if (error !== null) {
       this.#end(error);
@@ -603,8 +604,8 @@ export class CommitJob {
   }
 
   #end(error: Error | null): void {
-    if (this.#isOver) return;
-    this.#isOver = true;
+    if (this.#isFinished) return;
+    this.#isFinished = true;
     this.#failure = error;
     if (this.#writesInFlight === 0) this.#options.done(error);
   }
@@ -635,7 +636,7 @@ function* fillFromBatch(
     addEntry(delta, -1, bucket, old.bytes, old.at, old.keySize, old.valueSize);
     return old.valueSize * COST_BYTE;
   };
-  for (const name of buckets) tx.bucket(name, name === Bucket.key ? FILL_APPEND : undefined);
+  for (const name of buckets) tx.bucket(name, name === Bucket.key ? APPEND_FILL_FACTOR : undefined);
   for (const [name, changes] of batch.buckets) {
     const tree = tx.bucket(name);
     for (const { bytes, keySize, deleted } of sortedChanges(changes)) {
@@ -649,7 +650,7 @@ function* fillFromBatch(
     }
   }
   if (batch.records.count > 0 || !batch.deletedRecords.isEmpty) {
-    const tree = tx.bucket(Bucket.key, FILL_APPEND);
+    const tree = tx.bucket(Bucket.key, APPEND_FILL_FACTOR);
     for (const key of batch.deletedRecords.keys) {
       let old: Inode | undefined;
       while (!tx.attempt(() => (old = tree.delete(key, 0, key.length)))) yield 0;

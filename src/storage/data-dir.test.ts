@@ -6,12 +6,12 @@ import { Job } from "../base/job.ts";
 import { silentLogger } from "../base/log.ts";
 import { Backend } from "./backend.ts";
 import { checkWritable, DataDir } from "./data-dir.ts";
-import { checkDiskRoom, DiskRoomError } from "./disk-space.ts";
+import { checkDiskSpace, DiskSpaceError } from "./disk-space.ts";
 import { Wal } from "./wal/wal.ts";
 
 const NO_WAL_DIR = { dataDir: "/data/m1.etcd", walDir: undefined };
 
-function bench(seed = 1): { world: SimWorld; disk: SimDisk } {
+function setUp(seed = 1): { world: SimWorld; disk: SimDisk } {
   const world = new SimWorld(seed);
   const machine = world.machine(1n);
   machine.start();
@@ -21,7 +21,7 @@ function bench(seed = 1): { world: SimWorld; disk: SimDisk } {
 describe("DataDir", () => {
   it("creates the layout so that it survives a crash", () => {
     for (let seed = 0; seed < 10; seed++) {
-      const { disk } = bench(seed);
+      const { disk } = setUp(seed);
       const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
       assert.equal(directory.databasePath, "/data/m1.etcd/member/snap/db");
       assert.equal(directory.walDirectory, "/data/m1.etcd/member/wal");
@@ -33,7 +33,7 @@ describe("DataDir", () => {
   });
 
   it("continues when old files cannot be removed", () => {
-    const { disk } = bench();
+    const { disk } = setUp();
     const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
     for (const index of [1, 2]) {
       disk.open(directory.receivedDatabasePath(index), { mode: "create" }).close();
@@ -49,7 +49,7 @@ describe("DataDir", () => {
   });
 
   it("finds existing files, even with a separate WAL directory", () => {
-    const { disk, world } = bench();
+    const { disk, world } = setUp();
     const options = { dataDir: "/data", walDir: "/fast/wal" };
     const first = DataDir.open(disk, silentLogger, options);
     disk.makeDirectory("/fast");
@@ -64,7 +64,7 @@ describe("DataDir", () => {
   });
 
   it("removes only the incomplete files of an interrupted run", () => {
-    const { disk } = bench();
+    const { disk } = setUp();
     const { snapDirectory } = DataDir.open(disk, silentLogger, NO_WAL_DIR);
     const names = ["tmp123", "tmp-x.snap", "db.tmp.4", "db", "a.snap.broken", "x.snap"];
     for (const name of names) disk.open(`${snapDirectory}/${name}`, { mode: "create" }).close();
@@ -73,7 +73,7 @@ describe("DataDir", () => {
   });
 
   it("does not touch the files of a running member", () => {
-    const { disk } = bench();
+    const { disk } = setUp();
     const { databasePath, snapDirectory } = DataDir.open(disk, silentLogger, NO_WAL_DIR);
     const database = disk.open(databasePath, { mode: "create" });
     assert.ok(database.tryLock("exclusive"));
@@ -90,7 +90,7 @@ describe("DataDir", () => {
   });
 
   it("renames a received database into place", () => {
-    const { disk } = bench();
+    const { disk } = setUp();
     const directory = DataDir.open(disk, silentLogger, NO_WAL_DIR);
     assert.equal(directory.useReceivedDatabase(7), false);
     for (const index of [6, 7]) {
@@ -102,7 +102,7 @@ describe("DataDir", () => {
   });
 
   it("reports an unusable directory with etcd's message", () => {
-    const { disk } = bench();
+    const { disk } = setUp();
     disk.failAt("makeDirectory", 1, "EROFS");
     assert.throws(
       () => DataDir.open(disk, silentLogger, NO_WAL_DIR),
@@ -126,9 +126,9 @@ test("an unwritable directory is rejected with etcd's message", () => {
     "failed to create snapshot directory",
     "cannot write to WAL directory",
   ];
-  faults.forEach((fault, at) => {
+  faults.forEach((prefix, at) => {
     disk.failAt("open", at + 1, "EROFS");
-    assert.throws(() => checkWritable(disk, OPTIONS), new RegExp(`^Error: ${fault}: EROFS`));
+    assert.throws(() => checkWritable(disk, OPTIONS), new RegExp(`^Error: ${prefix}: EROFS`));
   });
 });
 
@@ -137,16 +137,16 @@ const MB = 1 << 20;
 test("a copy that does not fit is rejected with the required and the free space", () => {
   const disk = new SimWorld(1).machine(1n).disk;
   disk.roomBytes = 100 * MB;
-  checkDiskRoom(disk, "/data", "a copy", 36 * MB, 64 * MB);
+  checkDiskSpace(disk, "/data", "a copy", 36 * MB, 64 * MB);
   assert.throws(
-    () => checkDiskRoom(disk, "/data", "a copy", 37 * MB, 64 * MB),
-    new DiskRoomError(
+    () => checkDiskSpace(disk, "/data", "a copy", 37 * MB, 64 * MB),
+    new DiskSpaceError(
       "not enough disk space for a copy: it needs 39 MB plus 67 MB reserved for the WAL, " +
         "but only 105 MB is free in /data",
     ),
   );
   assert.throws(
-    () => checkDiskRoom(disk, "/data", "a copy", 101 * MB, 0),
+    () => checkDiskSpace(disk, "/data", "a copy", 101 * MB, 0),
     /: it needs 106 MB, but only 105 MB is free in \/data$/,
   );
 });
@@ -165,7 +165,7 @@ test("only offline defragmentation needs free disk space", () => {
     onFatal: (error) => assert.fail(error),
   });
   world.machine(1n).disk.roomBytes = 100;
-  assert.throws(() => Job.finish(backend.defragmentNow()), DiskRoomError);
+  assert.throws(() => Job.finish(backend.defragmentNow()), DiskSpaceError);
   assert.deepEqual(disk.list("/data"), ["db"]);
   let result: Error | null | undefined;
   backend.defragment((error) => {

@@ -66,7 +66,7 @@ export class DataDir {
     checkUnlocked(disk, database);
     try {
       makeDirectoryDurably(disk, snap);
-      removeLeftovers(disk, log, snap);
+      removeTempFiles(disk, log, snap);
     } catch (error) {
       const reason = (error as Error).message;
       throw new Error(`cannot access data directory: ${reason}`, { cause: error });
@@ -93,7 +93,7 @@ export class DataDir {
   }
 
   /** Durably renames the database to db.corrupted, replacing any earlier file of that name. */
-  setDatabaseAside(): void {
+  quarantineDatabase(): void {
     this.#disk.rename(this.databasePath, this.corruptedPath);
     this.#disk.syncDirectory(this.snapDirectory);
   }
@@ -111,12 +111,12 @@ export class DataDir {
   }
 
   /** Returns a job that deletes old snapshot files. It stops at the first failure. */
-  purgeSnapshots(countMax: number): Job {
+  purgeSnapshots(maxCount: number): Job {
     let job: Job | undefined;
     const step = (): boolean => {
       let isDone = true;
-      this.#tidy(() => {
-        job ??= purgeSnapshots(this.#disk, this.#log, this.snapDirectory, countMax);
+      this.#tryRemove(() => {
+        job ??= purgeSnapshots(this.#disk, this.#log, this.snapDirectory, maxCount);
         isDone = job.step();
       });
       return isDone;
@@ -142,11 +142,11 @@ export class DataDir {
   }
 
   removeDatabasesBefore(index: number): void {
-    this.#tidy(() => removeDatabasesBefore(this.#disk, this.#log, this.snapDirectory, index));
+    this.#tryRemove(() => removeDatabasesBefore(this.#disk, this.#log, this.snapDirectory, index));
   }
 
   /** Logs and ignores failures, because the files are unused and the next startup retries. */
-  #tidy(remove: () => void): void {
+  #tryRemove(remove: () => void): void {
     try {
       remove();
     } catch (error) {
@@ -157,13 +157,13 @@ export class DataDir {
 
 /** Creates a directory and its parents so that they survive a crash. */
 export function makeDirectoryDurably(disk: Disk, path: string): void {
-  const made: string[] = [];
-  for (let at = path; !disk.exists(at) && at !== dirname(at); at = dirname(at)) made.push(at);
+  const created: string[] = [];
+  for (let at = path; !disk.exists(at) && at !== dirname(at); at = dirname(at)) created.push(at);
   disk.makeDirectory(path);
-  for (const directory of made.reverse()) disk.syncDirectory(dirname(directory));
+  for (const directory of created.reverse()) disk.syncDirectory(dirname(directory));
 }
 
-function removeLeftovers(disk: Disk, log: Logger, snap: string): void {
+function removeTempFiles(disk: Disk, log: Logger, snap: string): void {
   for (const name of disk.list(snap)) {
     if (!name.startsWith("tmp") && !name.startsWith("db.tmp")) continue;
     disk.remove(`${snap}/${name}`);
@@ -186,7 +186,7 @@ export function checkWritable(disk: Disk, options: DataDirOptions): void {
   probe(disk, wal, "cannot write to WAL directory");
 }
 
-function probe(disk: Disk, directory: string, fault: string): void {
+function probe(disk: Disk, directory: string, errorPrefix: string): void {
   if (!disk.exists(directory)) return;
   const path = `${directory}/${PROBE_NAME}`;
   try {
@@ -196,6 +196,6 @@ function probe(disk: Disk, directory: string, fault: string): void {
     disk.remove(path);
   } catch (error) {
     const reason = (error as Error).message;
-    throw new Error(`${fault}: ${reason}`, { cause: error });
+    throw new Error(`${errorPrefix}: ${reason}`, { cause: error });
   }
 }

@@ -18,31 +18,31 @@ import type { Fields, Logger } from "../base/log.ts";
 import type { Clock, Disk, Timer } from "../io/io.ts";
 import type { BackendMetrics, BackendOptions } from "./backend-options.ts";
 import type { Batch } from "./batch.ts";
-import { Copy } from "./bolt/copy.ts";
+import { DatabaseCopier } from "./bolt/copy.ts";
 import { encodeMetaPage } from "./bolt/meta.ts";
 import type { Run } from "./bolt/output.ts";
-import { Shrink } from "./bolt/shrink.ts";
+import { Shrinker } from "./bolt/shrink.ts";
 import type { Tx } from "./bolt/tx.ts";
 import { fallbackMeta, hasChecksums } from "./checksum.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "./disk-space.ts";
+import { checkDiskSpace, WAL_RESERVE_BYTES } from "./disk-space.ts";
 import { createStore, type Store } from "./store.ts";
 
 /**
  * Nodes (about one page each) relocated per commit. The limit is lower while clients are writing,
  * because WAL writes queue behind these writes.
  */
-const BUSY_WORK = 256;
-const ALONE_WORK = 2048;
+const BUSY_NODES_PER_COMMIT = 256;
+const IDLE_NODES_PER_COMMIT = 2048;
 /** The member counts as idle after this long without changes. */
-const ALONE_AFTER_MS = 1000;
+const IDLE_AFTER_MS = 1000;
 /** Below this much free disk space, pacing is disabled, because a full disk is fatal. */
-const ROOM_BYTES_MIN = 4 * KEPT_FOR_LOG_BYTES;
+const LOW_DISK_BYTES = 4 * WAL_RESERVE_BYTES;
 /** Limits the pause between two commits that only move pages. */
-const PAUSE_MAX_MS = 50;
+const MAX_PAUSE_MS = 50;
 /** How often to check whether another process still has the file open. */
 const POSTPONE_POLL_MS = 500;
 /** A process that keeps the file open for longer is not copying it. */
-const POSTPONE_MAX_MS = 3600_000;
+const MAX_POSTPONE_MS = 3600_000;
 
 /** Reported if the database is closed during defragmentation. This does not indicate a problem. */
 class InterruptedError extends Error {
@@ -53,7 +53,7 @@ class InterruptedError extends Error {
   }
 }
 
-interface DefragmentationParts {
+interface DefragmentationDeps {
   readonly options: BackendOptions;
   readonly metrics: BackendMetrics;
   readonly store: () => Store;
@@ -62,13 +62,13 @@ interface DefragmentationParts {
 }
 
 export class Defragmentation {
-  readonly #parts: DefragmentationParts;
+  readonly #deps: DefragmentationDeps;
   /** Callbacks for the defragmentation in progress. Empty if there is none. */
   #requests: ((error: Error | null) => void)[] = [];
   /** Callbacks for requests that are waiting for their initial commit. */
-  #joining: ((error: Error | null) => void)[] = [];
+  #pendingRequests: ((error: Error | null) => void)[] = [];
   #isUrgent = false;
-  #shrink: Shrink | undefined;
+  #shrinker: Shrinker | undefined;
   /** The store being shrunk, which may be replaced during defragmentation. */
   #store: Store | undefined;
   /** True once neither meta page refers to the end of the file. */
@@ -85,29 +85,29 @@ export class Defragmentation {
   #postponedSinceMs: number | undefined;
   #isClosed = false;
 
-  constructor(parts: DefragmentationParts) {
-    this.#parts = parts;
+  constructor(deps: DefragmentationDeps) {
+    this.#deps = deps;
   }
 
   /** See `Backend.defragment`. */
   start(done: (error: Error | null) => void): void {
-    this.#joining.push(done);
+    this.#pendingRequests.push(done);
     // Commit first, so that pending deletions free their pages.
-    this.#parts.commit(() => this.#begin());
+    this.#deps.commit(() => this.#begin());
   }
 
   /** Starts any request that was waiting for the freelist scan. */
-  foundFree(): void {
+  onFreelistLoaded(): void {
     this.#begin();
   }
 
   #begin(): void {
-    if (this.#joining.length === 0) return;
+    if (this.#pendingRequests.length === 0) return;
     if (this.#isClosed) {
       this.#end(new InterruptedError());
       return;
     }
-    const { options, metrics, store, commit } = this.#parts;
+    const { options, metrics, store, commit } = this.#deps;
     if (!store().db.freelist.isComplete || !this.mayShrink()) return;
     if (this.#requests.length === 0) {
       this.#startedMs = this.#lastChangeMs = options.clock.monotonicMs();
@@ -118,8 +118,8 @@ export class Defragmentation {
       log.info("defragmenting", { path, ...sizeFields(sizeBytes, sizeBytes - freeBytes) });
       metrics.defragInflight.set(1);
     }
-    this.#requests = [...this.#requests, ...this.#joining];
-    this.#joining = [];
+    this.#requests = [...this.#requests, ...this.#pendingRequests];
+    this.#pendingRequests = [];
     // Restart the sweep, because more pages may have been freed.
     this.#store = undefined;
     this.#isSettled = false;
@@ -129,34 +129,34 @@ export class Defragmentation {
   /** Returns false, and resumes later, while another process may be copying the file. */
   readonly mayShrink = (): boolean => {
     if (this.#poll !== undefined) return false;
-    const { clock, log, path } = this.#parts.options;
-    if (!this.#parts.store().file.isOpenElsewhere() || this.#isDiskNearlyFull) {
+    const { clock, log, path } = this.#deps.options;
+    if (!this.#deps.store().file.isOpenElsewhere() || this.#isDiskNearlyFull) {
       this.#postponedSinceMs = undefined;
       return true;
     }
     if (this.#postponedSinceMs === undefined) {
       this.#postponedSinceMs = clock.monotonicMs();
-      const limit = durationText(POSTPONE_MAX_MS);
+      const limit = durationText(MAX_POSTPONE_MS);
       log.warn("defragmentation is postponed while another process has the database open", {
         path,
         limit,
       });
     }
-    if (clock.monotonicMs() - this.#postponedSinceMs >= POSTPONE_MAX_MS) return true;
+    if (clock.monotonicMs() - this.#postponedSinceMs >= MAX_POSTPONE_MS) return true;
     this.#poll = clock.after(POSTPONE_POLL_MS, () => {
       this.#poll = undefined;
       if (this.#isClosed || !this.mayShrink()) return;
       // The truncation follows a commit, so request one even if all pages have been moved.
       this.#isSettled = false;
-      if (this.#joining.length > 0) this.#begin();
-      else if (this.needsCommit) this.#parts.commit();
+      if (this.#pendingRequests.length > 0) this.#begin();
+      else if (this.needsCommit) this.#deps.commit();
     });
     return false;
   };
 
   get #isDiskNearlyFull(): boolean {
-    const { disk, path } = this.#parts.options;
-    return disk.freeBytes(dirname(path)) < ROOM_BYTES_MIN;
+    const { disk, path } = this.#deps.options;
+    return disk.freeBytes(dirname(path)) < LOW_DISK_BYTES;
   }
 
   /** True while commits are needed even without changes. */
@@ -168,34 +168,35 @@ export class Defragmentation {
   /** Moves some pages, as the last change of a commit. */
   *fill(tx: Tx): Generator<number, void> {
     if (!this.needsCommit) return;
-    const store = this.#parts.store();
+    const store = this.#deps.store();
     if (this.#store !== store) {
       this.#store = store;
-      this.#shrink = new Shrink(store.db);
+      this.#shrinker = new Shrinker(store.db);
     }
-    this.#commitBeganMs = this.#parts.options.clock.monotonicMs();
-    const shrink = this.#shrink!;
-    this.#isSettled = shrink.isDone;
-    if (!shrink.isDone) yield* shrink.step(tx, this.#isPaced ? BUSY_WORK : ALONE_WORK);
+    this.#commitBeganMs = this.#deps.options.clock.monotonicMs();
+    const shrinker = this.#shrinker!;
+    this.#isSettled = shrinker.isDone;
+    if (!shrinker.isDone)
+      yield* shrinker.step(tx, this.#isPaced ? BUSY_NODES_PER_COMMIT : IDLE_NODES_PER_COMMIT);
   }
 
   /** Schedules the next commit. */
   committed(batch: Batch): void {
-    const { clock } = this.#parts.options;
+    const { clock } = this.#deps.options;
     const nowMs = clock.monotonicMs();
     if (batch.appliedIndex !== this.#lastIndex) this.#lastChangeMs = nowMs;
     this.#lastIndex = batch.appliedIndex;
     // A commit for client writes may have run while a paced commit was already scheduled.
     if (!this.needsCommit || !this.mayShrink() || this.#pause !== undefined) return;
-    const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitBeganMs, PAUSE_MAX_MS) : 0;
+    const pauseMs = this.#isPaced ? Math.min(nowMs - this.#commitBeganMs, MAX_PAUSE_MS) : 0;
     this.#pause = clock.after(pauseMs, () => {
       this.#pause = undefined;
-      if (this.needsCommit) this.#parts.commit();
+      if (this.needsCommit) this.#deps.commit();
     });
   }
 
   /** Called when the file cannot be truncated further. Completes a finished defragmentation. */
-  shortened(): void {
+  onTruncated(): void {
     if (this.#isSettled && this.#poll === undefined) this.#end(null);
   }
 
@@ -203,23 +204,25 @@ export class Defragmentation {
   close(): void {
     this.#isClosed = true;
     this.#poll?.cancel();
-    this.#parts.options.clock.endOfTurn(() => {
-      if (this.#requests.length + this.#joining.length > 0) this.#end(new InterruptedError());
+    this.#deps.options.clock.endOfTurn(() => {
+      if (this.#requests.length + this.#pendingRequests.length > 0)
+        this.#end(new InterruptedError());
     });
   }
 
   get #isPaced(): boolean {
-    const quietMs = this.#parts.options.clock.monotonicMs() - this.#lastChangeMs;
-    return !this.#isUrgent && quietMs <= ALONE_AFTER_MS;
+    const quietMs = this.#deps.options.clock.monotonicMs() - this.#lastChangeMs;
+    return !this.#isUrgent && quietMs <= IDLE_AFTER_MS;
   }
 
   #end(error: Error | null): void {
-    const { options, metrics, store } = this.#parts;
+    const { options, metrics, store } = this.#deps;
     const { clock, log, path } = options;
-    const requests = error === null ? this.#requests : [...this.#requests, ...this.#joining];
-    if (error !== null) this.#joining = [];
+    const requests =
+      error === null ? this.#requests : [...this.#requests, ...this.#pendingRequests];
+    if (error !== null) this.#pendingRequests = [];
     this.#requests = [];
-    this.#store = this.#shrink = this.#postponedSinceMs = undefined;
+    this.#store = this.#shrinker = this.#postponedSinceMs = undefined;
     this.#isSettled = false;
     const tookMs = clock.monotonicMs() - this.#startedMs;
     metrics.defragInflight.set(0);
@@ -254,11 +257,11 @@ interface DefragmentNowOptions {
  */
 export function* defragmentNow(options: DefragmentNowOptions): Generator<undefined, Store> {
   const { disk, clock, log, path, metrics, store } = options;
-  const beganMs = clock.monotonicMs();
+  const startMs = clock.monotonicMs();
   const before = { sizeBytes: store.db.sizeBytes, freeBytes: store.db.freeBytes };
   const inUseBytes = before.sizeBytes - before.freeBytes;
   log.info("defragmenting", { path, ...sizeFields(before.sizeBytes, inUseBytes) });
-  checkDiskRoom(disk, dirname(path), "a copy of the database", inUseBytes, 0);
+  checkDiskSpace(disk, dirname(path), "a copy of the database", inUseBytes, 0);
   const copyPath = `${path}.tmp.${store.db.view.meta.txid}`;
   disk.remove(copyPath);
   let copy: Store | undefined;
@@ -273,7 +276,7 @@ export function* defragmentNow(options: DefragmentNowOptions): Generator<undefin
   }
   disk.syncDirectory(dirname(path));
   store.retire();
-  const tookMs = clock.monotonicMs() - beganMs;
+  const tookMs = clock.monotonicMs() - startMs;
   metrics.defragSeconds.observe(tookMs / 1000);
   const took = durationText(tookMs);
   const change = sizeChangeFields(before, copy.db);
@@ -282,17 +285,17 @@ export function* defragmentNow(options: DefragmentNowOptions): Generator<undefin
 }
 
 function* copyAll(store: Store, copy: Store): Generator<undefined, void> {
-  const copying = new Copy(store.db.view);
-  while (!copying.isComplete) {
+  const copier = new DatabaseCopier(store.db.view);
+  while (!copier.isComplete) {
     const tx = copy.db.begin();
     const write = (runs: readonly Run[]): void => {
       copy.growTo(tx.output.pageCount);
       for (const { page, bytes } of runs) copy.file.writeNow(bytes, page * copy.db.pageSize);
     };
-    for (const _ of copying.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
+    for (const _ of copier.fill(tx, COPY_TX_BYTES)) write(tx.takeRuns());
     // The copy has the same entries, so the checksums among them remain valid.
     if (hasChecksums(store.db.view)) tx.sequence = tx.txid;
-    tx.settleLeaves(Infinity);
+    tx.spillLeaves(Infinity);
     tx.rebalance();
     write(tx.spill().runs);
     copy.db.committed(tx);

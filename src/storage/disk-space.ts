@@ -5,10 +5,10 @@ import { humanSize } from "../base/human-size.ts";
 import type { Disk } from "../io/io.ts";
 
 /** Space reserved for the WAL, which may allocate a new segment at any time. */
-export const KEPT_FOR_LOG_BYTES: number = 64 << 20;
+export const WAL_RESERVE_BYTES: number = 64 << 20;
 
-export class DiskRoomError extends Error {
-  override name = "DiskRoomError";
+export class DiskSpaceError extends Error {
+  override name = "DiskSpaceError";
 }
 
 /**
@@ -16,18 +16,19 @@ export class DiskRoomError extends Error {
  * describes the copy in the error message.
  * @throws DiskSpaceError
  */
-export function checkDiskRoom(
+export function checkDiskSpace(
   disk: Disk,
   directory: string,
   what: string,
   bytes: number,
-  keptBytes: number,
+  reservedBytes: number,
 ): void {
   const freeBytes = disk.freeBytes(directory);
-  if (bytes + keptBytes <= freeBytes) return;
-  const kept = keptBytes === 0 ? "" : ` plus ${humanSize(keptBytes)} reserved for the WAL`;
-  throw new DiskRoomError(
-    `not enough disk space for ${what}: it needs ${humanSize(bytes)}${kept}, ` +
+  if (bytes + reservedBytes <= freeBytes) return;
+  const reserved =
+    reservedBytes === 0 ? "" : ` plus ${humanSize(reservedBytes)} reserved for the WAL`;
+  throw new DiskSpaceError(
+    `not enough disk space for ${what}: it needs ${humanSize(bytes)}${reserved}, ` +
       `but only ${humanSize(freeBytes)} is free in ${directory}`,
   );
 }

@@ -15,15 +15,15 @@ import type { PageSource } from "./bolt/page.ts";
 /**
  * Limits concurrent fetches to half of the thread pool, so that WAL writes never wait for a thread.
  */
-const FETCHES_MAX = 4;
+const MAX_CONCURRENT_FETCHES = 4;
 /** Limits the queue. When it is full, reads block on the disk, which provides backpressure. */
-const WAITING_MAX = 10_000;
+const MAX_QUEUE_LENGTH = 10_000;
 /**
  * The minimum fetch size. A leaf's length is unknown until it is read, and most leaves are smaller.
  */
-const FETCH_BYTES_MIN = 32 << 10;
+const MIN_FETCH_BYTES = 32 << 10;
 /** Limits the set of recent fetches, to several times what one attempt can need. */
-const REMEMBERED_MAX = 4096;
+const MAX_RECENT_FETCHES = 4096;
 
 /** Thrown to abort an attempt. It is preallocated, because a stack trace costs more than a read. */
 const MISS = new Error("the page is not in memory");
@@ -67,10 +67,10 @@ export class Prefetcher implements PageSource {
 
   read(target: Uint8Array, position: number): number {
     const { length } = target;
-    const mayMiss = this.#isAttempt && this.#waiting.length < WAITING_MAX;
+    const mayMiss = this.#isAttempt && this.#waiting.length < MAX_QUEUE_LENGTH;
     if (!mayMiss || this.#isFetched(position, length)) return this.#file.read(target, position);
     if (this.#file.readCached(target, position)) return length;
-    this.#lastMiss = { position, lengthBytes: Math.max(length, FETCH_BYTES_MIN) };
+    this.#lastMiss = { position, lengthBytes: Math.max(length, MIN_FETCH_BYTES) };
     this.#waiting.push(this.#lastMiss);
     if (!this.#isFetching) this.#fetchSome();
     throw MISS;
@@ -118,7 +118,10 @@ export class Prefetcher implements PageSource {
     const fetches = new Map<number, number>();
     const ready: (() => void)[] = [];
     const later: (() => void)[] = [];
-    while (this.#urgent.length + this.#waiting.length > 0 && fetches.size < FETCHES_MAX) {
+    while (
+      this.#urgent.length + this.#waiting.length > 0 &&
+      fetches.size < MAX_CONCURRENT_FETCHES
+    ) {
       const next = (this.#urgent.length > 0 ? this.#urgent : this.#waiting).shift();
       if (typeof next === "function") (fetches.size === 0 ? ready : later).push(next);
       else if (!this.#isFetched(next.position, next.lengthBytes)) {
@@ -127,7 +130,7 @@ export class Prefetcher implements PageSource {
     }
     let left = fetches.size;
     this.#isFetching = left > 0;
-    if (this.#fetched.size > REMEMBERED_MAX) this.#fetched.clear();
+    if (this.#fetched.size > MAX_RECENT_FETCHES) this.#fetched.clear();
     for (const [position, lengthBytes] of fetches) {
       this.#prefetch(position, lengthBytes, () => {
         this.#fetched.set(position, lengthBytes);

@@ -24,33 +24,33 @@ import { indexOfRevision, LeafFinder, newFoundRecord } from "./revision-search.t
 import { Bucket, REVISION_BYTES } from "./schema.ts";
 
 /** The maximum read size. It fits in the CPU cache, and larger reads are no faster. */
-const PAGES_BYTES = 256 << 10;
+const MAX_READ_BYTES = 256 << 10;
 /** Reading this many unneeded pages costs less than another system call. */
 const GAP_PAGES = 3;
 /** Limits the fetches that one call starts, because each miss costs a system call. */
-const MISSES_MAX = 32;
+const MAX_MISSES = 32;
 /** The maximum number of records per call. */
-export const COPIES_MAX = 1024;
+export const MAX_COPIES = 1024;
 /** The default size of `RecordCopies.bytes`. A single large record may need more. */
-const PIECE_BYTES = 384 << 10;
+const DEFAULT_BUFFER_BYTES = 384 << 10;
 
 /** The records to copy and their destinations. Tombstones are not allowed. */
 export class RecordCopies {
   count = 0;
-  readonly mains: Float64Array = new Float64Array(COPIES_MAX);
-  readonly subs: Uint32Array = new Uint32Array(COPIES_MAX);
+  readonly mains: Float64Array = new Float64Array(MAX_COPIES);
+  readonly subs: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Size of each record's value; it must be correct. */
-  readonly sizes: Uint32Array = new Uint32Array(COPIES_MAX);
+  readonly sizes: Uint32Array = new Uint32Array(MAX_COPIES);
   /** Offset of each record in `bytes`. */
-  readonly targets: Uint32Array = new Uint32Array(COPIES_MAX);
+  readonly targets: Uint32Array = new Uint32Array(MAX_COPIES);
   bytes: Uint8Array = new Uint8Array(0);
 
   /** Clears the list and ensures a capacity of `bytes`. */
   reset(bytes: number): void {
     this.count = 0;
-    const isLarge = this.bytes.length > PIECE_BYTES;
+    const isLarge = this.bytes.length > DEFAULT_BUFFER_BYTES;
     if (bytes > this.bytes.length || isLarge)
-      this.bytes = allocUninitialized(Math.max(bytes, PIECE_BYTES));
+      this.bytes = allocUninitialized(Math.max(bytes, DEFAULT_BUFFER_BYTES));
   }
 
   add(main: number, sub: number, size: number, target: number): void {
@@ -66,7 +66,7 @@ const found = newFoundRecord();
 /**
  * Sort keys of the form page ID × MAX_COPIES + record index, so that a numeric sort orders by page.
  */
-const wanted = new Float64Array(COPIES_MAX);
+const sortKeys = new Float64Array(MAX_COPIES);
 
 /** Returns false if some pages were not in memory. Those are then fetched concurrently. */
 export function copyRecords(view: View, batches: readonly Batch[], copies: RecordCopies): boolean {
@@ -79,7 +79,7 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
     for (let at = 0; at < copies.count; at++) {
       const main = copies.mains[at]!;
       if (main >= firstInMemory || finder === undefined) copyOne(view, batches, copies, at);
-      else wanted[count++] = finder.find(main, copies.subs[at]!) * COPIES_MAX + at;
+      else sortKeys[count++] = finder.find(main, copies.subs[at]!) * MAX_COPIES + at;
     }
   });
   return hasBranches && (count === 0 || new LeafRuns(view.cache, copies).copy(count));
@@ -88,8 +88,8 @@ export function copyRecords(view: View, batches: readonly Batch[], copies: Recor
 function copyOne(view: View, batches: readonly Batch[], copies: RecordCopies, at: number): void {
   const main = copies.mains[at]!;
   const sub = copies.subs[at]!;
-  const isThere = findRecord(view, batches, main, sub, found);
-  if (!isThere || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
+  const exists = findRecord(view, batches, main, sub, found);
+  if (!exists || found.end - found.start !== copies.sizes[at]) throw mismatchAt(main, sub);
   copies.bytes.set(found.bytes.subarray(found.start, found.end), copies.targets[at]);
 }
 
@@ -114,7 +114,7 @@ class LeafRuns {
     this.#cache = cache;
     this.#copies = copies;
     this.#pageSize = cache.pageSize;
-    const length = Math.max(PAGES_BYTES, this.#pageSize);
+    const length = Math.max(MAX_READ_BYTES, this.#pageSize);
     if (pages.length >= length) return;
     pages = allocUninitialized(length);
     pagesView = viewOf(pages);
@@ -122,34 +122,34 @@ class LeafRuns {
 
   /** Returns false if some leaves are not in memory. */
   copy(count: number): boolean {
-    wanted.subarray(0, count).sort();
-    const idAt = (at: number): number => Math.floor(wanted[at]! / COPIES_MAX);
+    sortKeys.subarray(0, count).sort();
+    const idAt = (at: number): number => Math.floor(sortKeys[at]! / MAX_COPIES);
     let at = 0;
     const copyRest = (): void => {
       let leaf: Page | undefined;
       for (; at < count; at++) {
         if (leaf?.id !== idAt(at)) leaf = this.#leaf(idAt(at), at, count);
-        this.#copyFrom(leaf, wanted[at]! % COPIES_MAX);
+        this.#copyFrom(leaf, sortKeys[at]! % MAX_COPIES);
       }
     };
     let misses = 0;
-    while (!this.#cache.attempt(copyRest) && ++misses < MISSES_MAX) {
+    while (!this.#cache.attempt(copyRest) && ++misses < MAX_MISSES) {
       const end = Math.max(this.#first + this.#pageCount, idAt(at) + 1);
       while (at < count && idAt(at) < end) at++;
     }
     return misses === 0;
   }
 
-  #copyFrom(leaf: Page, number: number): void {
+  #copyFrom(leaf: Page, recordIndex: number): void {
     const { mains, subs, sizes, targets, bytes } = this.#copies;
-    const main = mains[number]!;
-    const index = indexOfRevision(leaf, main, subs[number]!);
-    const size = sizes[number]!;
-    const isThere =
+    const main = mains[recordIndex]!;
+    const index = indexOfRevision(leaf, main, subs[recordIndex]!);
+    const size = sizes[recordIndex]!;
+    const exists =
       index >= 0 && leaf.keySize(index) === REVISION_BYTES && leaf.valueSize(index) === size;
-    if (!isThere) throw mismatchAt(main, subs[number]!);
+    if (!exists) throw mismatchAt(main, subs[recordIndex]!);
     const start = leaf.keyStart(index) + REVISION_BYTES;
-    bytes.set(leaf.bytes.subarray(start, start + size), targets[number]);
+    bytes.set(leaf.bytes.subarray(start, start + size), targets[recordIndex]);
   }
 
   /** @throws BoltError if the page is corrupted */
@@ -174,11 +174,11 @@ class LeafRuns {
 
   /** Returns how many pages to read to cover this leaf and nearby requested leaves. */
   #runLength(id: number, from: number, count: number): number {
-    const idMax = id + Math.floor(PAGES_BYTES / this.#pageSize);
+    const maxId = id + Math.floor(MAX_READ_BYTES / this.#pageSize);
     let last = id;
     for (let at = from; at < count; at++) {
-      const next = Math.floor(wanted[at]! / COPIES_MAX);
-      if (next > last + 1 + GAP_PAGES || next >= idMax) break;
+      const next = Math.floor(sortKeys[at]! / MAX_COPIES);
+      if (next > last + 1 + GAP_PAGES || next >= maxId) break;
       last = next;
     }
     return last + 1 - id;

@@ -36,7 +36,7 @@ export function findRevision(
   const low = main >>> 0;
   let page = bucket.rootPage();
   while (!page.isLeaf) {
-    page = bucket.cache.passingPage(page.child(childIndex(page, main, high, low, sub)));
+    page = bucket.cache.transientPage(page.child(childIndex(page, main, high, low, sub)));
   }
   const index = lowerBound(page, high, low, sub);
   if (index === page.count || compareAt(page, index, high, low, sub) !== 0) return false;
@@ -44,9 +44,9 @@ export function findRevision(
   const length = keySize + page.valueSize(index);
   let { bytes } = page;
   let keyStart = page.keyStart(index);
-  if (bucket.cache.isPassing(page)) {
-    keyStart = keep(bytes, keyStart, length);
-    bytes = keptBytes;
+  if (bucket.cache.isTransient(page)) {
+    keyStart = retain(bytes, keyStart, length);
+    bytes = retainedBytes;
   }
   found.bytes = bytes;
   found.keyStart = keyStart;
@@ -99,7 +99,7 @@ export function indexOfRevision(leaf: Page, main: number, sub: number): number {
 
 /** Returns the index of the child that may contain the revision: the last with a key ≤ it, or 0. */
 function childIndex(branch: Page, main: number, high: number, low: number, sub: number): number {
-  const index = lastNotAbove(branch.searchIndex ?? indexMains(branch), main);
+  const index = floorIndex(branch.searchIndex ?? indexMains(branch), main);
   if (index < 0) return 0;
   if (branch.searchIndex![index] !== main) return index;
   const bound = lowerBound(branch, high, low, sub);
@@ -123,19 +123,19 @@ function isWithin(branch: Page, index: number, high: number, low: number, sub: n
  * The chunk size for records copied from uncached pages. A view of one record keeps its whole chunk
  * alive.
  */
-const KEPT_CHUNK_BYTES = 64 << 10;
-let keptBytes: Uint8Array = new Uint8Array(0);
-let keptUsed = 0;
+const RETAINED_CHUNK_BYTES = 64 << 10;
+let retainedBytes: Uint8Array = new Uint8Array(0);
+let retainedUsed = 0;
 
 /** Copies bytes to memory that is never overwritten. Returns their offset in `retainedBytes`. */
-function keep(bytes: Uint8Array, start: number, length: number): number {
-  if (keptUsed + length > keptBytes.length) {
-    keptBytes = allocUninitialized(Math.max(KEPT_CHUNK_BYTES, length));
-    keptUsed = 0;
+function retain(bytes: Uint8Array, start: number, length: number): number {
+  if (retainedUsed + length > retainedBytes.length) {
+    retainedBytes = allocUninitialized(Math.max(RETAINED_CHUNK_BYTES, length));
+    retainedUsed = 0;
   }
-  const at = keptUsed;
-  keptBytes.set(bytes.subarray(start, start + length), at);
-  keptUsed += length;
+  const at = retainedUsed;
+  retainedBytes.set(bytes.subarray(start, start + length), at);
+  retainedUsed += length;
   return at;
 }
 
@@ -150,7 +150,7 @@ function indexMains(branch: Page): Float64Array {
 }
 
 /** Returns the last index whose value is ≤ `main`, or -1. */
-function lastNotAbove(mains: Float64Array, main: number): number {
+function floorIndex(mains: Float64Array, main: number): number {
   let from = 0;
   let to = mains.length;
   while (from < to) {

@@ -87,7 +87,7 @@ export const MEMBER_REMOVED: Uint8Array = latin1Bytes("removed");
  * Reports whether Quorate was the last to apply entries to this database. etcd advances
  * `consistent_index` but not our copy of it.
  */
-export function isOurs(records: {
+export function wasLastAppliedByQuorate(records: {
   get(bucket: BucketName, key: Uint8Array): Uint8Array | undefined;
 }): boolean {
   const [theirs, ours] = [MetaKey.consistentIndex, MetaKey.ownIndex].map((key) => {

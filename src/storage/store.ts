@@ -9,18 +9,18 @@ import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
 import type { Span } from "./bolt/free-pages.ts";
 import { decodeMeta, FREELIST_ABSENT } from "./bolt/meta.ts";
-import { PAGE_SIZE_DEFAULT } from "./bolt/page.ts";
+import { DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
 import { hasChecksums } from "./checksum.ts";
-import { DamagedError } from "./damaged-error.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
-import { verifying } from "./verify.ts";
+import { UnusableDataError } from "./unusable-data-error.ts";
+import { verifySteps } from "./verify.ts";
 
 /** The growth increment (bbolt's AllocSize). A smaller file doubles instead. */
 const GROWTH_BYTES = 16 << 20;
-const SMALL_BYTES = 32 << 10;
+const MIN_FILE_BYTES = 32 << 10;
 /** Bytes truncated per step. This is bounded because the next commit waits for the truncation. */
-const SHORTEN_BYTES = 16 << 20;
+const TRUNCATE_STEP_BYTES = 16 << 20;
 const INITIAL_PAGES = 4;
 
 /** Thrown when another process has the database open; the caller may retry. */
@@ -29,8 +29,8 @@ export class DatabaseLockedError extends Error {
 }
 
 /** Thrown for a corrupted database. The message includes the file, the location and the remedy. */
-export class DatabaseDamagedError extends DamagedError {
-  override readonly name: string = "DatabaseDamagedError";
+export class DatabaseCorruptedError extends UnusableDataError {
+  override readonly name: string = "DatabaseCorruptedError";
 
   constructor(path: string, reason: string) {
     super(`the database ${path} is corrupted: ${reason}`);
@@ -45,13 +45,13 @@ interface StoreOptions {
    * values the scan reads the whole file. The caller must then run
    * `Store.scanFreelistInBackground`.
    */
-  readonly findsFreeBelowBytes?: number | undefined;
+  readonly backgroundScanMinBytes?: number | undefined;
   /**
    * Called during the freelist scan with the fraction of the file read so far. If it returns false,
    * opening completes early, and the caller must run `Store.scanFreelistInBackground` and should
    * call `Backend.estimateSizeInUse`.
    */
-  readonly keepsWaiting?: (share: number) => boolean;
+  readonly shouldWaitForScan?: (progress: number) => boolean;
 }
 
 export class Store {
@@ -59,7 +59,7 @@ export class Store {
   readonly prefetcher: Prefetcher;
   readonly db: Db;
   /** The freelist scan, which `openStoreSteps` starts and `scanFreelistInBackground` may finish. */
-  readonly finding: Generator<Span, void>;
+  readonly freelistScan: Generator<Span, void>;
   #fileSizeBytes: number;
   #pinCount = 0;
   #prefetchCount = 0;
@@ -67,23 +67,23 @@ export class Store {
   #afterPrefetches: (() => void) | undefined;
 
   /** See `Db` for `loadsFreelist`. @throws DatabaseCorruptedError */
-  constructor(file: File, findsFree = true) {
+  constructor(file: File, loadsFreelist = true) {
     this.file = file;
     this.prefetcher = new Prefetcher(file, this.prefetch);
-    this.db = soundly(file, () => new Db(this.prefetcher, findsFree));
-    this.finding = this.db.findingFree();
+    this.db = withCorruptionContext(file, () => new Db(this.prefetcher, loadsFreelist));
+    this.freelistScan = this.db.loadFreelist();
     this.#fileSizeBytes = file.sizeBytes();
   }
 
   /** Finishes the freelist scan while the file is in use. Stops early if the store is retired. */
-  findFree(clock: Clock, done: (error: Error | null) => void): void {
+  scanFreelistInBackground(clock: Clock, done: (error: Error | null) => void): void {
     const { pageSize } = this.db;
     const view = this.pin();
-    const { finding } = this;
+    const { freelistScan } = this;
     const step = (): void => {
       let error: Error | null = null;
       try {
-        const next = this.#isRetired ? undefined : finding.next();
+        const next = this.#isRetired ? undefined : freelistScan.next();
         if (next?.done === false) {
           const { start, count } = next.value;
           const later = (): void => clock.jobs.own.take(step);
@@ -133,12 +133,12 @@ export class Store {
    * Truncates one step's worth of excess length, then calls `done`. Returns false without calling
    * it if the excess is small or `isAllowed` returns false. No commit may be in progress.
    */
-  shorten(isAllowed: () => boolean, done: () => void): boolean {
+  truncateStep(isAllowed: () => boolean, done: () => void): boolean {
     const lengthBytes = lengthFor((this.db.neededPageCount + 1) * this.db.pageSize);
     const excessBytes = this.#fileSizeBytes - lengthBytes;
     // Hysteresis: keep one growth increment, or the file would soon grow again.
     if (!(excessBytes > Math.min(lengthBytes, GROWTH_BYTES)) || !isAllowed()) return false;
-    this.#fileSizeBytes -= Math.min(excessBytes, SHORTEN_BYTES);
+    this.#fileSizeBytes -= Math.min(excessBytes, TRUNCATE_STEP_BYTES);
     // Ignore errors, because they only leave the file longer than necessary.
     this.file.shorten(this.#fileSizeBytes, () => done());
     return true;
@@ -180,14 +180,14 @@ export class Store {
     freelist.forEachUnused((start, count) => free.push({ start, count }));
     const known = freelist.isComplete ? free : undefined;
     if (!hasChecksums(view)) return checkState(this.file, view.meta, known);
-    return Job.finish(verifying(this.file, view, { free: known })).problems;
+    return Job.finish(verifySteps(this.file, view, { free: known })).problems;
   }
 }
 
 /** Returns the file length to allocate for `neededBytes` of pages. */
 function lengthFor(neededBytes: number): number {
   if (neededBytes >= GROWTH_BYTES) return neededBytes + GROWTH_BYTES;
-  let lengthBytes = SMALL_BYTES;
+  let lengthBytes = MIN_FILE_BYTES;
   while (lengthBytes < neededBytes) lengthBytes *= 2;
   return lengthBytes;
 }
@@ -213,21 +213,21 @@ function lock(file: File, path: string): void {
  * @throws DatabaseLockedError, DatabaseCorruptedError, or an I/O error
  */
 export function openStore(options: StoreOptions): Store {
-  return Job.finish(openingStore(options));
+  return Job.finish(openStoreSteps(options));
 }
 
 /** The incremental form of `openStore`. */
-export function* openingStore(options: StoreOptions): Generator<undefined, Store> {
-  const store = openWithoutFree(options);
-  if (mayFindFreeLater(store, options)) return store;
+export function* openStoreSteps(options: StoreOptions): Generator<undefined, Store> {
+  const store = openWithoutFreelist(options);
+  if (canScanInBackground(store, options)) return store;
   try {
     let readCount = 0;
     for (;;) {
-      const { done, value } = soundly(store.file, () => store.finding.next());
+      const { done, value } = withCorruptionContext(store.file, () => store.freelistScan.next());
       if (done === true) return store;
       readCount += value.count;
-      const share = Math.min(1, readCount / store.db.view.meta.pageCount);
-      if (options.keepsWaiting?.(share) === false) return store;
+      const progress = Math.min(1, readCount / store.db.view.meta.pageCount);
+      if (options.shouldWaitForScan?.(progress) === false) return store;
       yield;
     }
   } catch (error) {
@@ -237,12 +237,12 @@ export function* openingStore(options: StoreOptions): Generator<undefined, Store
 }
 
 /** Opens the database without loading its freelist, which is enough for reading. */
-export function openWithoutFree({ disk, path }: StoreOptions): Store {
+export function openWithoutFreelist({ disk, path }: StoreOptions): Store {
   const exists = disk.exists(path);
   const file = disk.open(path, { mode: exists ? "write" : "create" });
   try {
     lock(file, path);
-    if (isUnborn(file)) writeEmpty(file);
+    if (isUninitialized(file)) writeEmpty(file);
     // Sync existing files too. A killed process may have left its last commit only in the OS page
     // cache, and it must be durable before we rely on it.
     file.syncNow();
@@ -258,14 +258,14 @@ export function openWithoutFree({ disk, path }: StoreOptions): Store {
  * Reports whether the freelist scan can run in the background. That requires a recorded free page
  * count, because the quota depends on it.
  */
-function mayFindFreeLater(
+function canScanInBackground(
   { db }: Store,
-  { findsFreeBelowBytes = Infinity }: StoreOptions,
+  { backgroundScanMinBytes = Infinity }: StoreOptions,
 ): boolean {
   const isListed = db.view.meta.freelist !== FREELIST_ABSENT;
-  const mark = markOf(db);
-  if (isListed || db.sizeBytes < findsFreeBelowBytes || mark === undefined) return false;
-  db.freelist.expect(mark.freePageCount);
+  const hint = readCommitHint(db);
+  if (isListed || db.sizeBytes < backgroundScanMinBytes || hint === undefined) return false;
+  db.freelist.setEstimate(hint.freePageCount);
   return true;
 }
 
@@ -303,8 +303,8 @@ function writeEmpty(file: File): void {
     [1, 2],
     [0, 1],
   ] as const) {
-    const position = first * PAGE_SIZE_DEFAULT;
-    file.writeNow(bytes.subarray(position, end * PAGE_SIZE_DEFAULT), position);
+    const position = first * DEFAULT_PAGE_SIZE;
+    file.writeNow(bytes.subarray(position, end * DEFAULT_PAGE_SIZE), position);
     file.syncNow();
   }
 }
@@ -313,22 +313,22 @@ function writeEmpty(file: File): void {
  * Reports whether the file is new or its initialization was interrupted. A file with any commit is
  * longer than the initial size.
  */
-function isUnborn(file: File): boolean {
+function isUninitialized(file: File): boolean {
   const sizeBytes = file.sizeBytes();
-  if (sizeBytes > INITIAL_PAGES * PAGE_SIZE_DEFAULT) return false;
+  if (sizeBytes > INITIAL_PAGES * DEFAULT_PAGE_SIZE) return false;
   const bytes = new Uint8Array(sizeBytes);
   file.read(bytes, 0);
-  const isFirstPageEmpty = bytes.subarray(0, PAGE_SIZE_DEFAULT).every((byte) => byte === 0);
-  return isFirstPageEmpty && typeof decodeMeta(bytes, PAGE_SIZE_DEFAULT) === "string";
+  const isFirstPageEmpty = bytes.subarray(0, DEFAULT_PAGE_SIZE).every((byte) => byte === 0);
+  return isFirstPageEmpty && typeof decodeMeta(bytes, DEFAULT_PAGE_SIZE) === "string";
 }
 
 /** Runs `read`, and adds the file name and a remedy to any corruption error. */
-function soundly<Result>(file: File, read: () => Result): Result {
+function withCorruptionContext<Result>(file: File, read: () => Result): Result {
   try {
     return read();
   } catch (error) {
     if (!(error instanceof CorruptionError)) throw error;
-    throw new DatabaseDamagedError(file.path, error.message);
+    throw new DatabaseCorruptedError(file.path, error.message);
   }
 }
 
@@ -355,7 +355,7 @@ export function contentsOf(store: Store): StoreContents {
     appliedIndex: numberAt(MetaKey.consistentIndex),
     term: numberAt(MetaKey.term),
     lastMain: lastMainOf(store),
-    savedIndex: markOf(store.db)?.savedIndex ?? 0,
+    savedIndex: readCommitHint(store.db)?.savedIndex ?? 0,
   };
 }
 
@@ -364,7 +364,7 @@ export function contentsOf(store: Store): StoreContents {
  * @throws DatabaseCorruptedError, DatabaseLockedError
  */
 export function appliedIndexOf(options: StoreOptions): number {
-  const store = openWithoutFree(options);
+  const store = openWithoutFreelist(options);
   try {
     return contentsOf(store).appliedIndex;
   } finally {
@@ -382,29 +382,29 @@ function lastMainOf(store: Store): number {
 // Every commit stores hints that speed up the next startup. etcd does not update them, so they are
 // valid only if their txid matches the meta page's.
 
-interface Mark {
+interface CommitHint {
   readonly savedIndex: number;
   readonly txid: number;
   /** The count as of the previous commit, or 0 if it was unknown. */
   readonly freePageCount: number;
 }
 
-const MARK_NUMBER_BYTES = 8;
+const HINT_FIELD_BYTES = 8;
 
-export function encodeMark({ savedIndex, txid, freePageCount }: Mark): Uint8Array {
-  const mark = new Uint8Array(3 * MARK_NUMBER_BYTES);
+export function encodeCommitHint({ savedIndex, txid, freePageCount }: CommitHint): Uint8Array {
+  const hint = new Uint8Array(3 * HINT_FIELD_BYTES);
   for (const [i, value] of [savedIndex, txid, freePageCount].entries()) {
-    mark.set(uint64Bytes(value), i * MARK_NUMBER_BYTES);
+    hint.set(uint64Bytes(value), i * HINT_FIELD_BYTES);
   }
-  return mark;
+  return hint;
 }
 
 /** Returns the hint of the last commit, or undefined if Quorate did not write that commit. */
-function markOf({ view }: Db): Mark | undefined {
+function readCommitHint({ view }: Db): CommitHint | undefined {
   const bytes = view.bucket(Bucket.meta)?.get(MetaKey.savedIndex);
-  if (bytes?.length !== 3 * MARK_NUMBER_BYTES) return undefined;
+  if (bytes?.length !== 3 * HINT_FIELD_BYTES) return undefined;
   const [savedIndex, txid, freePageCount] = [0, 1, 2].map((i) => {
-    return readUint64(bytes, i * MARK_NUMBER_BYTES);
+    return readUint64(bytes, i * HINT_FIELD_BYTES);
   });
   if (txid !== view.meta.txid) return undefined;
   return { savedIndex: savedIndex!, txid, freePageCount: freePageCount! };

@@ -15,7 +15,7 @@ import { hasChecksums } from "./checksum.ts";
 import { CommitJob } from "./commit-queue.ts";
 import { Bucket, revisionBytes } from "./schema.ts";
 import { openStore } from "./store.ts";
-import { verifying } from "./verify.ts";
+import { verifySteps } from "./verify.ts";
 
 const PATH = "/db";
 /** A KeyValue that has only a key. */
@@ -117,9 +117,9 @@ test("every flipped bit that changes the content is detected", () => {
     if (bytes.subarray(at - 4, at + 8).every((byte) => byte === bytes[at])) continue;
     const mask = 1 << ((at * 5) % 8);
     bytes[at]! ^= mask;
-    const damaged = new Db(source, false).view;
-    if (Job.finish(verifying(source, damaged)).problems.length > 0) detected++;
-    else assert.ok(entriesOf(damaged) === content, `byte ${at} changed the content unnoticed`);
+    const corrupted = new Db(source, false).view;
+    if (Job.finish(verifySteps(source, corrupted)).problems.length > 0) detected++;
+    else assert.ok(entriesOf(corrupted) === content, `byte ${at} changed the content unnoticed`);
     bytes[at]! ^= mask;
   }
   assert.ok(detected > 40 * 40, `${detected} flips detected`);

@@ -8,7 +8,7 @@ import { latin1 } from "../base/latin1.ts";
 import { decodeRole, decodeUser } from "../wire/generated/messages/auth.ts";
 import { decodeLease } from "../wire/generated/messages/lease.ts";
 import { KeyValueView, viewKeyValue } from "../wire/key-value.ts";
-import { type CheckOptions, checkingState } from "./bolt/check.ts";
+import { type CheckOptions, checkStateSteps } from "./bolt/check.ts";
 import type { View } from "./bolt/db.ts";
 import type { PageSource } from "./bolt/page.ts";
 import { addEntry, type Checksums, expectChecksum, storedChecksums } from "./checksum.ts";
@@ -31,7 +31,7 @@ const DECODERS = new Map<string, (bytes: Uint8Array, start: number, end: number)
  * Verifies `view`, and yields the number of bytes read since the previous yield. Returns the
  * problems found and the computed sums, which are meaningful only if there are no problems.
  */
-export function* verifying(
+export function* verifySteps(
   source: PageSource,
   view: View,
   options: Omit<CheckOptions, "visit"> = {},
@@ -47,7 +47,7 @@ export function* verifying(
       if (stored === undefined) decode(bucket, bytes, keyStart + keySize, valueSize);
       addEntry(sums, 1, bucket, bytes, keyStart, keySize, valueSize);
     };
-    const problems = yield* checkingState(source, view.meta, { ...options, visit });
+    const problems = yield* checkStateSteps(source, view.meta, { ...options, visit });
     if (stored !== undefined && problems.length === 0) {
       expectChecksum("metadata", stored.metadata, sums.metadata);
       expectChecksum("records", stored.records, sums.records);
@@ -74,12 +74,12 @@ export class Verification implements Job {
   /** Set when the job is done: the computed sums, a CorruptionError, or an I/O error. */
   result: Checksums | Error | undefined;
   readonly #prefetcher: Prefetcher;
-  readonly #steps: ReturnType<typeof verifying>;
+  readonly #steps: ReturnType<typeof verifySteps>;
 
   /** The caller must keep `view` pinned until the job is done or dropped. */
   constructor(prefetcher: Prefetcher, view: View) {
     this.#prefetcher = prefetcher;
-    this.#steps = verifying(prefetcher, view, { problemsMax: 1 });
+    this.#steps = verifySteps(prefetcher, view, { maxProblems: 1 });
   }
 
   step(): boolean {

@@ -17,9 +17,14 @@ import { idText, Members } from "../../state/members.ts";
 import { type ContentSummary, loadFile, summarize } from "../../state/mvcc/content-summary.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { DamagedError } from "../../storage/damaged-error.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
-import { Bucket, isOurs, MetaKey, readRevision, readUint64 } from "../../storage/schema.ts";
+import {
+  Bucket,
+  MetaKey,
+  readRevision,
+  readUint64,
+  wasLastAppliedByQuorate,
+} from "../../storage/schema.ts";
 import {
   databaseName,
   listSnapshots,
@@ -27,6 +32,7 @@ import {
   SnapError,
 } from "../../storage/snapshot/snapshots.ts";
 import type { Store } from "../../storage/store.ts";
+import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { WalError } from "../../storage/wal/segment.ts";
@@ -131,7 +137,10 @@ async function examineFile(
   } catch (error) {
     if (error instanceof FileError || error instanceof Exit) throw error;
     // Pages have no checksums, so a changed byte can appear as any fault in any record.
-    report.damaged(path, error instanceof DamagedError ? error.what : (error as Error).message);
+    report.damaged(
+      path,
+      error instanceof UnusableDataError ? error.problem : (error as Error).message,
+    );
     return undefined;
   }
 }
@@ -161,7 +170,7 @@ function tryStart(
     else
       report.damaged(
         dataDir,
-        error instanceof DamagedError ? error.what : (error as Error).message,
+        error instanceof UnusableDataError ? error.problem : (error as Error).message,
       );
   }
 }
@@ -464,8 +473,8 @@ function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLoo
       report.damaged(wal, "it holds no valid snapshot record, not even that of its beginning");
       return undefined;
     }
-    const wish = { storedIndex: Infinity, withSmall: true };
-    const { contents, tail } = readLog(disk, wal, from, wish);
+    const readOptions = { appliedIndex: Infinity, includeSmall: true };
+    const { contents, tail } = readLog(disk, wal, from, readOptions);
     const { lastIndex } = contents;
     const commit = contents.hardState?.commit ?? 0;
     const term = contents.hardState?.term ?? 0;
@@ -478,11 +487,11 @@ function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLoo
       report.damaged(wal, text);
     }
     report.ok(`log: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
-    const entries = [...contents.leftOut, ...contents.entries];
+    const entries = [...contents.omitted, ...contents.entries];
     return { firstIndex: from.index + 1, lastIndex, commit, term, isTorn: tail.torn, entries };
   } catch (error) {
     if (!(error instanceof WalError)) throw error;
-    report.damaged(error.path, error.what);
+    report.damaged(error.path, error.problem);
     return undefined;
   }
 }
@@ -543,7 +552,7 @@ function examineMembers(
   report: Report,
 ): void {
   const records = new FileRecords(store);
-  if (isOurs(records)) return;
+  if (wasLastAppliedByQuorate(records)) return;
   const { snap: snapDirectory, database } = memberPaths({ dataDir, walDir: undefined });
   const options = { maxLearners: Number.POSITIVE_INFINITY, serverVersion: ETCD_VERSION };
   const members = new Members(records, options);

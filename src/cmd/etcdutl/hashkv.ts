@@ -12,7 +12,7 @@ import {
   KeyValueHashJob,
 } from "../../state/mvcc/hash.ts";
 import { BackupError } from "../../storage/snapshot/backup.ts";
-import { DatabaseDamagedError, type Store } from "../../storage/store.ts";
+import { DatabaseCorruptedError, type Store } from "../../storage/store.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Exit } from "../etcdctl/exit.ts";
@@ -59,7 +59,7 @@ async function open(session: UtlSession, path: string): Promise<Store> {
   try {
     return await session.openToRead(path);
   } catch (error) {
-    if (!(error instanceof BackupError || error instanceof DatabaseDamagedError)) throw error;
+    if (!(error instanceof BackupError || error instanceof DatabaseCorruptedError)) throw error;
     throw new Exit(PANIC_EXIT, `failed to open database: ${error.message}`);
   }
 }

@@ -7,7 +7,7 @@ import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
 import { openDatabase } from "../../storage/snapshot/backup.ts";
-import { DatabaseDamagedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
+import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
 import type { Console } from "../etcdctl/console.ts";
 import { Exit } from "../etcdctl/exit.ts";
 import { parseFormat, render, type View } from "../etcdctl/printers.ts";
@@ -101,7 +101,7 @@ export class UtlSession {
       });
       return backend!;
     } catch (error) {
-      if (!(error instanceof DatabaseDamagedError)) throw error;
+      if (!(error instanceof DatabaseCorruptedError)) throw error;
       throw new Exit(PANIC_EXIT, `failed to open database: ${error.message}`);
     }
   }

@@ -26,7 +26,7 @@ import {
   summaryText,
 } from "../../state/mvcc/content-summary.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
+import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
 import type { BackupOptions } from "../options.ts";
 import {
@@ -190,7 +190,7 @@ export class Backups {
       }
     }
     const what = "a backup and its test restore";
-    checkDiskRoom(disk, directory, what, 2 * source.sizeBytes, KEPT_FOR_LOG_BYTES);
+    checkDiskSpace(disk, directory, what, 2 * source.sizeBytes, WAL_RESERVE_BYTES);
   }
 
   #save(snapshot: BackendSnapshot, expected: ContentSummary): void {

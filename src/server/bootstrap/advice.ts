@@ -4,11 +4,11 @@
 import type { Disk, File } from "../../io/io.ts";
 import { decodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
-import { DamagedError } from "../../storage/damaged-error.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
 import { openDatabase } from "../../storage/snapshot/backup.ts";
 import { listSnapshots, readSnapshot } from "../../storage/snapshot/snapshots.ts";
+import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { metadataOf } from "../../storage/wal/read-log.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 
@@ -28,7 +28,7 @@ interface Options extends DataDirOptions {
 
 /** Replaces the general advice of an error about damaged data by one for this member. */
 export function advise(error: unknown, disk: Disk, options: Options): void {
-  if (error instanceof DamagedError) error.advise(adviceFor(disk, options));
+  if (error instanceof UnusableDataError) error.advise(adviceFor(disk, options));
 }
 
 /** Returns the advice. `members` defaults to what can be read from the data directory. */

@@ -27,22 +27,22 @@ import type { ChangesHook } from "../../state/mvcc/changes.ts";
 import type { CheckpointSource } from "../../state/mvcc/restore.ts";
 import { State, type StateOptions } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { DamagedError } from "../../storage/damaged-error.ts";
 import { checkWritable, DataDir, memberPaths } from "../../storage/data-dir.ts";
 import { sizeFields } from "../../storage/defragmentation.ts";
-import { DiskRoomError } from "../../storage/disk-space.ts";
-import { Bucket, isOurs, MetaKey, uint64Bytes } from "../../storage/schema.ts";
+import { DiskSpaceError } from "../../storage/disk-space.ts";
+import { Bucket, MetaKey, uint64Bytes, wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { readV2Dump } from "../../storage/snapshot/snapshots.ts";
 import {
   parseStorageVersion,
   STORAGE_VERSION,
   storageVersionProblem,
 } from "../../storage/storage-version.ts";
-import { DatabaseDamagedError } from "../../storage/store.ts";
+import { DatabaseCorruptedError } from "../../storage/store.ts";
+import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import {
-  findingNewest,
   NO_SNAPSHOT,
-  readingLog,
+  newestSnapshotsSteps,
+  readLogSteps,
   type WalContents,
   type WalSnapshot,
 } from "../../storage/wal/read-log.ts";
@@ -171,14 +171,14 @@ interface BootHooks {
   corruption?: CorruptionError;
 }
 
-/** @throws DamagedError, which says what to do about this member, or another Error */
+/** @throws UnusableDataError, which says what to do about this member, or another Error */
 export function* boot(parts: BootParts): Generator<undefined, Booted> {
   const { world, options } = parts;
   try {
     return yield* booting(parts);
   } catch (error) {
     const fault = isSignOfDamage(error)
-      ? new DatabaseDamagedError(memberPaths(options).database, (error as Error).message)
+      ? new DatabaseCorruptedError(memberPaths(options).database, (error as Error).message)
       : error;
     advise(fault, world.disk, options);
     throw fault;
@@ -209,7 +209,7 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
     durable: !options.unsafeNoFsync,
   };
   const { hasWal, walDirectory } = dataDir;
-  const recorded = hasWal ? yield* findingNewest(world.disk, walDirectory) : [];
+  const recorded = hasWal ? yield* newestSnapshotsSteps(world.disk, walDirectory) : [];
   const hasTaken = takeReceivedDatabase(walOptions, dataDir, recorded);
   if (!hasTaken && !dataDir.isQuarantined) checkHasDatabase(dataDir, recorded);
   const snapshot = recorded.at(-1);
@@ -218,10 +218,14 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
     if (!dataDir.isQuarantined)
       loaded = yield* loadDatabase(parts, hooks, dataDir, snapshot?.index ?? 0);
   } catch (error) {
-    const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseDamagedError;
+    const isCorrupted = error instanceof CorruptionError || error instanceof DatabaseCorruptedError;
     if (!isCorrupted || snapshot === undefined) throw error;
     if (!hasPeers(world.disk, dataDir, snapshot, options.maxLearners)) throw error;
-    setAsideCorrupted(dataDir, log, error instanceof DamagedError ? new Error(error.what) : error);
+    setAsideCorrupted(
+      dataDir,
+      log,
+      error instanceof UnusableDataError ? new Error(error.problem) : error,
+    );
     delete hooks.corruption;
   }
   const isRepairing = loaded === undefined;
@@ -252,7 +256,7 @@ function openBackend(
   });
 }
 
-/** @throws CorruptionError, DatabaseDamagedError, or an error that does not prove corruption */
+/** @throws CorruptionError, DatabaseCorruptedError, or an error that does not prove corruption */
 function* loadDatabase(
   parts: BootParts,
   hooks: BootHooks,
@@ -270,7 +274,7 @@ function* loadDatabase(
     const restoring = { ...parts, backend, dataDir, state: stateOptionsOf(parts, backend, hooks) };
     const { state, readBytes } = yield* restore(restoring);
     // With too much, auto-maintenance would compact recent history, and puts would be refused.
-    backend.expectInUse(state.mvcc.space.recordBytes);
+    backend.estimateSizeInUse(state.mvcc.space.recordBytes);
     log.info("kvstore restored", { "current-rev": state.mvcc.currentRevision });
     if (parts.memory !== undefined) logMemory(parts.memory, state.mvcc, log);
     return { backend, state, readBytes };
@@ -427,7 +431,7 @@ function* canBeginAgain(
   if (backend.appliedIndex > 0) return false;
   // The log may begin with a leader's snapshot, and then it cannot be read from the start.
   if ((recorded.at(-1)?.index ?? 0) > 0) return false;
-  const { contents } = yield* readingLog(disk, directory, NO_SNAPSHOT);
+  const { contents } = yield* readLogSteps(disk, directory, NO_SNAPSHOT);
   const { metadata, hardState, snapshots } = contents;
   if ((hardState !== undefined && hardState.term > 0) || snapshots.length > 1) return false;
   const own = initialMembers(options).find((member) => member.name === options.name);
@@ -495,17 +499,17 @@ function* restart(
   dataDir.checkSnapshots(recorded);
   const { voters, learners } = state.members.confState();
   const hasFollowers = voters.length + learners.length > 1;
-  const wish = {
-    storedIndex: appliedIndex,
-    storedBytes: hasFollowers ? options.catchupBytes : 0,
-    withSmall: !isOurs(backend),
+  const readOptions = {
+    appliedIndex,
+    retainBytes: hasFollowers ? options.catchupBytes : 0,
+    includeSmall: !wasLastAppliedByQuorate(backend),
   };
-  const { wal, contents } = yield* Wal.opening(walOptions, snapshot, wish);
+  const { wal, contents } = yield* Wal.openSteps(walOptions, snapshot, readOptions);
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
   checkRest(contents, appliedIndex, state, dataDir);
-  if (!isOurs(backend)) {
+  if (!wasLastAppliedByQuorate(backend)) {
     const { maxLearners } = options;
-    const entries = [...contents.leftOut, ...contents.entries];
+    const entries = [...contents.omitted, ...contents.entries];
     const v2Keys = findV2Keys(
       readV2Dump(world.disk, dataDir.snapDirectory, snapshot.index),
       entries,
@@ -674,7 +678,7 @@ export function* defragmentAtStart(
     try {
       yield* backend.defragmentNow();
     } catch (error) {
-      if (!(error instanceof DiskRoomError)) throw error;
+      if (!(error instanceof DiskSpaceError)) throw error;
       // The member can serve without it and free the space later.
       log.warn("skipping defragmentation", { error: error.message });
     }

@@ -76,7 +76,9 @@ export async function forceNewCluster(parts: ForceParts): Promise<void> {
   try {
     const snapshot = recorded.at(-1);
     if (snapshot === undefined) return;
-    const { wal, contents } = Wal.open(walOptions, snapshot, { storedIndex: backend.appliedIndex });
+    const { wal, contents } = Wal.open(walOptions, snapshot, {
+      appliedIndex: backend.appliedIndex,
+    });
     try {
       const { lastIndex } = contents;
       if (backend.appliedIndex > lastIndex) {

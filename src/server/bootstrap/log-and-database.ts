@@ -13,9 +13,9 @@ import type { State } from "../../state/state.ts";
 import { Backend } from "../../storage/backend.ts";
 import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
-import { DamagedError } from "../../storage/damaged-error.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { appliedIndexOf } from "../../storage/store.ts";
+import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
@@ -55,7 +55,7 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
   if (!dataDir.hasWal || dataDir.hadDatabase) return;
   const snapshot = recorded.at(-1);
   if (snapshot === undefined || snapshot.index === 0) return;
-  throw new DamagedError(
+  throw new UnusableDataError(
     `there is no database ${dataDir.databasePath}, and the log in ${dataDir.walDirectory} begins ` +
       `behind entry ${snapshot.index}; ${ETCD_WORDS}`,
     "put the database back",
@@ -65,7 +65,7 @@ export function checkHasDatabase(dataDir: DataDir, recorded: readonly WalSnapsho
 /** Checks that the database is empty when there is no log. @throws Error */
 export function checkIsNew(appliedIndex: number, { databasePath, walDirectory }: Places): void {
   if (appliedIndex === 0) return;
-  throw new DamagedError(
+  throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but there is no ` +
       `write-ahead log in ${walDirectory}`,
     "put the log back",
@@ -84,7 +84,7 @@ export function checkBeginning(
 ): WalSnapshot {
   const snapshot = recorded.at(-1);
   if (snapshot === undefined) {
-    throw new DamagedError(
+    throw new UnusableDataError(
       `the log in ${walDirectory} holds no valid snapshot record, not even that of its beginning`,
       "put the log back",
     );
@@ -92,7 +92,7 @@ export function checkBeginning(
   // Versions of etcd before 3.5 restored databases that have keys but no applied index.
   const isRestored = appliedIndex === 0 && state.mvcc.currentRevision > 1;
   if (appliedIndex < snapshot.index && !isRestored) {
-    throw new DamagedError(
+    throw new UnusableDataError(
       `the database ${databasePath} has applied entries up to ${appliedIndex} only, but the log ` +
         `in ${walDirectory} begins behind entry ${snapshot.index}: the database is older than ` +
         `the log; ${ETCD_WORDS}`,
@@ -116,7 +116,7 @@ export function checkRest(
   const { databasePath, walDirectory } = places;
   const { nodeID, clusterID } = decodeMetadata(contents.metadata);
   if (isChanging(contents, appliedIndex) || !isForeign(state, nodeID)) return;
-  throw new DamagedError(
+  throw new UnusableDataError(
     `the log in ${walDirectory} is of member ${idText(nodeID)} of cluster ${idText(clusterID)}, ` +
       `which is not in the database ${databasePath}: they belong to different clusters`,
     "put back the matching log or database",
@@ -130,7 +130,7 @@ export function checkEnd(
   { databasePath, walDirectory }: Places,
 ): void {
   if (appliedIndex <= lastIndex) return;
-  throw new DamagedError(
+  throw new UnusableDataError(
     `the database ${databasePath} has applied entries up to ${appliedIndex}, but the log in ` +
       `${walDirectory} ends with entry ${lastIndex}: the log is older than the database`,
     "put back the one that belongs to it",
@@ -166,7 +166,7 @@ export type BackendOptionName =
   | "memoryBytes"
   | "readAtStartBytes";
 
-/** @throws DatabaseLockedError, DatabaseDamagedError, or what the disk throws */
+/** @throws DatabaseLockedError, DatabaseCorruptedError, or what the disk throws */
 export function openingBackend(parts: {
   readonly clock: Clock;
   readonly disk: Disk;
@@ -177,7 +177,7 @@ export function openingBackend(parts: {
   readonly onCorruption?: BackendOptions["onCorruption"];
 }): Generator<undefined, Backend> {
   const { clock, disk, log, options, path, onFatal, onCorruption } = parts;
-  return Backend.opening({
+  return Backend.openSteps({
     clock,
     disk,
     path,
@@ -185,11 +185,11 @@ export function openingBackend(parts: {
     onCorruption,
     log: log.named("bbolt"),
     batchIntervalMs: options.backendBatchIntervalMs,
-    calmIntervalMs: options.backendCalmIntervalMs,
+    smallBatchIntervalMs: options.backendCalmIntervalMs,
     batchLimit: options.backendBatchLimit,
     overloadBytes: fitMemory(options, OVERLOAD_BYTES),
-    findsFreeBelowBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
+    backgroundScanMinBytes: options.readAtStartBytes ?? READ_AT_START_BYTES,
     // With a threshold, the number of free pages decides whether the start defragments.
-    waitsForFreeMs: options.bootstrapDefragThresholdBytes > 0 ? Infinity : WAITS_FOR_FREE_MS,
+    freelistScanWaitMs: options.bootstrapDefragThresholdBytes > 0 ? Infinity : WAITS_FOR_FREE_MS,
   });
 }

@@ -7,10 +7,10 @@ import { latin1Bytes } from "../../base/latin1.ts";
 import type { Disk } from "../../io/io.ts";
 import { encodeMember, idText } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { DamagedError } from "../../storage/damaged-error.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
-import { readingLog, type WalSnapshot } from "../../storage/wal/read-log.ts";
+import { UnusableDataError } from "../../storage/unusable-data-error.ts";
+import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import { dumpedMembers, loggedMembers } from "./logged-members.ts";
 
 /** Returns the path of the placeholder. Its prefix makes the next startup remove it. */
@@ -19,8 +19,8 @@ export function placeholderPath({ snapDirectory }: DataDir): string {
 }
 
 /**
- * Fills an empty placeholder with the state at `snapshot`. @throws DamagedError if the membership
- * at that point is unknown
+ * Fills an empty placeholder with the state at `snapshot`. @throws UnusableDataError if the
+ * membership at that point is unknown
  */
 export function fillPlaceholder(
   backend: Backend,
@@ -30,7 +30,7 @@ export function fillPlaceholder(
 ): void {
   const dumped = dumpedMembers({ disk, snapDirectory: dataDir.snapDirectory, snapshot });
   if (dumped === undefined) {
-    throw new DamagedError(
+    throw new UnusableDataError(
       `the database was corrupted and has been moved to ${dataDir.corruptedPath}, and the log ` +
         "does not say who the other members are",
     );
@@ -57,7 +57,7 @@ export function hasPeers(
   snapshot: WalSnapshot,
   maxLearners: number,
 ): boolean {
-  const { entries, hardState } = Job.finish(readingLog(disk, walDirectory, snapshot)).contents;
+  const { entries, hardState } = Job.finish(readLogSteps(disk, walDirectory, snapshot)).contents;
   // Term 1 belongs to the bootstrap or restore. The first election begins term 2.
   if (hardState === undefined || hardState.term < 2) return false;
   const logged = { disk, snapDirectory, snapshot, entries, maxLearners };

@@ -99,5 +99,5 @@ export function setAsideCorrupted(dataDir: DataDir, log: Logger, error: Error): 
     "moved-to": dataDir.corruptedPath,
     error: error.message,
   });
-  dataDir.setDatabaseAside();
+  dataDir.quarantineDatabase();
 }

@@ -197,11 +197,11 @@ export class Loop {
   /** Hands the leadership over if this member's disk hangs and another's does not. */
   #judgeDisk(): void {
     const nowMs = this.#clock.monotonicMs();
-    const { writeBeganMs } = this.#wal;
-    if (nowMs - writeBeganMs <= this.#electionMs) return;
+    const { writeStartMs } = this.#wal;
+    if (nowMs - writeStartMs <= this.#electionMs) return;
     const quicker = this.#raft.fasterVoter;
     if (quicker === 0n) return;
-    if (this.#outpacedMs < writeBeganMs) this.#outpacedMs = nowMs;
+    if (this.#outpacedMs < writeStartMs) this.#outpacedMs = nowMs;
     else if (nowMs - this.#outpacedMs > OUTPACED_TIMEOUTS * this.#electionMs) {
       this.#outpacedMs = nowMs;
       this.#raft.transferLeadership(quicker);

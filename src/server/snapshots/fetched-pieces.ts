@@ -32,7 +32,7 @@ import { idText } from "../../state/members.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { readMetas } from "../../storage/bolt/meta.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
+import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { askPeer, plainText } from "../cluster/ask-peer.ts";
 import { savedIndexPath } from "./index-saver.ts";
 
@@ -56,7 +56,7 @@ const RETRIES_MAX = 40;
 /** How long the database waits for the rest of the index; the leader gives up after a minute. */
 const INDEX_MS = 20_000;
 /** The log and the database itself need the last free space. */
-const ROOM_BYTES_MIN = 4 * KEPT_FOR_LOG_BYTES;
+const ROOM_BYTES_MIN = 4 * WAL_RESERVE_BYTES;
 /** The end of the name of an incomplete file. */
 const PART = ".part";
 

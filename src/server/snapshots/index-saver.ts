@@ -25,7 +25,7 @@ import type { IndexCheckpointWriter } from "../../state/mvcc/index-checkpoint.ts
 import type { State, StateLoader } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
-import { KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
+import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import { PartsReader, PartsWriter } from "../../storage/parts-file.ts";
 import { READ_AT_START_BYTES } from "../options.ts";
 
@@ -262,7 +262,7 @@ export class IndexSaver {
 }
 
 function hasRoom(disk: Disk, { snapDirectory }: DataDir, { mvcc }: State): boolean {
-  return disk.freeBytes(snapDirectory) >= mvcc.index.keyCount * KEY_BYTES + 2 * KEPT_FOR_LOG_BYTES;
+  return disk.freeBytes(snapDirectory) >= mvcc.index.keyCount * KEY_BYTES + 2 * WAL_RESERVE_BYTES;
 }
 
 export function savedIndexPath({ snapDirectory }: DataDir, number: number): string {

@@ -27,8 +27,8 @@ import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { PartsReader } from "../../storage/parts-file.ts";
-import { isOurs } from "../../storage/schema.ts";
-import { contentsOf, openingStore, type Store } from "../../storage/store.ts";
+import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
+import { contentsOf, openStoreSteps, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
 import { correctMembers } from "../bootstrap/logged-members.ts";
@@ -164,7 +164,7 @@ export class SnapshotInstall {
         done(error);
         return;
       }
-      wal.startOver(base, hardState, (walError) => {
+      wal.resetToSnapshot(base, hardState, (walError) => {
         if (walError !== null) {
           done(walError);
           return;
@@ -210,8 +210,8 @@ export class SnapshotInstall {
   /** Opens the received database and reads its keys, leases and accounts, in slices. */
   #prepare(path: string, done: (prepared: Prepared | Error) => void): void {
     const { state, disk, clock, options, log } = this.#parts;
-    const findsFreeBelowBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;
-    const opening = openingStore({ disk, path, findsFreeBelowBytes });
+    const backgroundScanMinBytes = options.readAtStartBytes ?? READ_AT_START_BYTES;
+    const opening = openStoreSteps({ disk, path, backgroundScanMinBytes });
     let store: Store | undefined;
     let reading: LeaderKeys | undefined;
     let failure: Error | undefined;
@@ -260,7 +260,7 @@ export class SnapshotInstall {
     const before = watch.revision;
     state.replace(keys);
     if (!isSaved) discardSavedIndex(this.#parts);
-    if (!isOurs(backend)) {
+    if (!wasLastAppliedByQuorate(backend)) {
       const members = { snapshot: { index }, entries: [], appliedIndex: index };
       const { maxLearners } = options;
       correctMembers({ ...members, maxLearners, disk, log, state, dataDir });

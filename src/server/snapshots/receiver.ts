@@ -12,8 +12,8 @@ import { assert } from "../../base/assert.ts";
 import type { Logger } from "../../base/log.ts";
 import { type Done, type File, removeQuietly, type SnapshotSink } from "../../io/io.ts";
 import type { Raft } from "../../raft/raft.ts";
-import { checkDiskRoom, KEPT_FOR_LOG_BYTES } from "../../storage/disk-space.ts";
-import { contentsOf, openWithoutFree, type Store } from "../../storage/store.ts";
+import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
+import { contentsOf, openWithoutFreelist, type Store } from "../../storage/store.ts";
 import { Verification } from "../../storage/verify.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -191,7 +191,7 @@ class FileSink implements SnapshotSink {
     const { disk, dataDir } = this.#parts;
     const what = "the next piece of the leader's database";
     try {
-      checkDiskRoom(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, KEPT_FOR_LOG_BYTES);
+      checkDiskSpace(disk, dataDir.snapDirectory, what, SYNC_EVERY_BYTES, WAL_RESERVE_BYTES);
       return null;
     } catch (error) {
       return error as Error;
@@ -285,7 +285,7 @@ class FileSink implements SnapshotSink {
     const { disk, clock } = this.#parts;
     let store: Store;
     try {
-      store = openWithoutFree({ disk, path: this.#path });
+      store = openWithoutFreelist({ disk, path: this.#path });
     } catch (error) {
       done(error as Error);
       return;

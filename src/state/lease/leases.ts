@@ -8,7 +8,13 @@ import { assert } from "../../base/assert.ts";
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
 import { ShardedMap } from "../../base/sharded-map.ts";
-import { Bucket, isOurs, MetaKey, readUint64, uint64Bytes } from "../../storage/schema.ts";
+import {
+  Bucket,
+  MetaKey,
+  readUint64,
+  uint64Bytes,
+  wasLastAppliedByQuorate,
+} from "../../storage/schema.ts";
 import { Errors } from "../../wire/errors.ts";
 import { decodeLease, encodeLease } from "../../wire/generated/messages/lease.ts";
 import type { RpcError } from "../../wire/status.ts";
@@ -273,7 +279,7 @@ class LeaseEpoch {
     };
     this.number = numberAt(MetaKey.leaseEpoch) ?? 1;
     this.#declaredTerm = numberAt(MetaKey.leaseEpoch, NUMBER_BYTES) ?? 0;
-    this.#term = isOurs(records) ? (numberAt(MetaKey.term) ?? 0) : -1;
+    this.#term = wasLastAppliedByQuorate(records) ? (numberAt(MetaKey.term) ?? 0) : -1;
   }
 
   adopt(other: LeaseEpoch): void {

@@ -10,7 +10,7 @@
 
 import { assert } from "../../base/assert.ts";
 import { latin1, writeLatin1 } from "../../base/latin1.ts";
-import { COPIES_MAX, RecordCopies } from "../../storage/record-copies.ts";
+import { MAX_COPIES, RecordCopies } from "../../storage/record-copies.ts";
 import { REVISION_BYTES } from "../../storage/schema.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import type { RangeView } from "../../wire/kv-requests.ts";
@@ -20,10 +20,10 @@ import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
 import { isKeyOrder, passesFilters } from "./range-cursor.ts";
 
 /** Scratch space. It is used only within a call, so all ranges share it. */
-const slots = new Uint32Array(COPIES_MAX);
+const slots = new Uint32Array(MAX_COPIES);
 const copies = new RecordCopies();
 /** The slot of each record in `copies`. */
-const copiedSlots = new Uint32Array(COPIES_MAX);
+const copiedSlots = new Uint32Array(MAX_COPIES);
 /** Look up a few more keys than will probably fit, because values vary in size. */
 const SPARE_KEYS = 8;
 

@@ -67,7 +67,7 @@ export class BucketView {
     if (this.#height >= 0) return this.#height;
     let height = 0;
     for (let page = this.rootPage(); !page.isLeaf; height++) {
-      page = this.cache.passingPage(page.child(0));
+      page = this.cache.transientPage(page.child(0));
     }
     this.#height = height;
     return height;

@@ -30,7 +30,7 @@ export interface CheckOptions {
   /** The pages that are free or pending. Without them, leaked pages are not detected. */
   readonly free?: readonly Span[] | undefined;
   /** Stops reading pages after this many problems. Default: no limit. */
-  readonly problemsMax?: number;
+  readonly maxProblems?: number;
   /**
    * Called for each key-value pair; the value directly follows the key, and `bytes` is reused
    * afterwards. A CorruptionError that it throws is reported as a problem of the page.
@@ -46,20 +46,20 @@ export interface CheckOptions {
 
 /** Runs `checkStateSteps` to completion. */
 export function checkState(source: PageSource, meta: Meta, free?: readonly Span[]): string[] {
-  return Job.finish(checkingState(source, meta, { free }));
+  return Job.finish(checkStateSteps(source, meta, { free }));
 }
 
 /**
  * Returns the problems found, each with its page and offset. Yields the size of each page read, in
  * bytes, or 0 if the next page must first be fetched from disk.
  */
-export function* checkingState(
+export function* checkStateSteps(
   source: PageSource,
   meta: Meta,
   options: CheckOptions,
 ): Generator<number, string[]> {
   const { free } = options;
-  const check = new Check(source, meta, options);
+  const check = new StateChecker(source, meta, options);
   check.reserve(0, 2, "meta");
   if (free !== undefined) check.markFree(free);
   if (meta.freelist !== FREELIST_ABSENT) check.freelist(meta.freelist);
@@ -76,7 +76,7 @@ interface Walk {
   leafDepth: number;
 }
 
-class Check {
+class StateChecker {
   readonly problems: string[] = [];
   readonly #source: PageSource;
   readonly #options: CheckOptions;
@@ -109,7 +109,7 @@ class Check {
   }
 
   reserve(first: number, count: number, what: string): void {
-    for (let page = first; page < first + count && !this.#isOver; page++) {
+    for (let page = first; page < first + count && !this.#isAtLimit; page++) {
       if (page >= this.#pageCount) this.#report(page, `${what} beyond the high-water mark`);
       if (this.#reached.has(page)) this.#report(page, "is referenced more than once");
       if (this.#free.has(page)) this.#report(page, `${what} page is free`);
@@ -136,8 +136,8 @@ class Check {
     }
   }
 
-  get #isOver(): boolean {
-    return this.problems.length >= (this.#options.problemsMax ?? Infinity);
+  get #isAtLimit(): boolean {
+    return this.problems.length >= (this.#options.maxProblems ?? Infinity);
   }
 
   /** Checks a subtree whose keys must be in [low, high). */
@@ -166,7 +166,7 @@ class Check {
       if (this.#visitEntries(walk.bucket, page, id)) yield* this.#subBuckets(page, depth);
     }
     yield (1 + page.overflow) * this.#pageSize;
-    for (let i = 0; !page.isLeaf && i < page.count && !this.#isOver; i++) {
+    for (let i = 0; !page.isLeaf && i < page.count && !this.#isAtLimit; i++) {
       // The left subtrees have been visited, and their last key must be less than this separator.
       if (i > 0 && walk.lastKey !== null && page.compareKey(i, walk.lastKey) <= 0) {
         this.#report(id, `key ${i} is not greater than all keys to its left`);
@@ -251,7 +251,7 @@ class Check {
   }
 
   *#subBuckets(page: Page, depth: number): Generator<number, void> {
-    for (let i = 0; i < page.count && !this.#isOver; i++) {
+    for (let i = 0; i < page.count && !this.#isAtLimit; i++) {
       if (page.elementFlags(i) !== BUCKET_ELEMENT) continue;
       const name = Buffer.from(keyOf(page, i)).toString();
       const start = page.keyStart(i) + page.keySize(i);

@@ -12,7 +12,7 @@ import type { Tx } from "./tx.ts";
 const YIELD_ENTRIES = 128;
 const YIELD_BYTES = 64 << 10;
 /** The page fill factor. The remaining space absorbs later changes. */
-const FILL_COPY = 0.9;
+const COPY_FILL_FACTOR = 0.9;
 const COST_ENTRY = 0.5;
 const COST_BYTE = 0.0005;
 
@@ -24,12 +24,12 @@ function* copyBucket(
   tree: Tree,
   bucket: BucketView,
   from: Uint8Array | null,
-  bytesMax: number,
+  maxBytes: number,
   memory: ScanMemory,
 ): Generator<number, Uint8Array | null> {
   let next = from;
-  let leftBytes = bytesMax;
-  while (leftBytes > 0) {
+  let remainingBytes = maxBytes;
+  while (remainingBytes > 0) {
     let count = 0;
     let copiedBytes = 0;
     const visit: VisitEntry = (bytes, keyStart, keySize, valueSize) => {
@@ -45,13 +45,13 @@ function* copyBucket(
     const isComplete = scanBucket(bucket, next, visit, memory);
     if (tree.isRightEndFull) tree.flushFull();
     if (isComplete) return null;
-    leftBytes -= copiedBytes;
+    remainingBytes -= copiedBytes;
     yield count * COST_ENTRY + copiedBytes * COST_BYTE;
   }
   return next;
 }
 
-export class Copy {
+export class DatabaseCopier {
   readonly #view: View;
   readonly #names: readonly string[];
   #bucket = 0;
@@ -67,11 +67,11 @@ export class Copy {
   }
 
   /** Appends about `maxBytes` to the target, stopping early at the end of a bucket. */
-  *fill(tx: Tx, bytesMax: number): Generator<number, void> {
+  *fill(tx: Tx, maxBytes: number): Generator<number, void> {
     const name = this.#names[this.#bucket]!;
-    const tree = tx.bucket(name, FILL_COPY);
+    const tree = tx.bucket(name, COPY_FILL_FACTOR);
     const bucket = this.#view.bucket(name)!;
-    this.#from = yield* copyBucket(tree, bucket, this.#from, bytesMax, tx.memory);
+    this.#from = yield* copyBucket(tree, bucket, this.#from, maxBytes, tx.memory);
     if (this.#from === null) this.#bucket++;
   }
 }

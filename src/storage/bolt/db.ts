@@ -13,10 +13,10 @@ import {
   BoltError,
   BUCKET_ELEMENT,
   BUCKET_HEADER_BYTES,
+  DEFAULT_PAGE_SIZE,
   ELEMENT_BYTES,
   headerProblem,
   PAGE_HEADER_BYTES,
-  PAGE_SIZE_DEFAULT,
   PageFlag,
   type PageSource,
   pageError,
@@ -43,7 +43,7 @@ export class View {
   bucket(name: string): BucketView | undefined {
     let bucket = this.#buckets.get(name);
     if (bucket === undefined) {
-      const value = this.#names().get(Buffer.from(name));
+      const value = this.#rootBucket().get(Buffer.from(name));
       const header = value && readBucketHeader(value, 0, value.length);
       bucket = header ? new BucketView(this.cache, header) : null;
       this.#buckets.set(name, bucket);
@@ -53,7 +53,7 @@ export class View {
 
   bucketNames(): string[] {
     const names: string[] = [];
-    scanBucket(this.#names(), null, (bytes, keyStart, keySize, _valueSize, flags) => {
+    scanBucket(this.#rootBucket(), null, (bytes, keyStart, keySize, _valueSize, flags) => {
       if ((flags & BUCKET_ELEMENT) !== 0) {
         names.push(Buffer.from(bytes.subarray(keyStart, keyStart + keySize)).toString());
       }
@@ -62,7 +62,7 @@ export class View {
     return names;
   }
 
-  #names(): BucketView {
+  #rootBucket(): BucketView {
     const { root, sequence } = this.meta;
     return new BucketView(this.cache, { root, sequence, inline: undefined });
   }
@@ -84,13 +84,13 @@ export class Db {
    * Opens the latest state. If `loadsFreelist` is false, the caller must run `loadFreelist` later.
    * @throws BoltError if the file is corrupted or truncated
    */
-  constructor(source: PageSource, findsFree = true) {
+  constructor(source: PageSource, loadsFreelist = true) {
     const meta = lastMeta(source);
     this.#source = source;
     this.pageSize = meta.pageSize;
     this.cache = new PageCache(source, meta.pageSize);
     this.#view = new View(this.cache, meta);
-    if (findsFree) for (const _ of this.findingFree());
+    if (loadsFreelist) for (const _ of this.loadFreelist());
   }
 
   /**
@@ -99,10 +99,11 @@ export class Db {
    * Yields the pages it will read next, so that the caller can prefetch them.
    * @throws BoltError if a page is corrupted or referenced twice
    */
-  *findingFree(): Generator<Span, void> {
+  *loadFreelist(): Generator<Span, void> {
     const { meta } = this.#view;
-    if (meta.freelist !== FREELIST_ABSENT) this.freelist.found(readFreelist(this.#source, meta));
-    else yield* findUnused(this.#source, meta, this.freelist);
+    if (meta.freelist !== FREELIST_ABSENT)
+      this.freelist.addInitial(readFreelist(this.#source, meta));
+    else yield* rebuildFreelist(this.#source, meta, this.freelist);
     this.freelist.isComplete = true;
   }
 
@@ -146,7 +147,7 @@ export class Db {
   committed(tx: Tx): void {
     assert(tx === this.#tx, "committed transaction is not the active transaction");
     this.#tx = undefined;
-    for (const { start, count } of tx.output.written) this.cache.forget(start, count);
+    for (const { start, count } of tx.output.written) this.cache.invalidate(start, count);
     tx.memory.release();
     this.#otherPageCount = this.#view.meta.pageCount;
     this.#view = new View(this.cache, tx.newMeta);
@@ -180,7 +181,7 @@ function lastMeta(source: PageSource): Meta {
 }
 
 /** Returns the four pages of a new, empty file. */
-export function emptyFile(pageSize: number = PAGE_SIZE_DEFAULT): Uint8Array {
+export function emptyFile(pageSize: number = DEFAULT_PAGE_SIZE): Uint8Array {
   const bytes = new Uint8Array(4 * pageSize);
   const view = viewOf(bytes);
   const meta = { pageSize, root: 3, sequence: 0, freelist: 2, pageCount: 4 };
@@ -197,27 +198,31 @@ export function emptyFile(pageSize: number = PAGE_SIZE_DEFAULT): Uint8Array {
 // it can. A page that is reachable twice is an error, because it could be reused while still in
 // use.
 
-const READ_BYTES_MAX = 1 << 20;
+const MAX_READ_BYTES = 1 << 20;
 /**
  * Pages at most this far apart are read together, including any pages in between, because one
  * sequential read is faster than several small reads.
  */
-const STRIDE_PAGES_MAX = 16;
+const MAX_STRIDE_PAGES = 16;
 /** Pages added to the freelist in a step. */
 const STEP_PAGES = 1 << 16;
 
 /** Takes about a millisecond per step. */
-function* findUnused(source: PageSource, meta: Meta, freelist: Freelist): Generator<Span, void> {
-  const walk = new Walk(source, meta);
+function* rebuildFreelist(
+  source: PageSource,
+  meta: Meta,
+  freelist: Freelist,
+): Generator<Span, void> {
+  const scan = new ReachabilityScan(source, meta);
   let ids: number[] = [meta.root];
-  while (ids.length > 0) ids = yield* walk.visit(ids);
+  while (ids.length > 0) ids = yield* scan.visit(ids);
   for (let first = 2; first < meta.pageCount; first += STEP_PAGES) {
-    freelist.found(walk.unusedSpans(first, Math.min(first + STEP_PAGES, meta.pageCount)));
+    freelist.addInitial(scan.unusedSpans(first, Math.min(first + STEP_PAGES, meta.pageCount)));
     yield { start: first, count: 0 };
   }
 }
 
-class Walk {
+class ReachabilityScan {
   readonly #source: PageSource;
   readonly #pageSize: number;
   readonly #pageCount: number;
@@ -230,21 +235,21 @@ class Walk {
     this.#pageSize = meta.pageSize;
     this.#pageCount = meta.pageCount;
     this.#used = new PageSet(meta.pageCount);
-    this.#bytes = new Uint8Array(Math.max(READ_BYTES_MAX, meta.pageSize));
+    this.#bytes = new Uint8Array(Math.max(MAX_READ_BYTES, meta.pageSize));
     this.#view = viewOf(this.#bytes);
   }
 
   /** Marks these pages as used and returns their children. */
   *visit(ids: readonly number[]): Generator<Span, number[]> {
     const next: number[] = [];
-    const countMax = this.#bytes.length / this.#pageSize;
+    const maxCount = this.#bytes.length / this.#pageSize;
     for (let i = 0; i < ids.length; ) {
       const first = ids[i]!;
       let end = i + 1;
       let last = first;
       for (; end < ids.length; last = ids[end++]!) {
         const step = ids[end]! - last;
-        if (step <= 0 || step > STRIDE_PAGES_MAX || ids[end]! >= first + countMax) break;
+        if (step <= 0 || step > MAX_STRIDE_PAGES || ids[end]! >= first + maxCount) break;
       }
       const count = last - first + 1;
       yield { start: first, count };

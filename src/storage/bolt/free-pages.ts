@@ -17,19 +17,19 @@ export interface Span {
 }
 
 const WORD_PAGES = 32;
-const WORDS_MIN = 32;
+const MIN_WORDS = 32;
 
 export class FreePages {
   pageCount = 0;
   /** Bit n of word w is set when page 32·w + n is free. The number of words is a power of 2. */
-  #words = new Uint32Array(WORDS_MIN);
+  #words = new Uint32Array(MIN_WORDS);
   /**
    * Per node, the lengths of the longest free run and of the runs at the left and right edges. The
    * root is node 1, the children of n are 2n and 2n + 1, and the leaves correspond to `#words`.
    */
-  #longest = new Uint32Array(2 * WORDS_MIN);
-  #left = new Uint32Array(2 * WORDS_MIN);
-  #right = new Uint32Array(2 * WORDS_MIN);
+  #longest = new Uint32Array(2 * MIN_WORDS);
+  #left = new Uint32Array(2 * MIN_WORDS);
+  #right = new Uint32Array(2 * MIN_WORDS);
 
   /** Returns the first page of the lowest run of `count` free pages, or 0 if there is none. */
   lowest(count: number): number {
@@ -64,8 +64,8 @@ export class FreePages {
    * Allocates up to `maxCount` contiguous pages, preferring a shorter run below page `limit` to a
    * longer run beyond it. Returns null if no page is free.
    */
-  allocateUpTo(countMax: number, limit: number): Span | null {
-    let count = Math.min(countMax, this.#longest[1]!);
+  allocateUpTo(maxCount: number, limit: number): Span | null {
+    let count = Math.min(maxCount, this.#longest[1]!);
     if (count === 0) return null;
     let start = this.lowest(count);
     while (count > 1 && start + count > limit) {
@@ -84,15 +84,15 @@ export class FreePages {
     const isBulk = spans.length > this.#words.length / 8;
     for (const { start, count } of spans) {
       this.#set(start, start + count, true);
-      if (!isBulk) this.#measure(start, start + count);
+      if (!isBulk) this.#updateTree(start, start + count);
     }
-    if (isBulk) this.#measure(0, this.#words.length * WORD_PAGES);
+    if (isBulk) this.#updateTree(0, this.#words.length * WORD_PAGES);
   }
 
   /** Marks free pages as allocated. */
   delete(start: number, count: number): void {
     this.#set(start, start + count, false);
-    this.#measure(start, start + count);
+    this.#updateTree(start, start + count);
   }
 
   /**
@@ -167,7 +167,7 @@ export class FreePages {
   }
 
   /** Recomputes the tree nodes that cover pages [from, to). */
-  #measure(from: number, to: number): void {
+  #updateTree(from: number, to: number): void {
     const words = this.#words;
     let first = words.length + (from >>> 5);
     let last = words.length + ((to - 1) >>> 5);
@@ -219,7 +219,7 @@ export class FreePages {
     this.#longest = new Uint32Array(2 * wordCount);
     this.#left = new Uint32Array(2 * wordCount);
     this.#right = new Uint32Array(2 * wordCount);
-    this.#measure(0, wordCount * WORD_PAGES);
+    this.#updateTree(0, wordCount * WORD_PAGES);
   }
 }
 

@@ -112,7 +112,7 @@ test("pages allocated and freed while a reader is active are reused", () => {
 
 test("freeing a page twice, or a meta page, is an error", () => {
   const freelist = new Freelist();
-  freelist.found([{ start: 10, count: 5 }]);
+  freelist.addInitial([{ start: 10, count: 5 }]);
   assert.throws(() => freelist.free(7, 12, 1), { message: "page freed twice: 12" });
   freelist.free(7, 20, 2);
   assert.throws(() => freelist.free(7, 21, 1), { message: "page freed twice: 21" });

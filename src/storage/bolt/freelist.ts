@@ -28,9 +28,9 @@ export class Freelist {
   #pending: FreedRun[] = [];
   /** Pages that a reader still needs. They are rechecked only after a reader unpins. */
   #held: FreedRun[] = [];
-  #readerHasLeft = false;
+  #wasUnpinned = false;
   /** The number of pages in `#pending` and `#held`. */
-  #waitingPages = 0;
+  #pendingPages = 0;
   /**
    * While the file is being shrunk, `allocateUpTo` prefers short runs below this page to long runs
    * beyond it.
@@ -39,9 +39,9 @@ export class Freelist {
   /**
    * The region being evacuated to form one free run. Its free pages are withheld until `unreserve`.
    */
-  #closed: Span = { start: 0, count: 0 };
-  #kept: Span[] = [];
-  #keptPages = 0;
+  #reserved: Span = { start: 0, count: 0 };
+  #withheld: Span[] = [];
+  #withheldPages = 0;
   readonly #readers = new Map<number, number>();
   readonly #allocatedBy = new Map<number, number>();
 
@@ -49,21 +49,21 @@ export class Freelist {
   isComplete = false;
   /** The estimated number of free pages that `addInitial` has yet to receive. */
   #missingPages = 0;
-  #isExpected = false;
+  #hasEstimate = false;
 
   /** Sets an estimate of the free page count, for use during the scan. 0 means unknown. */
-  expect(pageCount: number): void {
+  setEstimate(pageCount: number): void {
     this.#missingPages = pageCount;
-    this.#isExpected = pageCount > 0;
+    this.#hasEstimate = pageCount > 0;
   }
 
   /** True if `unusedPageCount` is usable, because the scan is complete or there is an estimate. */
-  get isCounted(): boolean {
-    return this.isComplete || this.#isExpected;
+  get hasCount(): boolean {
+    return this.isComplete || this.#hasEstimate;
   }
 
   /** Adds pages that were already free when the file was opened. */
-  found(spans: readonly Span[]): void {
+  addInitial(spans: readonly Span[]): void {
     this.#free.add(spans);
     for (const { start, count } of spans) {
       this.#unused.addNew(start, count);
@@ -72,18 +72,18 @@ export class Freelist {
   }
 
   get freePageCount(): number {
-    return this.#free.pageCount + this.#keptPages;
+    return this.#free.pageCount + this.#withheldPages;
   }
 
   /** The number of free and pending pages, including the estimate for an incomplete scan. */
   get unusedPageCount(): number {
     const missingPages = this.isComplete ? 0 : this.#missingPages;
-    return this.freePageCount + this.#waitingPages + missingPages;
+    return this.freePageCount + this.#pendingPages + missingPages;
   }
 
   /** The number of pending pages that open readers may be keeping from reuse. */
   get heldPageCount(): number {
-    return this.#readers.size === 0 ? 0 : this.#waitingPages;
+    return this.#readers.size === 0 ? 0 : this.#pendingPages;
   }
 
   get readerCount(): number {
@@ -105,13 +105,13 @@ export class Freelist {
   }
 
   /** Allocates an extent of up to `maxCount` pages, for a writer that uses them one at a time. */
-  allocateUpTo(countMax: number): Span | null {
-    const span = this.#free.allocateUpTo(countMax, this.contiguousBelow);
+  allocateUpTo(maxCount: number): Span | null {
+    const span = this.#free.allocateUpTo(maxCount, this.contiguousBelow);
     if (span !== null) this.#unused.delete(span.start, span.count);
     return span;
   }
 
-  giveBack(span: Span): void {
+  returnUnused(span: Span): void {
     this.#unused.addNew(span.start, span.count);
     this.#free.add([span]);
   }
@@ -125,24 +125,24 @@ export class Freelist {
    * Blocks allocation in the emptiest region of at least `count` pages below `limit`, until
    * `unreserve` is called. Returns the region.
    */
-  closeEmptiest(count: number, limit: number): Span {
-    this.openAll();
-    const closed = this.#free.emptiest(count, limit);
-    this.#closed = closed;
-    this.#kept = this.#free.deleteWithin(closed.start, closed.start + closed.count);
-    for (const span of this.#kept) this.#keptPages += span.count;
-    return closed;
+  reserveEmptiest(count: number, limit: number): Span {
+    this.unreserve();
+    const reserved = this.#free.emptiest(count, limit);
+    this.#reserved = reserved;
+    this.#withheld = this.#free.deleteWithin(reserved.start, reserved.start + reserved.count);
+    for (const span of this.#withheld) this.#withheldPages += span.count;
+    return reserved;
   }
 
-  openAll(): void {
-    this.#free.add(this.#kept);
-    this.#closed = { start: 0, count: 0 };
-    this.#kept = [];
-    this.#keptPages = 0;
+  unreserve(): void {
+    this.#free.add(this.#withheld);
+    this.#reserved = { start: 0, count: 0 };
+    this.#withheld = [];
+    this.#withheldPages = 0;
   }
 
   /** Drops the free pages at the end of a file of `pageCount` pages. Returns the new page count. */
-  cut(pageCount: number): number {
+  trimEnd(pageCount: number): number {
     const start = this.#free.startOfRunBefore(pageCount);
     if (start === pageCount) return pageCount;
     this.#free.delete(start, pageCount - start);
@@ -161,17 +161,17 @@ export class Freelist {
     const allocatedBy = this.#allocatedBy.get(start) ?? 0;
     this.#allocatedBy.delete(start);
     this.#pending.push({ start, count, allocatedBy, freedBy: txid });
-    this.#waitingPages += count;
+    this.#pendingPages += count;
   }
 
   /** Frees pending pages that no reader needs. Call it when a write transaction begins. */
   release(): void {
     const candidates = this.#pending;
     this.#pending = [];
-    if (this.#readerHasLeft) {
+    if (this.#wasUnpinned) {
       for (const run of this.#held) candidates.push(run);
       this.#held = [];
-      this.#readerHasLeft = false;
+      this.#wasUnpinned = false;
     }
     const readers = [...this.#readers.keys()].sort((a, b) => a - b);
     if (readers.length === 0) this.#allocatedBy.clear();
@@ -181,11 +181,12 @@ export class Freelist {
         this.#held.push(run);
         continue;
       }
-      this.#waitingPages -= run.count;
-      const isClosed =
-        run.start >= this.#closed.start && run.start < this.#closed.start + this.#closed.count;
-      if (isClosed) this.#keptPages += run.count;
-      (isClosed ? this.#kept : released).push(run);
+      this.#pendingPages -= run.count;
+      const isReserved =
+        run.start >= this.#reserved.start &&
+        run.start < this.#reserved.start + this.#reserved.count;
+      if (isReserved) this.#withheldPages += run.count;
+      (isReserved ? this.#withheld : released).push(run);
     }
     this.#free.add(released);
   }
@@ -198,7 +199,7 @@ export class Freelist {
   unpin(txid: number): void {
     const count = this.#readers.get(txid) ?? 0;
     assert(count > 0, "transaction unpinned more often than pinned", txid);
-    this.#readerHasLeft = true;
+    this.#wasUnpinned = true;
     if (count === 1) this.#readers.delete(txid);
     else this.#readers.set(txid, count - 1);
   }
@@ -206,7 +207,7 @@ export class Freelist {
   /** Visits every page that is free or will become free. */
   forEachUnused(visit: (start: number, count: number) => void): void {
     this.#free.forEach(visit);
-    for (const runs of [this.#kept, this.#pending, this.#held]) {
+    for (const runs of [this.#withheld, this.#pending, this.#held]) {
       for (const { start, count } of runs) visit(start, count);
     }
   }
@@ -229,7 +230,7 @@ function isNeeded(run: FreedRun, readers: readonly number[]): boolean {
 // data.
 
 /** This header count means that the actual count is stored in the first element. */
-const COUNT_ELSEWHERE = 0xffff;
+const COUNT_OVERFLOW = 0xffff;
 
 export function freelistHeader(source: PageSource, meta: Meta): ReturnType<typeof readHeader> {
   const bytes = new Uint8Array(meta.pageSize);
@@ -250,7 +251,7 @@ export function readFreelist(source: PageSource, meta: Meta): Span[] {
   const bytes = new Uint8Array(lengthBytes);
   source.read(bytes, meta.freelist * meta.pageSize);
   const view = viewOf(bytes);
-  const escaped = header.count === COUNT_ELSEWHERE;
+  const escaped = header.count === COUNT_OVERFLOW;
   const count = escaped ? readUint64(view, 16) : header.count;
   const start = escaped ? 24 : 16;
   if (count < 0 || start + count * 8 > lengthBytes) throw problem(`${count} ids do not fit`);

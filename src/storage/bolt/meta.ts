@@ -8,8 +8,8 @@
 import { assert } from "../../base/assert.ts";
 import {
   BoltError,
+  DEFAULT_PAGE_SIZE,
   PAGE_HEADER_BYTES,
-  PAGE_SIZE_DEFAULT,
   PageFlag,
   type PageSource,
   readUint64,
@@ -29,8 +29,8 @@ export const FREELIST_ABSENT = -1;
 /** The end offset of the meta structure within its page. */
 const META_END = PAGE_HEADER_BYTES + META_BYTES;
 
-const PAGE_SIZE_MIN = 1024;
-const PAGE_SIZE_MAX = 1024 << 14;
+const MIN_PAGE_SIZE = 1024;
+const MAX_PAGE_SIZE = 1024 << 14;
 
 export interface Meta {
   readonly pageSize: number;
@@ -80,7 +80,7 @@ function fieldsProblem(meta: Meta, freelistAbsent: boolean): string | null {
 }
 
 function isPageSize(size: number): boolean {
-  return size >= PAGE_SIZE_MIN && size <= PAGE_SIZE_MAX && (size & (size - 1)) === 0;
+  return size >= MIN_PAGE_SIZE && size <= MAX_PAGE_SIZE && (size & (size - 1)) === 0;
 }
 
 /** Encodes a full, zero-padded meta page. */
@@ -159,12 +159,12 @@ function detectPageSize(source: PageSource): number {
   const first = decodeMeta(readBytes(source, 0, META_END));
   if (typeof first !== "string") return first.pageSize;
   const fileSizeBytes = source.sizeBytes();
-  for (let size = PAGE_SIZE_MIN; size <= PAGE_SIZE_MAX; size *= 2) {
-    if (size >= fileSizeBytes - PAGE_SIZE_MIN) break;
+  for (let size = MIN_PAGE_SIZE; size <= MAX_PAGE_SIZE; size *= 2) {
+    if (size >= fileSizeBytes - MIN_PAGE_SIZE) break;
     const second = decodeMeta(readBytes(source, size, META_END));
     if (typeof second !== "string" && second.pageSize === size) return size;
   }
-  return PAGE_SIZE_DEFAULT;
+  return DEFAULT_PAGE_SIZE;
 }
 
 function readBytes(source: PageSource, position: number, length: number): Uint8Array {

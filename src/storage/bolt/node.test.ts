@@ -8,8 +8,8 @@ import {
   newBranch,
   newLeaf,
   nodeOf,
-  pieceEnd,
   sizeOf,
+  splitIndex,
   writeNode,
 } from "./node.ts";
 import { parsePage, viewOf } from "./page.ts";
@@ -84,7 +84,7 @@ test("pages are filled to the requested size, and branches have at least two ele
       const fillBytes = PAGE_SIZE * fill;
       let from = 0;
       while (from < node.inodes.length) {
-        const end = pieceEnd(node, from, PAGE_SIZE, fillBytes);
+        const end = splitIndex(node, from, PAGE_SIZE, fillBytes);
         assert.ok(end > from && end <= node.inodes.length);
         const [count, size] = [end - from, sizeOf(node.inodes, from, end)];
         if (!node.isLeaf && node.inodes.length > 1) assert.ok(count > 1, "a branch of one child");
@@ -115,7 +115,7 @@ test("leaves take at most 1.04 times as many pages as bbolt's, for every value s
     const bboltPages = 4 * Math.ceil(sizeOf(node.inodes, 0, perLeaf) / PAGE_SIZE);
     let pages = 0;
     for (let from = 0; from < node.inodes.length; ) {
-      const end = pieceEnd(node, from, PAGE_SIZE, fillBytes);
+      const end = splitIndex(node, from, PAGE_SIZE, fillBytes);
       pages += Math.ceil(sizeOf(node.inodes, from, end) / PAGE_SIZE);
       from = end;
     }

@@ -9,7 +9,7 @@ import { assert } from "../../base/assert.ts";
 import {
   compareBytes,
   ELEMENT_BYTES,
-  ELEMENT_COUNT_MAX,
+  MAX_ELEMENTS,
   PAGE_HEADER_BYTES,
   type Page,
   PageFlag,
@@ -104,13 +104,13 @@ export function sizeOf(inodes: readonly Inode[], from = 0, to: number = inodes.l
 }
 
 /** A branch with a single child would be a useless level. */
-const BRANCH_COUNT_MIN = 2;
+const MIN_BRANCH_KEYS = 2;
 
 /**
  * Two large values share a leaf only up to this many pages. Above it, sharing saves less than 3%,
  * which does not justify reading and rewriting both values whenever one of them is needed.
  */
-const SHARED_PAGES_MAX = 32;
+const MAX_SHARED_PAGES = 32;
 
 /**
  * Splits a node: returns the end index of the page that starts with the inode at `from`.
@@ -119,14 +119,14 @@ const SHARED_PAGES_MAX = 32;
  * halves the padding of medium-sized values. We pair elements only if that saves a page, so the
  * file is no larger than bbolt's and other large values can be read and deleted independently.
  */
-export function pieceEnd(node: Node, from: number, pageSize: number, fillBytes: number): number {
+export function splitIndex(node: Node, from: number, pageSize: number, fillBytes: number): number {
   const { inodes } = node;
-  const countMin = node.isLeaf ? 1 : BRANCH_COUNT_MIN;
+  const minCount = node.isLeaf ? 1 : MIN_BRANCH_KEYS;
   let size = PAGE_HEADER_BYTES;
   let end = from;
   for (; end < inodes.length; end++) {
     const added = inodeBytes(inodes[end]!);
-    if (end - from >= countMin && size + added > fillBytes) break;
+    if (end - from >= minCount && size + added > fillBytes) break;
     size += added;
   }
   // A node is not split if the remainder fits into one page.
@@ -135,7 +135,7 @@ export function pieceEnd(node: Node, from: number, pageSize: number, fillBytes: 
     totalSize += inodeBytes(inodes[i]!);
   }
   if (end === inodes.length || totalSize < pageSize) return inodes.length;
-  if (!node.isLeaf) return lastWithRest(from, end, inodes.length);
+  if (!node.isLeaf) return branchSplitIndex(from, end, inodes.length);
   const added = inodeBytes(inodes[end]!);
   const mayShare = end - from === 1 || added > pageSize;
   return mayShare && sharingSavesPage(size, added, pageSize) ? end + 1 : end;
@@ -147,18 +147,18 @@ export function sharingSavesPage(leafBytes: number, addedBytes: number, pageSize
   const addedPages = Math.ceil((PAGE_HEADER_BYTES + addedBytes) / pageSize);
   const sharedPages = Math.ceil((leafBytes + addedBytes) / pageSize);
   return (
-    sharedPages < leafPages + addedPages && (leafPages === 1 || sharedPages <= SHARED_PAGES_MAX)
+    sharedPages < leafPages + addedPages && (leafPages === 1 || sharedPages <= MAX_SHARED_PAGES)
   );
 }
 
 /** Adjusts the split point of a branch so that the remainder is empty or can form a valid page. */
-function lastWithRest(from: number, fit: number, count: number): number {
-  if (count - fit === 0 || count - fit >= BRANCH_COUNT_MIN) return fit;
-  return fit - from > BRANCH_COUNT_MIN ? fit - 1 : count;
+function branchSplitIndex(from: number, fit: number, count: number): number {
+  if (count - fit === 0 || count - fit >= MIN_BRANCH_KEYS) return fit;
+  return fit - from > MIN_BRANCH_KEYS ? fit - 1 : count;
 }
 
 /** The destination of one page: `length` bytes at offset `at` of `bytes`, for page ID `page`. */
-export interface PagePlace {
+export interface PageSlot {
   bytes: Uint8Array;
   view: DataView;
   at: number;
@@ -171,12 +171,12 @@ export function writeNode(
   node: Node,
   from: number,
   to: number,
-  target: PagePlace,
+  target: PageSlot,
   overflow: number,
 ): void {
   const { bytes, view, at } = target;
   const { inodes, isLeaf } = node;
-  assert(to - from <= ELEMENT_COUNT_MAX, "too many elements for a page", to - from);
+  assert(to - from <= MAX_ELEMENTS, "too many elements for a page", to - from);
   const flags = isLeaf ? PageFlag.leaf : PageFlag.branch;
   writeHeader(view, at, { id: target.page, flags, count: to - from, overflow });
   let element = at + PAGE_HEADER_BYTES;
@@ -219,11 +219,11 @@ export function writeNode(
 }
 
 /** Below this length a loop is faster than creating the view that `set` needs. */
-const LOOP_BYTES_MAX = 48;
+const MAX_LOOP_BYTES = 48;
 
 function copy(from: Uint8Array, start: number, end: number, to: Uint8Array, at: number): void {
   const length = end - start;
-  if (length > LOOP_BYTES_MAX) {
+  if (length > MAX_LOOP_BYTES) {
     to.set(from.subarray(start, end), at);
   } else {
     for (let i = 0; i < length; i++) to[at + i] = from[start + i]!;

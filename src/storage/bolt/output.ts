@@ -6,7 +6,7 @@ import { BufferPool } from "../../base/buffer-pool.ts";
 import { PageSet, type Span } from "./free-pages.ts";
 import type { Freelist } from "./freelist.ts";
 import type { Meta } from "./meta.ts";
-import type { PagePlace } from "./node.ts";
+import type { PageSlot } from "./node.ts";
 import {
   elementsProblem,
   headerProblem,
@@ -28,9 +28,9 @@ export interface Run {
  * Nodes are often spilled one at a time. Reserving an extent of at least this many pages keeps them
  * contiguous, so that they share one write.
  */
-const EXTENT_PAGES_MIN = 64;
+const MIN_EXTENT_PAGES = 64;
 
-export class Output {
+export class PageOutput {
   readonly #freelist: Freelist;
   readonly #txid: number;
   readonly pageSize: number;
@@ -38,7 +38,7 @@ export class Output {
   /** The high-water mark after this transaction. */
   pageCount: number;
   /** Reused for every page, to avoid allocations. */
-  readonly place: PagePlace;
+  readonly slot: PageSlot;
   #used = 0;
   #runAt = 0;
   #runPage = 0;
@@ -59,7 +59,7 @@ export class Output {
     this.pageSize = meta.pageSize;
     this.pageCount = meta.pageCount;
     const bytes = new Uint8Array(0);
-    this.place = { bytes, view: viewOf(bytes), at: 0, page: 0, length: 0 };
+    this.slot = { bytes, view: viewOf(bytes), at: 0, page: 0, length: 0 };
   }
 
   /**
@@ -67,14 +67,14 @@ export class Output {
    * @param expected the estimated number of upcoming pages, including this page. They are kept
    * contiguous if possible.
    */
-  next(count: number, expected: number): PagePlace {
+  next(count: number, expected: number): PageSlot {
     const page = this.#allocate(count, expected);
     this.#freelist.recordAllocation(this.#txid, page);
     this.fresh.add(page);
     const length = count * this.pageSize;
-    const { place } = this;
+    const { slot } = this;
     const continues = page === this.#runPage + (this.#used - this.#runAt) / this.pageSize;
-    if (this.#used + length > place.bytes.length) {
+    if (this.#used + length > slot.bytes.length) {
       this.#endRun();
       this.#newBlock(count);
       this.#runPage = page;
@@ -82,11 +82,11 @@ export class Output {
       this.#endRun();
       this.#runPage = page;
     }
-    place.at = this.#used;
-    place.page = page;
-    place.length = length;
+    slot.at = this.#used;
+    slot.page = page;
+    slot.length = length;
     this.#used += length;
-    return place;
+    return slot;
   }
 
   /** Returns the runs completed since the last call. */
@@ -98,7 +98,7 @@ export class Output {
   }
 
   /** Reports whether `count` contiguous pages can be allocated below `page`. */
-  hasRoomBelow(page: number, count: number): boolean {
+  canAllocateBelow(page: number, count: number): boolean {
     if (count === 1 && this.#extentNext < this.#extentEnd) return this.#extentNext < page;
     const start = this.#freelist.lowest(count);
     return start !== 0 && start < page;
@@ -112,10 +112,10 @@ export class Output {
     this.#isFinished = true;
     if (this.#extentNext < this.#extentEnd) {
       const count = this.#extentEnd - this.#extentNext;
-      this.#freelist.giveBack({ start: this.#extentNext, count });
+      this.#freelist.returnUnused({ start: this.#extentNext, count });
       this.#extentNext = this.#extentEnd;
     }
-    this.pageCount = this.#freelist.cut(this.pageCount);
+    this.pageCount = this.#freelist.trimEnd(this.pageCount);
   }
 
   #allocate(count: number, expected: number): number {
@@ -125,10 +125,10 @@ export class Output {
   }
 
   #newExtent(expected: number): void {
-    const countMax = Math.max(expected, EXTENT_PAGES_MIN);
-    const span = this.#freelist.allocateUpTo(countMax);
-    this.#extentNext = span === null ? this.#grow(countMax) : span.start;
-    this.#extentEnd = this.#extentNext + (span === null ? countMax : span.count);
+    const maxCount = Math.max(expected, MIN_EXTENT_PAGES);
+    const span = this.#freelist.allocateUpTo(maxCount);
+    this.#extentNext = span === null ? this.#grow(maxCount) : span.start;
+    this.#extentEnd = this.#extentNext + (span === null ? maxCount : span.count);
   }
 
   #grow(count: number): number {
@@ -137,16 +137,16 @@ export class Output {
     return page;
   }
 
-  #newBlock(countMin: number): void {
-    const bytes = this.#memory.block(countMin * this.pageSize);
-    this.place.bytes = bytes;
-    this.place.view = viewOf(bytes);
+  #newBlock(minCount: number): void {
+    const bytes = this.#memory.block(minCount * this.pageSize);
+    this.slot.bytes = bytes;
+    this.slot.view = viewOf(bytes);
     this.#used = this.#runAt = 0;
   }
 
   #endRun(): void {
     if (this.#used === this.#runAt) return;
-    const bytes = this.place.bytes.subarray(this.#runAt, this.#used);
+    const bytes = this.slot.bytes.subarray(this.#runAt, this.#used);
     this.#runs.push({ page: this.#runPage, bytes });
     this.written.push({ start: this.#runPage, count: bytes.length / this.pageSize });
     this.#runAt = this.#used;
@@ -158,7 +158,7 @@ export class Output {
 
 /** The block size. A 1 MiB write costs the main thread no more than a 4 KiB write. */
 const BLOCK_BYTES = 1 << 20;
-const spareBlocks = new BufferPool();
+const blockPool = new BufferPool();
 
 export class TxMemory implements ScanMemory {
   readonly #blocks: Uint8Array[] = [];
@@ -167,9 +167,9 @@ export class TxMemory implements ScanMemory {
   #used = 0;
 
   /** Returns an uninitialized block of at least `minLength` bytes. */
-  block(lengthMin: number): Uint8Array {
+  block(minLength: number): Uint8Array {
     const block =
-      lengthMin > BLOCK_BYTES ? allocUninitialized(lengthMin) : spareBlocks.acquire(BLOCK_BYTES);
+      minLength > BLOCK_BYTES ? allocUninitialized(minLength) : blockPool.acquire(BLOCK_BYTES);
     this.#blocks.push(block);
     return block;
   }
@@ -203,7 +203,7 @@ export class TxMemory implements ScanMemory {
 
   /** Returns the blocks to the pool. Call it only after all writes have completed. */
   release(): void {
-    for (const block of this.#blocks) if (block.length === BLOCK_BYTES) spareBlocks.release(block);
+    for (const block of this.#blocks) if (block.length === BLOCK_BYTES) blockPool.release(block);
     this.#blocks.length = 0;
   }
 

@@ -6,7 +6,7 @@ import { PageCache, ReadAhead } from "./page-cache.ts";
 const PAGE = 64;
 
 /** A file that counts reads. Each page contains its ID and a version. */
-function bench(pages: number) {
+function setUp(pages: number) {
   const bytes = new Uint8Array(pages * PAGE);
   for (let id = 0; id < pages; id++) bytes.fill(id % 200, id * PAGE, (id + 1) * PAGE);
   const source = {
@@ -23,7 +23,7 @@ function bench(pages: number) {
 }
 
 test("sequential reads are batched, and random reads are not", () => {
-  const { source, ahead, page } = bench(5000);
+  const { source, ahead, page } = setUp(5000);
   for (let id = 10; id < 1500; id += 1 + (id % 3)) {
     assert.ok(ahead.read(id, page));
     assert.ok(
@@ -41,16 +41,16 @@ test("sequential reads are batched, and random reads are not", () => {
 });
 
 test("overwritten pages are reread", () => {
-  const { bytes, ahead, page } = bench(100);
+  const { bytes, ahead, page } = setUp(100);
   for (let id = 0; id < 10; id++) ahead.read(id, page);
   bytes.fill(250, 11 * PAGE, 12 * PAGE);
-  ahead.forget();
+  ahead.invalidate();
   assert.ok(ahead.read(11, page));
   assert.ok(page.every((byte) => byte === 250));
 });
 
 test("reading stops at the end of the file", () => {
-  const { ahead, page } = bench(20);
+  const { ahead, page } = setUp(20);
   for (let id = 0; id < 20; id++) assert.ok(ahead.read(id, page), `page ${id}`);
   assert.equal(ahead.read(20, page), false);
   assert.equal(ahead.read(400, page), false);
@@ -59,7 +59,7 @@ test("reading stops at the end of the file", () => {
 const valueSize = 9000;
 
 /** Returns a cache of a file with leaves of three pages and one record each. */
-function withLongLeaves(ids: readonly number[]): PageCache {
+function withOverflowLeaves(ids: readonly number[]): PageCache {
   const size = 4096;
   const file = new Uint8Array((ids.at(-1)! + 10) * size);
   // Header, element, key and value.
@@ -87,20 +87,20 @@ function withLongLeaves(ids: readonly number[]): PageCache {
 
 test("large leaves use little cache, and only if they are reread soon", () => {
   const ids = Array.from({ length: 1000 }, (_, at) => 10 + 10 * at);
-  const cache = withLongLeaves(ids);
+  const cache = withOverflowLeaves(ids);
   const cachedCount = (): number => ids.filter((id) => cache.cached(id) !== undefined).length;
-  for (const id of [...ids, ...ids]) cache.passingPage(id);
+  for (const id of [...ids, ...ids]) cache.transientPage(id);
   assert.equal(cachedCount(), 0);
   for (const id of ids) cache.page(id);
   assert.ok(cachedCount() > 0 && cachedCount() * valueSize < 4 << 20, `${cachedCount()} leaves`);
 });
 
 test("a leaf of several pages is cached when it is read a second time", () => {
-  const cache = withLongLeaves([3, 10]);
+  const cache = withOverflowLeaves([3, 10]);
   for (const isPassing of [true, false]) {
     for (const id of [3, 10]) {
-      const page = cache.passingPage(id);
-      assert.equal(cache.isPassing(page), isPassing);
+      const page = cache.transientPage(id);
+      assert.equal(cache.isTransient(page), isPassing);
       const start = page.keyStart(0);
       const record = page.bytes.subarray(start, start + 1 + valueSize);
       assert.ok(record.length > valueSize && record.every((byte) => byte === id));

@@ -27,18 +27,18 @@ const LEAF_CACHE_BYTES = 24 << 20;
  * Capacity for leaves with overflow pages. It is small because copying a large record costs almost
  * as much as reading it, so only the hottest leaves are worth caching.
  */
-const LONG_CACHE_BYTES = 4 << 20;
+const OVERFLOW_CACHE_BYTES = 4 << 20;
 /** Capacity for branch pages, which is enough for a 2 GiB file. */
 const BRANCH_CACHE_BYTES = 8 << 20;
 const SLAB_BYTES = 64 << 10;
 /** Larger leaves are cached on their first read. A leaf with 10 KB records takes 20 to 40 KB. */
-const PASSING_BYTES = 64 << 10;
+const SCRATCH_BYTES = 64 << 10;
 /**
  * Slots in the admission filter, which remembers leaves read once. Comparable to the cache size.
  */
 const SEEN_COUNT = 8192;
 /** Slots for leaves with overflow pages. A prime, because such leaves are often evenly spaced. */
-const SEEN_LONG_COUNT = 127;
+const SEEN_OVERFLOW_COUNT = 127;
 
 interface Slab {
   readonly bytes: Uint8Array;
@@ -52,25 +52,25 @@ export class PageCache {
   readonly pageSize: number;
   readonly #pages = new Map<number, Page | undefined>();
   readonly #leaves: SlabQueue;
-  readonly #longLeaves: SlabQueue;
+  readonly #overflowLeaves: SlabQueue;
   readonly #branches: SlabQueue;
-  readonly #ahead: ReadAhead;
+  readonly #readAhead: ReadAhead;
   readonly #scratch: Uint8Array;
   readonly #scratchView: DataView;
   readonly #firstPage: Uint8Array;
   /** The leaf in the scratch buffer. The next record requested is usually on the same leaf. */
-  #passing: Page | undefined;
+  #transient: Page | undefined;
   /** The admission filter: a direct-mapped table of page IDs. */
-  readonly #seen = new Float64Array(SEEN_COUNT + SEEN_LONG_COUNT);
+  readonly #seen = new Float64Array(SEEN_COUNT + SEEN_OVERFLOW_COUNT);
 
   constructor(source: PageSource, pageSize: number) {
     this.source = source;
     this.pageSize = pageSize;
     this.#leaves = new SlabQueue(LEAF_CACHE_BYTES, pageSize);
-    this.#longLeaves = new SlabQueue(LONG_CACHE_BYTES, pageSize);
+    this.#overflowLeaves = new SlabQueue(OVERFLOW_CACHE_BYTES, pageSize);
     this.#branches = new SlabQueue(BRANCH_CACHE_BYTES, pageSize);
-    this.#ahead = new ReadAhead(source, pageSize);
-    this.#scratch = allocUninitialized(Math.max(PASSING_BYTES, pageSize));
+    this.#readAhead = new ReadAhead(source, pageSize);
+    this.#scratch = allocUninitialized(Math.max(SCRATCH_BYTES, pageSize));
     this.#scratchView = viewOf(this.#scratch);
     this.#firstPage = this.#scratch.subarray(0, pageSize);
   }
@@ -81,15 +81,15 @@ export class PageCache {
   }
 
   /** Like `page`, but a leaf may be valid only until the next call. See `isTransient`. */
-  passingPage(id: number): Page {
-    if (this.#passing?.id === id) return this.#passing;
+  transientPage(id: number): Page {
+    if (this.#transient?.id === id) return this.#transient;
     return this.#pages.get(id) ?? this.#load(id, true);
   }
 
   /**
    * Reports whether the page is in the scratch buffer. If so, copy any data that must outlive it.
    */
-  isPassing(page: Page): boolean {
+  isTransient(page: Page): boolean {
     return page.bytes === this.#scratch;
   }
 
@@ -106,9 +106,9 @@ export class PageCache {
   }
 
   /** Invalidates pages that were overwritten. */
-  forget(start: number, count: number): void {
-    this.#ahead.forget();
-    this.#passing = undefined;
+  invalidate(start: number, count: number): void {
+    this.#readAhead.invalidate();
+    this.#transient = undefined;
     // Store undefined, because a Map slows down when the same key is repeatedly deleted and
     // re-added.
     for (let id = start; id < start + count; id++) {
@@ -116,20 +116,20 @@ export class PageCache {
     }
   }
 
-  #load(id: number, mayPass: boolean): Page {
+  #load(id: number, allowTransient: boolean): Page {
     const { pageSize } = this;
-    this.#passing = undefined;
-    if (!this.#ahead.read(id, this.#firstPage)) throw this.#ended(id);
+    this.#transient = undefined;
+    if (!this.#readAhead.read(id, this.#firstPage)) throw this.#truncatedError(id);
     const header = readHeader(this.#scratchView, 0);
     const problem = headerProblem(header, id);
     if (problem !== null) throw pageError(id, pageSize, problem);
     const isBranch = header.flags === PageFlag.branch;
     const length = (1 + header.overflow) * pageSize;
     const fits = !isBranch && length <= this.#scratch.length;
-    if (mayPass && fits && (this.#ahead.isInSequence || !this.#isSeen(header))) {
+    if (allowTransient && fits && (this.#readAhead.isSequential || !this.#isSeen(header))) {
       if (length > pageSize) this.#read(this.#scratch.subarray(pageSize, length), id + 1, id);
-      this.#passing = this.#newPage(this.#scratch, this.#scratchView, 0, header);
-      return this.#passing;
+      this.#transient = this.#newPage(this.#scratch, this.#scratchView, 0, header);
+      return this.#transient;
     }
     if (length > pageSize && id * pageSize + length > this.source.sizeBytes()) {
       throw pageError(
@@ -138,7 +138,7 @@ export class PageCache {
         `${header.overflow} overflow pages extend past the end of the file`,
       );
     }
-    const leaves = length > pageSize ? this.#longLeaves : this.#leaves;
+    const leaves = length > pageSize ? this.#overflowLeaves : this.#leaves;
     const slab = (isBranch ? this.#branches : leaves).slabFor(length, this.#pages);
     const at = slab.usedBytes;
     slab.bytes.set(this.#firstPage, at);
@@ -161,7 +161,7 @@ export class PageCache {
 
   /** Reports whether the leaf was read recently, and records this read. */
   #isSeen({ id, overflow }: PageHeader): boolean {
-    const at = overflow === 0 ? id % SEEN_COUNT : SEEN_COUNT + (id % SEEN_LONG_COUNT);
+    const at = overflow === 0 ? id % SEEN_COUNT : SEEN_COUNT + (id % SEEN_OVERFLOW_COUNT);
     if (this.#seen[at] === id) return true;
     this.#seen[at] = id;
     return false;
@@ -169,10 +169,10 @@ export class PageCache {
 
   #read(target: Uint8Array, from: number, id: number): void {
     const count = this.source.read(target, from * this.pageSize);
-    if (count < target.length) throw this.#ended(id);
+    if (count < target.length) throw this.#truncatedError(id);
   }
 
-  #ended(id: number): Error {
+  #truncatedError(id: number): Error {
     return pageError(id, this.pageSize, "unexpected end of file");
   }
 }
@@ -200,12 +200,12 @@ class SlabQueue {
     this.#slabs.push(slab);
     this.#totalBytes += bytes.length;
     while (this.#totalBytes > this.#limitBytes && this.#oldest < this.#slabs.length - 1) {
-      this.#forgetOldest(pages);
+      this.#evictOldest(pages);
     }
     return slab;
   }
 
-  #forgetOldest(pages: Map<number, Page | undefined>): void {
+  #evictOldest(pages: Map<number, Page | undefined>): void {
     const slab = this.#slabs[this.#oldest]!;
     this.#oldest++;
     this.#totalBytes -= slab.bytes.length;
@@ -224,9 +224,9 @@ class SlabQueue {
 // detects sequential access from the most recent reads, and drops its buffer whenever a page is
 // written.
 
-const AHEAD_BYTES = 128 << 10;
+const READ_AHEAD_BYTES = 128 << 10;
 /** The largest forward jump that still counts as sequential, to allow for overflow pages. */
-const STRIDE_PAGES_MAX = 8;
+const MAX_STRIDE_PAGES = 8;
 /** The number of consecutive sequential reads that enables read-ahead. */
 const SEQUENCE_PAGES = 3;
 
@@ -249,9 +249,9 @@ export class ReadAhead {
   read(id: number, target: Uint8Array): boolean {
     const step = id - this.#last;
     this.#last = id;
-    this.#sequence = step > 0 && step <= STRIDE_PAGES_MAX ? this.#sequence + 1 : 0;
+    this.#sequence = step > 0 && step <= MAX_STRIDE_PAGES ? this.#sequence + 1 : 0;
     const pageSize = this.#pageSize;
-    if (!this.isInSequence) {
+    if (!this.isSequential) {
       return this.#source.read(target, id * pageSize) === target.length;
     }
     if (id < this.#first || id >= this.#first + this.#count) this.#fill(id);
@@ -264,18 +264,19 @@ export class ReadAhead {
   /**
    * True if the last read was part of a sequential scan, so its page is unlikely to be reread soon.
    */
-  get isInSequence(): boolean {
+  get isSequential(): boolean {
     return this.#sequence >= SEQUENCE_PAGES;
   }
 
   /** Drops the read-ahead buffer. */
-  forget(): void {
+  invalidate(): void {
     this.#count = 0;
   }
 
   #fill(id: number): void {
     const pageSize = this.#pageSize;
-    if (this.#bytes.length === 0) this.#bytes = new Uint8Array(Math.max(AHEAD_BYTES, pageSize));
+    if (this.#bytes.length === 0)
+      this.#bytes = new Uint8Array(Math.max(READ_AHEAD_BYTES, pageSize));
     this.#first = id;
     // Leave the buffer empty if the read throws.
     this.#count = 0;

@@ -20,7 +20,7 @@ export class BoltError extends CorruptionError {
 
 export const PAGE_HEADER_BYTES = 16;
 export const ELEMENT_BYTES = 16;
-export const PAGE_SIZE_DEFAULT = 4096;
+export const DEFAULT_PAGE_SIZE = 4096;
 
 export const PageFlag = { branch: 0x01, leaf: 0x02, meta: 0x04, freelist: 0x10 } as const;
 /** Leaf element flag: the value is a bucket header. */
@@ -28,15 +28,15 @@ export const BUCKET_ELEMENT = 0x01;
 /** A bucket header: root page u64 (0 = the leaf page follows inline), sequence u64. */
 export const BUCKET_HEADER_BYTES = 16;
 /** bbolt's limit on the number of elements per page. */
-export const ELEMENT_COUNT_MAX = 0xfffe;
+export const MAX_ELEMENTS = 0xfffe;
 
 const HIGH_WORD = 2 ** 32;
-const HIGH_WORD_MAX = 2 ** 21;
+const MAX_HIGH_WORD = 2 ** 21;
 
 /** Reads a little-endian u64. Returns -1, which callers treat as invalid, if it is 2^53 or more. */
 export function readUint64(view: DataView, at: number): number {
   const high = view.getUint32(at + 4, true);
-  if (high >= HIGH_WORD_MAX) return -1;
+  if (high >= MAX_HIGH_WORD) return -1;
   return high * HIGH_WORD + view.getUint32(at, true);
 }
 

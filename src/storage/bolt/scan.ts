@@ -16,10 +16,10 @@ import {
 import type { PageCache } from "./page-cache.ts";
 
 /** The maximum read size. Larger reads are no faster. */
-const EXTENT_BYTES_MAX = 256 << 10;
+const MAX_EXTENT_BYTES = 256 << 10;
 
 /** Leaves at most this many pages apart are read together. */
-const STRIDE_PAGES_MAX = 8;
+const MAX_STRIDE_PAGES = 8;
 
 /** Provides the memory that a scan reads into. */
 export interface ScanMemory {
@@ -32,7 +32,7 @@ export class ReusedMemory implements ScanMemory {
   #bytes: Uint8Array = new Uint8Array(0);
 
   take(length: number): Uint8Array {
-    if (length > EXTENT_BYTES_MAX) return new Uint8Array(length);
+    if (length > MAX_EXTENT_BYTES) return new Uint8Array(length);
     if (length > this.#bytes.length) this.#bytes = new Uint8Array(length);
     return this.#bytes.subarray(0, length);
   }
@@ -88,18 +88,18 @@ class ExtentReader {
   readonly #cache: PageCache;
   readonly #memory: ScanMemory;
   readonly #pageSize: number;
-  readonly #pagesMax: number;
+  readonly #maxPages: number;
   #bytes: Uint8Array = new Uint8Array(0);
   #view: DataView = viewOf(this.#bytes);
   #first = 0;
   #count = 0;
-  #ahead = 1;
+  #readAheadPages = 1;
 
   constructor(cache: PageCache, memory: ScanMemory) {
     this.#cache = cache;
     this.#memory = memory;
     this.#pageSize = cache.pageSize;
-    this.#pagesMax = Math.max(1, EXTENT_BYTES_MAX / cache.pageSize);
+    this.#maxPages = Math.max(1, MAX_EXTENT_BYTES / cache.pageSize);
   }
 
   child(parent: Page, index: number): Page {
@@ -122,10 +122,11 @@ class ExtentReader {
     let last = id;
     for (let at = index + 1; at < parent.count; at++) {
       const next = parent.child(at);
-      if (next <= last || next > last + STRIDE_PAGES_MAX || next >= id + this.#ahead) break;
+      if (next <= last || next > last + MAX_STRIDE_PAGES || next >= id + this.#readAheadPages)
+        break;
       last = next;
     }
-    this.#ahead = Math.min(this.#ahead * 2, this.#pagesMax);
+    this.#readAheadPages = Math.min(this.#readAheadPages * 2, this.#maxPages);
     return last - id + 1;
   }
 

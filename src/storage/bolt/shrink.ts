@@ -13,19 +13,19 @@
 
 import type { Db } from "./db.ts";
 import type { Span } from "./free-pages.ts";
-import type { Moves } from "./tree.ts";
+import type { Relocation } from "./tree.ts";
 import type { Tx } from "./tx.ts";
 
 /** Nodes processed between yields, which takes less than a millisecond. */
 const STEP_WORK = 32;
 /** Free pages to leave below the target size, because a transaction allocates before it frees. */
 const RESERVE_PAGES = 16;
-const RESERVE_SHARE = 1 / 32;
+const RESERVE_RATIO = 1 / 32;
 /** A sweep that would reclaim less than this is not worthwhile. */
-const WIN_PAGES_MIN = 16;
-const WIN_SHARE_MIN = 1 / 32;
+const MIN_RECLAIM_PAGES = 16;
+const MIN_RECLAIM_RATIO = 1 / 32;
 
-interface Sweep extends Moves {
+interface Sweep extends Relocation {
   readonly names: readonly string[];
   bucket: number;
   /** The key to resume at in this bucket, or null to start from the beginning. */
@@ -34,7 +34,7 @@ interface Sweep extends Moves {
   readonly pageCount: number;
 }
 
-export class Shrink {
+export class Shrinker {
   readonly #db: Db;
   /** The current or just completed sweep. */
   #sweep: Sweep | undefined;
@@ -58,16 +58,16 @@ export class Shrink {
    * Relocates about `maxWork` nodes. Must be the last change in the transaction. Yields 0, because
    * its cost is counted in `tx.work`.
    */
-  *step(tx: Tx, workMax: number): Generator<number, void> {
-    while (!tx.settleLeaves(STEP_WORK)) yield 0;
+  *step(tx: Tx, maxWork: number): Generator<number, void> {
+    while (!tx.spillLeaves(STEP_WORK)) yield 0;
     if (this.#sweep === undefined || this.#sweep.bucket === this.#sweep.names.length) {
       this.#sweep = this.#nextSweep(tx);
     }
     const sweep = this.#sweep;
-    const workEnd = tx.work + workMax;
+    const workEnd = tx.work + maxWork;
     while (sweep !== undefined && sweep.bucket < sweep.names.length && tx.work < workEnd) {
       const tree = tx.bucket(sweep.names[sweep.bucket]!);
-      sweep.key = tree.move(sweep, sweep.key, STEP_WORK);
+      sweep.key = tree.relocate(sweep, sweep.key, STEP_WORK);
       if (sweep.key === null) sweep.bucket++;
       yield 0;
     }
@@ -77,49 +77,50 @@ export class Shrink {
   stop(): void {
     this.#isDone = true;
     this.#db.freelist.contiguousBelow = Infinity;
-    this.#db.freelist.openAll();
+    this.#db.freelist.unreserve();
   }
 
   #nextSweep(tx: Tx): Sweep | undefined {
     const { freelist } = this.#db;
     const last = this.#sweep;
-    freelist.openAll();
+    freelist.unreserve();
     const pageCount = freelist.endOfUsed(tx.output.pageCount);
     const usedCount = tx.output.pageCount - freelist.freePageCount;
-    const from = Math.ceil(usedCount * (1 + RESERVE_SHARE)) + RESERVE_PAGES;
-    const isSmall = pageCount - from < Math.max(WIN_PAGES_MIN, WIN_SHARE_MIN * pageCount);
-    if (isSmall) {
+    const from = Math.ceil(usedCount * (1 + RESERVE_RATIO)) + RESERVE_PAGES;
+    const isGainTooSmall =
+      pageCount - from < Math.max(MIN_RECLAIM_PAGES, MIN_RECLAIM_RATIO * pageCount);
+    if (isGainTooSmall) {
       this.stop();
       return undefined;
     }
-    let closed: Span | null = null;
+    let region: Span | null = null;
     if (last !== undefined && last.to === Infinity) {
-      const hasWon = pageCount <= (1 - WIN_SHARE_MIN) * last.pageCount;
-      const isLessStuck = last.stuckPages <= (1 - WIN_SHARE_MIN) * this.#stuckBefore;
-      if (!hasWon && isLessStuck) closed = this.#makeRoom(last, from);
-      if (!hasWon && closed === null) {
+      const hasShrunk = pageCount <= (1 - MIN_RECLAIM_RATIO) * last.pageCount;
+      const isLessStuck = last.stuckPages <= (1 - MIN_RECLAIM_RATIO) * this.#stuckBefore;
+      if (!hasShrunk && isLessStuck) region = this.#reserveRegion(last, from);
+      if (!hasShrunk && region === null) {
         this.stop();
         return undefined;
       }
-      this.#stuckBefore = hasWon ? Infinity : last.stuckPages;
+      this.#stuckBefore = hasShrunk ? Infinity : last.stuckPages;
     }
     freelist.contiguousBelow = from;
     const names = this.#db.view.bucketNames();
     const start = { names, bucket: 0, key: null, stuckPages: 0, largestStuck: 0, pageCount };
-    if (closed === null) return { ...start, from, to: Infinity, below: 0 };
-    return { ...start, from: closed.start, to: closed.start + closed.count, below: Infinity };
+    if (region === null) return { ...start, from, to: Infinity, below: 0 };
+    return { ...start, from: region.start, to: region.start + region.count, below: Infinity };
   }
 
   /**
    * Reserves a region to evacuate for the large nodes that found no free run. Returns null if no
    * node is stuck or no region is large enough.
    */
-  #makeRoom({ stuckPages, largestStuck }: Sweep, limit: number): Span | null {
+  #reserveRegion({ stuckPages, largestStuck }: Sweep, limit: number): Span | null {
     if (stuckPages === 0) return null;
     const { freelist } = this.#db;
     // The used pages in the region must fit into free pages elsewhere.
-    const countMax = Math.floor((1 - RESERVE_SHARE) * freelist.freePageCount) - RESERVE_PAGES;
-    const count = Math.min(stuckPages, countMax);
-    return count < largestStuck ? null : freelist.closeEmptiest(count, limit);
+    const maxCount = Math.floor((1 - RESERVE_RATIO) * freelist.freePageCount) - RESERVE_PAGES;
+    const count = Math.min(stuckPages, maxCount);
+    return count < largestStuck ? null : freelist.reserveEmptiest(count, limit);
   }
 }

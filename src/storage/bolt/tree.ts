@@ -23,16 +23,16 @@ import {
   newBranch,
   newLeaf,
   nodeOf,
-  pieceEnd,
   sharingSavesPage,
   sizeOf,
+  splitIndex,
   writeNode,
 } from "./node.ts";
-import type { Output } from "./output.ts";
+import type { PageOutput } from "./output.ts";
 import { BoltError, PAGE_HEADER_BYTES, type Page } from "./page.ts";
 
 /** Selects the nodes that `Tree.relocate` moves. */
-export interface Moves {
+export interface Relocation {
   /** Nodes that start within pages [from, to) are moved. */
   readonly from: number;
   readonly to: number;
@@ -148,10 +148,10 @@ export class Tree {
   /**
    * Merges and writes modified leaves, for about `maxWork` nodes. Returns true when none remain.
    */
-  settleLeaves(workMax: number): boolean {
-    this.#forgetPositions();
+  spillLeaves(maxWork: number): boolean {
+    this.#clearCursors();
     if (this.root === undefined || this.root.isLeaf) return true;
-    return this.#settle(this.root, this.#store.work + workMax);
+    return this.#spillLeavesUnder(this.root, this.#store.work + maxWork);
   }
 
   /**
@@ -159,15 +159,21 @@ export class Tree {
    * way. Returns the key to resume at after about `maxWork` nodes, or null when done. Call it after
    * `spillLeaves`.
    */
-  move(moves: Moves, start: Uint8Array | null, workMax: number): Uint8Array | null {
-    this.#forgetPositions();
+  relocate(relocation: Relocation, start: Uint8Array | null, maxWork: number): Uint8Array | null {
+    this.#clearCursors();
     const root = this.#loadRoot();
     if (root.isLeaf) return null;
-    return this.#moveBelow(root, this.#levelsBelow(root), moves, start, this.#store.work + workMax);
+    return this.#relocateUnder(
+      root,
+      this.#levelsBelow(root),
+      relocation,
+      start,
+      this.#store.work + maxWork,
+    );
   }
 
   rebalance(): void {
-    this.#forgetPositions();
+    this.#clearCursors();
     const { root } = this;
     if (root === undefined || root.isLeaf) return;
     if (root.unbalanced) this.#merger.mergeChildren(root);
@@ -234,7 +240,7 @@ export class Tree {
   }
 
   #findLastLeaf(): Node {
-    this.#forgetPositions();
+    this.#clearCursors();
     let node = this.#loadRoot();
     this.#lastParent = undefined;
     while (!node.isLeaf) {
@@ -254,7 +260,7 @@ export class Tree {
     return root;
   }
 
-  #forgetPositions(): void {
+  #clearCursors(): void {
     this.#finger = this.#fingerEnd = this.#lastLeaf = this.#lastParent = undefined;
     this.#fingerPath = [];
   }
@@ -269,7 +275,7 @@ export class Tree {
   }
 
   /** Spills leaves depth-first. Returns true once every leaf under `node` has been written. */
-  #settle(node: Node, workEnd: number): boolean {
+  #spillLeavesUnder(node: Node, workEnd: number): boolean {
     const first = node.inodes[0];
     if (first === undefined) return true;
     if (this.#childrenAreLeaves(node)) {
@@ -280,17 +286,17 @@ export class Tree {
       return this.#store.work < workEnd;
     }
     for (const inode of node.inodes) {
-      if (inode.child === undefined || isSettled(inode.child)) continue;
-      if (!this.#settle(inode.child, workEnd)) return false;
+      if (inode.child === undefined || hasNoModifiedChild(inode.child)) continue;
+      if (!this.#spillLeavesUnder(inode.child, workEnd)) return false;
     }
     return true;
   }
 
   /** @param levels the height of this branch above the leaves */
-  #moveBelow(
+  #relocateUnder(
     node: Node,
     levels: number,
-    moves: Moves,
+    relocation: Relocation,
     start: Uint8Array | null,
     workEnd: number,
   ): Uint8Array | null {
@@ -298,34 +304,43 @@ export class Tree {
     for (let i = first; i < node.inodes.length; i++) {
       const { bytes, at, keySize, child, page } = node.inodes[i]!;
       const store = this.#store;
-      if (levels === 1 && (page < moves.from || page >= moves.to || store.isFresh(page))) continue;
+      if (levels === 1 && (page < relocation.from || page >= relocation.to || store.isFresh(page)))
+        continue;
       let below = child;
       const read = (): void => {
         below ??=
-          levels === 1 ? childOf(store, node, i) : this.#branchToMove(node, i, levels - 1, moves);
+          levels === 1
+            ? childOf(store, node, i)
+            : this.#branchToMove(node, i, levels - 1, relocation);
       };
       if (store.work >= workEnd || !store.attempt(read)) return bytes.slice(at, at + keySize);
       if (levels === 1) {
         // Merging may have shifted the next leaf to this index.
-        if (this.#moveLeaf(node, i, moves)) i--;
+        if (this.#relocateLeaf(node, i, relocation)) i--;
         continue;
       }
       if (below === undefined) continue;
-      const next = this.#moveBelow(below, levels - 1, moves, i === first ? start : null, workEnd);
+      const next = this.#relocateUnder(
+        below,
+        levels - 1,
+        relocation,
+        i === first ? start : null,
+        workEnd,
+      );
       if (next !== null) return next;
     }
     return null;
   }
 
   /** Returns false if the leaf could not be moved. */
-  #moveLeaf(parent: Node, index: number, moves: Moves): boolean {
+  #relocateLeaf(parent: Node, index: number, relocation: Relocation): boolean {
     const inode = parent.inodes[index]!;
     const { page } = inode;
     const store = this.#store;
     const leaf = childOf(store, parent, index);
-    if (!store.output.hasRoomBelow(Math.max(page, moves.below), leaf.pageCount)) {
-      moves.stuckPages += leaf.pageCount;
-      moves.largestStuck = Math.max(moves.largestStuck, leaf.pageCount);
+    if (!store.output.canAllocateBelow(Math.max(page, relocation.below), leaf.pageCount)) {
+      relocation.stuckPages += leaf.pageCount;
+      relocation.largestStuck = Math.max(relocation.largestStuck, leaf.pageCount);
       inode.child = undefined;
       return false;
     }
@@ -337,10 +352,15 @@ export class Tree {
   }
 
   /** Materializes a branch if it or any node under it may have to move. */
-  #branchToMove(parent: Node, index: number, levels: number, moves: Moves): Node | undefined {
+  #branchToMove(
+    parent: Node,
+    index: number,
+    levels: number,
+    relocation: Relocation,
+  ): Node | undefined {
     const page = this.#store.readPage(parent.inodes[index]!.page);
     this.#store.work++;
-    const isWithin = (id: number): boolean => id >= moves.from && id < moves.to;
+    const isWithin = (id: number): boolean => id >= relocation.from && id < relocation.to;
     let isNeeded = levels > 1 || isWithin(page.id);
     for (let i = 0; i < page.count && !isNeeded; i++) isNeeded = isWithin(page.child(i));
     return isNeeded ? childOf(this.#store, parent, index) : undefined;
@@ -375,7 +395,7 @@ function childIndex(node: Node, bytes: Uint8Array, at: number, keySize: number):
   return index === 0 ? 0 : index - 1;
 }
 
-function isSettled(node: Node): boolean {
+function hasNoModifiedChild(node: Node): boolean {
   return node.inodes.every((inode) => inode.child === undefined);
 }
 
@@ -443,8 +463,8 @@ class Merger {
   #mergeAt(parent: Node, index: number): number {
     for (const left of [index - 1, index]) {
       if (left < 0 || left + 1 >= parent.inodes.length) continue;
-      const a = this.#neighbour(parent, left);
-      const b = this.#neighbour(parent, left + 1);
+      const a = this.#mergeCandidate(parent, left);
+      const b = this.#mergeCandidate(parent, left + 1);
       if (a === undefined || b === undefined || !this.#mayMerge(a, b)) continue;
       this.#join(parent, left);
       return left;
@@ -456,7 +476,7 @@ class Merger {
    * Returns a child as a merge candidate. Skips pages that this transaction has already written,
    * and unmodified pages with overflow, because their large values would have to be rewritten.
    */
-  #neighbour(parent: Node, index: number): Node | undefined {
+  #mergeCandidate(parent: Node, index: number): Node | undefined {
     const { child, page } = parent.inodes[index]!;
     if (child !== undefined) return child;
     if (this.#store.isFresh(page) || this.#store.readPage(page).overflow > 0) return undefined;
@@ -472,7 +492,7 @@ class Merger {
 // Spilling: splits nodes and writes them to newly allocated pages.
 
 /** Limits the extent that is reserved for upcoming nodes. */
-const EXPECTED_PAGES_MAX = 256;
+const MAX_EXPECTED_PAGES = 256;
 
 /**
  * One unit of work: copying this many bytes costs about as much as the fixed overhead of a node.
@@ -496,7 +516,7 @@ class NodeWriter {
     const entries: Inode[] = [];
     let from = 0;
     do {
-      const end = pieceEnd(node, from, this.#store.pageSize, this.#fillBytes);
+      const end = splitIndex(node, from, this.#store.pageSize, this.#fillBytes);
       entries.push(this.#write(node, from, end));
       from = end;
     } while (from < node.inodes.length);
@@ -510,7 +530,7 @@ class NodeWriter {
   writeFull(leaf: Node, entries: Inode[]): number {
     let from = 0;
     for (;;) {
-      const end = pieceEnd(leaf, from, this.#store.pageSize, this.#fillBytes);
+      const end = splitIndex(leaf, from, this.#store.pageSize, this.#fillBytes);
       if (end === leaf.inodes.length) return from;
       entries.push(this.#write(leaf, from, end));
       from = end;
@@ -536,13 +556,13 @@ class NodeWriter {
     const size = sizeOf(node.inodes, from, to);
     const pageCount = Math.ceil(size / pageSize);
     const rest = Math.ceil(((node.inodes.length - from) * (size / (to - from || 1))) / pageSize);
-    const expected = Math.min(Math.max(rest, 1), EXPECTED_PAGES_MAX);
-    const place = output.next(pageCount, expected);
-    writeNode(node, from, to, place, pageCount - 1);
+    const expected = Math.min(Math.max(rest, 1), MAX_EXPECTED_PAGES);
+    const slot = output.next(pageCount, expected);
+    writeNode(node, from, to, slot, pageCount - 1);
     this.#store.work += Math.ceil(size / BYTES_PER_WORK);
     const first = node.inodes[from];
-    if (first === undefined) return branchInode(place.bytes, 0, 0, place.page);
-    return branchInode(first.bytes, first.at, first.keySize, place.page);
+    if (first === undefined) return branchInode(slot.bytes, 0, 0, slot.page);
+    return branchInode(first.bytes, first.at, first.keySize, slot.page);
   }
 }
 
@@ -550,7 +570,7 @@ class NodeWriter {
 
 export interface TreeStore {
   readonly pageSize: number;
-  readonly output: Output;
+  readonly output: PageOutput;
   readPage(id: number): Page;
   /** Runs `read`. Returns false if it was aborted because a page must be fetched from disk. */
   attempt(read: () => void): boolean;

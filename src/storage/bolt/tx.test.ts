@@ -7,7 +7,7 @@ import { Db, emptyFile, type View } from "./db.ts";
 import type { Span } from "./free-pages.ts";
 import type { PageSource } from "./page.ts";
 import { scanBucket } from "./scan.ts";
-import { Shrink } from "./shrink.ts";
+import { Shrinker } from "./shrink.ts";
 import type { Tx } from "./tx.ts";
 
 class MemoryFile implements PageSource {
@@ -40,7 +40,7 @@ class MemoryFile implements PageSource {
 class TestDb {
   readonly file: MemoryFile;
   db: Db;
-  shrink: Shrink | undefined;
+  shrink: Shrinker | undefined;
   /** Called when a transaction is half written, to simulate a power failure at that point. */
   halfway: (() => void) | undefined;
 
@@ -49,10 +49,10 @@ class TestDb {
     this.db = new Db(this.file);
   }
 
-  commit(change: (tx: Tx) => void, workMax = 0): void {
+  commit(change: (tx: Tx) => void, maxWork = 0): void {
     const tx = this.db.begin();
     change(tx);
-    if (this.shrink !== undefined && workMax > 0) for (const _ of this.shrink.step(tx, workMax));
+    if (this.shrink !== undefined && maxWork > 0) for (const _ of this.shrink.step(tx, maxWork));
     tx.rebalance();
     const { runs, metaPage, metaPosition, sizeBytes } = tx.spill();
     for (const [i, { page, bytes }] of runs.entries()) {
@@ -77,10 +77,10 @@ class TestDb {
   }
 
   /** Shrinks the file as far as possible. Returns the number of transactions used. */
-  shrinkToEnd(workMax: number): number {
-    this.shrink = new Shrink(this.db);
+  shrinkToEnd(maxWork: number): number {
+    this.shrink = new Shrinker(this.db);
     let count = 0;
-    for (; !this.shrink.isDone; count++) this.commit(() => {}, workMax);
+    for (; !this.shrink.isDone; count++) this.commit(() => {}, maxWork);
     this.commit(() => {});
     return count;
   }
@@ -284,7 +284,7 @@ test("deleting most entries merges pages", () => {
 
 test("spilling leaves incrementally gives the same contents as a single spill", () => {
   const keyOf = (i: number) => `key-${String(i).padStart(6, "0")}`;
-  const build = (workMax: number | null) => {
+  const build = (maxWork: number | null) => {
     const store = new TestDb();
     store.commit((tx) => {
       for (let i = 0; i < 8000; i++) put(tx, "key", keyOf(i), "x".repeat(100));
@@ -296,15 +296,15 @@ test("spilling leaves incrementally gives the same contents as a single spill", 
           else remove(tx, "key", keyOf(i));
         }
         let steps = 0;
-        while (workMax !== null && !tx.settleLeaves(workMax)) steps++;
-        if (workMax === 10) assert.ok(steps > 3, `${steps} steps`);
+        while (maxWork !== null && !tx.spillLeaves(maxWork)) steps++;
+        if (maxWork === 10) assert.ok(steps > 3, `${steps} steps`);
       });
     }
     return content(store.db.view, "key");
   };
   const expected = build(null);
   assert.equal(expected.size, 2667);
-  for (const workMax of [1, 10, 1e9]) assert.deepEqual(build(workMax), expected);
+  for (const maxWork of [1, 10, 1e9]) assert.deepEqual(build(maxWork), expected);
 });
 
 test("a tree that shrinks to one spilled leaf can still be read", () => {
@@ -314,7 +314,7 @@ test("a tree that shrinks to one spilled leaf can still be read", () => {
   });
   store.commit((tx) => {
     for (let i = 1; i < 400; i++) remove(tx, "key", `key-${1000 + i}`);
-    while (!tx.settleLeaves(1));
+    while (!tx.spillLeaves(1));
   });
   store.reopen();
   assert.deepEqual([...content(store.db.view, "key").keys()], ["key-1000"]);
@@ -409,7 +409,7 @@ test("a corrupted page causes an error with its ID, not a wrong result", () => {
 });
 
 test("shrinking moves live pages to the start of the file", () => {
-  for (const [workMax, size] of [
+  for (const [maxWork, size] of [
     [1, 100],
     [40, 100],
     [1000, 100],
@@ -431,9 +431,9 @@ test("shrinking moves live pages to the start of the file", () => {
       }
     });
     const before = store.db.sizeBytes;
-    store.shrinkToEnd(workMax);
+    store.shrinkToEnd(maxWork);
     const { sizeBytes, freeBytes } = store.db;
-    const text = `${workMax}, ${size}: ${before} -> ${sizeBytes}, ${freeBytes} free`;
+    const text = `${maxWork}, ${size}: ${before} -> ${sizeBytes}, ${freeBytes} free`;
     assert.ok(freeBytes <= sizeBytes / 16 + 40 * 4096, text);
     assert.ok(sizeBytes < before / 2, text);
     assertContent(store.db.view, expected);
@@ -524,7 +524,7 @@ test("random puts, deletes, commits, pins and reopens match a Map", () => {
                 assert.equal(remove(tx, "key", name), next.delete(name));
               }
             }
-            if (pending.length % 2 === 0) while (!tx.settleLeaves(3));
+            if (pending.length % 2 === 0) while (!tx.spillLeaves(3));
           }, pending.length);
           assertContent(store.older(), committed);
           committed = next;
@@ -534,7 +534,7 @@ test("random puts, deletes, commits, pins and reopens match a Map", () => {
           if (step.kind === "put" || step.kind === "delete") pending.push(step);
           if (step.kind === "commit") commit();
           if (step.kind === "shrink") {
-            if (step.size % 2 === 0) store.shrink = new Shrink(store.db);
+            if (step.size % 2 === 0) store.shrink = new Shrinker(store.db);
             else store.shrinkToEnd(1 + step.key);
           }
           if (step.kind === "pin") pins.push({ view: store.db.pin(), expected: committed });

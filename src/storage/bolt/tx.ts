@@ -9,7 +9,7 @@ import type { BucketHeader } from "./bucket.ts";
 import type { Db } from "./db.ts";
 import { encodeMetaPage, FREELIST_ABSENT, type Meta } from "./meta.ts";
 import { inodeBytes, type Node, newLeaf, nodeOf, sizeOf, writeNode } from "./node.ts";
-import { Output, type Run, TxMemory } from "./output.ts";
+import { PageOutput, type Run, TxMemory } from "./output.ts";
 import {
   BUCKET_ELEMENT,
   BUCKET_HEADER_BYTES,
@@ -21,8 +21,8 @@ import {
 import { Tree, type TreeStore } from "./tree.ts";
 
 /** bbolt inlines a bucket that occupies at most 1/4 of a page. */
-const INLINE_PAGE_PART = 4;
-const FILL_DEFAULT = 0.5;
+const INLINE_PAGE_DIVISOR = 4;
+const DEFAULT_FILL_FACTOR = 0.5;
 
 export interface Commit {
   readonly runs: readonly Run[];
@@ -40,7 +40,7 @@ interface OpenBucket {
 export class Tx implements TreeStore {
   readonly txid: number;
   readonly pageSize: number;
-  readonly output: Output;
+  readonly output: PageOutput;
   readonly memory: TxMemory;
   work = 0;
   /** The root bucket's sequence number in the new state. */
@@ -58,14 +58,14 @@ export class Tx implements TreeStore {
     this.pageSize = this.#meta.pageSize;
     this.sequence = this.#meta.sequence;
     this.memory = new TxMemory();
-    this.output = new Output(db.freelist, this.memory, this.#meta);
+    this.output = new PageOutput(db.freelist, this.memory, this.#meta);
   }
 
   /**
    * Returns a bucket's tree, creating the bucket if needed. The fill factor is set by the first
    * call.
    */
-  bucket(name: string, fill: number = FILL_DEFAULT): Tree {
+  bucket(name: string, fill: number = DEFAULT_FILL_FACTOR): Tree {
     let bucket = this.#buckets.get(name);
     if (bucket === undefined) {
       const header = this.#db.view.bucket(name)?.header;
@@ -95,10 +95,10 @@ export class Tx implements TreeStore {
   }
 
   /** Writes modified leaves incrementally, before `spill`. Returns true when none remain. */
-  settleLeaves(workMax: number): boolean {
-    const workEnd = this.work + workMax;
+  spillLeaves(maxWork: number): boolean {
+    const workEnd = this.work + maxWork;
     for (const { tree } of this.#buckets.values()) {
-      if (!tree.settleLeaves(workEnd - this.work)) return false;
+      if (!tree.spillLeaves(workEnd - this.work)) return false;
     }
     return true;
   }
@@ -110,10 +110,10 @@ export class Tx implements TreeStore {
   /** Finishes the transaction and returns the remaining writes. Call `rebalance` first. */
   spill(): Commit {
     assert(this.#newMeta === undefined, "a transaction is spilled twice");
-    const names = new Tree(this, this.#meta.root, FILL_DEFAULT);
-    for (const [name, bucket] of this.#buckets) this.#spillBucket(names, name, bucket);
-    names.rebalance();
-    const root = names.spill();
+    const rootBucket = new Tree(this, this.#meta.root, DEFAULT_FILL_FACTOR);
+    for (const [name, bucket] of this.#buckets) this.#spillBucket(rootBucket, name, bucket);
+    rootBucket.rebalance();
+    const root = rootBucket.spill();
     if (this.#meta.freelist !== FREELIST_ABSENT) {
       const page = this.#db.freelistPages();
       this.free(page.start, page.count);
@@ -153,7 +153,7 @@ export class Tx implements TreeStore {
     return new Tree(this, header.inline ? nodeOf(header.inline) : header.root, fill);
   }
 
-  #spillBucket(names: Tree, name: string, bucket: OpenBucket): void {
+  #spillBucket(rootBucket: Tree, name: string, bucket: OpenBucket): void {
     const { tree, sequence } = bucket;
     const key = Buffer.from(name);
     const inline = tree.root !== undefined && this.#fitsInline(tree.root) ? tree.root : undefined;
@@ -170,12 +170,12 @@ export class Tx implements TreeStore {
       const length = sizeOf(inline.inodes);
       writeNode(inline, 0, inline.inodes.length, { bytes, view, at, page: 0, length }, 0);
     }
-    names.put(bytes, 0, key.length, valueSize, BUCKET_ELEMENT);
+    rootBucket.put(bytes, 0, key.length, valueSize, BUCKET_ELEMENT);
   }
 
   #fitsInline(root: Node): boolean {
     if (!root.isLeaf) return false;
-    const limit = this.pageSize / INLINE_PAGE_PART;
+    const limit = this.pageSize / INLINE_PAGE_DIVISOR;
     let size = PAGE_HEADER_BYTES;
     for (const inode of root.inodes) {
       size += inodeBytes(inode);

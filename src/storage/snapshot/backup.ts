@@ -8,9 +8,9 @@ import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Disk, File } from "../../io/io.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
 import type { View } from "../bolt/db.ts";
-import { PAGE_SIZE_DEFAULT } from "../bolt/page.ts";
+import { DEFAULT_PAGE_SIZE } from "../bolt/page.ts";
 import { scanBucket } from "../bolt/scan.ts";
-import { checkDiskRoom } from "../disk-space.ts";
+import { checkDiskSpace } from "../disk-space.ts";
 import { Bucket, MetaKey, readRevision, TOMBSTONE_BYTES } from "../schema.ts";
 import { Store } from "../store.ts";
 
@@ -26,7 +26,7 @@ export class BackupError extends Error {
 
 /**
  * Copies the database out of a backup into a new file, durably, and checks it against its hash.
- * @throws BackupError, DiskRoomError
+ * @throws BackupError, DiskSpaceError
  */
 export function copyBackup(
   disk: Disk,
@@ -43,17 +43,17 @@ export function copyBackup(
     throw new BackupError("snapshot missing hash but --skip-hash-check=false");
   }
   const databaseBytes = hasHash ? sizeBytes - HASH_BYTES : sizeBytes;
-  checkDiskRoom(disk, dirname(target), "the restored database", databaseBytes, 0);
+  checkDiskSpace(disk, dirname(target), "the restored database", databaseBytes, 0);
   const digest = createHash("sha256");
   const file = disk.open(target, { mode: "create" });
   try {
     const buffer = new Uint8Array(COPY_BYTES);
     for (let at = 0; at < databaseBytes; ) {
       const wanted = Math.min(COPY_BYTES, databaseBytes - at);
-      const piece = buffer.subarray(0, source.read(buffer.subarray(0, wanted), at));
-      digest.update(piece);
-      file.writeNow(piece, at);
-      at += piece.length;
+      const chunk = buffer.subarray(0, source.read(buffer.subarray(0, wanted), at));
+      digest.update(chunk);
+      file.writeNow(chunk, at);
+      at += chunk.length;
       // Sync periodically, so that the reported progress is not followed by one long final sync.
       if (at % SYNC_EVERY_BYTES === 0) file.syncNow();
       options.onCopied?.(at, databaseBytes);
@@ -87,7 +87,7 @@ export function openDatabase(file: File): Store {
   const sizeBytes = file.sizeBytes();
   // The text of bbolt's error for an empty file.
   if (sizeBytes === 0) throw new BackupError(`write ${file.path}: bad file descriptor`);
-  if (sizeBytes < 2 * PAGE_SIZE_DEFAULT) throw new BackupError(`file size too small ${sizeBytes}`);
+  if (sizeBytes < 2 * DEFAULT_PAGE_SIZE) throw new BackupError(`file size too small ${sizeBytes}`);
   return new Store(file);
 }
 

@@ -24,7 +24,7 @@ function member(id: bigint, name: string): RestoredMember {
   return { id, name, peerUrls, json };
 }
 
-class Bench {
+class Fixture {
   readonly world: SimWorld;
   readonly disk: SimDisk;
   readonly io: World;
@@ -112,9 +112,9 @@ class Bench {
 
 describe("backupStatus", () => {
   it("reports revision, keys, size and hash of a database", () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    const store = openDatabase(bench.disk.open("/b/backup", { mode: "read" }));
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    const store = openDatabase(fixture.disk.open("/b/backup", { mode: "read" }));
     const status = backupStatus(store);
     assert.equal(status.revision, 4);
     assert.equal(status.totalKey, 1);
@@ -123,19 +123,19 @@ describe("backupStatus", () => {
   });
 
   it("changes its hash with any value", () => {
-    const hashOf = (bench: Bench): number =>
-      backupStatus(openDatabase(bench.disk.open("/b/x", { mode: "read" }))).hash;
-    const bench = new Bench();
-    bench.makeBackup("/b/x", { hash: false });
-    const before = hashOf(bench);
-    const backend = bench.open("/b/x");
+    const hashOf = (fixture: Fixture): number =>
+      backupStatus(openDatabase(fixture.disk.open("/b/x", { mode: "read" }))).hash;
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/x", { hash: false });
+    const before = hashOf(fixture);
+    const backend = fixture.open("/b/x");
     backend.put(Bucket.cluster, bytesOf("k"), bytesOf("v"));
-    bench.close(backend);
-    assert.notEqual(hashOf(bench), before);
+    fixture.close(backend);
+    assert.notEqual(hashOf(fixture), before);
   });
 
   it("rejects a file that is not a database", () => {
-    const { disk } = new Bench();
+    const { disk } = new Fixture();
     const file = disk.open("/b/x", { mode: "create" });
     assert.throws(() => openDatabase(file), /^BackupError: write \/b\/x: bad file descriptor$/);
     file.writeNow(new Uint8Array(7000).fill(7), 0);
@@ -147,10 +147,10 @@ describe("backupStatus", () => {
 
 describe("createRestoredDataDir", () => {
   it("keeps the keys, replaces the members and starts a new WAL", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    await bench.restore();
-    const backend = bench.open("/r/member/snap/db");
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    await fixture.restore();
+    const backend = fixture.open("/r/member/snap/db");
     assert.deepEqual(backend.problems(), []);
     assert.equal(backend.appliedIndex, 2);
     assert.equal(backend.term, 1);
@@ -168,10 +168,10 @@ describe("createRestoredDataDir", () => {
     assert.deepEqual(revisions, [2, 3, 4]);
     assert.equal(text(backend.get(Bucket.meta, MetaKey.storageVersion)), "3.7.0");
 
-    const snapshot = validSnapshots(bench.disk, "/r/member/wal").at(-1)!;
+    const snapshot = validSnapshots(fixture.disk, "/r/member/wal").at(-1)!;
     assert.equal(snapshot.index, 2);
     assert.deepEqual(snapshot.confState!.voters, [1n, 2n]);
-    const { contents } = readLog(bench.disk, "/r/member/wal", NO_SNAPSHOT);
+    const { contents } = readLog(fixture.disk, "/r/member/wal", NO_SNAPSHOT);
     assert.deepEqual(decodeMetadata(contents.metadata), { nodeID: 2n, clusterID: 9n });
     assert.deepEqual(contents.hardState, { term: 1, vote: 1n, commit: 2 });
     const changes = contents.entries.map(({ data }) => decodeConfChange(data));
@@ -179,113 +179,113 @@ describe("createRestoredDataDir", () => {
       changes.map(({ nodeId, context }) => `${nodeId} ${text(context)}`),
       members,
     );
-    const [name] = listSnapshots(bench.disk, "/r/member/snap");
-    const loaded = readSnapshot(bench.disk, `/r/member/snap/${name}`);
+    const [name] = listSnapshots(fixture.disk, "/r/member/snap");
+    const loaded = readSnapshot(fixture.disk, `/r/member/snap/${name}`);
     assert.deepEqual([loaded.index, loaded.term], [2, 1]);
     assert.match(text(loaded.data), /http:\/\/m2:2380/);
   });
 
   it("bumps the revision and schedules the compaction of all earlier revisions", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    await bench.restore({ bumpRevision: 1000, walDir: "/fast/wal" });
-    const backend = bench.open("/r/member/snap/db");
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    await fixture.restore({ bumpRevision: 1000, walDir: "/fast/wal" });
+    const backend = fixture.open("/r/member/snap/db");
     assert.ok(backend.findRecord(1004, 0));
     assert.equal(backend.foundStart, backend.foundEnd);
     const scheduled = backend.get(Bucket.meta, MetaKey.scheduledCompactRev)!;
     assert.deepEqual(readRevision(scheduled), { main: 1004, sub: 0 });
-    assert.equal(bench.disk.exists("/r/member/wal"), false);
-    assert.equal(validSnapshots(bench.disk, "/fast/wal").length, 2);
+    assert.equal(fixture.disk.exists("/r/member/wal"), false);
+    assert.equal(validSnapshots(fixture.disk, "/fast/wal").length, 2);
   });
 
   it("checks the hash, unless that is disabled", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    bench.disk.flipBit("/b/backup", 5000 * 8);
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    fixture.disk.flipBit("/b/backup", 5000 * 8);
     await assert.rejects(
-      bench.restore(),
+      fixture.restore(),
       /^BackupError: expected sha256 \[[\d ]+\], got \[[\d ]+\]$/,
     );
-    assert.equal(bench.disk.exists("/r/member"), false);
-    bench.disk.flipBit("/b/backup", 5000 * 8);
-    await bench.restore();
+    assert.equal(fixture.disk.exists("/r/member"), false);
+    fixture.disk.flipBit("/b/backup", 5000 * 8);
+    await fixture.restore();
   });
 
   it("requires a hash, unless that is disabled", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup", { hash: false });
-    await assert.rejects(bench.restore(), /missing hash but --skip-hash-check=false/);
-    await bench.restore({ skipHashCheck: true });
-    const store = openDatabase(bench.disk.open("/r/member/snap/db", { mode: "read" }));
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup", { hash: false });
+    await assert.rejects(fixture.restore(), /missing hash but --skip-hash-check=false/);
+    await fixture.restore({ skipHashCheck: true });
+    const store = openDatabase(fixture.disk.open("/r/member/snap/db", { mode: "read" }));
     assert.equal(backupStatus(store).revision, 4);
   });
 
   it("warns about corrupted values that --skip-hash-check lets through", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup", { hash: false });
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup", { hash: false });
     const warnings: unknown[] = [];
     const log: Logger = { ...silentLogger, warn: (_, fields) => warnings.push(fields?.["error"]) };
-    await bench.restore({ skipHashCheck: true, log, dataDir: "/intact" });
+    await fixture.restore({ skipHashCheck: true, log, dataDir: "/intact" });
     assert.deepEqual(warnings, []);
 
-    const file = bench.disk.open("/b/backup", { mode: "read" });
+    const file = fixture.disk.open("/b/backup", { mode: "read" });
     const content = Buffer.alloc(openDatabase(file).db.sizeBytes);
     file.read(content, 0);
     // Field 5 (value) of the first KeyValue: tag, length, "1".
     const valueAt = content.indexOf(Buffer.of(0x2a, 1, 0x31)) + 2;
-    bench.disk.flipBit("/b/backup", valueAt * 8);
-    await bench.restore({ skipHashCheck: true, log });
+    fixture.disk.flipBit("/b/backup", valueAt * 8);
+    await fixture.restore({ skipHashCheck: true, log });
     assert.match(String(warnings), /^checksum mismatch in keys and values/);
   });
 
   it("accepts existing volume roots, and leaves them empty on failure", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    for (const root of ["/w", "/r"]) bench.disk.makeDirectory(`${root}/lost+found`);
-    bench.makeBackup("/b/bad", { hash: false });
-    await assert.rejects(bench.restore({ path: "/b/bad", walDir: "/w" }), /missing hash/);
-    assert.deepEqual(bench.disk.list("/w"), ["lost+found"]);
-    await bench.restore({ walDir: "/w" });
-    assert.equal(validSnapshots(bench.disk, "/w").at(-1)!.index, 2);
-    assert.deepEqual(bench.disk.list("/r"), ["lost+found", "member"]);
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    for (const root of ["/w", "/r"]) fixture.disk.makeDirectory(`${root}/lost+found`);
+    fixture.makeBackup("/b/bad", { hash: false });
+    await assert.rejects(fixture.restore({ path: "/b/bad", walDir: "/w" }), /missing hash/);
+    assert.deepEqual(fixture.disk.list("/w"), ["lost+found"]);
+    await fixture.restore({ walDir: "/w" });
+    assert.equal(validSnapshots(fixture.disk, "/w").at(-1)!.index, 2);
+    assert.deepEqual(fixture.disk.list("/r"), ["lost+found", "member"]);
   });
 
   it("does not change an existing directory", async () => {
-    const bench = new Bench();
-    bench.makeBackup("/b/backup");
-    bench.disk.makeDirectory("/w/mine");
-    await assert.rejects(bench.restore({ walDir: "/w" }), /^BackupError: wal-dir "\/w" exists$/);
-    await bench.restore();
-    await assert.rejects(bench.restore(), /data-dir "\/r" not empty or could not be read/);
-    await assert.rejects(bench.restore({ dataDir: "/r2", path: "/b/none" }), { code: "ENOENT" });
+    const fixture = new Fixture();
+    fixture.makeBackup("/b/backup");
+    fixture.disk.makeDirectory("/w/mine");
+    await assert.rejects(fixture.restore({ walDir: "/w" }), /^BackupError: wal-dir "\/w" exists$/);
+    await fixture.restore();
+    await assert.rejects(fixture.restore(), /data-dir "\/r" not empty or could not be read/);
+    await assert.rejects(fixture.restore({ dataDir: "/r2", path: "/b/none" }), { code: "ENOENT" });
   });
 
   it("is durable once complete, and can be retried after an earlier crash", async () => {
     let repeated = 0;
     for (let seed = 0; seed < 24; seed++) {
-      const bench = new Bench(seed);
-      bench.makeBackup("/b/backup");
-      bench.disk.syncDirectory("/");
-      const machine = bench.world.machine(1n);
-      if (seed % 3 > 0) bench.disk.dieAt(1 + seed * 2);
+      const fixture = new Fixture(seed);
+      fixture.makeBackup("/b/backup");
+      fixture.disk.syncDirectory("/");
+      const machine = fixture.world.machine(1n);
+      if (seed % 3 > 0) fixture.disk.dieAt(1 + seed * 2);
       try {
-        await bench.restore();
+        await fixture.restore();
       } catch (error) {
         assert.ok(error instanceof PowerLoss);
         repeated++;
       }
       machine.crash();
-      Object.assign(bench.io, machine.start());
+      Object.assign(fixture.io, machine.start());
       if (repeated > 0 && seed % 3 > 0) {
-        bench.disk.remove("/r");
-        await bench.restore();
+        fixture.disk.remove("/r");
+        await fixture.restore();
         machine.crash();
-        Object.assign(bench.io, machine.start());
+        Object.assign(fixture.io, machine.start());
       }
-      const backend = bench.open("/r/member/snap/db");
+      const backend = fixture.open("/r/member/snap/db");
       assert.deepEqual(backend.problems(), []);
       assert.equal(backend.appliedIndex, 2);
-      assert.equal(validSnapshots(bench.disk, "/r/member/wal").at(-1)!.index, 2);
+      assert.equal(validSnapshots(fixture.disk, "/r/member/wal").at(-1)!.index, 2);
     }
     assert.ok(repeated > 8, `${repeated}`);
   });

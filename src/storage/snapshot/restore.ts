@@ -22,7 +22,7 @@ import { RESTORED_PERMISSIONS, writeSnapshot } from "./snapshots.ts";
 import type { DumpedMembership } from "./v2-store.ts";
 
 /** Entries that a file system creates in the root of an empty volume. */
-const OF_VOLUMES: ReadonlySet<string> = new Set(["lost+found"]);
+const VOLUME_ENTRIES: ReadonlySet<string> = new Set(["lost+found"]);
 /** The first term of the new cluster's log. */
 const TERM = 1;
 /** Batch limits high enough that all edits go into one commit. */
@@ -36,7 +36,7 @@ export interface RestoredMember {
   readonly json: Uint8Array;
 }
 
-const LARGE_BYTES = 64 << 20;
+const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
 
 export interface RestoreOptions {
   readonly disk: Disk;
@@ -74,12 +74,12 @@ export function createRestoredDataDir(options: RestoreOptions): Promise<void> {
 export function restoreDataDir(options: RestoreOptions, done: Done): void {
   const { disk, dataDir, path, log } = options;
   const paths = memberPaths(options);
-  if (!isFree(disk, dataDir)) {
+  if (!isAbsentOrEmpty(disk, dataDir)) {
     done(new BackupError(`data-dir "${dataDir}" not empty or could not be read`));
     return;
   }
   const walExists = disk.exists(paths.wal);
-  if (!isFree(disk, paths.wal)) {
+  if (!isAbsentOrEmpty(disk, paths.wal)) {
     done(new BackupError(`wal-dir "${paths.wal}" exists`));
     return;
   }
@@ -97,7 +97,7 @@ export function restoreDataDir(options: RestoreOptions, done: Done): void {
     next(null);
   };
   const edit: Step = (next) => editDatabase(options, paths.database, next);
-  const steps = [copy, edit, ...writingLog(options, paths.wal, paths.snap)];
+  const steps = [copy, edit, ...walWriteSteps(options, paths.wal, paths.snap)];
   runInOrder(steps, (error) => {
     if (error === null) {
       log.info("restored snapshot", fields);
@@ -123,10 +123,10 @@ function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
     return;
   }
   let failure: Error | null = null;
-  let isOver = false;
+  let isFinished = false;
   const next: Done = (error) => {
-    if (isOver) return;
-    isOver = true;
+    if (isFinished) return;
+    isFinished = true;
     if (error === null) runInOrder(rest, done);
     else done(error);
   };
@@ -139,13 +139,13 @@ function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
 }
 
 /** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
-function isFree(disk: Disk, path: string): boolean {
+function isAbsentOrEmpty(disk: Disk, path: string): boolean {
   if (!disk.exists(path)) return true;
   return disk.isDirectory(path) && filesIn(disk, path).length === 0;
 }
 
 function filesIn(disk: Disk, directory: string): string[] {
-  const names = disk.list(directory).filter((name) => !OF_VOLUMES.has(name));
+  const names = disk.list(directory).filter((name) => !VOLUME_ENTRIES.has(name));
   return names.map((name) => `${directory}/${name}`);
 }
 
@@ -153,7 +153,7 @@ function editDatabase(options: RestoreOptions, path: string, done: Done): void {
   const { disk, clock, log, members } = options;
   const common = { disk, clock, log, path };
   // Skip the freelist scan for a large file, because it would read the whole file again.
-  const batch = { ...BATCH, findsFreeBelowBytes: LARGE_BYTES };
+  const batch = { ...BATCH, backgroundScanMinBytes: BACKGROUND_SCAN_MIN_BYTES };
   const backend = Backend.open({ ...common, ...batch, onFatal: done });
   if (options.skipHashCheck) {
     // This is how an operator salvages a database that fails its checksum. The flag is also needed
@@ -209,7 +209,7 @@ function bumpRevision(backend: Backend, log: Logger, amount: number): void {
 }
 
 /** Returns the steps that write the WAL and the `.snap` file. */
-function writingLog(options: RestoreOptions, walDir: string, snapDir: string): Step[] {
+function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string): Step[] {
   const { disk, clock, log, members } = options;
   const entries = members.map(({ id, json }, at): WalEntry => {
     const data = encodeConfChange({

@@ -86,10 +86,10 @@ const ETCD_STORE: string =
   ',"compareAndDeleteSuccess":0,"compareAndDeleteFail":0,"expireCount":0,"watchers":0},' +
   '"CurrentVersion":2}';
 
-class Bench {
+class Fixture {
   readonly world: SimWorld;
   readonly disk: SimDisk;
-  readonly said: string[] = [];
+  readonly logged: string[] = [];
   readonly log: Logger;
 
   constructor(seed = 1) {
@@ -99,7 +99,7 @@ class Bench {
     this.disk = machine.disk;
     this.disk.makeDirectory("/s");
     this.disk.syncDirectory("/");
-    const say = (message: string): number => this.said.push(message);
+    const say = (message: string): number => this.logged.push(message);
     this.log = { ...silentLogger, warn: say, info: say };
   }
 
@@ -149,20 +149,20 @@ describe("the v2 store", () => {
 
 describe(".snap files", () => {
   it("are written, listed newest first and read back", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     for (const [index, term] of [
       [300, 2],
       [20, 3],
       [100, 2],
     ] as const) {
-      bench.write(index, term);
+      fixture.write(index, term);
     }
-    assert.deepEqual(listSnapshots(bench.disk, "/s"), [
+    assert.deepEqual(listSnapshots(fixture.disk, "/s"), [
       "0000000000000003-0000000000000014.snap",
       "0000000000000002-000000000000012c.snap",
       "0000000000000002-0000000000000064.snap",
     ]);
-    const loaded = readSnapshot(bench.disk, "/s/0000000000000003-0000000000000014.snap");
+    const loaded = readSnapshot(fixture.disk, "/s/0000000000000003-0000000000000014.snap");
     assert.equal(loaded.index, 20);
     assert.equal(loaded.term, 3);
     assert.deepEqual(loaded.confState, confState);
@@ -182,46 +182,49 @@ describe(".snap files", () => {
   });
 
   it("fail startup if corrupted and recorded in the WAL, and are renamed otherwise", () => {
-    const bench = new Bench();
-    bench.write(5);
-    bench.write(9);
-    bench.disk.flipBit("/s/0000000000000002-0000000000000009.snap", 3000);
+    const fixture = new Fixture();
+    fixture.write(5);
+    fixture.write(9);
+    fixture.disk.flipBit("/s/0000000000000002-0000000000000009.snap", 3000);
     const recorded = [{ index: 5, term: 2 }];
     const known = [...recorded, { index: 9, term: 2 }];
     assert.throws(
-      () => checkSnapshots(bench.disk, bench.log, "/s", known),
+      () => checkSnapshots(fixture.disk, fixture.log, "/s", known),
       /^SnapError: snapshot file .*-0000000000000009\.snap at byte 9: the checksum .*; move the/,
     );
-    checkSnapshots(bench.disk, bench.log, "/s", recorded);
-    assert.deepEqual(bench.disk.list("/s"), [
+    checkSnapshots(fixture.disk, fixture.log, "/s", recorded);
+    assert.deepEqual(fixture.disk.list("/s"), [
       "0000000000000002-0000000000000005.snap",
       "0000000000000002-0000000000000009.snap.broken",
     ]);
-    checkSnapshots(bench.disk, bench.log, "/s", known);
+    checkSnapshots(fixture.disk, fixture.log, "/s", known);
   });
 
   it("are renamed if they are empty, which is logged", () => {
-    const bench = new Bench();
-    bench.write(5);
-    bench.disk.open("/s/0000000000000002-0000000000000009.snap", { mode: "create" }).close();
-    checkSnapshots(bench.disk, bench.log, "/s", []);
-    assert.deepEqual(listSnapshots(bench.disk, "/s"), ["0000000000000002-0000000000000005.snap"]);
-    assert.deepEqual(bench.said, ["failed to read a snap file", "renamed to a broken snap file"]);
+    const fixture = new Fixture();
+    fixture.write(5);
+    fixture.disk.open("/s/0000000000000002-0000000000000009.snap", { mode: "create" }).close();
+    checkSnapshots(fixture.disk, fixture.log, "/s", []);
+    assert.deepEqual(listSnapshots(fixture.disk, "/s"), ["0000000000000002-0000000000000005.snap"]);
+    assert.deepEqual(fixture.logged, [
+      "failed to read a snap file",
+      "renamed to a broken snap file",
+    ]);
   });
 
   it("are complete or absent after a crash at any call", () => {
     let complete = 0;
     for (let seed = 0; seed < 60; seed++) {
-      const bench = new Bench(seed);
-      bench.write(5);
-      bench.disk.dieAt(1 + (seed % 6));
+      const fixture = new Fixture(seed);
+      fixture.write(5);
+      fixture.disk.dieAt(1 + (seed % 6));
       try {
-        bench.write(9);
-        bench.world.runFor(seed / 20);
+        fixture.write(9);
+        fixture.world.runFor(seed / 20);
       } catch {}
-      bench.disk.crash();
-      const names = listSnapshots(bench.disk, "/s");
-      for (const name of names) readSnapshot(bench.disk, `/s/${name}`);
+      fixture.disk.crash();
+      const names = listSnapshots(fixture.disk, "/s");
+      for (const name of names) readSnapshot(fixture.disk, `/s/${name}`);
       assert.equal(names.at(-1), "0000000000000002-0000000000000005.snap");
       complete += names.length - 1;
     }
@@ -230,27 +233,28 @@ describe(".snap files", () => {
 
   for (const operation of ["open", "write", "rename", "syncDirectory"] as const) {
     it(`report a failing ${operation} and leave no incomplete file`, () => {
-      const bench = new Bench();
-      bench.disk.failAt(operation, 1, "ENOSPC");
-      assert.throws(() => bench.write(9), { code: "ENOSPC" });
-      assert.ok(!bench.disk.list("/s").some((name) => name.startsWith("tmp")));
-      for (const name of listSnapshots(bench.disk, "/s")) readSnapshot(bench.disk, `/s/${name}`);
+      const fixture = new Fixture();
+      fixture.disk.failAt(operation, 1, "ENOSPC");
+      assert.throws(() => fixture.write(9), { code: "ENOSPC" });
+      assert.ok(!fixture.disk.list("/s").some((name) => name.startsWith("tmp")));
+      for (const name of listSnapshots(fixture.disk, "/s"))
+        readSnapshot(fixture.disk, `/s/${name}`);
     });
   }
 
   it("are purged together with received databases, oldest first", () => {
-    const bench = new Bench();
+    const fixture = new Fixture();
     for (const index of [1, 2, 3, 4]) {
-      bench.write(index);
+      fixture.write(index);
       const name = `/s/000000000000000${index}.snap.db`;
-      bench.disk.open(name, { mode: "create" }).close();
+      fixture.disk.open(name, { mode: "create" }).close();
     }
-    const purge = purgeSnapshots(bench.disk, bench.log, "/s", 3);
+    const purge = purgeSnapshots(fixture.disk, fixture.log, "/s", 3);
     purge.step();
-    assert.equal(bench.disk.list("/s").length, 7, "one step removes one file");
+    assert.equal(fixture.disk.list("/s").length, 7, "one step removes one file");
     Job.finish(purge);
-    removeDatabasesBefore(bench.disk, bench.log, "/s", 4);
-    assert.deepEqual(bench.disk.list("/s"), [
+    removeDatabasesBefore(fixture.disk, fixture.log, "/s", 4);
+    assert.deepEqual(fixture.disk.list("/s"), [
       "0000000000000002-0000000000000002.snap",
       "0000000000000002-0000000000000003.snap",
       "0000000000000002-0000000000000004.snap",

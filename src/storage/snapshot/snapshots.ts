@@ -61,14 +61,14 @@ export function writeSnapshot(
     file.write(bytes, 0, (error) => {
       file.close();
       if (error !== null) fail(error);
-      else putInPlace(disk, directory, temporary, name, done, fail);
+      else renameIntoPlace(disk, directory, temporary, name, done, fail);
     });
   } catch (error) {
     fail(error as Error);
   }
 }
 
-function putInPlace(
+function renameIntoPlace(
   disk: Disk,
   directory: string,
   temporary: string,
@@ -115,14 +115,14 @@ export function checkSnapshots(
     } catch (error) {
       const isRecorded =
         index < (recorded[0]?.index ?? 0) ||
-        recorded.some((one) => one.index === index && one.term === term);
+        recorded.some((candidate) => candidate.index === index && candidate.term === term);
       if (isRecorded || !(error instanceof SnapError)) throw error;
-      setAside(disk, log, path, error);
+      markBroken(disk, log, path, error);
     }
   }
 }
 
-function setAside(disk: Disk, log: Logger, path: string, error: SnapError): void {
+function markBroken(disk: Disk, log: Logger, path: string, error: SnapError): void {
   log.warn("failed to read a snap file", { path, error });
   disk.rename(path, `${path}.broken`);
   log.warn("renamed to a broken snap file", { path: `${path}.broken` });
@@ -152,10 +152,10 @@ export function removeDatabasesBefore(
  * Returns a job that deletes all but the newest `maxCount` `.snap` files and received databases. It
  * deletes one file per step, because with `--snapshot-count=50` a thousand may be due together.
  */
-export function purgeSnapshots(disk: Disk, log: Logger, directory: string, countMax: number): Job {
+export function purgeSnapshots(disk: Disk, log: Logger, directory: string, maxCount: number): Job {
   const names = disk.list(directory);
-  const due = [(name: string) => parseSnapName(name) !== undefined, isDatabase].flatMap((isOne) =>
-    names.filter(isOne).slice(0, -countMax),
+  const due = [(name: string) => parseSnapName(name) !== undefined, isDatabase].flatMap((matches) =>
+    names.filter(matches).slice(0, -maxCount),
   );
   let at = 0;
   const step = (): boolean => {
@@ -270,7 +270,9 @@ function decode<T>(path: string, what: string, attempt: () => T): T {
  * none. @throws SnapError if the file is corrupted
  */
 export function readV2Dump(disk: Disk, directory: string, index: number): Uint8Array | undefined {
-  const name = listSnapshots(disk, directory).find((one) => parseSnapName(one)!.index === index);
+  const name = listSnapshots(disk, directory).find(
+    (candidate) => parseSnapName(candidate)!.index === index,
+  );
   if (name === undefined) return undefined;
   const { data } = readSnapshot(disk, `${directory}/${name}`);
   return data.length === 0 ? undefined : data;

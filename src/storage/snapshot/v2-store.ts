@@ -152,15 +152,15 @@ class V2Store {
   dump(): string {
     const count = this.#index;
     // The history is a ring buffer, so new events overwrite the oldest.
-    const places = new Array<string>(HISTORY_CAPACITY).fill("null");
+    const slots = new Array<string>(HISTORY_CAPACITY).fill("null");
     this.#events.forEach((event, at) => {
-      places[at % HISTORY_CAPACITY] = event;
+      slots[at % HISTORY_CAPACITY] = event;
     });
     const size = Math.min(count, HISTORY_CAPACITY);
     const back = count % HISTORY_CAPACITY;
     const front = size < HISTORY_CAPACITY ? 0 : back;
     const queue =
-      `{"Events":[${places.join()}],"Size":${size},"Front":${front},"Back":${back},` +
+      `{"Events":[${slots.join()}],"Size":${size},"Front":${front},"Back":${back},` +
       `"Capacity":${HISTORY_CAPACITY}}`;
     const start = Math.max(1, count - HISTORY_CAPACITY + 1);
     const history = `{"Queue":${queue},"StartIndex":${start},"LastIndex":${count}}`;

@@ -34,7 +34,7 @@ export interface WalContents {
   /** The contiguous entries after `base`. They own their data. */
   readonly entries: WalEntry[];
   /** The small entries among those omitted before `entries`, if `includeSmall` was set. */
-  readonly leftOut: readonly WalEntry[];
+  readonly omitted: readonly WalEntry[];
   /** The index of the last entry, or of the snapshot if none follow it. */
   readonly lastIndex: number;
   /** The size of all entries after the snapshot, including overwritten and omitted entries. */
@@ -53,24 +53,24 @@ export interface WalTail {
 }
 
 /** Controls which entries are loaded into memory. */
-export interface WalWish {
+export interface WalReadOptions {
   /** The backend has applied the entries up to this index, so they may be omitted. */
-  readonly storedIndex: number;
+  readonly appliedIndex: number;
   /** How many bytes of the newest applied entries to return anyway, for lagging followers. */
-  readonly storedBytes?: number | undefined;
+  readonly retainBytes?: number | undefined;
   /** Return small omitted entries in `omitted`. */
-  readonly withSmall?: boolean;
+  readonly includeSmall?: boolean;
 }
 
 /** The size limit for `includeSmall`. Conf changes and member attribute updates are smaller. */
-const SMALL_BYTES_MAX = 4096;
+const MAX_SMALL_ENTRY_BYTES = 4096;
 
 /**
  * The default for `retainBytes`. Loading everything is not an option, because 10,000 entries can
  * amount to gigabytes.
  */
-const STORED_BYTES = SEGMENT_BYTES;
-const EVERYTHING: WalWish = { storedIndex: 0 };
+const DEFAULT_RETAIN_BYTES = SEGMENT_BYTES;
+const READ_ALL: WalReadOptions = { appliedIndex: 0 };
 
 /** Size of the memory blocks that hold the data of small entries. */
 const CHUNK_BYTES = 256 * 1024;
@@ -89,9 +89,9 @@ export function readLog(
   disk: Disk,
   directory: string,
   from: WalSnapshot,
-  wish: WalWish = EVERYTHING,
+  readOptions: WalReadOptions = READ_ALL,
 ): ReadLog {
-  return Job.finish(readingLog(disk, directory, from, wish));
+  return Job.finish(readLogSteps(disk, directory, from, readOptions));
 }
 
 interface ReadLog {
@@ -100,16 +100,20 @@ interface ReadLog {
 }
 
 /** The incremental form of `readLog`. */
-export function* readingLog(
+export function* readLogSteps(
   disk: Disk,
   directory: string,
   from: WalSnapshot,
-  wish: WalWish = EVERYTHING,
+  readOptions: WalReadOptions = READ_ALL,
 ): Generator<undefined, ReadLog> {
   const segments = selectSegments(disk, directory, from.index);
-  const skipped = skippable(disk, directory, segments, wish);
+  const skipped = skippable(disk, directory, segments, readOptions);
   for (const count of skipped.count === 0 ? [0] : [skipped.count, 0]) {
-    const collector = new Collector(from, wish, count === 0 ? undefined : skipped.sizeBytes);
+    const collector = new ReplayCollector(
+      from,
+      readOptions,
+      count === 0 ? undefined : skipped.sizeBytes,
+    );
     const visit = (reader: SegmentReader): void => collector.add(reader);
     const tail = yield* readSegments(disk, directory, segments.slice(count), true, visit);
     if (collector.isSufficient) return { contents: collector.contents(directory), tail };
@@ -122,17 +126,17 @@ function skippable(
   disk: Disk,
   directory: string,
   segments: readonly SegmentName[],
-  { storedIndex, storedBytes = STORED_BYTES, withSmall = false }: WalWish,
+  { appliedIndex, retainBytes = DEFAULT_RETAIN_BYTES, includeSmall = false }: WalReadOptions,
 ): { readonly count: number; readonly sizeBytes: number } {
   let count = 0;
   let sizeBytes = 0;
-  if (withSmall) return { count, sizeBytes };
+  if (includeSmall) return { count, sizeBytes };
   const sizes = segments.map(({ name }) => sizeOf(disk, `${directory}/${name}`));
-  const last = segments.findLastIndex(({ firstIndex }) => firstIndex <= storedIndex);
-  let leftBytes = 0;
-  for (let at = 0; at < last; at++) leftBytes += sizes[at]!;
-  while (count < last && leftBytes - sizes[count]! >= storedBytes) {
-    leftBytes -= sizes[count]!;
+  const last = segments.findLastIndex(({ firstIndex }) => firstIndex <= appliedIndex);
+  let remainingBytes = 0;
+  for (let at = 0; at < last; at++) remainingBytes += sizes[at]!;
+  while (count < last && remainingBytes - sizes[count]! >= retainBytes) {
+    remainingBytes -= sizes[count]!;
     sizeBytes += sizes[count]!;
     count++;
   }
@@ -154,20 +158,23 @@ function sizeOf(disk: Disk, path: string): number {
  * versions could write an older record after the record of a leader's snapshot.
  */
 export function validSnapshots(disk: Disk, directory: string): WalSnapshot[] {
-  return Job.finish(findingSnapshots(disk, directory));
+  return Job.finish(validSnapshotsSteps(disk, directory));
 }
 
 /** The incremental form of `validSnapshots`. */
-function* findingSnapshots(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
-  return committed(yield* findingRecords(disk, directory));
+function* validSnapshotsSteps(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
+  return committed(yield* snapshotRecordsSteps(disk, directory));
 }
 
 /**
  * Like `validSnapshots`, but reads segments from the newest backward and stops once it has found
  * the newest committed snapshot.
  */
-export function* findingNewest(disk: Disk, directory: string): Generator<undefined, WalSnapshot[]> {
-  const segments = lastRun(listSegments(disk, directory));
+export function* newestSnapshotsSteps(
+  disk: Disk,
+  directory: string,
+): Generator<undefined, WalSnapshot[]> {
+  const segments = lastContiguousRun(listSegments(disk, directory));
   let found: RecordedSnapshots = { snapshots: [], commit: 0 };
   for (let at = segments.length - 1; at >= 0; at--) {
     const isLast = at === segments.length - 1;
@@ -195,11 +202,11 @@ interface RecordedSnapshots {
 }
 
 /** Finds all snapshots, in the order of their records, and the last commit index. */
-export function findingRecords(
+export function snapshotRecordsSteps(
   disk: Disk,
   directory: string,
 ): Generator<undefined, RecordedSnapshots> {
-  return recordsOf(disk, directory, lastRun(listSegments(disk, directory)), true);
+  return recordsOf(disk, directory, lastContiguousRun(listSegments(disk, directory)), true);
 }
 
 function* recordsOf(
@@ -241,7 +248,7 @@ export function metadataOf(disk: Disk, directory: string): Uint8Array | undefine
 }
 
 /** Drops older segments before a gap, which an interrupted purge can leave. */
-function lastRun(segments: readonly SegmentName[]): readonly SegmentName[] {
+function lastContiguousRun(segments: readonly SegmentName[]): readonly SegmentName[] {
   let start = segments.length - 1;
   while (start > 0 && segments[start - 1]!.sequence === segments[start]!.sequence - 1) start--;
   return segments.slice(Math.max(0, start));
@@ -288,10 +295,10 @@ function* readSegments(
 function checkOrder(reader: SegmentReader, number: number): void {
   const { type } = reader;
   if ((number === 0) !== (type === RecordType.Crc)) {
-    throw reader.damaged("missing or misplaced CRC record");
+    throw reader.corruptionError("missing or misplaced CRC record");
   }
   if ((number === 1) !== (type === RecordType.Metadata)) {
-    throw reader.damaged("missing or misplaced metadata record");
+    throw reader.corruptionError("missing or misplaced metadata record");
   }
 }
 
@@ -299,7 +306,7 @@ function visitChecked(reader: SegmentReader, visit: (reader: SegmentReader) => v
   try {
     visit(reader);
   } catch (error) {
-    if (error instanceof ProtoError) throw reader.damaged("a record is not valid protobuf");
+    if (error instanceof ProtoError) throw reader.corruptionError("a record is not valid protobuf");
     throw error;
   }
 }
@@ -339,18 +346,18 @@ class EntryFields {
   }
 }
 
-class Collector {
+class ReplayCollector {
   readonly #from: WalSnapshot;
-  readonly #storedIndex: number;
-  readonly #storedBytes: number;
+  readonly #appliedIndex: number;
+  readonly #retainBytes: number;
   /** True if applied entries can be skipped without copying them. */
-  readonly #keepsNone: boolean;
-  readonly #withSmall: boolean;
-  readonly #leftOut: WalEntry[] = [];
+  readonly #skipsApplied: boolean;
+  readonly #includeSmall: boolean;
+  readonly #omitted: WalEntry[] = [];
   #base: { readonly index: number; readonly term: number };
   #entries: WalEntry[] = [];
   /** The size of the retained entries and of all entries. */
-  #keptBytes = 0;
+  #retainedBytes = 0;
   #sizeBytes = 0;
   readonly #snapshots: WalSnapshot[] = [];
   readonly #entry = new EntryFields();
@@ -361,13 +368,13 @@ class Collector {
   #found = false;
 
   /** `skippedBytes` is the size of the skipped segments, if any were skipped. */
-  constructor(from: WalSnapshot, wish: WalWish, skippedBytes?: number) {
-    const { storedIndex, storedBytes = STORED_BYTES, withSmall = false } = wish;
-    this.#withSmall = withSmall;
+  constructor(from: WalSnapshot, readOptions: WalReadOptions, skippedBytes?: number) {
+    const { appliedIndex, retainBytes = DEFAULT_RETAIN_BYTES, includeSmall = false } = readOptions;
+    this.#includeSmall = includeSmall;
     this.#from = this.#base = from;
-    this.#storedIndex = storedIndex;
-    this.#storedBytes = storedBytes;
-    this.#keepsNone = storedBytes === 0 && !withSmall;
+    this.#appliedIndex = appliedIndex;
+    this.#retainBytes = retainBytes;
+    this.#skipsApplied = retainBytes === 0 && !includeSmall;
     if (skippedBytes === undefined) return;
     // The first entry read is below this index, so it becomes the base.
     this.#base = { index: Infinity, term: 0 };
@@ -378,7 +385,7 @@ class Collector {
 
   /** False if the skipped segments contain entries that the backend has not applied. */
   get isSufficient(): boolean {
-    return this.#base.index <= Math.max(this.#storedIndex, this.#from.index);
+    return this.#base.index <= Math.max(this.#appliedIndex, this.#from.index);
   }
 
   add(reader: SegmentReader): void {
@@ -398,7 +405,7 @@ class Collector {
       case RecordType.Crc:
         return;
       default:
-        throw reader.damaged(`unknown record type ${reader.type}`);
+        throw reader.corruptionError(`unknown record type ${reader.type}`);
     }
   }
 
@@ -406,15 +413,15 @@ class Collector {
     const metadata = this.#metadata;
     if (metadata === undefined) throw new WalError(directory, undefined, "it has no metadata");
     if (!this.#found) {
-      const what = `no snapshot record at index ${this.#from.index}`;
-      throw new WalError(directory, undefined, what);
+      const reason = `no snapshot record at index ${this.#from.index}`;
+      throw new WalError(directory, undefined, reason);
     }
     const hardState = this.#hardState;
     const { index, term } = this.#base;
     const lastIndex = index + this.#entries.length;
     if (hardState !== undefined && hardState.commit > lastIndex) {
-      const what = `commit index ${hardState.commit} is beyond the last entry ${lastIndex}`;
-      throw new WalError(directory, undefined, what);
+      const reason = `commit index ${hardState.commit} is beyond the last entry ${lastIndex}`;
+      throw new WalError(directory, undefined, reason);
     }
     return {
       metadata,
@@ -422,7 +429,7 @@ class Collector {
       base: { index, term },
       entries: this.#entries,
       lastIndex,
-      leftOut: this.#leftOut,
+      omitted: this.#omitted,
       sizeBytes: this.#sizeBytes,
       snapshots: this.#snapshots,
     };
@@ -431,7 +438,7 @@ class Collector {
   /** Adds an entry. If its index already exists, it overwrites that entry and all later entries. */
   #addEntry(reader: SegmentReader): void {
     const entry = this.#entry;
-    if (!entry.read(reader)) throw reader.damaged("malformed entry record");
+    if (!entry.read(reader)) throw reader.corruptionError("malformed entry record");
     const { term, index } = entry;
     const entries = this.#entries;
     const at = index - this.#base.index - 1;
@@ -440,63 +447,64 @@ class Collector {
       // the truncated entries, so a member can vote as if its log were older than what it has
       // acknowledged.)
       this.#truncate(0);
-      while ((this.#leftOut.at(-1)?.index ?? 0) >= index) this.#leftOut.pop();
+      while ((this.#omitted.at(-1)?.index ?? 0) >= index) this.#omitted.pop();
       this.#base = this.#from;
       if (index > this.#from.index) {
-        this.#passOver({ type: entry.type, term, index, data: this.#keep(reader.bytes) });
+        this.#omit({ type: entry.type, term, index, data: this.#copyData(reader.bytes) });
       }
       return;
     }
     if (at > entries.length) {
       const last = this.#base.index + entries.length;
-      throw reader.damaged(`entry ${index} follows entry ${last}`);
+      throw reader.corruptionError(`entry ${index} follows entry ${last}`);
     }
     // Do not compare with the snapshot's term, because this entry may be overwritten later in the
     // WAL.
     const previousTerm = at === 0 ? 0 : entries[at - 1]!.term;
-    if (term < previousTerm) throw reader.damaged(`entry ${index} regresses to term ${term}`);
+    if (term < previousTerm)
+      throw reader.corruptionError(`entry ${index} regresses to term ${term}`);
     this.#truncate(at);
-    if (at === 0 && this.#keepsNone && index <= this.#storedIndex) {
+    if (at === 0 && this.#skipsApplied && index <= this.#appliedIndex) {
       this.#base = { index, term };
       this.#sizeBytes += entry.dataEnd - entry.dataStart;
       return;
     }
-    const data = this.#keep(reader.bytes);
+    const data = this.#copyData(reader.bytes);
     entries.push({ type: entry.type, term, index, data });
-    this.#keptBytes += data.length;
+    this.#retainedBytes += data.length;
     this.#sizeBytes += data.length;
-    if (this.#keptBytes > 2 * this.#storedBytes) this.#leaveOut();
+    if (this.#retainedBytes > 2 * this.#retainBytes) this.#omitApplied();
   }
 
   #truncate(count: number): void {
     const entries = this.#entries;
-    for (let at = count; at < entries.length; at++) this.#keptBytes -= entries[at]!.data.length;
+    for (let at = count; at < entries.length; at++) this.#retainedBytes -= entries[at]!.data.length;
     entries.length = count;
   }
 
   /** Drops the oldest applied entries, down to the retention limit. */
-  #leaveOut(): void {
+  #omitApplied(): void {
     const entries = this.#entries;
     let count = 0;
     while (
-      this.#keptBytes > this.#storedBytes &&
+      this.#retainedBytes > this.#retainBytes &&
       count < entries.length - 1 &&
-      entries[count]!.index <= this.#storedIndex
+      entries[count]!.index <= this.#appliedIndex
     ) {
       const entry = entries[count++]!;
-      this.#keptBytes -= entry.data.length;
-      this.#passOver(entry);
+      this.#retainedBytes -= entry.data.length;
+      this.#omit(entry);
     }
     if (count > 0) this.#entries = entries.slice(count);
   }
 
-  #passOver(entry: WalEntry): void {
+  #omit(entry: WalEntry): void {
     this.#base = entry;
-    if (this.#withSmall && entry.data.length <= SMALL_BYTES_MAX) this.#leftOut.push(entry);
+    if (this.#includeSmall && entry.data.length <= MAX_SMALL_ENTRY_BYTES) this.#omitted.push(entry);
   }
 
   /** Copies the current entry's data out of the read buffer. Small entries share a chunk. */
-  #keep(bytes: Uint8Array): Uint8Array {
+  #copyData(bytes: Uint8Array): Uint8Array {
     const { dataStart, dataEnd } = this.#entry;
     const length = dataEnd - dataStart;
     if (length > CHUNK_BYTES / 8) return bytes.slice(dataStart, dataEnd);
@@ -513,7 +521,7 @@ class Collector {
     const metadata = reader.bytes.slice(reader.dataStart, reader.dataEnd);
     const known = this.#metadata;
     if (known !== undefined && !equal(known, metadata)) {
-      throw reader.damaged("metadata differs from the previous segment's");
+      throw reader.corruptionError("metadata differs from the previous segment's");
     }
     this.#metadata = metadata;
   }
@@ -523,7 +531,9 @@ class Collector {
     const { index, term } = this.#from;
     if (snapshot.index === index) {
       if (snapshot.term !== term) {
-        throw reader.damaged(`snapshot ${index} has term ${snapshot.term}, expected ${term}`);
+        throw reader.corruptionError(
+          `snapshot ${index} has term ${snapshot.term}, expected ${term}`,
+        );
       }
       this.#found = true;
     }
@@ -537,17 +547,17 @@ class Collector {
 function decodeState(reader: SegmentReader): HardState {
   const { bytes, dataStart, dataEnd } = reader;
   const state: HardState = { term: 0, vote: 0n, commit: 0 };
-  if (bytes[dataStart] !== 0x08) throw reader.damaged("malformed hard state record");
+  if (bytes[dataStart] !== 0x08) throw reader.corruptionError("malformed hard state record");
   const fields = new Reader(bytes, dataStart, dataEnd);
   while (fields.at < fields.end) {
     const tag = fields.tag();
     if (tag === 0x08) state.term = fields.uint64();
     else if (tag === 0x10) state.vote = fields.bigUint64();
     else if (tag === 0x18) state.commit = fields.uint64();
-    else throw reader.damaged("malformed hard state record");
+    else throw reader.corruptionError("malformed hard state record");
   }
   if (!Number.isSafeInteger(state.term) || !Number.isSafeInteger(state.commit)) {
-    throw reader.damaged("hard state is out of range");
+    throw reader.corruptionError("hard state is out of range");
   }
   return state;
 }
@@ -575,7 +585,7 @@ const SECTOR_BYTES = 512;
 /** Size of the read-ahead window; a larger record grows it. */
 const WINDOW_BYTES = 1024 * 1024;
 /** The maximum size of a record header: type, CRC and data length, with their tags. */
-const HEADER_BYTES_MAX = 2 + 6 + 6;
+const MAX_HEADER_BYTES = 2 + 6 + 6;
 const PADDED = 0x80;
 
 interface SegmentReaderOptions {
@@ -632,17 +642,18 @@ export class SegmentReader {
     const length = this.#lengthAt(word);
     if (length === 0) return this.#zeroWord(start);
     const end = start + FRAME_BYTES + length;
-    if (length < 0 || end > this.#sizeBytes) return this.#judge(start, length);
+    if (length < 0 || end > this.#sizeBytes) return this.#classifyInvalid(start, length);
     const at = this.#load(start + FRAME_BYTES, length);
-    if (!this.#parse(at, at + length) || !this.#checksum()) return this.#judge(start, length);
+    if (!this.#parse(at, at + length) || !this.#checksum())
+      return this.#classifyInvalid(start, length);
     // The end of the file may cut off the padding.
     this.offset = Math.min(end + (-length & 7), this.#sizeBytes);
     return "record";
   }
 
   /** Creates a WalError for the current record. */
-  damaged(what: string): WalError {
-    return new WalError(this.#file.path, this.recordOffset, what);
+  corruptionError(reason: string): WalError {
+    return new WalError(this.#file.path, this.recordOffset, reason);
   }
 
   /** Decodes the length word at `at`. Returns -1 if it is malformed. */
@@ -704,24 +715,24 @@ export class SegmentReader {
   #zeroWord(start: number): "end" {
     const sectorEnd = Math.min(this.#sizeBytes, start - (start % SECTOR_BYTES) + SECTOR_BYTES);
     if (this.#isZero(start, sectorEnd)) return "end";
-    throw this.damaged("zero record length followed by data");
+    throw this.corruptionError("zero record length followed by data");
   }
 
   /** Classifies an invalid record: returns "torn", or throws if it is corrupted. */
-  #judge(start: number, length: number): "torn" {
+  #classifyInvalid(start: number, length: number): "torn" {
     const bodyAt = start + FRAME_BYTES;
     const end = bodyAt + Math.max(0, length);
     // Only zeros follow, so nothing can be lost.
     if (this.#isZero(bodyAt, this.#sizeBytes))
       return this.#torn("trailing garbage after the last record");
-    if (length < 0) throw this.damaged("invalid record length");
+    if (length < 0) throw this.corruptionError("invalid record length");
     const sectorEnd = start - (start % SECTOR_BYTES) + SECTOR_BYTES;
-    const headerEnd = Math.min(bodyAt + HEADER_BYTES_MAX, end);
+    const headerEnd = Math.min(bodyAt + MAX_HEADER_BYTES, end);
     const nextEnd = Math.min(end, sectorEnd + SECTOR_BYTES, this.#sizeBytes);
     const lost = headerEnd > sectorEnd && this.#isZero(sectorEnd, nextEnd);
     if (lost) return this.#torn("partially written record");
     if (!this.#headerAgrees(bodyAt, length)) {
-      throw this.damaged("record header does not match its length");
+      throw this.corruptionError("record header does not match its length");
     }
     if (end > this.#sizeBytes) return this.#torn("truncated record");
     for (let at = bodyAt; at < end; ) {
@@ -729,19 +740,19 @@ export class SegmentReader {
       if (this.#isZero(at, next)) return this.#torn("partially written record");
       at = next;
     }
-    throw this.damaged("record checksum mismatch");
+    throw this.corruptionError("record checksum mismatch");
   }
 
   #headerAgrees(bodyAt: number, length: number): boolean {
-    const headerBytes = Math.min(HEADER_BYTES_MAX, length);
+    const headerBytes = Math.min(MAX_HEADER_BYTES, length);
     // The file ends inside the header, so there is nothing to compare.
     if (bodyAt + headerBytes > this.#sizeBytes) return true;
     const at = this.#load(bodyAt, headerBytes);
     return this.#parse(at, at + length);
   }
 
-  #torn(what: string): "torn" {
-    if (!this.#isLast) throw this.damaged(`${what} in a segment that is not the last`);
+  #torn(reason: string): "torn" {
+    if (!this.#isLast) throw this.corruptionError(`${reason} in a segment that is not the last`);
     return "torn";
   }
 

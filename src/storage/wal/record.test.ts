@@ -70,7 +70,7 @@ describe("RecordEncoder", () => {
       (entries, crc) => {
         const encoder = new RecordEncoder(crc);
         encoder.addCrc();
-        for (const one of entries) encoder.addEntry(one);
+        for (const entry of entries) encoder.addEntry(entry);
         const [first, ...records] = readBack(encoder.view());
         assert.equal(first!.type, RecordType.Crc);
         assert.deepEqual(

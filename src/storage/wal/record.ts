@@ -41,20 +41,20 @@ export interface WalEntry {
 
 export const FRAME_BYTES = 8;
 const PADDED = 0x80;
-const CRC_BYTES_MAX = 5;
+const MAX_CRC_BYTES = 5;
 /** CRCs from this value upward (15 in 16) need a full five-byte varint. */
-const CRC_LONG = 0x1000_0000;
+const MIN_FIVE_BYTE_CRC = 0x1000_0000;
 /** An upper bound on a record's size, excluding its payload. */
-const OVERHEAD_BYTES_MAX = 80;
+const MAX_OVERHEAD_BYTES = 80;
 
 /** Fits a typical batch. Larger batches use a pooled buffer. */
 const BUFFER_BYTES = 256 * 1024;
-const largerBuffers = new BufferPool();
+const bufferPool = new BufferPool();
 
 /** Encodes a batch of records for a single write. Call `reset` to reuse the buffer. */
 export class RecordEncoder {
-  readonly #usual = new Uint8Array(BUFFER_BYTES);
-  #bytes: Uint8Array = this.#usual;
+  readonly #defaultBuffer = new Uint8Array(BUFFER_BYTES);
+  #bytes: Uint8Array = this.#defaultBuffer;
   #length = 0;
   /** Running checksum over the data of all records so far. */
   crc: number;
@@ -74,15 +74,15 @@ export class RecordEncoder {
 
   reset(): void {
     this.#length = 0;
-    if (this.#bytes !== this.#usual) largerBuffers.release(this.#bytes);
-    this.#bytes = this.#usual;
+    if (this.#bytes !== this.#defaultBuffer) bufferPool.release(this.#bytes);
+    this.#bytes = this.#defaultBuffer;
   }
 
   /** Reserves space for a whole batch up front, to avoid repeated copying as the buffer grows. */
-  expect(entries: readonly WalEntry[]): void {
+  reserveFor(entries: readonly WalEntry[]): void {
     let size = 0;
     for (let at = 0; at < entries.length; at++)
-      size += entries[at]!.data.length + OVERHEAD_BYTES_MAX;
+      size += entries[at]!.data.length + MAX_OVERHEAD_BYTES;
     this.#reserve(size);
   }
 
@@ -152,9 +152,9 @@ export class RecordEncoder {
   }
 
   #reserve(dataLength: number): void {
-    const needed = this.#length + dataLength + OVERHEAD_BYTES_MAX;
+    const needed = this.#length + dataLength + MAX_OVERHEAD_BYTES;
     if (needed <= this.#bytes.length) return;
-    this.#bytes = largerBuffers.grow(this.#bytes, this.#length, needed);
+    this.#bytes = bufferPool.grow(this.#bytes, this.#length, needed);
   }
 
   /** Writes the record header, leaving five bytes for the CRC. Returns the offset of the data. */
@@ -164,7 +164,7 @@ export class RecordEncoder {
     bytes[at] = 0x08;
     bytes[at + 1] = type;
     bytes[at + 2] = 0x10;
-    at += 3 + CRC_BYTES_MAX;
+    at += 3 + MAX_CRC_BYTES;
     bytes[at] = 0x1a;
     return writeUint32(bytes, at + 1, dataLength);
   }
@@ -174,13 +174,13 @@ export class RecordEncoder {
     const crc = crc32c(bytes, dataAt, end, this.crc);
     this.crc = crc;
     const crcAt = this.#length + FRAME_BYTES + 3;
-    const behind = writeUint32(bytes, crcAt, crc);
-    if (crc >= CRC_LONG) {
+    const crcEnd = writeUint32(bytes, crcAt, crc);
+    if (crc >= MIN_FIVE_BYTE_CRC) {
       this.#seal(end);
       return;
     }
-    bytes.copyWithin(behind, crcAt + CRC_BYTES_MAX, end);
-    this.#seal(end - (crcAt + CRC_BYTES_MAX - behind));
+    bytes.copyWithin(crcEnd, crcAt + MAX_CRC_BYTES, end);
+    this.#seal(end - (crcAt + MAX_CRC_BYTES - crcEnd));
   }
 
   /** Pads the record that ends at `end` and writes its length word. */

@@ -27,7 +27,7 @@ const SPARSE_BYTES = 1024 * 1024;
  * The name of a recycled segment while it is being zeroed. It must not be 0.tmp, because etcd would
  * use that file without zeroing it and later read the stale records.
  */
-const REUSED_NAME = "reused.tmp";
+const RECYCLED_NAME = "reused.tmp";
 
 export class SegmentFiles {
   readonly #disk: Disk;
@@ -44,14 +44,14 @@ export class SegmentFiles {
   #isSparse = true;
   /** The next segment is prepared when the offset reaches this value. */
   #prepareAt: number;
-  #next: NextSegment | undefined;
+  #next: SegmentPreallocator | undefined;
   /** Segments before the segment that contains this index can be purged. */
   #releasedIndex = 0;
   /** The number of segments that `purge` retains. */
-  #segmentsMax = Number.POSITIVE_INFINITY;
+  #maxSegments = Number.POSITIVE_INFINITY;
   #isPurging = false;
   /** True if a segment has been recycled since the last `purge`. */
-  #isReusing = false;
+  #hasRecycled = false;
 
   constructor(options: WalOptions, tail: WalTail) {
     this.#disk = options.disk;
@@ -76,27 +76,27 @@ export class SegmentFiles {
     this.#offset += writtenBytes;
     if (this.#offset >= this.#segmentBytes || (this.#isSparse && this.#next?.isFilled)) return true;
     if (this.#next === undefined && this.#offset >= this.#prepareAt) {
-      if (this.#isFirstFree) this.#reuseFirst();
+      if (this.#canPurgeOldest) this.#recycleOldest();
       else {
         this.#next = this.#newSegment();
         this.#next.prepare();
       }
     }
     if (this.#next !== undefined) {
-      const share = (this.#offset - this.#prepareAt) / (this.#segmentBytes - this.#prepareAt);
-      this.#next.dueShare = AHEAD_FACTOR * share;
+      const progress = (this.#offset - this.#prepareAt) / (this.#segmentBytes - this.#prepareAt);
+      this.#next.targetProgress = AHEAD_FACTOR * progress;
     }
     return false;
   }
 
   /** Recycles the oldest segment as the next segment. */
-  #reuseFirst(): void {
-    const next = this.#newSegment(REUSED_NAME);
+  #recycleOldest(): void {
+    const next = this.#newSegment(RECYCLED_NAME);
     this.#next = next;
     try {
       this.#disk.rename(`${this.#directory}/${this.#segments[0]!.name}`, next.path);
       this.#segments.shift();
-      this.#isPurging = this.#isReusing = true;
+      this.#isPurging = this.#hasRecycled = true;
       // Do not zero the file until the rename is durable, because a crash could restore the old
       // name.
       this.#disk.syncDirectory(this.#directory, (error) => {
@@ -153,21 +153,21 @@ export class SegmentFiles {
    * Deletes the oldest released segments until `maxSegments` remain. Skipped if a segment was
    * recycled since the last call, because a busy WAL will recycle the others too.
    */
-  purge(segmentsMax: number): void {
-    this.#segmentsMax = Math.max(1, segmentsMax);
-    if (this.#isReusing) this.#isReusing = false;
+  purge(maxSegments: number): void {
+    this.#maxSegments = Math.max(1, maxSegments);
+    if (this.#hasRecycled) this.#hasRecycled = false;
     else this.#purge();
   }
 
   /** True if the first segment may be removed. */
-  get #isFirstFree(): boolean {
-    if (this.#isPurging || this.#segments.length <= this.#segmentsMax) return false;
+  get #canPurgeOldest(): boolean {
+    if (this.#isPurging || this.#segments.length <= this.#maxSegments) return false;
     // The first segment is still needed if the second one begins at or after the index.
     return this.#segments[1]!.firstIndex < this.#releasedIndex;
   }
 
   #purge(): void {
-    if (!this.#isFirstFree) return;
+    if (!this.#canPurgeOldest) return;
     const path = `${this.#directory}/${this.#segments.shift()!.name}`;
     this.#isPurging = true;
     try {
@@ -204,8 +204,8 @@ export class SegmentFiles {
     return file;
   }
 
-  #newSegment(name = `${this.#segments.length % 2}.tmp`): NextSegment {
-    return new NextSegment({
+  #newSegment(name = `${this.#segments.length % 2}.tmp`): SegmentPreallocator {
+    return new SegmentPreallocator({
       disk: this.#disk,
       clock: this.#clock,
       log: this.#log,
@@ -253,26 +253,26 @@ export class SegmentFiles {
 // If the segment is needed before it is filled, the rest stays sparse. Writing 64 MB of zeros takes
 // a second, or more than 30 s on a busy disk, which would delay installing a leader's snapshot.
 
-const PIECE_BYTES = 256 * 1024;
-const LATE_PIECE_BYTES = 1024 * 1024;
+const CHUNK_BYTES = 256 * 1024;
+const CATCH_UP_CHUNK_BYTES = 1024 * 1024;
 /** The pause between chunks. At this pace, 64 MB takes about a second. */
 const PAUSE_MS = 4;
 
-const zeros = new Uint8Array(LATE_PIECE_BYTES);
+const zeros = new Uint8Array(CATCH_UP_CHUNK_BYTES);
 
 type Taker = (error: Error | null, file: File | undefined, isFilled: boolean) => void;
 
-class NextSegment {
+class SegmentPreallocator {
   readonly path: string;
   /** The fraction that should have been filled by now. */
-  dueShare = 0;
+  targetProgress = 0;
   readonly #disk: Disk;
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #durable: boolean;
   #sizeBytes: number;
   #file: File | undefined;
-  #isReused = false;
+  #isRecycled = false;
   #filledBytes = 0;
   /** The size of the write in flight, or 0. */
   #writingBytes = 0;
@@ -307,7 +307,7 @@ class NextSegment {
   prepare(exists = false): void {
     if (this.#file !== undefined || this.#isClosed) return;
     try {
-      if (exists) this.#reuse();
+      if (exists) this.#recycle();
       else this.#create();
       this.#step();
     } catch (error) {
@@ -342,7 +342,7 @@ class NextSegment {
     return this.#file;
   }
 
-  #reuse(): void {
+  #recycle(): void {
     this.#file = this.#disk.open(this.path, { mode: "write", durable: this.#durable });
     // An operator may have archived the segment with a hard link, or may still be copying it.
     if (this.#file.linkCount() > 1 || this.#file.isOpenElsewhere()) {
@@ -350,7 +350,7 @@ class NextSegment {
       this.#create();
       return;
     }
-    this.#isReused = true;
+    this.#isRecycled = true;
     // A segment can exceed the nominal size by its last write.
     this.#sizeBytes = Math.max(this.#sizeBytes, this.#file.sizeBytes());
   }
@@ -358,19 +358,19 @@ class NextSegment {
   readonly #step = (): void => {
     const rest = this.#sizeBytes - this.#filledBytes;
     if (rest === 0) return;
-    this.#writingBytes = Math.min(rest, this.#isLate ? LATE_PIECE_BYTES : PIECE_BYTES);
+    this.#writingBytes = Math.min(rest, this.#isBehind ? CATCH_UP_CHUNK_BYTES : CHUNK_BYTES);
     this.#file!.write(zeros.subarray(0, this.#writingBytes), this.#filledBytes, this.#onWritten);
   };
 
-  get #isLate(): boolean {
-    return this.#filledBytes < this.dueShare * this.#sizeBytes;
+  get #isBehind(): boolean {
+    return this.#filledBytes < this.targetProgress * this.#sizeBytes;
   }
 
   #handOver(): void {
     const { isFilled } = this;
     let file = this.#file!;
     try {
-      if (!isFilled && this.#isReused) {
+      if (!isFilled && this.#isRecycled) {
         // The unzeroed part still holds stale records, which could reappear after a crash.
         file.close();
         file = this.#create();
@@ -400,7 +400,7 @@ class NextSegment {
     }
     this.#filledBytes += writtenBytes;
     if (this.#taker !== undefined) this.#handOver();
-    else if (this.#isLate) this.#step();
+    else if (this.#isBehind) this.#step();
     else this.#pause = this.#clock.after(PAUSE_MS, this.#step);
   };
 

@@ -2,7 +2,7 @@
 // numbers in a directory are contiguous, because segments are purged oldest first.
 
 import type { Disk } from "../../io/io.ts";
-import { DamagedError } from "../damaged-error.ts";
+import { UnusableDataError } from "../unusable-data-error.ts";
 
 /** etcd's segment size. The WAL rotates after the write that reaches it. */
 export const SEGMENT_BYTES = 64_000_000;
@@ -68,14 +68,14 @@ export function selectSegments(disk: Disk, directory: string, index: number): Se
 }
 
 /** Thrown for a corrupted WAL, which prevents the member from starting. */
-export class WalError extends DamagedError {
+export class WalError extends UnusableDataError {
   override readonly name: string = "WalError";
   readonly path: string;
   readonly offset: number | undefined;
 
-  constructor(path: string, offset: number | undefined, what: string) {
+  constructor(path: string, offset: number | undefined, reason: string) {
     const where = offset === undefined ? path : `${path} at byte ${offset}`;
-    super(`write-ahead log ${where}: ${what}`);
+    super(`write-ahead log ${where}: ${reason}`);
     this.path = path;
     this.offset = offset;
   }

@@ -20,7 +20,7 @@ const confState: ConfState = {
   autoLeave: false,
 };
 
-class Bench {
+class Fixture {
   readonly world = new SimWorld(1);
   readonly machine = this.world.machine(1n);
   readonly disk: SimDisk = this.machine.disk;
@@ -80,43 +80,43 @@ const state = (term: number, commit: number): HardState => ({ term, vote: 1n, co
 
 describe("Wal", () => {
   it("initially contains only its metadata", () => {
-    const bench = new Bench();
-    assert.equal(hasWal(bench.disk, "/m/wal"), false);
-    bench.create().close();
-    assert.equal(hasWal(bench.disk, "/m/wal"), true);
-    assert.deepEqual(bench.disk.list("/m"), ["wal"]);
-    assert.deepEqual(bench.disk.list("/m/wal"), ["0000000000000000-0000000000000000.wal"]);
-    const { wal, contents } = bench.open();
+    const fixture = new Fixture();
+    assert.equal(hasWal(fixture.disk, "/m/wal"), false);
+    fixture.create().close();
+    assert.equal(hasWal(fixture.disk, "/m/wal"), true);
+    assert.deepEqual(fixture.disk.list("/m"), ["wal"]);
+    assert.deepEqual(fixture.disk.list("/m/wal"), ["0000000000000000-0000000000000000.wal"]);
+    const { wal, contents } = fixture.open();
     assert.deepEqual(contents.metadata, METADATA);
     assert.deepEqual(contents.entries, []);
     assert.equal(contents.hardState, undefined);
-    assert.deepEqual(validSnapshots(bench.disk, "/m/wal"), [NO_SNAPSHOT]);
+    assert.deepEqual(validSnapshots(fixture.disk, "/m/wal"), [NO_SNAPSHOT]);
     wal.close();
   });
 
   it("can be created in the root of a volume, which cannot be removed or replaced", () => {
-    const bench = new Bench();
-    bench.disk.makeDirectory("/m/wal/lost+found");
-    const { remove, rename } = bench.disk;
+    const fixture = new Fixture();
+    fixture.disk.makeDirectory("/m/wal/lost+found");
+    const { remove, rename } = fixture.disk;
     const check = (...paths: string[]): void => assert.ok(!paths.includes("/m/wal"), "EBUSY");
-    bench.disk.remove = (path) => [check(path), remove.call(bench.disk, path)];
-    bench.disk.rename = (from, to) => [check(from, to), rename.call(bench.disk, from, to)];
-    bench.create().close();
-    bench.open().wal.close();
-    assert.equal(bench.disk.list("/m/wal").at(-1), "lost+found");
+    fixture.disk.remove = (path) => [check(path), remove.call(fixture.disk, path)];
+    fixture.disk.rename = (from, to) => [check(from, to), rename.call(fixture.disk, from, to)];
+    fixture.create().close();
+    fixture.open().wal.close();
+    assert.equal(fixture.disk.list("/m/wal").at(-1), "lost+found");
   });
 
   it("returns the appended entries across reopens", () => {
-    const bench = new Bench(1_000_000);
-    let wal = bench.create();
-    bench.append(wal, [entry(1), entry(2, 1, 0)], state(1, 0));
+    const fixture = new Fixture(1_000_000);
+    let wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2, 1, 0)], state(1, 0));
     assert.equal(wal.lastIndex, 2);
     wal.close();
-    wal = bench.open().wal;
+    wal = fixture.open().wal;
     assert.equal(wal.lastIndex, 2);
-    bench.append(wal, [{ ...entry(3, 2), type: 1 }, entry(4, 2, 5000)], state(2, 2));
+    fixture.append(wal, [{ ...entry(3, 2), type: 1 }, entry(4, 2, 5000)], state(2, 2));
     wal.close();
-    const { contents } = bench.open();
+    const { contents } = fixture.open();
     assert.deepEqual(contents.entries, [
       entry(1),
       entry(2, 1, 0),
@@ -127,62 +127,62 @@ describe("Wal", () => {
   });
 
   it("overwrites entries that are appended again with the same index", () => {
-    const bench = new Bench(1_000_000);
-    const wal = bench.create();
-    bench.append(wal, [entry(1), entry(2), entry(3)]);
-    bench.append(wal, [entry(2, 2)]);
+    const fixture = new Fixture(1_000_000);
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2), entry(3)]);
+    fixture.append(wal, [entry(2, 2)]);
     assert.equal(wal.lastIndex, 2);
-    bench.append(wal, [entry(3, 3)]);
-    assert.deepEqual(bench.contents().entries, [entry(1), entry(2, 2), entry(3, 3)]);
+    fixture.append(wal, [entry(3, 3)]);
+    assert.deepEqual(fixture.contents().entries, [entry(1), entry(2, 2), entry(3, 3)]);
   });
 
   it("buffers a commit-only hard state until the next write or close", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    bench.append(wal, [entry(1)], state(1, 0));
-    const written = bench.disk.calls.write;
-    bench.append(wal, [], state(1, 1), false);
-    assert.equal(bench.disk.calls.write, written);
-    assert.deepEqual(bench.contents().hardState, state(1, 0));
-    bench.append(wal, [entry(2)]);
-    assert.equal(bench.disk.calls.write, written + 1);
-    assert.deepEqual(bench.contents().hardState, state(1, 1));
-    bench.append(wal, [], state(1, 2), false);
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1)], state(1, 0));
+    const written = fixture.disk.calls.write;
+    fixture.append(wal, [], state(1, 1), false);
+    assert.equal(fixture.disk.calls.write, written);
+    assert.deepEqual(fixture.contents().hardState, state(1, 0));
+    fixture.append(wal, [entry(2)]);
+    assert.equal(fixture.disk.calls.write, written + 1);
+    assert.deepEqual(fixture.contents().hardState, state(1, 1));
+    fixture.append(wal, [], state(1, 2), false);
     wal.close();
-    assert.deepEqual(bench.contents().hardState, state(1, 2));
+    assert.deepEqual(fixture.contents().hardState, state(1, 2));
   });
 
   it("can be closed even if the disk is too full for the commit index", () => {
     for (const call of ["write", "sync"] as const) {
-      const bench = new Bench();
-      const wal = bench.create();
-      bench.append(wal, [entry(1)], state(1, 0));
-      bench.append(wal, [], state(1, 1), false);
-      bench.disk.failAt(call, 1, "ENOSPC");
+      const fixture = new Fixture();
+      const wal = fixture.create();
+      fixture.append(wal, [entry(1)], state(1, 0));
+      fixture.append(wal, [], state(1, 1), false);
+      fixture.disk.failAt(call, 1, "ENOSPC");
       wal.close();
-      assert.deepEqual(bench.warnings, ["failed to save the commit index at shutdown"]);
-      assert.equal(bench.open().contents.entries.length, 1);
+      assert.deepEqual(fixture.warnings, ["failed to save the commit index at shutdown"]);
+      assert.equal(fixture.open().contents.entries.length, 1);
     }
   });
 
   it("writes a term or vote change immediately, and a batch in one write", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    const written = bench.disk.calls.write;
-    bench.append(wal, [], state(1, 0), true);
-    assert.deepEqual(bench.contents().hardState, state(1, 0));
-    bench.append(wal, [entry(1), entry(2), entry(3)], state(1, 1));
-    assert.equal(bench.disk.calls.write, written + 2);
-    assert.equal(bench.disk.calls.sync, 2, "an O_DSYNC file is synced only when it is opened");
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    const written = fixture.disk.calls.write;
+    fixture.append(wal, [], state(1, 0), true);
+    assert.deepEqual(fixture.contents().hardState, state(1, 0));
+    fixture.append(wal, [entry(1), entry(2), entry(3)], state(1, 1));
+    assert.equal(fixture.disk.calls.write, written + 2);
+    assert.equal(fixture.disk.calls.sync, 2, "an O_DSYNC file is synced only when it is opened");
   });
 
   it("rotates to the next segment when one is full", () => {
-    const bench = new Bench(4096);
-    const wal = bench.create();
+    const fixture = new Fixture(4096);
+    const wal = fixture.create();
     for (let index = 1; index <= 40; index++) {
-      bench.append(wal, [entry(index, 1, 500)], state(1, index - 1));
+      fixture.append(wal, [entry(index, 1, 500)], state(1, index - 1));
     }
-    const names = bench.disk.list("/m/wal").filter((name) => name.endsWith(".wal"));
+    const names = fixture.disk.list("/m/wal").filter((name) => name.endsWith(".wal"));
     assert.deepEqual(names.slice(0, 3), [
       "0000000000000000-0000000000000000.wal",
       // The first segment is sparse, so the WAL rotates once a quarter of it is used and the next
@@ -190,78 +190,78 @@ describe("Wal", () => {
       "0000000000000001-0000000000000004.wal",
       "0000000000000002-000000000000000c.wal",
     ]);
-    assert.equal(bench.contents().entries.length, 40);
-    assert.deepEqual(bench.contents().hardState, state(1, 39));
+    assert.equal(fixture.contents().entries.length, 40);
+    assert.deepEqual(fixture.contents().hardState, state(1, 39));
     wal.close();
-    assert.ok(!bench.disk.list("/m/wal").some((name) => name.endsWith(".tmp")));
-    const { wal: again, contents } = bench.open();
+    assert.ok(!fixture.disk.list("/m/wal").some((name) => name.endsWith(".tmp")));
+    const { wal: again, contents } = fixture.open();
     assert.equal(contents.entries.length, 40);
-    bench.append(again, [entry(41, 2)]);
-    assert.equal(bench.contents().entries.at(-1)!.term, 2);
+    fixture.append(again, [entry(41, 2)]);
+    assert.equal(fixture.contents().entries.at(-1)!.term, 2);
   });
 
   it("rotates out of a sparse segment after 1 MiB, even after a restart", () => {
     const megabyte = 1024 * 1024;
-    const bench = new Bench(16 * megabyte);
+    const fixture = new Fixture(16 * megabyte);
     const segments = (): number => {
-      return bench.disk.list("/m/wal").filter((name) => name.endsWith(".wal")).length;
+      return fixture.disk.list("/m/wal").filter((name) => name.endsWith(".wal")).length;
     };
-    let wal = bench.create();
+    let wal = fixture.create();
     let index = 0;
     for (const expected of [2, 3]) {
-      bench.append(wal, [entry(++index, 1, megabyte / 2)]);
+      fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
       assert.equal(segments(), expected - 1);
-      bench.append(wal, [entry(++index, 1, megabyte / 2)]);
-      bench.rest();
-      bench.append(wal, [entry(++index)]);
+      fixture.append(wal, [entry(++index, 1, megabyte / 2)]);
+      fixture.rest();
+      fixture.append(wal, [entry(++index)]);
       assert.equal(segments(), expected);
       // A preallocated segment is used in full.
-      for (let at = 0; at < 3; at++) bench.append(wal, [entry(++index, 1, megabyte)]);
-      bench.rest();
-      bench.append(wal, [entry(++index)]);
+      for (let at = 0; at < 3; at++) fixture.append(wal, [entry(++index, 1, megabyte)]);
+      fixture.rest();
+      fixture.append(wal, [entry(++index)]);
       assert.equal(segments(), expected);
       wal.close();
-      wal = bench.open().wal;
+      wal = fixture.open().wal;
     }
-    assert.equal(bench.contents().entries.length, index);
+    assert.equal(fixture.contents().entries.length, index);
   });
 
   it("starts every segment with the latest hard state", () => {
-    const bench = new Bench(4096);
-    const wal = bench.create();
-    bench.append(wal, [entry(1)], state(7, 1));
-    for (let index = 2; index <= 20; index++) bench.append(wal, [entry(index, 7, 500)]);
-    bench.saveSnapshot(wal, { index: 19, term: 7, confState });
-    bench.append(wal, [], state(7, 19), false);
-    for (let index = 21; index <= 40; index++) bench.append(wal, [entry(index, 7, 500)]);
+    const fixture = new Fixture(4096);
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1)], state(7, 1));
+    for (let index = 2; index <= 20; index++) fixture.append(wal, [entry(index, 7, 500)]);
+    fixture.saveSnapshot(wal, { index: 19, term: 7, confState });
+    fixture.append(wal, [], state(7, 19), false);
+    for (let index = 21; index <= 40; index++) fixture.append(wal, [entry(index, 7, 500)]);
     wal.release(19);
     wal.purge(1);
-    bench.world.runFor(1000);
-    const segments = listSegments(bench.disk, "/m/wal");
+    fixture.world.runFor(1000);
+    const segments = listSegments(fixture.disk, "/m/wal");
     assert.ok(segments[0]!.firstIndex > 1 && segments[0]!.firstIndex <= 19);
-    assert.deepEqual(bench.contents({ index: 19, term: 7, confState }).hardState, state(7, 19));
+    assert.deepEqual(fixture.contents({ index: 19, term: 7, confState }).hardState, state(7, 19));
   });
 
   it("preallocates the next segment in time, with pauses between writes", () => {
-    const bench = new Bench(2_000_000);
-    const wal = bench.create();
-    bench.append(wal, [entry(1, 1, 100_000)]);
-    bench.world.runFor(100);
-    assert.equal(bench.disk.list("/m/wal").length, 1);
-    bench.append(wal, [entry(2, 1, 500_000)]);
-    bench.world.runFor(100);
-    assert.deepEqual(bench.disk.list("/m/wal").at(-1), "1.tmp");
-    const prepared = bench.disk.open("/m/wal/1.tmp", { mode: "read" });
+    const fixture = new Fixture(2_000_000);
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1, 1, 100_000)]);
+    fixture.world.runFor(100);
+    assert.equal(fixture.disk.list("/m/wal").length, 1);
+    fixture.append(wal, [entry(2, 1, 500_000)]);
+    fixture.world.runFor(100);
+    assert.deepEqual(fixture.disk.list("/m/wal").at(-1), "1.tmp");
+    const prepared = fixture.disk.open("/m/wal/1.tmp", { mode: "read" });
     assert.equal(prepared.sizeBytes(), 2_000_000);
-    bench.append(wal, [entry(3, 1, 1_500_000)]);
-    bench.append(wal, [entry(4, 1, 10)]);
-    assert.equal(listSegments(bench.disk, "/m/wal").length, 2);
-    assert.equal(bench.contents().entries.length, 4);
+    fixture.append(wal, [entry(3, 1, 1_500_000)]);
+    fixture.append(wal, [entry(4, 1, 10)]);
+    assert.equal(listSegments(fixture.disk, "/m/wal").length, 2);
+    assert.equal(fixture.contents().entries.length, 4);
   });
 
   it("rejects overlapping appends, but accepts a snapshot record at any time", () => {
-    const bench = new Bench();
-    const wal = bench.create();
+    const fixture = new Fixture();
+    const wal = fixture.create();
     const seen: string[] = [];
     wal.append([entry(1)], undefined, true, () => {
       seen.push("append 1");
@@ -273,11 +273,11 @@ describe("Wal", () => {
     );
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => seen.push("snapshot 1"));
     assert.throws(() => wal.close(), /WAL closed while an append is in progress/);
-    bench.world.runFor(100);
+    fixture.world.runFor(100);
     wal.saveSnapshot({ index: 2, term: 1, confState }, () => seen.push("snapshot 2"));
     wal.append([entry(3)], state(1, 2), true, () => seen.push("append 3"));
     wal.saveSnapshot({ index: 3, term: 1, confState }, () => seen.push("snapshot 3"));
-    bench.world.runFor(100);
+    fixture.world.runFor(100);
     assert.deepEqual(seen, [
       "append 1",
       "append 2",
@@ -287,26 +287,26 @@ describe("Wal", () => {
       "snapshot 3",
     ]);
     assert.deepEqual(
-      bench.contents().snapshots.map(({ index }) => index),
+      fixture.contents().snapshots.map(({ index }) => index),
       [0, 1, 2, 3],
     );
     assert.deepEqual(
-      validSnapshots(bench.disk, "/m/wal").map(({ index }) => index),
+      validSnapshots(fixture.disk, "/m/wal").map(({ index }) => index),
       [0, 1, 2],
     );
   });
 
   it("finishes an in-flight snapshot record on close, and drops later records", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    bench.append(wal, [entry(1), entry(2)], state(1, 2));
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2)], state(1, 2));
     const seen: number[] = [];
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => seen.push(1));
     wal.close();
     wal.saveSnapshot({ index: 2, term: 1, confState }, () => seen.push(2));
-    bench.world.runFor(100);
+    fixture.world.runFor(100);
     assert.deepEqual(seen, [1]);
-    const { contents } = bench.open();
+    const { contents } = fixture.open();
     assert.deepEqual(
       contents.snapshots.map(({ index }) => index),
       [0, 1],
@@ -314,47 +314,50 @@ describe("Wal", () => {
   });
 
   it("can be closed in the callback of an append", () => {
-    const bench = new Bench();
-    const wal = bench.create();
+    const fixture = new Fixture();
+    const wal = fixture.create();
     wal.append([entry(1)], undefined, true, () => wal.close());
     wal.saveSnapshot({ index: 1, term: 1, confState }, () => assert.fail("it is closed"));
-    bench.world.runFor(100);
-    assert.equal(bench.open().contents.entries.length, 1);
+    fixture.world.runFor(100);
+    assert.equal(fixture.open().contents.entries.length, 1);
   });
 
   it("opens at a recorded snapshot, and rejects an unknown snapshot", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    bench.append(wal, [entry(1), entry(2), entry(3, 2)], state(2, 3));
-    bench.saveSnapshot(wal, { index: 2, term: 1, confState });
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2), entry(3, 2)], state(2, 3));
+    fixture.saveSnapshot(wal, { index: 2, term: 1, confState });
     wal.close();
-    const snapshot = validSnapshots(bench.disk, "/m/wal").at(-1)!;
+    const snapshot = validSnapshots(fixture.disk, "/m/wal").at(-1)!;
     assert.deepEqual(snapshot, { index: 2, term: 1, confState });
-    assert.deepEqual(bench.contents(snapshot).entries, [entry(3, 2)]);
-    assert.throws(() => bench.open({ ...snapshot, term: 2 }), /snapshot 2 has term 1, expected 2/);
-    assert.throws(() => bench.open({ ...snapshot, index: 1 }), /no snapshot record at index 1/);
+    assert.deepEqual(fixture.contents(snapshot).entries, [entry(3, 2)]);
+    assert.throws(
+      () => fixture.open({ ...snapshot, term: 2 }),
+      /snapshot 2 has term 1, expected 2/,
+    );
+    assert.throws(() => fixture.open({ ...snapshot, index: 1 }), /no snapshot record at index 1/);
     assert.throws(() => wal.saveSnapshot({ index: 3, term: 2, confState: undefined }, () => {}));
   });
 
   it("drops entries that were truncated by an entry before the snapshot", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    bench.append(wal, [entry(1), entry(2), entry(3), entry(4)]);
-    bench.append(wal, [entry(2, 2)], state(2, 2));
-    bench.saveSnapshot(wal, { index: 2, term: 2, confState });
-    assert.deepEqual(bench.contents({ index: 2, term: 2, confState }).entries, []);
-    bench.append(wal, [entry(3, 2)]);
-    assert.deepEqual(bench.contents({ index: 2, term: 2, confState }).entries, [entry(3, 2)]);
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1), entry(2), entry(3), entry(4)]);
+    fixture.append(wal, [entry(2, 2)], state(2, 2));
+    fixture.saveSnapshot(wal, { index: 2, term: 2, confState });
+    assert.deepEqual(fixture.contents({ index: 2, term: 2, confState }).entries, []);
+    fixture.append(wal, [entry(3, 2)]);
+    assert.deepEqual(fixture.contents({ index: 2, term: 2, confState }).entries, [entry(3, 2)]);
   });
 
   /** Appends entries of twelve terms; some replace earlier ones. Returns the last index. */
-  function appendTerms(bench: Bench, wal: Wal, random: SimRandom): number {
+  function appendTerms(fixture: Fixture, wal: Wal, random: SimRandom): number {
     let last = 0;
     for (let term = 1; term <= 12; term++) {
       const first = Math.max(1, last + 1 - random.below(4));
       last = first + random.below(8);
       const indexes = Array.from({ length: last - first + 1 }, (_, at) => first + at);
-      bench.append(
+      fixture.append(
         wal,
         indexes.map((index) => entry(index, term, random.below(2000))),
       );
@@ -366,17 +369,17 @@ describe("Wal", () => {
     let skippedCount = 0;
     for (let seed = 1; seed <= 100; seed++) {
       const random = new SimRandom(seed);
-      const bench = new Bench(random.pick([2000, 6000]));
-      const wal = bench.create();
-      const last = appendTerms(bench, wal, random);
+      const fixture = new Fixture(random.pick([2000, 6000]));
+      const wal = fixture.create();
+      const last = appendTerms(fixture, wal, random);
       wal.close();
-      const all = bench.contents();
-      const storedIndex = random.below(last + 1);
-      const wish = { storedIndex, storedBytes: random.pick([0, 3000]) };
-      const skipped = new Set(listSegments(bench.disk, "/m/wal").map(({ name }) => name));
-      const { open } = bench.disk;
-      bench.disk.open = (path, options) => {
-        const file = open.call(bench.disk, path, options);
+      const all = fixture.contents();
+      const appliedIndex = random.below(last + 1);
+      const readOptions = { appliedIndex, retainBytes: random.pick([0, 3000]) };
+      const skipped = new Set(listSegments(fixture.disk, "/m/wal").map(({ name }) => name));
+      const { open } = fixture.disk;
+      fixture.disk.open = (path, options) => {
+        const file = open.call(fixture.disk, path, options);
         const read = file.read.bind(file);
         file.read = (target, position) => {
           skipped.delete(basename(path));
@@ -384,10 +387,10 @@ describe("Wal", () => {
         };
         return file;
       };
-      const { contents } = readLog(bench.disk, "/m/wal", NO_SNAPSHOT, wish);
+      const { contents } = readLog(fixture.disk, "/m/wal", NO_SNAPSHOT, readOptions);
       skippedCount += skipped.size;
       const { base, entries } = contents;
-      assert.ok(base.index <= storedIndex, `seed ${seed}: all unapplied entries are returned`);
+      assert.ok(base.index <= appliedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
       assert.equal(contents.lastIndex, last);
@@ -400,97 +403,100 @@ describe("Wal", () => {
   it("omits old entries that the backend has applied", () => {
     for (let seed = 1; seed <= 30; seed++) {
       const random = new SimRandom(seed);
-      const bench = new Bench(1_000_000);
-      const wal = bench.create();
-      const last = appendTerms(bench, wal, random);
-      const all = bench.contents();
+      const fixture = new Fixture(1_000_000);
+      const wal = fixture.create();
+      const last = appendTerms(fixture, wal, random);
+      const all = fixture.contents();
       assert.deepEqual(all.base, { index: 0, term: 0 });
-      const storedIndex = random.below(last + 1);
-      const wish = { storedIndex, storedBytes: 3000, withSmall: true };
-      const { contents } = readLog(bench.disk, "/m/wal", NO_SNAPSHOT, wish);
+      const appliedIndex = random.below(last + 1);
+      const readOptions = { appliedIndex, retainBytes: 3000, includeSmall: true };
+      const { contents } = readLog(fixture.disk, "/m/wal", NO_SNAPSHOT, readOptions);
       const { base, entries, lastIndex } = contents;
-      assert.ok(base.index <= storedIndex, `seed ${seed}: all unapplied entries are returned`);
+      assert.ok(base.index <= appliedIndex, `seed ${seed}: all unapplied entries are returned`);
       assert.deepEqual(entries, all.entries.slice(base.index));
-      assert.deepEqual(contents.leftOut, all.entries.slice(0, base.index));
+      assert.deepEqual(contents.omitted, all.entries.slice(0, base.index));
       assert.equal(base.term, all.entries[base.index - 1]?.term ?? 0);
       assert.equal(lastIndex, last);
-      const stored = entries.filter(({ index }) => index <= storedIndex);
-      const storedBytes = stored.reduce((sum, { data }) => sum + data.length, 0);
-      assert.ok(storedBytes <= 2 * wish.storedBytes, `seed ${seed}: ${storedBytes} bytes`);
+      const stored = entries.filter(({ index }) => index <= appliedIndex);
+      const retainedBytes = stored.reduce((sum, { data }) => sum + data.length, 0);
+      assert.ok(
+        retainedBytes <= 2 * readOptions.retainBytes,
+        `seed ${seed}: ${retainedBytes} bytes`,
+      );
       wal.close();
     }
   });
 
   it("advances its last index to a leader's snapshot and continues after it", () => {
-    const bench = new Bench(4096);
-    const wal = bench.create();
-    bench.append(wal, [entry(1)], state(1, 1));
-    bench.saveSnapshot(wal, { index: 100, term: 3, confState });
+    const fixture = new Fixture(4096);
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1)], state(1, 1));
+    fixture.saveSnapshot(wal, { index: 100, term: 3, confState });
     assert.equal(wal.lastIndex, 100);
-    bench.append(wal, [entry(101, 3, 5000)], state(3, 100));
-    bench.append(wal, [entry(102, 3)]);
+    fixture.append(wal, [entry(101, 3, 5000)], state(3, 100));
+    fixture.append(wal, [entry(102, 3)]);
     wal.close();
-    const { contents, wal: again } = bench.open(validSnapshots(bench.disk, "/m/wal").at(-1)!);
+    const { contents, wal: again } = fixture.open(validSnapshots(fixture.disk, "/m/wal").at(-1)!);
     assert.deepEqual(contents.entries, [entry(101, 3, 5000), entry(102, 3)]);
     assert.equal(again.lastIndex, 102);
-    const [, second] = listSegments(bench.disk, "/m/wal");
+    const [, second] = listSegments(fixture.disk, "/m/wal");
     assert.equal(second!.firstIndex, 102);
   });
 
   it("purges only released segments, down to the retention limit", () => {
-    const bench = new Bench(4096);
-    const wal = bench.create();
-    for (let index = 1; index <= 60; index++) bench.append(wal, [entry(index, 1, 500)]);
-    const before = listSegments(bench.disk, "/m/wal");
+    const fixture = new Fixture(4096);
+    const wal = fixture.create();
+    for (let index = 1; index <= 60; index++) fixture.append(wal, [entry(index, 1, 500)]);
+    const before = listSegments(fixture.disk, "/m/wal");
     wal.purge(2);
-    bench.world.runFor(100);
-    assert.deepEqual(listSegments(bench.disk, "/m/wal"), before);
+    fixture.world.runFor(100);
+    assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before);
     wal.release(before[3]!.firstIndex);
     wal.purge(2);
-    bench.world.runFor(100);
-    assert.deepEqual(listSegments(bench.disk, "/m/wal"), before.slice(2));
+    fixture.world.runFor(100);
+    assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before.slice(2));
     wal.release(1000);
     wal.purge(2);
-    bench.world.runFor(100);
-    assert.deepEqual(listSegments(bench.disk, "/m/wal"), before.slice(-2));
+    fixture.world.runFor(100);
+    assert.deepEqual(listSegments(fixture.disk, "/m/wal"), before.slice(-2));
   });
 
   it("recycles released segments as it grows", () => {
-    const bench = new Bench(2_000_000);
-    const wal = bench.create();
+    const fixture = new Fixture(2_000_000);
+    const wal = fixture.create();
     wal.purge(2);
     const count = 120;
     for (let index = 1; index <= count; index++) {
-      bench.append(wal, [entry(index, 1, 100_000)]);
-      bench.world.runFor(100);
+      fixture.append(wal, [entry(index, 1, 100_000)]);
+      fixture.world.runFor(100);
       wal.release(index);
     }
-    const segments = listSegments(bench.disk, "/m/wal");
+    const segments = listSegments(fixture.disk, "/m/wal");
     assert.ok(segments.length <= 3, `${segments.length} segments`);
     wal.purge(1);
-    bench.world.runFor(100);
-    assert.deepEqual(listSegments(bench.disk, "/m/wal"), segments);
+    fixture.world.runFor(100);
+    assert.deepEqual(listSegments(fixture.disk, "/m/wal"), segments);
     wal.purge(1);
-    bench.world.runFor(100);
-    assert.equal(listSegments(bench.disk, "/m/wal").length, 1);
+    fixture.world.runFor(100);
+    assert.equal(listSegments(fixture.disk, "/m/wal").length, 1);
     wal.close();
     assert.equal(wal.lastIndex, count);
   });
 
   it("preallocates the next segment in time at any write rate", () => {
-    const bench = new Bench(16 << 20);
-    const wal = bench.create();
+    const fixture = new Fixture(16 << 20);
+    const wal = fixture.create();
     wal.purge(2);
     let made = 0;
-    const { open } = bench.disk;
-    bench.disk.open = (path, options) => {
+    const { open } = fixture.disk;
+    fixture.disk.open = (path, options) => {
       if (options.mode === "create") made++;
-      return open.call(bench.disk, path, options);
+      return open.call(fixture.disk, path, options);
     };
     for (let index = 1; index <= 1200; index++) {
       if (index === 600) made = 0;
-      bench.append(wal, [entry(index, 1, 100_000)]);
-      bench.world.runFor(1);
+      fixture.append(wal, [entry(index, 1, 100_000)]);
+      fixture.world.runFor(1);
       wal.release(index);
     }
     // If a recycled segment is not ready in time, it is deleted and replaced, which is slow.
@@ -499,15 +505,15 @@ describe("Wal", () => {
   });
 
   it("leaves no stale records in files that etcd would reuse", () => {
-    const bench = new Bench(2_000_000);
-    const wal = bench.create();
+    const fixture = new Fixture(2_000_000);
+    const wal = fixture.create();
     wal.purge(2);
     const check = (): void => {
       // After a crash, etcd reuses files with these names without truncating them.
       for (const name of ["0.tmp", "1.tmp"]) {
         const path = `/m/wal/${name}`;
-        if (!bench.disk.exists(path)) continue;
-        const file = bench.disk.open(path, { mode: "read" });
+        if (!fixture.disk.exists(path)) continue;
+        const file = fixture.disk.open(path, { mode: "read" });
         const bytes = new Uint8Array(file.sizeBytes());
         file.read(bytes, 0);
         file.close();
@@ -515,102 +521,102 @@ describe("Wal", () => {
       }
     };
     for (let index = 1; index <= 60; index++) {
-      bench.append(wal, [entry(index, 1, 100_000)]);
+      fixture.append(wal, [entry(index, 1, 100_000)]);
       check();
-      bench.world.runFor(10);
+      fixture.world.runFor(10);
       check();
-      bench.world.runFor(90);
+      fixture.world.runFor(90);
       wal.release(index);
     }
     wal.close();
   });
 
   it("can be opened by one process at a time", () => {
-    const bench = new Bench();
-    const wal = bench.create();
-    assert.throws(() => bench.open(), /locked by another process; stop that process first/);
+    const fixture = new Fixture();
+    const wal = fixture.create();
+    assert.throws(() => fixture.open(), /locked by another process; stop that process first/);
     wal.close();
-    bench.open().wal.close();
+    fixture.open().wal.close();
   });
 
   it("reports which segment is missing", () => {
-    const bench = new Bench(4096);
-    const wal = bench.create();
-    for (let index = 1; index <= 40; index++) bench.append(wal, [entry(index, 1, 500)]);
+    const fixture = new Fixture(4096);
+    const wal = fixture.create();
+    for (let index = 1; index <= 40; index++) fixture.append(wal, [entry(index, 1, 500)]);
     wal.close();
-    const names = listSegments(bench.disk, "/m/wal").map(({ name }) => name);
-    bench.disk.remove(`/m/wal/${names[1]}`);
-    assert.throws(() => bench.open(), /segment with sequence 1 is missing/);
-    bench.disk.remove(`/m/wal/${names[0]}`);
-    assert.throws(() => bench.open(), /no segment contains the entries after index 0/);
+    const names = listSegments(fixture.disk, "/m/wal").map(({ name }) => name);
+    fixture.disk.remove(`/m/wal/${names[1]}`);
+    assert.throws(() => fixture.open(), /segment with sequence 1 is missing/);
+    fixture.disk.remove(`/m/wal/${names[0]}`);
+    assert.throws(() => fixture.open(), /no segment contains the entries after index 0/);
   });
 });
 
 describe("Wal when the disk fails", () => {
   for (const code of ["EIO", "ENOSPC"] as const) {
     it(`reports ${code} through done and accepts no more entries`, () => {
-      const bench = new Bench();
-      const wal = bench.create();
-      bench.append(wal, [entry(1)]);
-      bench.disk.failAt("write", 1, code);
+      const fixture = new Fixture();
+      const wal = fixture.create();
+      fixture.append(wal, [entry(1)]);
+      fixture.disk.failAt("write", 1, code);
       const seen: (string | undefined)[] = [];
       const see = (error: Error | null): void => {
         seen.push((error as { code?: string } | null)?.code);
       };
       wal.append([entry(2)], undefined, true, see);
       wal.saveSnapshot({ index: 1, term: 1, confState }, see);
-      bench.world.runFor(100);
+      fixture.world.runFor(100);
       wal.append([entry(2)], undefined, true, see);
       wal.append([], state(1, 1), false, see);
       assert.deepEqual(seen, [code, code, code, code]);
       wal.close();
-      assert.deepEqual(bench.open().contents.entries[0], entry(1));
+      assert.deepEqual(fixture.open().contents.entries[0], entry(1));
     });
   }
 
   it("reports any failure during rotation, and loses no entries", () => {
     let failures = 0;
     for (let call = 1; call < 12; call++) {
-      const bench = new Bench(4096);
-      const wal = bench.create();
+      const fixture = new Fixture(4096);
+      const wal = fixture.create();
       let acknowledged = 0;
-      bench.disk.failAt("any", call, "ENOSPC");
+      fixture.disk.failAt("any", call, "ENOSPC");
       try {
         for (let index = 1; index <= 3; index++) {
-          bench.append(wal, [entry(index, 1, 2000)]);
+          fixture.append(wal, [entry(index, 1, 2000)]);
           acknowledged = index;
         }
       } catch (error) {
         assert.equal((error as { code?: string }).code, "ENOSPC");
         failures++;
       }
-      bench.disk.fates = ["kept", "lost", "torn"];
-      bench.machine.crash();
-      const { contents } = bench.open();
+      fixture.disk.fates = ["kept", "lost", "torn"];
+      fixture.machine.crash();
+      const { contents } = fixture.open();
       assert.ok(contents.entries.length >= acknowledged, `call ${call}`);
     }
     assert.ok(failures >= 4, `${failures}`);
   });
 
   it("retries if preallocating the next segment failed", () => {
-    const bench = new Bench(2_000_000);
-    const wal = bench.create();
-    bench.append(wal, [entry(1, 1, 600_000)]);
-    bench.disk.failAt("write", 2, "ENOSPC");
-    bench.world.runFor(1000);
-    assert.deepEqual(bench.warnings, ["failed to preallocate the next WAL segment"]);
-    assert.equal(bench.disk.list("/m/wal").length, 1);
-    bench.append(wal, [entry(2, 1, 1_600_000)]);
-    bench.append(wal, [entry(3)]);
-    assert.equal(listSegments(bench.disk, "/m/wal").length, 2);
+    const fixture = new Fixture(2_000_000);
+    const wal = fixture.create();
+    fixture.append(wal, [entry(1, 1, 600_000)]);
+    fixture.disk.failAt("write", 2, "ENOSPC");
+    fixture.world.runFor(1000);
+    assert.deepEqual(fixture.warnings, ["failed to preallocate the next WAL segment"]);
+    assert.equal(fixture.disk.list("/m/wal").length, 1);
+    fixture.append(wal, [entry(2, 1, 1_600_000)]);
+    fixture.append(wal, [entry(3)]);
+    assert.equal(listSegments(fixture.disk, "/m/wal").length, 2);
   });
 
   it("reports the I/O error for an unreadable directory", () => {
-    const bench = new Bench();
-    bench.create().close();
-    bench.disk.failAt("read", 1, "EIO");
-    assert.throws(() => bench.open(), { code: "EIO" });
+    const fixture = new Fixture();
+    fixture.create().close();
+    fixture.disk.failAt("read", 1, "EIO");
+    assert.throws(() => fixture.open(), { code: "EIO" });
     assert.ok(!(new Error("x") instanceof WalError));
-    bench.open().wal.close();
+    fixture.open().wal.close();
   });
 });

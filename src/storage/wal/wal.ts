@@ -21,11 +21,11 @@ import type { Clock, Disk, Done, File } from "../../io/io.ts";
 import type { ConfStateInit, HardState } from "../../wire/generated/messages/raft.ts";
 import {
   NO_SNAPSHOT,
-  readingLog,
+  readLogSteps,
   type WalContents,
+  type WalReadOptions,
   type WalSnapshot,
   type WalTail,
-  type WalWish,
 } from "./read-log.ts";
 import { RecordEncoder, type WalEntry } from "./record.ts";
 import { SEGMENT_BYTES, segmentName } from "./segment.ts";
@@ -34,7 +34,7 @@ import { SegmentFiles } from "./segment-files.ts";
 /** etcd's threshold for the slow fdatasync warning. */
 const SLOW_SYNC_MS = 1000;
 
-interface Group {
+interface QueuedAppend {
   readonly entries: readonly WalEntry[];
   readonly hardState: HardState | undefined;
   readonly done: Done;
@@ -43,7 +43,7 @@ interface Group {
 }
 
 /** Bytes to copy and checksum per event-loop iteration, which takes about a millisecond. */
-const ENCODED_PER_TURN_BYTES = 1024 * 1024;
+const ENCODE_STEP_BYTES = 1024 * 1024;
 
 export class Wal {
   readonly metrics: WalMetrics = new WalMetrics();
@@ -64,9 +64,9 @@ export class Wal {
   #isWriting = false;
   #isClosed = false;
   #areFilesClosed = false;
-  #waiting: Group | undefined;
+  #waiting: QueuedAppend | undefined;
   #done: Done | undefined;
-  #writeBeganMs = 0;
+  #writeStartMs = 0;
   #failure: Error | undefined;
 
   /**
@@ -106,16 +106,16 @@ export class Wal {
   static open(
     options: WalOptions,
     from: WalSnapshot,
-    wish?: WalWish,
+    readOptions?: WalReadOptions,
   ): { wal: Wal; contents: WalContents } {
-    return Job.finish(Wal.opening(options, from, wish));
+    return Job.finish(Wal.openSteps(options, from, readOptions));
   }
 
   /** The incremental form of `open`. */
-  static *opening(
+  static *openSteps(
     options: WalOptions,
     from: WalSnapshot,
-    wish?: WalWish,
+    readOptions?: WalReadOptions,
   ): Generator<undefined, ReturnType<typeof Wal.open>> {
     const { disk, directory, log } = options;
     const lock = disk.open(directory, { mode: "read" });
@@ -129,7 +129,7 @@ export class Wal {
       // on it.
       disk.syncDirectory(directory);
       disk.syncDirectory(dirname(directory));
-      const { contents, tail } = yield* readingLog(disk, directory, from, wish);
+      const { contents, tail } = yield* readLogSteps(disk, directory, from, readOptions);
       if (tail.torn) repairTail(disk, log, directory, tail);
       for (const name of disk.list(directory)) {
         if (name.endsWith(".tmp")) disk.remove(`${directory}/${name}`);
@@ -156,8 +156,8 @@ export class Wal {
   }
 
   /** The start time of the current or most recent write, on the monotonic clock. */
-  get writeBeganMs(): number {
-    return this.#writeBeganMs;
+  get writeStartMs(): number {
+    return this.#writeStartMs;
   }
 
   /** The bytes appended since the snapshot that the WAL was opened at. */
@@ -216,7 +216,7 @@ export class Wal {
    * new segment. This discards any entries beyond the snapshot, which must not reappear because
    * they may conflict with committed entries.
    */
-  startOver(base: SnapshotRecord, hardState: HardState, done: Done): void {
+  resetToSnapshot(base: SnapshotRecord, hardState: HardState, done: Done): void {
     assert(
       !this.#isAppending && !this.#isClosed,
       "WAL reset while closed or while an append is in progress",
@@ -228,8 +228,8 @@ export class Wal {
     }
     this.#isAppending = true;
     if (this.#isWriting) this.#waiting = { entries: [], hardState, done, base };
-    else this.#startOver(base, hardState, done);
-    this.#snapshots.startOver(base);
+    else this.#resetToSnapshot(base, hardState, done);
+    this.#snapshots.resetToSnapshot(base);
   }
 
   /**
@@ -245,7 +245,7 @@ export class Wal {
       return;
     }
     this.#snapshots.add(snapshot, done);
-    if (!this.#isWriting && this.#snapshots.areWaiting) this.#write([], undefined, undefined);
+    if (!this.#isWriting && this.#snapshots.hasQueued) this.#write([], undefined, undefined);
   }
 
   /** Allows segments that contain only entries before `index` to be purged. */
@@ -254,8 +254,8 @@ export class Wal {
   }
 
   /** Deletes the oldest released segments until `maxSegments` remain. */
-  purge(segmentsMax: number): void {
-    this.#files.purge(segmentsMax);
+  purge(maxSegments: number): void {
+    this.#files.purge(maxSegments);
   }
 
   /**
@@ -295,7 +295,7 @@ export class Wal {
     const encoder = this.#encoder;
     if (this.#stateIsBuffered) {
       // A snapshot record must be preceded by the hard state that committed it.
-      const isNeeded = hardState === undefined || this.#snapshots.areWaiting;
+      const isNeeded = hardState === undefined || this.#snapshots.hasQueued;
       if (isNeeded) encoder.addState(this.#state!);
       this.#stateIsBuffered = false;
     }
@@ -304,8 +304,8 @@ export class Wal {
     if (hardState !== undefined) this.#state = hardState;
     this.#done = done;
     this.#isWriting = true;
-    this.#writeBeganMs = this.#clock.monotonicMs();
-    encoder.expect(entries);
+    this.#writeStartMs = this.#clock.monotonicMs();
+    encoder.reserveFor(entries);
     this.#encode(entries, 0, hardState);
   }
 
@@ -315,7 +315,7 @@ export class Wal {
    */
   #encode(entries: readonly WalEntry[], next: number, hardState: HardState | undefined): void {
     const encoder = this.#encoder;
-    const endBytes = encoder.length + ENCODED_PER_TURN_BYTES;
+    const endBytes = encoder.length + ENCODE_STEP_BYTES;
     for (let at = next; at < entries.length; at++) {
       if (encoder.length >= endBytes) {
         this.#clock.endOfTurn(() => this.#encode(entries, at, hardState));
@@ -327,17 +327,17 @@ export class Wal {
     this.#files.write(encoder.view(), this.#onWritten);
   }
 
-  #startOver(base: SnapshotRecord, hardState: HardState, done: Done): void {
+  #resetToSnapshot(base: SnapshotRecord, hardState: HardState, done: Done): void {
     this.#done = done;
     this.#isWriting = true;
-    this.#writeBeganMs = this.#clock.monotonicMs();
+    this.#writeStartMs = this.#clock.monotonicMs();
     this.#state = hardState;
     this.#lastIndex = base.index;
     this.#cut(base);
   }
 
   readonly #onWritten = (error: Error | null): void => {
-    const tookMs = this.#clock.monotonicMs() - this.#writeBeganMs;
+    const tookMs = this.#clock.monotonicMs() - this.#writeStartMs;
     this.metrics.observeWrite(tookMs, this.#encoder.length);
     this.#sizeBytes += this.#encoder.length;
     if (tookMs > SLOW_SYNC_MS) {
@@ -368,7 +368,7 @@ export class Wal {
     for (const snapshotDone of snapshotsDone) snapshotDone(error);
     // `done` may have begun the next write or closed the log.
     if (this.#isWriting || this.#areFilesClosed) return;
-    if (this.#failure !== undefined) this.#refuse(this.#failure);
+    if (this.#failure !== undefined) this.#failQueued(this.#failure);
     else this.#writeWaiting();
     if (this.#isClosed && !this.#isWriting) this.#closeFiles();
   }
@@ -377,13 +377,13 @@ export class Wal {
     const waiting = this.#waiting;
     this.#waiting = undefined;
     if (waiting?.base !== undefined) {
-      this.#startOver(waiting.base, waiting.hardState!, waiting.done);
+      this.#resetToSnapshot(waiting.base, waiting.hardState!, waiting.done);
     } else if (waiting !== undefined) this.#write(waiting.entries, waiting.hardState, waiting.done);
-    else if (this.#snapshots.areWaiting) this.#write([], undefined, undefined);
+    else if (this.#snapshots.hasQueued) this.#write([], undefined, undefined);
   }
 
   /** Fails all requests that were queued behind the failed write. */
-  #refuse(error: Error): void {
+  #failQueued(error: Error): void {
     const waiting = this.#waiting;
     const snapshotsDone = this.#snapshots.takeWaiting();
     this.#waiting = undefined;
@@ -447,9 +447,9 @@ function copyFile(disk: Disk, source: File, path: string): void {
     for (;;) {
       const length = source.read(buffer, at);
       if (length === 0) break;
-      const piece = buffer.subarray(0, length);
+      const chunk = buffer.subarray(0, length);
       // Most of the segment is zeros, which can stay sparse.
-      if (piece.some((byte) => byte !== 0)) copy.writeNow(piece, at);
+      if (chunk.some((byte) => byte !== 0)) copy.writeNow(chunk, at);
       at += length;
     }
     copy.truncate(at);
@@ -471,14 +471,14 @@ interface SnapshotRecord {
   readonly confState: ConfStateInit | undefined;
 }
 
-interface Waiting {
+interface QueuedSnapshot {
   readonly snapshot: SnapshotRecord;
   readonly done: Done;
 }
 
 export class SnapshotRecords {
   #newestIndex: number;
-  #waiting: Waiting[] = [];
+  #waiting: QueuedSnapshot[] = [];
   #beingWritten: Done[] = [];
 
   /** `newestIndex` is the index of the newest snapshot in the WAL. */
@@ -486,7 +486,7 @@ export class SnapshotRecords {
     this.#newestIndex = newestIndex;
   }
 
-  get areWaiting(): boolean {
+  get hasQueued(): boolean {
     return this.#waiting.length > 0;
   }
 
@@ -505,7 +505,7 @@ export class SnapshotRecords {
   }
 
   /** Drops the queued records that are older than `base`. */
-  startOver(base: SnapshotRecord): void {
+  resetToSnapshot(base: SnapshotRecord): void {
     this.#newestIndex = base.index;
     const waiting = this.#waiting;
     this.#waiting = [];

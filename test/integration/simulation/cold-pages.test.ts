@@ -71,7 +71,7 @@ class Bench {
     this.world.runFor(500);
     const { db } = pin.mock.calls[0]!.this as Store;
     pin.mock.restore();
-    db.cache.forget(0, db.view.meta.pageCount);
+    db.cache.invalidate(0, db.view.meta.pageCount);
     this.machine.disk.isCold = isCold;
   }
 

@@ -7,8 +7,8 @@ import { Job } from "../../../src/base/job.ts";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { Done } from "../../../src/io/io.ts";
 import {
-  findingNewest,
   NO_SNAPSHOT,
+  newestSnapshotsSteps,
   validSnapshots,
   type WalContents,
   type WalSnapshot,
@@ -43,7 +43,7 @@ interface Opened {
 }
 type Opener = (options: WalOptions) => Opened;
 
-interface Mistakes {
+interface InjectedBugs {
   /** The caller treats a write as durable before `done`. */
   readonly acknowledgeEarly?: boolean;
   /** How to read the log after a crash. */
@@ -54,7 +54,8 @@ const openProperly: Opener = (options) => {
   if (!hasWal(options.disk, options.directory)) {
     Wal.create(options, METADATA).close();
   }
-  const from = Job.finish(findingNewest(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
+  const from =
+    Job.finish(newestSnapshotsSteps(options.disk, options.directory)).at(-1) ?? NO_SNAPSHOT;
   const all = validSnapshots(options.disk, options.directory);
   assert.deepEqual(from, all.at(-1) ?? NO_SNAPSHOT, "the newest snapshot is found from the end");
   return { ...Wal.open(options, from), from };
@@ -72,7 +73,7 @@ class Run {
   readonly #machine: SimMachine;
   readonly #disk: SimDisk;
   readonly #random: SimRandom;
-  readonly #mistakes: Mistakes;
+  readonly #mistakes: InjectedBugs;
   readonly #segmentBytes: number;
   /** The history in order. A prefix is acknowledged and must survive, and the rest may survive. */
   #steps: Step[] = [{ entries: [], state: { term: 0, vote: 0n, commit: 0 }, snapshots: [] }];
@@ -81,13 +82,13 @@ class Run {
   acknowledgedCount = 0;
   tornCount = 0;
 
-  constructor(seed: number, mistakes: Mistakes) {
+  constructor(seed: number, bugs: InjectedBugs) {
     this.#world = new SimWorld(seed);
     this.#random = new SimRandom(`wal ${seed}`);
     this.#machine = this.#world.machine(1n);
     this.#disk = this.#machine.disk;
     this.#disk.fates = ["kept", "lost", "torn"];
-    this.#mistakes = mistakes;
+    this.#mistakes = bugs;
     this.#segmentBytes = this.#random.pick([2048, 4096, 20_000]);
     this.#disk.makeDirectory("/m");
     this.#disk.syncDirectory("/");
@@ -221,15 +222,15 @@ class Run {
 }
 
 function sameEntries(left: readonly WalEntry[], right: readonly WalEntry[]): boolean {
-  const same = (one: WalEntry, other: WalEntry | undefined): boolean =>
-    one.term === other?.term &&
-    one.index === other.index &&
-    Buffer.compare(one.data, other.data) === 0;
-  return left.length === right.length && left.every((one, at) => same(one, right[at]));
+  const same = (entry: WalEntry, other: WalEntry | undefined): boolean =>
+    entry.term === other?.term &&
+    entry.index === other.index &&
+    Buffer.compare(entry.data, other.data) === 0;
+  return left.length === right.length && left.every((entry, at) => same(entry, right[at]));
 }
 
-function runSeed(seed: number, mistakes: Mistakes = {}): Run {
-  const run = new Run(seed, mistakes);
+function runSeed(seed: number, bugs: InjectedBugs = {}): Run {
+  const run = new Run(seed, bugs);
   for (let round = 0; round < 8; round++) run.round();
   return run;
 }
@@ -267,11 +268,11 @@ describe("Wal crash recovery", () => {
   });
 });
 
-function countFound(seeds: number, mistakes: Mistakes): number {
+function countFound(seeds: number, bugs: InjectedBugs): number {
   let found = 0;
   for (let seed = 0; seed < seeds; seed++) {
     try {
-      runSeed(seed, mistakes);
+      runSeed(seed, bugs);
     } catch (error) {
       assert.match((error as Error).message, /stale or were never written/);
       found++;

@@ -4,7 +4,7 @@
 
 import { deepStrictEqual } from "node:assert";
 import { Job } from "../../../src/base/job.ts";
-import { findingRecords, validSnapshots } from "../../../src/storage/wal/read-log.ts";
+import { snapshotRecordsSteps, validSnapshots } from "../../../src/storage/wal/read-log.ts";
 import {
   encodePutRequest,
   encodeRangeRequest,
@@ -334,7 +334,7 @@ function checkDatabase(cluster: SimCluster, node: SimNode): void {
 
 /** A member starts from the newest snapshot record, so no older one may follow it in the log. */
 function checkLog({ number, machine }: SimNode): void {
-  const { snapshots } = Job.finish(findingRecords(machine.disk, "/data/member/wal"));
+  const { snapshots } = Job.finish(snapshotRecordsSteps(machine.disk, "/data/member/wal"));
   const indexes = snapshots.map(({ index }) => index);
   const isAscending = indexes.every((index, at) => at === 0 || indexes[at - 1]! <= index);
   require(isAscending, "snapshot records ascend", () => {

@@ -6,14 +6,14 @@ import { Wal, type WalOptions } from "../../../src/storage/wal/wal.ts";
 
 const sizes = new WeakMap<Disk, number>();
 
-const { create, opening } = Wal;
+const { create, openSteps } = Wal;
 const withSize = (options: WalOptions): WalOptions => {
   const segmentBytes = sizes.get(options.disk);
   return segmentBytes === undefined ? options : { ...options, segmentBytes };
 };
 Wal.create = (options, metadata) => create(withSize(options), metadata);
 // Every start goes through this one, `Wal.open` too.
-Wal.opening = (options, from, wish) => opening(withSize(options), from, wish);
+Wal.openSteps = (options, from, readOptions) => openSteps(withSize(options), from, readOptions);
 
 export function useSegments(disk: Disk, segmentBytes: number): void {
   sizes.set(disk, segmentBytes);

@@ -92,7 +92,7 @@ export const mutants: readonly Mutant[] = [
       faultEveryMs: 60,
       options: { tickMs: 10, electionMs: 50, preVote: false },
     },
-    plant: () => replace(Wal, "opening", openForgetting),
+    plant: () => replace(Wal, "openSteps", openForgetting),
   },
   {
     name: "sends acknowledgements before the entries are durable",
@@ -249,7 +249,7 @@ export const mutants: readonly Mutant[] = [
   },
   {
     name: "accepts a torn entry at the end of its log",
-    plant: () => replace(Wal, "opening", openWithTornEntry),
+    plant: () => replace(Wal, "openSteps", openWithTornEntry),
   },
   {
     name: "reuses a page while it is being read",

@@ -4,7 +4,7 @@ import type { WalSnapshot } from "../../../src/storage/wal/read-log.ts";
 import type { Wal, WalOptions } from "../../../src/storage/wal/wal.ts";
 
 type Append = Wal["append"];
-type Opening = (options: WalOptions, from: WalSnapshot) => ReturnType<typeof Wal.opening>;
+type Opening = (options: WalOptions, from: WalSnapshot) => ReturnType<typeof Wal.openSteps>;
 
 /** Acknowledges a write when it starts instead of when it is done. */
 export function ackBeforeWritten(append: Append): Append {

@@ -21,7 +21,7 @@ import type { Body } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
-import { checkDiskRoom } from "../../../storage/disk-space.ts";
+import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../wire/status.ts";
 import { statusText } from "../../../wire/status-text.ts";
@@ -86,7 +86,7 @@ async function receive(
         info(session, "opened snapshot stream; downloading", {});
         const expectedBytes = blob.length + remainingBytes;
         if (part !== undefined) {
-          checkDiskRoom(new NodeDisk(), dirname(part), "the snapshot", expectedBytes, 0);
+          checkDiskSpace(new NodeDisk(), dirname(part), "the snapshot", expectedBytes, 0);
         }
       }
       await writeWhole(path, descriptor, blob);

@@ -8,21 +8,21 @@ const GENERAL_ADVICE =
   '"etcdctl member add"); if it is the only member or quorum is lost, restore the same backup ' +
   'on every host ("etcdutl snapshot restore")';
 
-export class DamagedError extends Error {
-  override readonly name: string = "DamagedError";
+export class UnusableDataError extends Error {
+  override readonly name: string = "UnusableDataError";
   /** What is wrong, and where. */
-  readonly what: string;
-  readonly #instead: string;
+  readonly problem: string;
+  readonly #preferredRemedy: string;
 
   /** `preferredRemedy` is suggested before the generic advice, such as restoring a missing file. */
-  constructor(what: string, instead?: string) {
+  constructor(problem: string, preferredRemedy?: string) {
     super();
-    this.what = what;
-    this.#instead = instead === undefined ? "" : `${instead}; or, `;
+    this.problem = problem;
+    this.#preferredRemedy = preferredRemedy === undefined ? "" : `${preferredRemedy}; or, `;
     this.advise(GENERAL_ADVICE);
   }
 
   advise(advice: string): void {
-    this.message = `${this.what}; ${this.#instead}${advice}`;
+    this.message = `${this.problem}; ${this.#preferredRemedy}${advice}`;
   }
 }

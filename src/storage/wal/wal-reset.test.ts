@@ -27,7 +27,7 @@ function entries(from: number, to: number, term: number): WalEntry[] {
   return all;
 }
 
-class Bench {
+class Fixture {
   readonly world: SimWorld;
   readonly machine: ReturnType<SimWorld["machine"]>;
 
@@ -61,9 +61,9 @@ class Bench {
     assert.ok(this.world.runUntil(() => isDone));
   }
 
-  startOver(wal: Wal): void {
+  resetToSnapshot(wal: Wal): void {
     let isDone = false;
-    wal.startOver(BASE, AFTER, (error) => {
+    wal.resetToSnapshot(BASE, AFTER, (error) => {
       assert.equal(error, null);
       isDone = true;
     });
@@ -73,13 +73,13 @@ class Bench {
 
 describe("Wal.resetToSnapshot", () => {
   it("drops the entries beyond the snapshot and continues after it", () => {
-    const bench = new Bench(1);
-    const wal = bench.begin();
-    bench.startOver(wal);
+    const fixture = new Fixture(1);
+    const wal = fixture.begin();
+    fixture.resetToSnapshot(wal);
     assert.equal(wal.lastIndex, 100);
-    bench.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
+    fixture.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
     wal.close();
-    const options = bench.options();
+    const options = fixture.options();
     const snapshot = validSnapshots(options.disk, options.directory).at(-1)!;
     assert.deepEqual(snapshot, BASE);
     const { contents } = Wal.open(options, snapshot);
@@ -91,15 +91,15 @@ describe("Wal.resetToSnapshot", () => {
   });
 
   it("waits for a snapshot record that is being written", () => {
-    const bench = new Bench(1);
-    const wal = bench.begin();
+    const fixture = new Fixture(1);
+    const wal = fixture.begin();
     const done: string[] = [];
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("record"));
-    wal.startOver(BASE, AFTER, () => done.push("over"));
-    assert.ok(bench.world.runUntil(() => done.length === 2));
+    wal.resetToSnapshot(BASE, AFTER, () => done.push("over"));
+    assert.ok(fixture.world.runUntil(() => done.length === 2));
     assert.deepEqual(done, ["record", "over"]);
     wal.close();
-    const { disk, directory } = bench.options();
+    const { disk, directory } = fixture.options();
     assert.deepEqual(
       validSnapshots(disk, directory).map(({ index }) => index),
       [0, 80, 100],
@@ -107,52 +107,52 @@ describe("Wal.resetToSnapshot", () => {
   });
 
   it("skips older snapshot records, whether queued before or after the reset", () => {
-    const bench = new Bench(1);
-    const wal = bench.begin();
+    const fixture = new Fixture(1);
+    const wal = fixture.begin();
     const done: string[] = [];
     wal.append(entries(121, 121, 2), undefined, true, () => done.push("entry"));
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => done.push("waiting"));
-    assert.ok(bench.world.runUntil(() => done.includes("entry")));
-    wal.startOver(BASE, AFTER, () => done.push("over"));
+    assert.ok(fixture.world.runUntil(() => done.includes("entry")));
+    wal.resetToSnapshot(BASE, AFTER, () => done.push("over"));
     wal.saveSnapshot({ index: 85, term: 2, confState }, () => done.push("behind"));
-    assert.ok(bench.world.runUntil(() => done.length === 4));
+    assert.ok(fixture.world.runUntil(() => done.length === 4));
     wal.saveSnapshot({ index: 90, term: 2, confState }, () => done.push("late"));
-    assert.ok(bench.world.runUntil(() => done.length === 5));
+    assert.ok(fixture.world.runUntil(() => done.length === 5));
     wal.close();
-    const { disk, directory } = bench.options();
+    const { disk, directory } = fixture.options();
     const recorded = readLog(disk, directory, BASE).contents.snapshots;
     assert.deepEqual(recorded, [BASE]);
   });
 
   it("opens at the newest snapshot, even if an older record follows it", () => {
-    const bench = new Bench(1);
-    const wal = bench.begin();
+    const fixture = new Fixture(1);
+    const wal = fixture.begin();
     const { isOutdated } = SnapshotRecords.prototype;
     SnapshotRecords.prototype.isOutdated = () => false;
     let isDone = false;
-    bench.startOver(wal);
+    fixture.resetToSnapshot(wal);
     wal.saveSnapshot({ index: 80, term: 2, confState }, () => {
       isDone = true;
     });
     SnapshotRecords.prototype.isOutdated = isOutdated;
-    assert.ok(bench.world.runUntil(() => isDone));
+    assert.ok(fixture.world.runUntil(() => isDone));
     wal.close();
-    const options = bench.options();
+    const options = fixture.options();
     const newest = validSnapshots(options.disk, options.directory).at(-1)!;
     assert.deepEqual(newest, BASE);
     assert.deepEqual(Wal.open(options, newest).contents.entries, []);
   });
 
   it("does not wait until a new segment is filled with zeros", () => {
-    const bench = new Bench(1);
-    const options = { ...bench.options(), segmentBytes: 16 * 1024 * 1024 };
+    const fixture = new Fixture(1);
+    const options = { ...fixture.options(), segmentBytes: 16 * 1024 * 1024 };
     const wal = Wal.create(options, Uint8Array.of(8, 1, 16, 2));
-    bench.machine.disk.writeMs = [10, 10];
-    const beganMs = bench.world.nowMs;
-    bench.startOver(wal);
-    const tookMs = bench.world.nowMs - beganMs;
+    fixture.machine.disk.writeMs = [10, 10];
+    const beganMs = fixture.world.nowMs;
+    fixture.resetToSnapshot(wal);
+    const tookMs = fixture.world.nowMs - beganMs;
     assert.ok(tookMs < 100, `it took ${tookMs} ms: 64 writes of zeros need 640`);
-    bench.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
+    fixture.append(wal, entries(101, 103, 6), { term: 6, vote: 2n, commit: 101 });
     wal.close();
     assert.equal(Wal.open(options, BASE).contents.entries.length, 3);
   });
@@ -160,17 +160,17 @@ describe("Wal.resetToSnapshot", () => {
   it("is atomic across a crash", () => {
     const found = { before: 0, after: 0 };
     for (let seed = 1; seed <= 200; seed++) {
-      const bench = new Bench(seed);
-      const wal = bench.begin();
+      const fixture = new Fixture(seed);
+      const wal = fixture.begin();
       let isDone = false;
-      wal.startOver(BASE, AFTER, () => {
+      wal.resetToSnapshot(BASE, AFTER, () => {
         isDone = true;
       });
-      const steps = bench.world.random.fork("crash").below(12);
-      for (let step = 0; step < steps; step++) bench.world.schedule.step();
+      const steps = fixture.world.random.fork("crash").below(12);
+      for (let step = 0; step < steps; step++) fixture.world.schedule.step();
       const wasDone = isDone;
-      bench.machine.crash();
-      const options = bench.options();
+      fixture.machine.crash();
+      const options = fixture.options();
       const snapshot = validSnapshots(options.disk, options.directory).at(-1) ?? NO_SNAPSHOT;
       const { contents } = Wal.open(options, snapshot);
       if (snapshot.index === BASE.index) {
