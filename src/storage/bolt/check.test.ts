@@ -155,7 +155,7 @@ test("a violation of each rule is reported", () => {
 });
 
 test("corrupted headers and elements are reported", () => {
-  const damaged = (change: (view: DataView) => void) => {
+  const problemAfter = (change: (view: DataView) => void) => {
     const pages = new Pages(4).leaf(2, "a", "b");
     change(viewOf(pages.bytes));
     return pages.check()[0];
@@ -178,6 +178,6 @@ test("corrupted headers and elements are reported", () => {
     [(view) => view.setUint32(at + 20, 1, true), "data of element 0 overlaps the element headers"],
     [(view) => view.setUint32(at + 44, 5000, true), "element 1 extends past the end of the page"],
   ] as [(view: DataView) => void, string][]) {
-    assert.equal(damaged(change), place + text);
+    assert.equal(problemAfter(change), place + text);
   }
 });

@@ -357,17 +357,17 @@ test("one corrupted meta page loses at most the last commit, and two are an erro
   store.commit((tx) => put(tx, "key", "k", "1"));
   store.commit((tx) => put(tx, "key", "k", "2"));
   const whole = store.file.bytes.slice();
-  const damage = (...positions: number[]) => {
+  const corrupt = (...positions: number[]) => {
     store.file.bytes = whole.slice();
     for (const position of positions) store.file.bytes[position]! ^= 1;
   };
-  damage(16 + 20);
+  corrupt(16 + 20);
   store.reopen();
   assert.equal(content(store.db.view, "key").get("k"), "2");
-  damage(4096 + 16 + 20);
+  corrupt(4096 + 16 + 20);
   store.reopen();
   assert.equal(content(store.db.view, "key").get("k"), "1");
-  damage(16 + 20, 4096 + 16);
+  corrupt(16 + 20, 4096 + 16);
   assert.throws(() => store.reopen(), {
     message:
       "both meta pages are corrupted: page 0 (offset 0): checksum mismatch; " +

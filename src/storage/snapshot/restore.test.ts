@@ -56,14 +56,14 @@ class Fixture {
   makeBackup(path: string, options: { hash?: boolean } = {}): void {
     const backend = this.open(path);
     const put = (main: number, key: string, value: string, tombstone = false): void => {
-      const room = new Uint8Array(100);
+      const buffer = new Uint8Array(100);
       const [keyBytes, valueBytes] = [bytesOf(key), bytesOf(value)];
       const length = writeKeyValueOf(
-        ...([room, 0, keyBytes, 0, keyBytes.length, main, main, 1] as const),
+        ...([buffer, 0, keyBytes, 0, keyBytes.length, main, main, 1] as const),
         ...([valueBytes, 0, valueBytes.length, 0n] as const),
       );
       const at = backend.reserveRecord(main, 0, tombstone, length);
-      backend.recordBuffer.set(room.subarray(0, length), at);
+      backend.recordBuffer.set(buffer.subarray(0, length), at);
     };
     put(2, "a", "1");
     put(3, "b", "2");
