@@ -31,7 +31,7 @@ import {
   encodeAlarmRequest,
 } from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
-import { renderMetrics } from "./metrics/exposition.ts";
+import { renderMetrics } from "./http/exposition.ts";
 import { careMetrics } from "./metrics/metrics.ts";
 
 const NOTHING = new Uint8Array(0);

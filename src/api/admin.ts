@@ -5,9 +5,11 @@
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
-import type { Audience } from "../server/health/health.ts";
+import type { PrefixQuotas } from "../server/admission/prefix-quotas.ts";
+import type { Authentication } from "../server/auth/authentication.ts";
+import type { Audience, Health } from "../server/health/health.ts";
+import type { AutoMaintenance } from "../server/maintenance/auto-maintenance.ts";
 import { copyBytesOf } from "../server/maintenance/policy.ts";
-import type { Member } from "../server/member.ts";
 import {
   findPatterns,
   type KeySurvey,
@@ -16,8 +18,11 @@ import {
   type SurveyedKey,
   usageOf,
 } from "../server/usage/usage.ts";
+import type { UsageMonitor } from "../server/usage/usage-monitor.ts";
 import { Column } from "../state/accounting/prefix-tree.ts";
 import type { Lease } from "../state/lease/leases.ts";
+import type { State } from "../state/state.ts";
+import type { Backend } from "../storage/backend.ts";
 import {
   decodeTimeSeriesRequest,
   decodeUsageRequest,
@@ -38,38 +43,35 @@ import {
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import type { Guard } from "./guard.ts";
-import { runForCall } from "./run-for-call.ts";
-import { sendBytes, withoutFields } from "./send.ts";
+import type { ServiceContext } from "./common/context.ts";
+import { runForCall } from "./common/run-for-call.ts";
+import { sendBytes, withoutFields } from "./common/send.ts";
 
-/** What this needs of a member. */
-type AdminMember = Pick<
-  Member,
-  | "isQuarantined"
-  | "auth"
-  | "backend"
-  | "care"
-  | "clock"
-  | "headerAt"
-  | "health"
-  | "log"
-  | "mvcc"
-  | "options"
-  | "state"
->;
+/** What the Admin service needs from the member. See throttles.ts for its throttle methods. */
+interface AdminBackend extends ServiceContext {
+  readonly auth: Authentication;
+  readonly state: Pick<State, "leases" | "mvcc" | "quota">;
+  readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
+  readonly usage: UsageMonitor;
+  readonly health: Pick<Health, "report">;
+  readonly autoMaintenance: AutoMaintenance;
+  readonly prefixQuotas: Pick<PrefixQuotas, "states">;
+  /** False while the member's users and roles may be stale or corrupted. */
+  canAuthenticate(): boolean;
+}
 
 const WRITERS_DEFAULT = 20;
 const LEASES_MAX = 20;
 const HOUR_MS = 3600_000;
 
-export function adminMethods(member: AdminMember, guard: Guard): [string, Method][] {
+export function adminMethods(member: AdminBackend): [string, Method][] {
   return [
     [
       Paths.Admin.Usage,
       unary((call, bytes, start, end) => {
         const { prefix, depth } = decodeUsageRequest(bytes, start, end);
         const text = latin1(prefix);
-        member.care.survey((survey) => sendUsage(member, call, text, depth, survey));
+        member.usage.survey((survey) => sendUsage(member, call, text, depth, survey));
       }),
     ],
     [
@@ -85,10 +87,7 @@ export function adminMethods(member: AdminMember, guard: Guard): [string, Method
     [Paths.Admin.Forecast, withoutFields((call) => sendForecast(member, call))],
     [Paths.Admin.MaintenanceLog, withoutFields((call) => sendMaintenanceLog(member, call))],
     [Paths.Admin.Quotas, withoutFields((call) => sendQuotas(member, call))],
-    [
-      Paths.Admin.Status,
-      withoutFields((call) => sendStatus(member, call, guard.isJoining || member.isQuarantined)),
-    ],
+    [Paths.Admin.Status, withoutFields((call) => sendStatus(member, call))],
     [
       Paths.Admin.TimeSeries,
       unary((call, bytes, start, end) => {
@@ -99,13 +98,13 @@ export function adminMethods(member: AdminMember, guard: Guard): [string, Method
 }
 
 function sendUsage(
-  member: AdminMember,
+  member: AdminBackend,
   call: UnaryCall,
   prefix: string,
   depth: number,
   survey: KeySurvey,
 ): void {
-  const { mvcc, backend, care } = member;
+  const { mvcc, backend, usage } = member;
   const depthMax = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
   const rows = usageOf(mvcc.space, prefix, depthMax, survey);
   if (rows === undefined) {
@@ -120,8 +119,8 @@ function sendUsage(
   sendBytes(
     call,
     encodeUsageResponse({
-      header: member.headerAt(),
-      uptimeMs: Math.round(care.uptimeMs),
+      header: member.headers.at(),
+      uptimeMs: Math.round(usage.uptimeMs),
       prefixes: rows.map(prefixUsage),
       largest: survey.largest().map(keyUsage),
       mostWritten: mostWritten.map(keyUsage),
@@ -158,8 +157,8 @@ function keyUsage({ key, bytes, version, createRevision, modRevision }: Surveyed
   return { key: latin1Bytes(key), bytes, version, createRevision, modRevision };
 }
 
-function findings(member: AdminMember, mostWritten: readonly SurveyedKey[]): FindingInit[] {
-  const { mvcc, state, care } = member;
+function findings(member: AdminBackend, mostWritten: readonly SurveyedKey[]): FindingInit[] {
+  const { mvcc, state, usage } = member;
   return findPatterns({
     space: mvcc.space,
     currentRevision: mvcc.currentRevision,
@@ -167,24 +166,24 @@ function findings(member: AdminMember, mostWritten: readonly SurveyedKey[]): Fin
     mostWritten,
     leaseCount: state.leases.count,
     emptyLeaseCount: state.leases.emptyCount,
-    intervalsOf: care.intervalsOf,
+    intervalsOf: usage.intervalsOf,
   }).map((finding) => ({ ...finding, subject: latin1Bytes(finding.subject) }));
 }
 
 function sendWriters(
-  member: AdminMember,
+  member: AdminBackend,
   call: UnaryCall,
   limit: number,
   leases: readonly Lease[],
 ): void {
-  const { care, state } = member;
+  const { usage, state } = member;
   const nowMs = member.clock.monotonicMs();
-  const rows = care.writers.top(limit > 0 ? limit : WRITERS_DEFAULT);
+  const rows = usage.writers.top(limit > 0 ? limit : WRITERS_DEFAULT);
   sendBytes(
     call,
     encodeWritersResponse({
-      header: member.headerAt(),
-      uptimeMs: Math.round(care.uptimeMs),
+      header: member.headers.at(),
+      uptimeMs: Math.round(usage.uptimeMs),
       writers: rows.map((row): WriterInit => {
         const [puts = 0, txns = 0, deletes = 0, leaseCount = 0] = row.counts;
         const { user, certificateName, address, agent, bytes, refused, uncertain } = row;
@@ -204,10 +203,14 @@ function sendWriters(
           idleMs,
         };
       }),
-      writes: care.writers.writes,
-      bytes: care.writers.bytes,
+      writes: usage.writers.writes,
+      bytes: usage.writers.bytes,
       leases: leases.map(({ id, ttl, slots, writes, writtenBytes }) => ({
-        ...{ lease: id, ttl, keys: slots.size, writes, bytes: writtenBytes },
+        lease: id,
+        ttl,
+        keys: slots.size,
+        writes,
+        bytes: writtenBytes,
       })),
       leaseCount: state.leases.count,
       emptyLeaseCount: state.leases.emptyCount,
@@ -215,23 +218,24 @@ function sendWriters(
   );
 }
 
-function sendForecast(member: AdminMember, call: UnaryCall): void {
-  const { care, state } = member;
-  const now = care.now();
-  const rates = care.history.rates(now);
+function sendForecast(member: AdminBackend, call: UnaryCall): void {
+  const { usage, state } = member;
+  const now = usage.now();
+  const rates = usage.history.rates(now);
   const { quotaBytes } = state.quota;
-  const figures = care.self.figures();
+  const figures = member.autoMaintenance.figures();
   const liveFileBytes = copyBytesOf({
-    ...{ ...figures, historyBytes: 0 },
+    ...figures,
+    historyBytes: 0,
     recordCount: state.mvcc.index.liveCount,
   });
-  const next = care.self.next();
+  const next = member.autoMaintenance.next();
   const nextText = "reason" in next ? `${next.action}: ${next.reason}` : "";
   const perHour = (perMs: number): number => Math.round(perMs * HOUR_MS);
   sendBytes(
     call,
     encodeForecastResponse({
-      header: member.headerAt(),
+      header: member.headers.at(),
       windowMs: Math.round(rates.windowMs),
       dbSize: now.fileBytes,
       dbSizeInUse: now.inUseBytes,
@@ -244,31 +248,34 @@ function sendForecast(member: AdminMember, call: UnaryCall): void {
       revisionsPerHour: perHour(rates.revisionsPerMs),
       exhaustedInMs: reachedInMs(now.inUseBytes, rates.inUseBytesPerMs, quotaBytes),
       liveExhaustedInMs: reachedInMs(liveFileBytes, rates.liveBytesPerMs, quotaBytes),
-      autoMaintenance: care.self.mode,
+      autoMaintenance: member.autoMaintenance.mode,
       nextAction: nextText,
     }),
   );
 }
 
-function sendMaintenanceLog(member: AdminMember, call: UnaryCall): void {
-  const { self } = member.care;
+function sendMaintenanceLog(member: AdminBackend, call: UnaryCall): void {
+  const { autoMaintenance } = member;
   sendBytes(
     call,
     encodeMaintenanceLogResponse({
-      header: member.headerAt(),
-      autoMaintenance: self.mode,
-      actions: self.events.map((event) => ({ ...event, durationMs: Math.round(event.tookMs) })),
+      header: member.headers.at(),
+      autoMaintenance: autoMaintenance.mode,
+      actions: autoMaintenance.events.map((event) => ({
+        ...event,
+        durationMs: Math.round(event.tookMs),
+      })),
     }),
   );
 }
 
-function sendQuotas(member: AdminMember, call: UnaryCall): void {
+function sendQuotas(member: AdminBackend, call: UnaryCall): void {
   const limit = (value: number): number => (Number.isFinite(value) ? value : -1);
   sendBytes(
     call,
     encodeQuotasResponse({
-      header: member.headerAt(),
-      quotas: member.care.quotas.states.map(({ prefix, quota, room }): QuotaUsageInit => {
+      header: member.headers.at(),
+      quotas: member.prefixQuotas.states.map(({ prefix, quota, room }): QuotaUsageInit => {
         const used = { prefix: latin1Bytes(prefix), bytes: room.bytes(), keys: room.keys() };
         if (typeof quota === "string") return { ...used, problem: quota };
         return { ...used, maxBytes: limit(quota.bytesMax), maxKeys: limit(quota.keysMax) };
@@ -277,28 +284,31 @@ function sendQuotas(member: AdminMember, call: UnaryCall): void {
   );
 }
 
-function audienceOf({ auth }: AdminMember, call: UnaryCall): Audience {
+function audienceOf({ auth }: AdminBackend, call: UnaryCall): Audience {
   if (auth.refuseNonAdminCall(call) === null) return "admin";
   return auth.refuseAnonymous(auth.whoIs(call)) === null ? "user" : "unauthenticated";
 }
 
-function sendStatus(member: AdminMember, call: UnaryCall, isJoining: boolean): void {
-  member.health.report(isJoining ? "unauthenticated" : audienceOf(member, call), (report) => {
-    sendBytes(call, encodeHealthReport({ ...report, header: member.headerAt() }));
-  });
+function sendStatus(member: AdminBackend, call: UnaryCall): void {
+  member.health.report(
+    member.canAuthenticate() ? audienceOf(member, call) : "unauthenticated",
+    (report) => {
+      sendBytes(call, encodeHealthReport({ ...report, header: member.headers.at() }));
+    },
+  );
 }
 
-function sendTimeSeries(member: AdminMember, call: UnaryCall, window: string): void {
-  const { clock, care } = member;
+function sendTimeSeries(member: AdminBackend, call: UnaryCall, window: string): void {
+  const { clock, usage } = member;
   if (window !== "" && window !== "hour" && window !== "day") {
     const text = `etcdserver: the window is "hour" or "day", not ${JSON.stringify(window)}`;
     call.fail(new RpcError(Code.InvalidArgument, text));
     return;
   }
-  const ring = window === "day" ? care.history.day : care.history.hour;
+  const ring = window === "day" ? usage.history.day : usage.history.hour;
   const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - ring.lastMs));
   const { stepMs } = ring;
-  const header = member.headerAt();
+  const header = member.headers.at();
   sendBytes(call, encodeTimeSeriesResponse({ header, endUnixMs, stepMs, series: ring.series() }));
 }
 

@@ -1,67 +1,148 @@
-// All methods that a member serves, each behind the guard. The transport answers Unimplemented for
-// all others.
+// Builds the method table of a member. Each service receives only the operations that its interface
+// declares, and every method runs behind the guard. The transport responds to all other methods
+// with Unimplemented.
 
 import type { Logger } from "../base/log.ts";
-import type { Member } from "../server/member.ts";
+import { hashKv } from "../server/health/corruption-check.ts";
+import type { Member } from "../server/member/member.ts";
+import { RequestField } from "../wire/internal-raft-request.ts";
 import type { Method, MethodTable } from "../wire/rpc.ts";
 import { adminMethods } from "./admin.ts";
-import { type FailWith, withRights } from "./auth/admission.ts";
 import { authMethods } from "./auth/auth-service.ts";
-import { JudgedCalls } from "./auth/judged-calls.ts";
-import { type CallerLimits, LimitedCallers, NO_LIMITS } from "./caller-limits.ts";
 import { clusterMethods } from "./cluster.ts";
+import { ResponseHeaders, type ServiceContext } from "./common/context.ts";
 import { healthMethods } from "./grpc-health.ts";
 import { Guard } from "./guard.ts";
 import { HealthChecks } from "./http/health-checks.ts";
 import { KvService } from "./kv/kv.ts";
+import { SlowRequests } from "./kv/slow-requests.ts";
+import { EmptyLeaseLimit } from "./leases/empty-lease-limit.ts";
 import { leaseMethods } from "./leases/lease.ts";
 import { electionMethods } from "./locks/election.ts";
-import { LockQueue, lockMethods } from "./locks/lock-queue.ts";
+import { type LockBackend, LockQueue, lockMethods } from "./locks/lock-queue.ts";
 import { maintenanceMethods } from "./maintenance.ts";
-import { throttleMethods, withThrottles } from "./throttles.ts";
+import { throttleMethods } from "./throttles.ts";
 import { watchMethods } from "./watches/watch.ts";
-
-/** The limits that the flags give. */
-interface ApiLimits {
-  readonly perConnection: CallerLimits;
-  readonly perUser: CallerLimits;
-}
 
 export class Api {
   readonly methods: MethodTable;
   readonly health: HealthChecks;
   readonly guard: Guard;
-  readonly limited: LimitedCallers;
 
-  constructor(
-    member: Member,
-    log: Logger,
-    limits: ApiLimits = { perConnection: NO_LIMITS, perUser: NO_LIMITS },
-  ) {
-    this.health = new HealthChecks(member, log);
-    this.guard = new Guard(member);
-    const { auth, clock } = member;
-    this.limited = new LimitedCallers({ ...limits, auth, clock, writers: member.care.writers });
-    const judged = new JudgedCalls(member);
-    const locks = new LockQueue(member, judged);
-    const methods: [string, Method][] = [
-      ...new KvService(member).methods,
-      ...watchMethods(member, judged),
-      ...leaseMethods(member),
-      ...lockMethods(member, locks),
-      ...electionMethods(member, locks),
-      ...maintenanceMethods(member),
-      ...clusterMethods(member),
-      ...adminMethods(member, this.guard),
-      ...throttleMethods(member),
-      ...authMethods(member),
-      ...healthMethods(member),
-    ];
-    const guarded = methods.map(([path, method]) => {
-      const failWith: FailWith = (call, error) => this.guard.failWith(path, call, error);
-      const authorized = withRights(member, path, withThrottles(member, path, method), failWith);
-      return [path, this.guard.wrap(path, authorized)] as const;
-    });
-    this.methods = this.limited.limit(new Map(guarded));
+  constructor(member: Member, log: Logger) {
+    const { clock, options, status, reads, admission } = member;
+    this.health = new HealthChecks({ status, reads }, log);
+    this.guard = new Guard({ clock, log: member.log, options, status, reads, admission });
+    this.methods = new Map(
+      serviceMethods(member).map(([path, method]) => [path, this.guard.wrap(path, method)]),
+    );
   }
+}
+
+function serviceMethods(member: Member): [string, Method][] {
+  const { clock, log, options, mvcc, state, backend, status, reads, admission, auth } = member;
+  const { propose } = member.proposals;
+  const { membership, promotion, judgedCalls, nextLeaseId } = member;
+  const headers = new ResponseHeaders(member.header, status);
+  const context: ServiceContext = { clock, log, options, mvcc, headers };
+
+  const kv = new KvService({
+    ...context,
+    metrics: member.metrics,
+    slowRequests: new SlowRequests(context, member.time),
+    reads,
+    admission,
+    authorizeRead: (call, field, bytes, start, end) =>
+      auth.refuseRequest(call, field, bytes, start, end),
+    noteRead: (revision) => member.maintenance.noteRead(revision),
+    leaseExists: state.leases.exists,
+    isLearner: () => status.isLearner,
+    compact: (bytes, start, end, waiter) =>
+      propose(RequestField.Compaction, bytes, start, end, waiter),
+    commit: (done) => backend.commit(done),
+  });
+  const lockBackend: LockBackend = {
+    ...context,
+    reads,
+    admission,
+    auth,
+    nextLeaseId,
+    listen: (from, to, listener) => member.watch.listen(from, to, listener),
+    deleteAsRoot: (request, waiter) =>
+      propose(RequestField.DeleteRange, request, 0, request.length, waiter, auth.self),
+  };
+  const locks = new LockQueue(lockBackend, judgedCalls);
+
+  return [
+    ...kv.methods,
+    ...watchMethods(
+      {
+        ...context,
+        reads,
+        auth,
+        permissions: state.permissions,
+        watch: member.watch,
+        watchScheduler: member.watchScheduler,
+      },
+      judgedCalls,
+    ),
+    ...leaseMethods({
+      ...context,
+      reads,
+      admission,
+      auth,
+      leases: state.leases,
+      leaseClock: member.leaseClock,
+      leaseForwarding: member.leaseForwarding,
+      emptyLeases: new EmptyLeaseLimit({ auth, memory: member.memory, leases: state.leases }),
+      nextLeaseId,
+      grant: (bytes, start, end, waiter) =>
+        propose(RequestField.LeaseGrant, bytes, start, end, waiter),
+    }),
+    ...lockMethods(lockBackend, locks),
+    ...electionMethods(lockBackend, locks),
+    ...maintenanceMethods({
+      ...context,
+      reads,
+      auth,
+      propose,
+      status,
+      state,
+      backend,
+      isLeader: () => status.raftStatus().lead === member.id,
+      moveLeader: (to, done) => member.leadership.move(to, done),
+      hashKv: (revision, done, isCanceled) => hashKv(member, revision, done, isCanceled),
+    }),
+    ...clusterMethods({
+      headers,
+      reads,
+      members: state.members,
+      add: (urls, isLearner, done) => membership.add(urls, isLearner, done),
+      remove: (id, done) => membership.remove(id, done),
+      update: (id, urls, done) => membership.update(id, urls, done),
+      promote: (id, done, token) => promotion.promote(id, done, token),
+      promotionNeedsToken: () => auth.isEnabled && status.raftStatus().lead !== member.id,
+    }),
+    ...adminMethods({
+      ...context,
+      auth,
+      state,
+      backend,
+      usage: member.usage,
+      health: member.health,
+      autoMaintenance: member.maintenance.auto,
+      prefixQuotas: member.prefixQuotas,
+      canAuthenticate: () => !status.isJoining && !status.isQuarantined,
+    }),
+    ...throttleMethods({
+      ...context,
+      reads,
+      auth,
+      propose,
+      alarms: state.alarms,
+      throttles: member.throttles,
+    }),
+    ...authMethods({ ...context, reads, auth, propose, authStore: state.authStore }),
+    ...healthMethods(status),
+  ];
 }

@@ -1,10 +1,13 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { Admission } from "../server/admission/admission.ts";
+import { CallerLimiter } from "../server/admission/caller-limits.ts";
+import type { CallerLimits } from "../server/options.ts";
 import { Writers } from "../server/usage/writers.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { ClientInfo, type Method, type UnaryCall } from "../wire/rpc.ts";
-import { type CallerLimits, LimitedCallers } from "./caller-limits.ts";
+import { Guard } from "./guard.ts";
 
 const NONE: CallerLimits = { requests: 0, bytes: 0, rate: 0 };
 const TOO_MANY = "etcdserver: too many requests";
@@ -13,28 +16,33 @@ const TOO_MANY = "etcdserver: too many requests";
 class Limited {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
-  readonly limited: LimitedCallers;
+  readonly limited: CallerLimiter;
   readonly #methods: ReadonlyMap<string, Method>;
 
   constructor(perConnection: Partial<CallerLimits> = {}, perUser: Partial<CallerLimits> = {}) {
     const handle = (call: UnaryCall): void => void this.calls.push(call);
     const method = { kind: "unary", handle } as const;
-    this.limited = new LimitedCallers({
-      perConnection: { ...NONE, ...perConnection },
-      perUser: { ...NONE, ...perUser },
+    this.limited = new CallerLimiter({
+      options: {
+        connectionLimits: { ...NONE, ...perConnection },
+        userLimits: { ...NONE, ...perUser },
+      },
       auth: {
         identify: (call) => ({ username: call.metadata("token") ?? "", authRevision: 1 }),
       },
       clock: { monotonicMs: () => this.nowMs },
-      writers: new Writers(),
     });
-    this.#methods = this.limited.limit(
-      new Map([
-        [Paths.KV.Put, method],
-        [Paths.KV.Range, method],
-        [Paths.KV.DeleteRange, method],
-      ]),
-    );
+    // All other checks pass.
+    const admission = new Admission({
+      callerLimiter: this.limited,
+      writers: new Writers(),
+      availability: { hasLeader: true },
+      auth: { isEnabled: false },
+      throttles: { isEmpty: true },
+    } as never);
+    const guard = new Guard({ admission } as never);
+    const paths = [Paths.KV.Put, Paths.KV.Range, Paths.KV.DeleteRange];
+    this.#methods = new Map(paths.map((path) => [path, guard.wrap(path, method)]));
   }
 
   /** Returns the error of the call, or "" if its method was called. */

@@ -1,8 +1,10 @@
 // etcdserverpb.Cluster: lists and changes the members (server/cluster/membership.ts).
 
 import { parseEtcdUrl } from "../base/urls.ts";
-import type { Member } from "../server/member.ts";
-import type { MemberRecord } from "../state/members.ts";
+import type { LearnerPromotion } from "../server/cluster/learner-promotion.ts";
+import type { Membership } from "../server/cluster/membership.ts";
+import type { ReadBarrier } from "../server/replication/reads.ts";
+import type { MemberRecord, Members } from "../state/members.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeMemberAddRequest,
@@ -21,16 +23,21 @@ import {
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { RpcError } from "../wire/status.ts";
-import { sendBytes } from "./send.ts";
+import type { ResponseHeaders } from "./common/context.ts";
+import { sendBytes } from "./common/send.ts";
 
-/** What this needs of a member. */
-type ClusterMember = Pick<
-  Member,
-  "auth" | "confirmRead" | "duties" | "headerAt" | "id" | "members" | "raftStatus"
->;
+/** What the Cluster service needs from the member. */
+interface ClusterAdmin extends Pick<Membership, "add" | "remove" | "update"> {
+  readonly headers: ResponseHeaders;
+  readonly reads: ReadBarrier;
+  readonly members: Pick<Members, "all" | "find">;
+  readonly promote: LearnerPromotion["promote"];
+  /** True if a promotion would be forwarded to a leader that authenticates it. */
+  promotionNeedsToken(): boolean;
+}
 
 type Handle = (
-  member: ClusterMember,
+  member: ClusterAdmin,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -41,13 +48,13 @@ const HANDLERS: Readonly<Record<string, Handle>> = {
   [Paths.Cluster.MemberAdd]: add,
   [Paths.Cluster.MemberRemove](member, call, bytes, start, end) {
     const { id } = decodeMemberRemoveRequest(bytes, start, end);
-    member.duties.membership.remove(id, membersFor(member, call, encodeMemberRemoveResponse));
+    member.remove(id, membersFor(member, call, encodeMemberRemoveResponse));
   },
   [Paths.Cluster.MemberUpdate](member, call, bytes, start, end) {
     const { id, peerURLs } = decodeMemberUpdateRequest(bytes, start, end);
     const urls = checkedPeerUrls(peerURLs);
     const done = membersFor(member, call, encodeMemberUpdateResponse);
-    if (urls !== undefined) member.duties.membership.update(id, urls, done);
+    if (urls !== undefined) member.update(id, urls, done);
     else if (member.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
     else call.fail(Errors.MemberBadURLs);
   },
@@ -55,22 +62,22 @@ const HANDLERS: Readonly<Record<string, Handle>> = {
     const { id } = decodeMemberPromoteRequest(bytes, start, end);
     const token = call.metadata("token") ?? call.metadata("authorization");
     // The leader checks the permission again, but does not see the certificate of this call.
-    if (token === undefined && member.auth.isEnabled && member.raftStatus().lead !== member.id) {
+    if (token === undefined && member.promotionNeedsToken()) {
       call.fail(Errors.NotLeader);
       return;
     }
     const done = membersFor(member, call, encodeMemberPromoteResponse);
-    member.duties.promotion.promote(id, done, token);
+    member.promote(id, done, token);
   },
   [Paths.Cluster.MemberList](member, call, bytes, start, end) {
     const { linearizable } = decodeMemberListRequest(bytes, start, end);
     const done = membersFor(member, call, encodeMemberListResponse);
     const ready = (): void => done(member.members.all());
-    if (!linearizable || member.confirmRead({ ready, fail: done })) ready();
+    if (!linearizable || member.reads.confirm({ ready, fail: done })) ready();
   },
 };
 
-export function clusterMethods(member: ClusterMember): [string, Method][] {
+export function clusterMethods(member: ClusterAdmin): [string, Method][] {
   return Object.entries(HANDLERS).map(([path, handle]) => [
     path,
     unary((call, bytes, start, end) => {
@@ -82,7 +89,7 @@ export function clusterMethods(member: ClusterMember): [string, Method][] {
 }
 
 function add(
-  member: ClusterMember,
+  member: ClusterAdmin,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -94,10 +101,10 @@ function add(
     call.fail(Errors.MemberBadURLs);
     return;
   }
-  member.duties.membership.add(urls, isLearner, (result, added) => {
+  member.add(urls, isLearner, (result, added) => {
     if (result instanceof RpcError) call.fail(result);
     else {
-      const header = member.headerAt(0);
+      const header = member.headers.at(0);
       sendBytes(
         call,
         encodeMemberAddResponse({
@@ -112,14 +119,14 @@ function add(
 
 /** Responds with the members. Each method has its own message with the same two fields. */
 function membersFor(
-  member: ClusterMember,
+  member: ClusterAdmin,
   call: UnaryCall,
   encode: (message: MemberListResponseInit) => Uint8Array,
 ): (result: readonly MemberRecord[] | RpcError) => void {
   return (result) => {
     if (result instanceof RpcError) call.fail(result);
     // Responses of this service carry no revision.
-    else sendBytes(call, encode({ header: member.headerAt(0), members: result.map(toMessage) }));
+    else sendBytes(call, encode({ header: member.headers.at(0), members: result.map(toMessage) }));
   };
 }
 

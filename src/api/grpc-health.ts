@@ -2,7 +2,7 @@
 // (github.com/grpc/grpc/blob/master/doc/health-checking.md). A member that answers is serving, so
 // the status never changes.
 
-import type { Member } from "../server/member.ts";
+import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
 import {
   decodeHealthCheckRequest,
@@ -14,7 +14,7 @@ import {
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { type Encoder, send, sendOne } from "./send.ts";
+import { type Encoder, send, sendOne } from "./common/send.ts";
 
 const encoder: Encoder<HealthCheckResponseInit> = {
   size: sizeHealthCheckResponse,
@@ -26,7 +26,7 @@ const unknownService = new RpcError(Code.NotFound, "unknown service");
  * Clients ask this way whether a member is of use (client/rpc/member-checks.ts). So the leader must
  * have been heard, too.
  */
-const check = (member: Pick<Member, "hearsLeader">): Method =>
+const check = (member: Pick<MemberStatus, "hearsLeader">): Method =>
   unary((call, bytes, start, end) => {
     const { service } = decodeHealthCheckRequest(bytes, start, end);
     const needsLeader = call.metadata("hasleader") === "true";
@@ -46,7 +46,9 @@ const watch: Method = {
   },
 };
 
-export function healthMethods(member: Pick<Member, "hearsLeader">): readonly [string, Method][] {
+export function healthMethods(
+  member: Pick<MemberStatus, "hearsLeader">,
+): readonly [string, Method][] {
   return [
     [Paths.Health.Check, check(member)],
     [Paths.Health.Watch, watch],

@@ -3,6 +3,7 @@ import { test } from "node:test";
 import { ManualClock } from "../../test/support/manual-clock.ts";
 import { silentLogger } from "../base/log.ts";
 import { Errors } from "../wire/errors.ts";
+import { Paths } from "../wire/generated/services.ts";
 import type { StreamCall } from "../wire/rpc.ts";
 import type { RpcError } from "../wire/status.ts";
 import { Guard } from "./guard.ts";
@@ -11,10 +12,7 @@ const ELECTION_MS = 1000;
 
 /** Notes how many streams end in each turn. */
 class Bench extends ManualClock {
-  readonly member = {
-    ...{ clock: this, hasLeader: true, isLearner: false, log: silentLogger },
-    options: { electionMs: ELECTION_MS },
-  };
+  readonly status = { hasLeader: true };
   readonly errors: RpcError[] = [];
   cancelledCount = 0;
   mostInTurn = 0;
@@ -28,8 +26,15 @@ class Bench extends ManualClock {
 
   open(count: number, hasLeader: string): void {
     const onCancel = (): void => void this.cancelledCount++;
-    const guard = new Guard(this.member as never);
-    const method = guard.wrap("/x", {
+    const guard = new Guard({
+      clock: this,
+      log: silentLogger,
+      options: { electionMs: ELECTION_MS },
+      status: this.status,
+      reads: { wait() {} },
+      admission: { newPermit: () => undefined, checkCall: () => null, recheckCall: () => null },
+    });
+    const method = guard.wrap(Paths.Watch.Watch, {
       kind: "bidi-stream",
       open: () => ({ onMessage() {}, onEnd() {}, onCancel }),
     });
@@ -49,7 +54,7 @@ test("streams that require a leader end some time after it is lost, not all in o
   bench.open(10_000, "true");
   bench.open(10, "false");
   bench.pass(10 * ELECTION_MS);
-  bench.member.hasLeader = false;
+  bench.status.hasLeader = false;
   bench.pass(2 * ELECTION_MS);
   assert.equal(bench.errors.length, 0);
   bench.pass(2 * ELECTION_MS);

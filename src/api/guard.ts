@@ -1,42 +1,41 @@
-// Checks that every call passes before its method runs: counts the client's API version, requires a
-// leader if the client asks for one, and rejects what a learner or a member that has not joined
-// yet may not serve. Costs little for calls without special metadata.
+// Wraps every gRPC method: counts the call, passes it through admission control
+// (server/admission/admission.ts), and turns an exception in its handler into an error response.
 
+import { assert } from "../base/assert.ts";
+import type { Logger } from "../base/log.ts";
 import { Counter, Family } from "../base/metrics.ts";
-import type { Timer } from "../io/io.ts";
+import type { Clock, Timer } from "../io/io.ts";
 import { stallMeter } from "../io/stall-meter.ts";
-import type { Member } from "../server/member.ts";
-import { quarantined } from "../server/replication/fault.ts";
+import type { Admission } from "../server/admission/admission.ts";
+import { CATCH_UP_FIRST } from "../server/admission/admission.ts";
+import type { Permit } from "../server/admission/caller-limits.ts";
+import { errorOf, type MethodPolicy, policyOf } from "../server/admission/method-policy.ts";
+import type { MemberStatus } from "../server/member/status.ts";
+import type { MemberOptions } from "../server/options.ts";
+import type { ReadBarrier } from "../server/replication/reads.ts";
 import { Errors } from "../wire/errors.ts";
-import { Paths } from "../wire/generated/services.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
-import type { Caller, Method, StreamCall, StreamHandler, UnaryCall } from "../wire/rpc.ts";
-import { Code, RpcError } from "../wire/status.ts";
-import { failWith } from "./send.ts";
+import type {
+  Caller,
+  Method,
+  StreamCall,
+  StreamHandler,
+  UnaryCall,
+  UnaryHandler,
+} from "../wire/rpc.ts";
+import type { RpcError } from "../wire/status.ts";
+import { failWith } from "./common/send.ts";
+import { ObservedUnaryCall } from "./observed-calls.ts";
 
-/** What this needs of a member. */
-type GuardMember = Pick<
-  Member,
-  "clock" | "hasLeader" | "isLearner" | "isQuarantined" | "log" | "options"
->;
+interface GuardDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly options: Pick<MemberOptions, "electionMs">;
+  readonly status: Pick<MemberStatus, "hasLeader">;
+  readonly reads: Pick<ReadBarrier, "wait">;
+  readonly admission: Pick<Admission, "newPermit" | "checkCall" | "recheckCall">;
+}
 
-/**
- * Methods that a learner serves. Of Range it serves only serializable reads, which `kv.ts` checks.
- */
-const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
-  Paths.Maintenance.Status,
-  Paths.Maintenance.Snapshot,
-  Paths.KV.Range,
-  Paths.Admin.Usage,
-  Paths.Admin.Writers,
-  Paths.Admin.Forecast,
-  Paths.Admin.MaintenanceLog,
-  Paths.Admin.Quotas,
-  Paths.Admin.Status,
-  Paths.Admin.TimeSeries,
-  Paths.Health.Check,
-  Paths.Health.Watch,
-]);
 /** Label for clients that do not send their version. */
 const UNKNOWN_VERSION = "unknown";
 /**
@@ -45,90 +44,50 @@ const UNKNOWN_VERSION = "unknown";
  */
 const VERSIONS_MAX = 50;
 
-export const notJoined: RpcError = new RpcError(
-  Code.Unavailable,
-  "etcdserver: this member has not joined the others since its start, and tells only its status",
-);
-
-/**
- * etcd's Go client balances over all endpoints and retries a write only after this exact error,
- * which promises that the write was not attempted. With any other error, one quarantined member
- * would fail a third of the writes of every client, although the cluster has a leader.
- */
-export const retryElsewhere: RpcError = new RpcError(
-  Code.Unavailable,
-  "there is no connection available",
-);
-const WRITE_METHODS: ReadonlySet<string> = new Set(
-  Object.values(Paths.KV).filter(
-    (path) => path !== Paths.KV.Range && path !== Paths.KV.RangeStream,
-  ),
-);
-
 export class Guard {
-  /**
-   * True from the start of a member until it has joined its cluster. It may have been away for
-   * months, so its data, users and roles must not be used.
-   */
-  isJoining = false;
   readonly clientRequests: Family<Counter> = new Family(
     ["type", "client_api_version"],
     () => new Counter(),
     VERSIONS_MAX,
   );
-  readonly #member: GuardMember;
+  readonly #deps: GuardDeps;
   readonly #leaderRequired: LeaderRequired;
   #lastType: "unary" | "stream" = "unary";
   #lastVersion: string | undefined;
   #lastCounter: Counter;
 
-  constructor(member: GuardMember) {
-    this.#member = member;
-    this.#leaderRequired = new LeaderRequired(member);
+  constructor(deps: GuardDeps) {
+    this.#deps = deps;
+    this.#leaderRequired = new LeaderRequired(deps);
     this.#lastCounter = this.clientRequests.with("unary", UNKNOWN_VERSION);
   }
 
-  /** Wraps a method with these checks and with the handling of its errors. */
   wrap(path: string, method: Method): Method {
-    const isForLearner = LEARNER_METHODS.has(path);
+    const policy = policyOf(path);
     switch (method.kind) {
       case "unary":
         return {
           kind: "unary",
-          handle: (call, bytes, start, end) => {
-            stallMeter.about(path, call.origin);
-            const refusal = this.#refuse(path, call, "unary", isForLearner);
-            if (refusal !== null) return void call.fail(refusal);
-            try {
-              method.handle(call, bytes, start, end);
-            } catch (error) {
-              this.failWith(path, call, error);
-            }
-          },
+          handle: (call, bytes, start, end) =>
+            this.#unary(policy, method.handle, call, bytes, start, end),
         };
       case "server-stream":
         return {
           kind: "server-stream",
-          handle: (call, bytes, start, end) => {
-            stallMeter.about(path, call.origin);
-            const refusal = this.#refuse(path, call, "stream", isForLearner);
-            try {
-              if (refusal !== null) call.fail(refusal);
-              else return this.#supervise(call, method.handle(call, bytes, start, end));
-            } catch (error) {
-              this.failWith(path, call, error);
-            }
-            return noStream;
-          },
+          handle: (call, bytes, start, end) =>
+            this.#serverStream(policy, method.handle, call, bytes, start, end),
         };
       case "bidi-stream":
+        assert(
+          policy.right === "anyone" || policy.right === "messages",
+          "stream does not check the rights for its messages",
+          path,
+        );
         return {
           kind: "bidi-stream",
           open: (call) => {
-            const refusal = this.#refuse(path, call, "stream", isForLearner);
-            if (refusal === null) {
-              return this.#contained(path, call, method.open(call));
-            }
+            const refusal = this.#admit(policy, call, "stream");
+            if (refusal === null) return this.#contained(path, call, method.open(call));
             call.fail(refusal);
             return { ...noStream, onMessage() {}, onEnd() {} };
           },
@@ -136,8 +95,82 @@ export class Guard {
     }
   }
 
+  /** The hot path. It contains no closure, so that it allocates nothing. */
+  #unary(
+    policy: MethodPolicy,
+    handle: UnaryHandler,
+    given: UnaryCall,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): void {
+    stallMeter.about(policy.path, given.origin);
+    const permit = this.#deps.admission.newPermit(policy, end - start);
+    const call = permit === undefined ? given : releasing(given, permit);
+    try {
+      const refusal = this.#admit(policy, call, "unary", permit);
+      if (refusal === null) handle(call, bytes, start, end);
+      else if (refusal !== CATCH_UP_FIRST) call.fail(refusal);
+      else this.#afterCatchUp(policy, call, bytes.slice(start, end), handle);
+    } catch (error) {
+      this.#failWith(policy.path, call, error);
+    }
+  }
+
+  #serverStream(
+    policy: MethodPolicy,
+    handle: ServerStreamHandler,
+    call: StreamCall,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): Cancelable {
+    stallMeter.about(policy.path, call.origin);
+    try {
+      const refusal = this.#admit(policy, call, "stream");
+      if (refusal === null) return this.#supervise(call, handle(call, bytes, start, end));
+      if (refusal === CATCH_UP_FIRST) {
+        let stream: Cancelable | undefined;
+        let isCanceled = false;
+        this.#afterCatchUp(policy, call, bytes.slice(start, end), (...request) => {
+          if (!isCanceled) stream = handle(...request);
+        });
+        return this.#supervise(call, {
+          onCancel() {
+            isCanceled = true;
+            stream?.onCancel();
+          },
+        });
+      }
+      call.fail(refusal);
+    } catch (error) {
+      this.#failWith(policy.path, call, error);
+    }
+    return noStream;
+  }
+
+  /** Applies everything that is committed now, checks the call again, and then handles it. */
+  #afterCatchUp<Call extends UnaryCall | StreamCall>(
+    policy: MethodPolicy,
+    call: Call,
+    request: Uint8Array,
+    handle: (call: Call, bytes: Uint8Array, start: number, end: number) => void,
+  ): void {
+    const { admission, reads } = this.#deps;
+    const ready = (): void => {
+      try {
+        const refusal = admission.recheckCall(policy, call);
+        if (refusal === null) handle(call, request, 0, request.length);
+        else call.fail(refusal);
+      } catch (error) {
+        this.#failWith(policy.path, call, error);
+      }
+    };
+    reads.wait({ ready, fail: (error) => call.fail(errorOf(policy.path, error)) });
+  }
+
   /** Ends the stream if its client requires a leader and there has been none for too long. */
-  #supervise(call: StreamCall, handler: { onCancel(): void }): { onCancel(): void } {
+  #supervise(call: StreamCall, handler: Cancelable): Cancelable {
     if (call.metadata("hasleader") !== "true") return handler;
     const release = this.#leaderRequired.add(call, handler);
     return {
@@ -163,7 +196,7 @@ export class Guard {
     const giveUp = (error: unknown): void => {
       // The transport reports malformed messages itself.
       if (error instanceof ProtoError) throw error;
-      this.failWith(path, call, error);
+      this.#failWith(path, call, error);
       supervised.onCancel();
     };
     return {
@@ -187,16 +220,22 @@ export class Guard {
   }
 
   /** Fails the call. A malformed request gets the same error as from grpc-go. */
-  failWith(path: string, call: UnaryCall | StreamCall, error: unknown): void {
-    failWith(this.#member, path, call, error);
+  #failWith(path: string, call: UnaryCall | StreamCall, error: unknown): void {
+    failWith(this.#deps, path, call, error);
   }
 
-  #refuse(
-    path: string,
+  #admit(
+    policy: MethodPolicy,
     call: Caller,
     type: "unary" | "stream",
-    isForLearner: boolean,
+    permit?: Permit,
   ): RpcError | null {
+    const refusal = this.#deps.admission.checkCall(policy, call, permit);
+    if (permit === undefined || permit.isGranted) this.#count(call, type);
+    return refusal;
+  }
+
+  #count(call: Caller, type: "unary" | "stream"): void {
     const version = call.metadata("client-api-version");
     // Most calls have the same labels as the previous one, which saves the lookup.
     if (type !== this.#lastType || version !== this.#lastVersion) {
@@ -205,17 +244,21 @@ export class Guard {
       this.#lastCounter = this.clientRequests.with(type, version ?? UNKNOWN_VERSION);
     }
     this.#lastCounter.add();
-    if (this.#member.isQuarantined && path !== Paths.Admin.Status) {
-      return this.#member.hasLeader && WRITE_METHODS.has(path) ? retryElsewhere : quarantined;
-    }
-    if (this.isJoining && path !== Paths.Admin.Status) return notJoined;
-    if (!isForLearner && this.#member.isLearner) return Errors.NotSupportedForLearner;
-    if (!this.#member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
-    return null;
   }
 }
 
-const noStream = { onCancel(): void {} };
+interface Cancelable {
+  onCancel(): void;
+}
+
+type ServerStreamHandler = Extract<Method, { kind: "server-stream" }>["handle"];
+
+const noStream: Cancelable = { onCancel() {} };
+
+/** Returns a call that releases the permit when it ends. */
+function releasing(call: UnaryCall, permit: Permit): UnaryCall {
+  return new ObservedUnaryCall(call, () => permit.release());
+}
 
 // Streams whose client requires a leader (metadata `hasleader: true`). A watcher without events
 // cannot tell a quiet cluster from a lost one. So these streams end when no leader is known for
@@ -228,21 +271,21 @@ const STREAMS_PER_STEP = 200;
 
 interface Stream {
   readonly call: StreamCall;
-  readonly handler: { onCancel(): void };
+  readonly handler: Cancelable;
 }
 
 class LeaderRequired {
-  readonly #member: GuardMember;
+  readonly #deps: GuardDeps;
   readonly #streams = new Set<Stream>();
   #timer: Timer | undefined;
   #leaderlessChecks = 0;
 
-  constructor(member: GuardMember) {
-    this.#member = member;
+  constructor(deps: GuardDeps) {
+    this.#deps = deps;
   }
 
   /** Supervises the stream until the returned function is called. */
-  add(call: StreamCall, handler: { onCancel(): void }): () => void {
+  add(call: StreamCall, handler: Cancelable): () => void {
     const stream = { call, handler };
     this.#streams.add(stream);
     this.#schedule();
@@ -251,9 +294,9 @@ class LeaderRequired {
 
   #schedule(): void {
     if (this.#timer !== undefined || this.#streams.size === 0) return;
-    const { clock, options } = this.#member;
+    const { clock, options } = this.#deps;
     this.#timer = clock.after(options.electionMs, () => {
-      this.#leaderlessChecks = this.#member.hasLeader ? 0 : this.#leaderlessChecks + 1;
+      this.#leaderlessChecks = this.#deps.status.hasLeader ? 0 : this.#leaderlessChecks + 1;
       const isLost = this.#leaderlessChecks >= CHECKS_MAX;
       if (isLost) this.#leaderlessChecks = 0;
       const left = this.#streams.values();

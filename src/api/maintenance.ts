@@ -4,11 +4,15 @@ import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
 import { PREFETCH_BYTES } from "../io/io.ts";
 import { SLICE_MS } from "../io/job-queue.ts";
+import type { Authentication } from "../server/auth/authentication.ts";
 import { minorOf } from "../server/cluster/version-monitor.ts";
-import { hashKv as hashKvOf } from "../server/health/corruption-check.ts";
-import type { Member } from "../server/member.ts";
+import type { MemberStatus } from "../server/member/status.ts";
 import { faultOf } from "../server/replication/fault.ts";
+import type { Proposer } from "../server/replication/proposals.ts";
+import type { ReadBarrier } from "../server/replication/reads.ts";
 import type { KeyValueHash } from "../state/mvcc/hash.ts";
+import type { State } from "../state/state.ts";
+import type { Backend } from "../storage/backend.ts";
 import type { BackendSnapshot } from "../storage/backend-snapshot.ts";
 import { Errors } from "../wire/errors.ts";
 import { encodeDowngradeInfoSetRequest } from "../wire/generated/messages/membership.ts";
@@ -34,34 +38,26 @@ import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { type Method, type StreamCall, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { alarmName } from "./alarm-name.ts";
-import { runForCall } from "./run-for-call.ts";
-import { type Encoder, ProposalWaiter, sendBytes, sendOne, withoutFields } from "./send.ts";
+import { alarmName } from "./common/alarm-name.ts";
+import type { ServiceContext } from "./common/context.ts";
+import { runForCall } from "./common/run-for-call.ts";
+import { type Encoder, ProposalWaiter, sendBytes, sendOne, withoutFields } from "./common/send.ts";
 
-/** What this needs of a member. */
-type MaintenanceMember = Pick<
-  Member,
-  | "alarms"
-  | "appliedIndex"
-  | "auth"
-  | "backend"
-  | "clock"
-  | "confirmRead"
-  | "headerAt"
-  | "id"
-  | "isLearner"
-  | "log"
-  | "members"
-  | "metrics"
-  | "moveLeader"
-  | "mvcc"
-  | "options"
-  | "propose"
-  | "raftStatus"
-  | "snapshot"
-  | "state"
-  | "storageVersion"
->;
+/** What the Maintenance service needs from the member. */
+interface MaintenanceBackend extends ServiceContext, Proposer {
+  readonly reads: ReadBarrier;
+  readonly auth: Pick<Authentication, "refuseNonAdminCall">;
+  readonly status: MemberStatus;
+  readonly state: Pick<State, "alarms" | "members" | "quota" | "storageVersion">;
+  readonly backend: Backend;
+  isLeader(): boolean;
+  moveLeader(to: bigint, done: (error: RpcError | null) => void): void;
+  hashKv(
+    revision: number,
+    done: (result: KeyValueHash | RpcError) => void,
+    isCanceled: () => boolean,
+  ): void;
+}
 
 /**
  * Limits the alarms in the cluster, because clients may raise them for member ids that do not exist
@@ -69,7 +65,7 @@ type MaintenanceMember = Pick<
  */
 const ALARMS_MAX = 1000;
 
-export function maintenanceMethods(member: MaintenanceMember): [string, Method][] {
+export function maintenanceMethods(member: MaintenanceBackend): [string, Method][] {
   return [
     [Paths.Maintenance.Status, withoutFields((call) => sendStatus(member, call))],
     [Paths.Maintenance.Hash, withoutFields((call) => sendHash(member, call))],
@@ -109,53 +105,53 @@ export function maintenanceMethods(member: MaintenanceMember): [string, Method][
   ];
 }
 
-function sendStatus(member: MaintenanceMember, call: UnaryCall): void {
-  const raft = member.raftStatus();
+function sendStatus(member: MaintenanceBackend, call: UnaryCall): void {
+  const raft = member.status.raftStatus();
   sendBytes(
     call,
     encodeStatusResponse({
-      header: member.headerAt(),
+      header: member.headers.at(),
       version: ETCD_VERSION,
       dbSize: member.backend.sizeBytes,
       leader: raft.lead,
       raftIndex: raft.commit,
       raftTerm: raft.term,
-      raftAppliedIndex: member.appliedIndex,
+      raftAppliedIndex: member.status.appliedIndex,
       errors: statusErrors(member, raft.lead),
       dbSizeInUse: member.backend.sizeInUseBytes,
-      isLearner: member.isLearner,
-      storageVersion: member.storageVersion ?? "",
+      isLearner: member.status.isLearner,
+      storageVersion: member.state.storageVersion ?? "",
       dbSizeQuota: member.state.quota.reportedBytes,
-      downgradeInfo: member.members.downgrade,
+      downgradeInfo: member.state.members.downgrade,
     }),
   );
 }
 
 /** Returns the errors that etcdctl shows in the column ERRORS. */
-function statusErrors(member: MaintenanceMember, leader: bigint): string[] {
+function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
   const errors = leader === 0n ? [Errors.NoLeader.message] : [];
-  for (const { memberID, alarm: type } of member.alarms) {
+  for (const { memberID, alarm: type } of member.status.alarms) {
     errors.push(`memberID:${memberID}  alarm:${alarmName(type)}`);
   }
   return errors;
 }
 
-function sendHash(member: MaintenanceMember, call: UnaryCall): void {
+function sendHash(member: MaintenanceBackend, call: UnaryCall): void {
   member.backend.hashJob((job) => {
     runForCall(member, call, Paths.Maintenance.Hash, job, () => {
-      sendBytes(call, encodeHashResponse({ header: member.headerAt(), hash: job.value }));
+      sendBytes(call, encodeHashResponse({ header: member.headers.at(), hash: job.value }));
     });
   });
 }
 
-function sendHashKv(member: MaintenanceMember, call: UnaryCall, revision: number): void {
+function sendHashKv(member: MaintenanceBackend, call: UnaryCall, revision: number): void {
   const answer = (result: KeyValueHash | RpcError): void => {
     if (result instanceof RpcError) call.fail(result);
     else {
       sendBytes(
         call,
         encodeHashKVResponse({
-          header: member.headerAt(),
+          header: member.headers.at(),
           hash: result.hash,
           compactRevision: result.compactRevision,
           hashRevision: result.revision,
@@ -163,11 +159,11 @@ function sendHashKv(member: MaintenanceMember, call: UnaryCall, revision: number
       );
     }
   };
-  hashKvOf(member, revision, answer, () => call.isCanceled);
+  member.hashKv(revision, answer, () => call.isCanceled);
 }
 
-function moveLeader(member: MaintenanceMember, call: UnaryCall, to: bigint): void {
-  if (member.raftStatus().lead !== member.id) {
+function moveLeader(member: MaintenanceBackend, call: UnaryCall, to: bigint): void {
+  if (!member.isLeader()) {
     call.fail(Errors.NotLeader);
     return;
   }
@@ -178,7 +174,7 @@ function moveLeader(member: MaintenanceMember, call: UnaryCall, to: bigint): voi
   });
 }
 
-function runDefragment(member: MaintenanceMember, call: UnaryCall): void {
+function runDefragment(member: MaintenanceBackend, call: UnaryCall): void {
   const { backend, log } = member;
   log.info("starting defragment");
   backend.defragment((error) => {
@@ -189,9 +185,9 @@ function runDefragment(member: MaintenanceMember, call: UnaryCall): void {
   });
 }
 
-function alarmResponse(member: MaintenanceMember, call: UnaryCall): ProposalWaiter {
+function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWaiter {
   return new ProposalWaiter(call, (outcome) => {
-    sendBytes(call, encodeAlarmResponse({ header: member.headerAt(), alarms: outcome.alarms }));
+    sendBytes(call, encodeAlarmResponse({ header: member.headers.at(), alarms: outcome.alarms }));
   });
 }
 
@@ -213,12 +209,12 @@ const encoder: Encoder<SnapshotResponseInit> = {
   write: writeSnapshotResponse,
 };
 
-function snapshotMethod(member: MaintenanceMember): Method {
+function snapshotMethod(member: MaintenanceBackend): Method {
   return {
     kind: "server-stream",
     handle: (call) => {
       const stream = new SnapshotStream(member, call);
-      member.snapshot(
+      member.backend.snapshot(
         (image) => stream.start(image),
         (error) => call.fail(faultOf(member.log, error)),
         () => stream.isCanceled,
@@ -229,7 +225,7 @@ function snapshotMethod(member: MaintenanceMember): Method {
 }
 
 class SnapshotStream {
-  readonly #member: MaintenanceMember;
+  readonly #member: MaintenanceBackend;
   readonly #call: StreamCall;
   readonly #hash = createHash("sha256");
   /** Holds one blob at a time. New memory for each would make V8 collect garbage all the time. */
@@ -240,7 +236,7 @@ class SnapshotStream {
   #fetchedBytes = 0;
   isCanceled = false;
 
-  constructor(member: MaintenanceMember, call: StreamCall) {
+  constructor(member: MaintenanceBackend, call: StreamCall) {
     this.#member = member;
     this.#call = call;
     this.#startedAtMs = member.clock.monotonicMs();
@@ -316,7 +312,7 @@ class SnapshotStream {
   }
 
   get #version(): string {
-    return this.#member.storageVersion ?? "";
+    return this.#member.state.storageVersion ?? "";
   }
 }
 
@@ -326,22 +322,22 @@ class SnapshotStream {
 
 const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
 
-function downgradeMethod(member: MaintenanceMember): Method {
+function downgradeMethod(member: MaintenanceBackend): Method {
   return unary((call, bytes, start, end) => {
     const { action, version } = decodeDowngradeRequest(bytes, start, end);
     const ready = (): void => run(member, call, action, version);
     const fail = (error: RpcError): void => call.fail(error);
-    if (member.confirmRead({ ready, fail })) ready();
+    if (member.reads.confirm({ ready, fail })) ready();
   });
 }
 
-function run(member: MaintenanceMember, call: UnaryCall, action: number, version: string): void {
-  const { clusterVersion, downgrade } = member.members;
+function run(member: MaintenanceBackend, call: UnaryCall, action: number, version: string): void {
+  const { clusterVersion, downgrade } = member.state.members;
   const answer = (): void =>
     sendBytes(
       call,
       encodeDowngradeResponse({
-        header: member.headerAt(),
+        header: member.headers.at(),
         version: minorOf(clusterVersion ?? ""),
       }),
     );
@@ -366,7 +362,12 @@ function run(member: MaintenanceMember, call: UnaryCall, action: number, version
   else setDowngrade(member, call, { enabled: true, ver: target }, answer);
 }
 
-function refuse(member: MaintenanceMember, call: UnaryCall, action: number, error: RpcError): void {
+function refuse(
+  member: MaintenanceBackend,
+  call: UnaryCall,
+  action: number,
+  error: RpcError,
+): void {
   if (action === DowngradeAction.ENABLE) {
     member.log.warn("reject downgrade request", { error: error.message });
   }
@@ -387,7 +388,7 @@ function checkedTarget(version: string, clusterVersion: string | undefined): str
 }
 
 function setDowngrade(
-  member: MaintenanceMember,
+  member: MaintenanceBackend,
   call: UnaryCall,
   request: { readonly enabled: boolean; readonly ver: string },
   answer: () => void,

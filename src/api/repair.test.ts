@@ -44,14 +44,14 @@ function compactAsAutoMaintenance(
   };
   const settle = ({ error }: { error: RpcError | null }): void => end(error);
   const waiter = { settle, fail: end };
-  member.propose(RequestField.Compaction, body, 0, body.length, waiter);
+  member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
   assert.ok(world.runUntil(() => isDone, 60_000));
 }
 
 for (const physical of [false, true]) {
   test(`compact succeeds once where only auto-maintenance has compacted, physical: ${physical}`, () => {
     const one = filled(50);
-    const { revision } = one.member;
+    const { revision } = one.member.status;
     compactAsAutoMaintenance(one, revision);
     const request = encodeCompactionRequest({ revision, physical });
     const { header } = one.invoke(COMPACT, request, decodeCompactionResponse);
@@ -68,7 +68,7 @@ test("defrag frees what was compacted, also when the disk is full", () => {
   const one = filled(500);
   const { member } = one;
   one.world.machine(1n).disk.roomBytes = 1000;
-  const request = encodeCompactionRequest({ revision: member.revision, physical: true });
+  const request = encodeCompactionRequest({ revision: member.status.revision, physical: true });
   one.invoke(COMPACT, request, decodeCompactionResponse);
   const response = one.invoke(DEFRAGMENT, NOTHING, decodeDefragmentResponse);
   assert.deepEqual(response, { header: undefined });
@@ -87,7 +87,7 @@ test("a request without room is refused when its alarm can be listed", () => {
     assert.equal(call.isDone, false, `${path} ${call.error?.message}`);
     assert.ok(one.world.runUntil(() => call.isDone, 60_000));
     assert.match(call.error?.message ?? "", /database space exceeded/);
-    assert.equal(one.member.alarms.length, 1, path);
+    assert.equal(one.member.status.alarms.length, 1, path);
     // Later requests need not wait: the alarm is there.
     assert.equal(one.call(path, request).isDone, true, path);
   }

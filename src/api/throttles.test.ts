@@ -4,6 +4,8 @@ import { SmallCluster } from "../../test/simulation/small-cluster.ts";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
 import { served } from "../../test/simulation/watch/served-member.ts";
 import { silentLogger } from "../base/log.ts";
+import { THROTTLED_METHODS } from "../server/admission/method-policy.ts";
+import { METHOD_RIGHTS } from "../server/admission/method-rights.ts";
 import { THROTTLE_PREFIX } from "../server/admission/throttle-keys.ts";
 import {
   type ClientSelectorInit,
@@ -28,8 +30,6 @@ import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { Paths } from "../wire/generated/services.ts";
 import { ClientInfo } from "../wire/rpc.ts";
 import { Api } from "./api.ts";
-import { METHOD_RIGHTS } from "./auth/method-rights.ts";
-import { THROTTLED_METHODS } from "./throttles.ts";
 
 const TOO_MANY = "etcdserver: too many requests";
 const MINUTE_MS = 60_000;
@@ -130,14 +130,14 @@ test("a throttle covers every way of writing, and no read", () => {
   harness.add({ selector: { address: "10.0.0.7" }, block: true });
   const errorOf = (path: string, request: Uint8Array): string | undefined =>
     harness.call(path, request, RUNAWAY).error?.message;
-  const { appliedIndex } = harness.cluster.member(1);
+  const { appliedIndex } = harness.cluster.member(1).status;
   for (const path of THROTTLED_METHODS) assert.equal(errorOf(path, PUT), TOO_MANY, path);
   for (const op of [{ requestPut: { key } }, { requestDeleteRange: { key } }]) {
     for (const txn of [{ success: [op] }, { failure: [{ requestTxn: { success: [op] } }] }]) {
       assert.equal(errorOf(Paths.KV.Txn, encodeTxnRequest(txn)), TOO_MANY);
     }
   }
-  assert.equal(harness.cluster.member(1).appliedIndex, appliedIndex);
+  assert.equal(harness.cluster.member(1).status.appliedIndex, appliedIndex);
   assert.equal(errorOf(Paths.KV.Range, encodeRangeRequest({ key })), undefined);
   const readOnly = encodeTxnRequest({ success: [{ requestRange: { key } }] });
   assert.equal(errorOf(Paths.KV.Txn, readOnly), undefined);
@@ -175,7 +175,7 @@ test("a throttle selects an authenticated user, and expires while authentication
   assert.equal(call(Paths.Admin.ThrottleAdd, add, root).error, undefined);
   assert.equal(call(Paths.KV.Put, PUT, alice).error?.message, TOO_MANY);
   assert.equal(call(Paths.KV.Put, PUT, root).error, undefined);
-  assert.ok(server.world.runUntil(() => server.member.care.throttles.isEmpty, MINUTE_MS));
+  assert.ok(server.world.runUntil(() => server.member.throttles.isEmpty, MINUTE_MS));
 });
 
 test("removing a throttle that does not exist is an error that lists the active ones", () => {

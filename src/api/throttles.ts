@@ -1,4 +1,4 @@
-// Enforces throttles (server/admission/throttles.ts) and serves the RPCs that manage them.
+// The RPCs that manage throttles. See server/admission/throttles.ts for their enforcement.
 
 import { latin1Bytes } from "../base/latin1.ts";
 import {
@@ -9,8 +9,11 @@ import {
   selectorText,
   THROTTLE_PREFIX,
 } from "../server/admission/throttle-keys.ts";
-import type { Member } from "../server/member.ts";
-import { Errors } from "../wire/errors.ts";
+import type { Throttles } from "../server/admission/throttles.ts";
+import type { Authentication } from "../server/auth/authentication.ts";
+import type { Proposer } from "../server/replication/proposals.ts";
+import type { ReadBarrier } from "../server/replication/reads.ts";
+import type { Alarms } from "../state/alarms.ts";
 import {
   type ClientSelector,
   decodeThrottleAddRequest,
@@ -24,72 +27,23 @@ import { Paths } from "../wire/generated/services.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { sendBytes, withoutFields } from "./send.ts";
+import type { ServiceContext } from "./common/context.ts";
+import { sendBytes, withoutFields } from "./common/send.ts";
 
-type ThrottleMember = Pick<
-  Member,
-  "auth" | "care" | "clock" | "confirmRead" | "headerAt" | "propose" | "state"
->;
+/** What the throttle RPCs need from the member. */
+interface ThrottleAdmin extends ServiceContext, Proposer {
+  readonly reads: ReadBarrier;
+  readonly auth: Pick<Authentication, "whoIs">;
+  readonly alarms: Pick<Alarms, "isActive">;
+  readonly throttles: Pick<Throttles, "active" | "refresh">;
+}
 
 /** Bounds the key, and the cost of matching a write. */
 const MAX_SELECTOR_BYTES = 2048;
 /** Upper bound of the rate and of the duration in milliseconds, so that both fit into the value. */
 const MAX_NUMBER = 1e14;
 
-/**
- * The methods that always write. Txn is missing because only its handler knows whether it writes.
- *
- * Logins and lease renewals are exempt so that a throttled client can still read and keeps its
- * keys. Membership changes, maintenance and the throttle RPCs are exempt so that an operator who
- * matches a throttle can still repair the cluster.
- */
-export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
-  Paths.KV.Put,
-  Paths.KV.DeleteRange,
-  Paths.KV.Compact,
-  Paths.Lease.LeaseGrant,
-  Paths.Lease.LeaseRevoke,
-  Paths.Lock.Lock,
-  Paths.Lock.Unlock,
-  Paths.Election.Campaign,
-  Paths.Election.Proclaim,
-  Paths.Election.Resign,
-  Paths.Auth.AuthEnable,
-  Paths.Auth.AuthDisable,
-  Paths.Auth.UserAdd,
-  Paths.Auth.UserDelete,
-  Paths.Auth.UserChangePassword,
-  Paths.Auth.UserGrantRole,
-  Paths.Auth.UserRevokeRole,
-  Paths.Auth.RoleAdd,
-  Paths.Auth.RoleDelete,
-  Paths.Auth.RoleGrantPermission,
-  Paths.Auth.RoleRevokePermission,
-]);
-
-/** Charges a write to the caller's throttles, or fails the call and returns false. */
-export function admitWrite(
-  { auth, care }: Pick<Member, "auth" | "care">,
-  call: UnaryCall,
-): boolean {
-  const { throttles, writers } = care;
-  if (throttles.isEmpty) return true;
-  const { username } = auth.whoIs(call);
-  if (throttles.admit(username, call.origin)) return true;
-  writers.throttled(call.origin, username);
-  call.fail(Errors.RequestTooManyRequests);
-  return false;
-}
-
-/** Wraps a method with `admitWrite` if it is one of `THROTTLED_METHODS`. */
-export function withThrottles(member: ThrottleMember, path: string, method: Method): Method {
-  if (method.kind !== "unary" || !THROTTLED_METHODS.has(path)) return method;
-  return unary((call, bytes, start, end) => {
-    if (admitWrite(member, call)) method.handle(call, bytes, start, end);
-  });
-}
-
-export function throttleMethods(member: ThrottleMember): [string, Method][] {
+export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
   return [
     [
       Paths.Admin.ThrottleAdd,
@@ -113,11 +67,11 @@ export function throttleMethods(member: ThrottleMember): [string, Method][] {
 }
 
 /** Runs `ready` when the member knows all throttles that were added before the call. */
-function afterCatchUp(member: ThrottleMember, call: UnaryCall, ready: () => void): void {
-  if (member.confirmRead({ ready, fail: (error) => call.fail(error) })) ready();
+function afterCatchUp(member: ThrottleAdmin, call: UnaryCall, ready: () => void): void {
+  if (member.reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
 }
 
-function add(member: ThrottleMember, call: UnaryCall, request: ThrottleAddRequest): void {
+function add(member: ThrottleAdmin, call: UnaryCall, request: ThrottleAddRequest): void {
   const { writesPerSecond, block, durationMs } = request;
   const selector = normalize(request.selector);
   if (selector instanceof RpcError) {
@@ -126,10 +80,10 @@ function add(member: ThrottleMember, call: UnaryCall, request: ThrottleAddReques
     call.fail(invalid("set either a positive writes_per_second or block"));
   } else if (durationMs < -1 || durationMs > MAX_NUMBER) {
     call.fail(invalid("duration_ms is out of range"));
-  } else if (!isActive(member, selector) && member.care.throttles.active.length >= MAX_THROTTLES) {
+  } else if (!isActive(member, selector) && member.throttles.active.length >= MAX_THROTTLES) {
     const text = `etcdserver: ${MAX_THROTTLES} throttles are already active; remove one first`;
     call.fail(new RpcError(Code.ResourceExhausted, text));
-  } else if (member.state.alarms.isActive(AlarmType.NOSPACE)) {
+  } else if (member.alarms.isActive(AlarmType.NOSPACE)) {
     const text =
       "etcdserver: cannot store a throttle while the NOSPACE alarm is active, which already " +
       'rejects all puts; free space first ("etcdctl reclaim")';
@@ -144,20 +98,20 @@ function add(member: ThrottleMember, call: UnaryCall, request: ThrottleAddReques
   }
 }
 
-function remove(member: ThrottleMember, call: UnaryCall, selector: ClientSelector): void {
+function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector): void {
   if (isActive(member, selector)) {
     const request = encodeDeleteRangeRequest({ key: keyOf(selector) });
     propose(member, call, RequestField.DeleteRange, request);
     return;
   }
-  const active = member.care.throttles.active.map((throttle) => selectorText(throttle.selector));
+  const active = member.throttles.active.map((throttle) => selectorText(throttle.selector));
   const hint = active.length === 0 ? "none is active" : `active: ${active.join("; ")}`;
   const text = `etcdserver: no throttle has the selector ${selectorText(selector)} (${hint})`;
   call.fail(new RpcError(Code.NotFound, text));
 }
 
 /** Proposes a change of a throttle's key, and responds with the resulting throttles. */
-function propose(member: ThrottleMember, call: UnaryCall, field: number, body: Uint8Array): void {
+function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
   const who = member.auth.whoIs(call);
   const fail = (error: RpcError): void => call.fail(error);
   const settle = ({ error }: { error: RpcError | null }): void => {
@@ -167,18 +121,18 @@ function propose(member: ThrottleMember, call: UnaryCall, field: number, body: U
   member.propose(field, body, 0, body.length, { settle, fail }, who);
 }
 
-function sendThrottles(member: ThrottleMember, call: UnaryCall): void {
-  const { throttles } = member.care;
+function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {
+  const { throttles } = member;
   // The member refreshes only after the whole batch of entries, which may still be in progress.
   throttles.refresh();
-  const header = member.headerAt();
+  const header = member.headers.at();
   sendBytes(call, encodeThrottleResponse({ header, throttles: throttles.active }));
 }
 
-function isActive({ care }: ThrottleMember, selector: ClientSelector): boolean {
-  care.throttles.refresh();
+function isActive({ throttles }: ThrottleAdmin, selector: ClientSelector): boolean {
+  throttles.refresh();
   const name = encodeSelector(selector);
-  return care.throttles.active.some((throttle) => encodeSelector(throttle.selector) === name);
+  return throttles.active.some((throttle) => encodeSelector(throttle.selector) === name);
 }
 
 function keyOf(selector: ClientSelector): Uint8Array {

@@ -20,3 +20,8 @@ function halfToEven(value: number): number {
   const floor = Math.floor(value);
   return value - floor === 0.5 ? floor + (floor % 2) : Math.round(value);
 }
+
+/** Formats a fraction: 0.5 is "50 %". */
+export function percent(share: number): string {
+  return `${Math.round(share * 100)} %`;
+}

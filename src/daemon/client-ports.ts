@@ -11,13 +11,12 @@ import type { X509Certificate } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { Api } from "../api/api.ts";
 import { Audit, withAudit } from "../api/audit.ts";
-import { type Guard, notJoined } from "../api/guard.ts";
 import {
   clientHttpHandler,
   metricsHttpHandler,
   startingHttpHandler,
 } from "../api/http/endpoints.ts";
-import type { Metric } from "../api/metrics/exposition.ts";
+import type { Metric } from "../api/http/exposition.ts";
 import { memberMetrics } from "../api/metrics/metrics.ts";
 import { pushAll } from "../base/lists.ts";
 import { runtimeName } from "../cli/product-version.ts";
@@ -34,9 +33,11 @@ import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
 import { ClientServer, type ClientServerOptions } from "../net/server.ts";
 import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
+import { notJoined } from "../server/admission/admission.ts";
 import { NO_REQUESTS } from "../server/health/request-window.ts";
 import type { ProcessStats } from "../server/health/resources.ts";
-import type { Member } from "../server/member.ts";
+import type { Member } from "../server/member/member.ts";
+import type { MemberStatus } from "../server/member/status.ts";
 import { GRPC_OVERHEAD_BYTES } from "../server/options.ts";
 import {
   type HttpHandler,
@@ -116,7 +117,7 @@ export class ClientPorts {
   /** Starts the client servers. Set from `open` until it is called. */
   #serve: ((admitsOnly?: RegExp) => void) | undefined;
   #statusTimer: Timer | undefined;
-  #guard: Guard | undefined;
+  #status: MemberStatus | undefined;
   #grpcMetrics: GrpcMetrics | undefined;
   readonly #supervisor: string;
 
@@ -155,8 +156,7 @@ export class ClientPorts {
   open(member: Member, profiles: HttpHandler | undefined, tracing: Tracing | undefined): void {
     const { loaded, peerMetrics, clock } = this.#parts;
     const { config } = loaded;
-    const { connectionLimits: perConnection, userLimits: perUser } = config;
-    const api = new Api(member, loaded.log, { perConnection, perUser });
+    const api = new Api(member, loaded.log);
     const facts = { runtimeVersion: runtimeName(), featureGates: gatesOf(config) };
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
     this.#grpcMetrics = grpcMetrics;
@@ -165,7 +165,7 @@ export class ClientPorts {
       ...memoryRows(member.mvcc, this.held),
       ...peerMetricRows(peerMetrics),
       ...grpcMetricRows(grpcMetrics),
-      ...limitRows(api.limited),
+      ...limitRows(member.callerLimiter),
     ]);
     // Clients may need a certificate where the port for metrics lets everybody in.
     const isOpen = config.tls.clientCertAuth && !config.listenMetricsUrls.every(isSecure);
@@ -180,7 +180,7 @@ export class ClientPorts {
       hasGateway: config.enableGrpcGateway,
     });
     const http: HttpHandler = (request) =>
-      api.guard.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
+      member.status.isJoining ? (page?.(request) ?? NOT_JOINED) : endpoints(request);
     const { cors, hostWhitelist, tls, enableGrpcGateway } = config;
     const namesAreUsers = (): boolean =>
       tls.clientCertAuth && enableGrpcGateway && member.auth.isEnabled;
@@ -193,8 +193,8 @@ export class ClientPorts {
       this.#serve = undefined;
       this.#serveClients({ methods, http, grpcMetrics, access, admitsOnly });
     };
-    this.#guard = api.guard;
-    api.guard.isJoining = true;
+    this.#status = member.status;
+    member.status.isJoining = true;
     this.#statusTimer = clock.after(STATUS_AFTER_MS, () => {
       // A new member of an existing cluster knows no members before the leader has told it.
       if (member.members.find(member.id) !== undefined) this.#serve?.(ASKS_FOR_STATUS);
@@ -202,7 +202,7 @@ export class ClientPorts {
   }
 
   serve(): void {
-    this.#guard!.isJoining = false;
+    this.#status!.isJoining = false;
     // The data directory of a new member did not exist yet when it was first measured.
     this.#disks.look();
     this.#serve?.();

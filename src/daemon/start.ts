@@ -14,7 +14,8 @@ import { PeerTransport } from "../net/peer/transport.ts";
 import { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { type Booted, boot } from "../server/bootstrap/boot.ts";
-import { Member, type MemberParts } from "../server/member.ts";
+import { createMember, type MemberDeps } from "../server/bootstrap/create-member.ts";
+import type { Member } from "../server/member/member.ts";
 import { idText } from "../state/members.ts";
 import { memberPaths } from "../storage/data-dir.ts";
 import type { HttpHandler } from "../wire/rpc.ts";
@@ -102,7 +103,7 @@ export class Running {
   readonly #ports: Ports;
   readonly #clock: Clock;
   readonly #clients: ClientPorts;
-  readonly #parts: MemberParts;
+  readonly #parts: MemberDeps;
   readonly #host: Host;
   #member: Member | undefined;
   #profiles: HttpHandler | undefined;
@@ -172,8 +173,8 @@ export class Running {
       const { Tracing } = await import("./telemetry/tracing.ts");
       this.#tracing = new Tracing(config.tracing, log);
     }
-    this.#member = new Member(this.#parts, await this.#boot());
-    if (config.locksDatabase && !this.#member.isQuarantined)
+    this.#member = createMember(this.#parts, await this.#boot());
+    if (config.locksDatabase && !this.#member.status.isQuarantined)
       await this.#lockDatabase(memberPaths(this.#parts.options).database);
   }
 
@@ -228,8 +229,8 @@ export class Running {
   async #checkData(): Promise<void> {
     const { config, memberInitialized } = this.#loaded;
     if (!memberInitialized || !gateEnabled(config.featureGates, "InitialCorruptCheck")) return;
-    if (this.#member!.isQuarantined) return;
-    const { corruption } = this.#member!.duties;
+    if (this.#member!.status.isQuarantined) return;
+    const { corruption } = this.#member!;
     await new Promise<void>((resolve, reject) => {
       corruption.checkAtStart((error) => {
         if (error === null) resolve();
@@ -257,7 +258,7 @@ export class Running {
       "advertise-client-urls": urlTexts(config.advertiseClientUrls),
     };
     log.info("closing etcd server", fields);
-    await this.#clients.close(this.#member!.isQuarantined ? 0 : STOP_GRACE_MS);
+    await this.#clients.close(this.#member!.status.isQuarantined ? 0 : STOP_GRACE_MS);
     await this.#tracing?.close();
     this.#lockedFile?.close();
     await new Promise<void>((resolve) => this.#member!.stop(resolve));

@@ -7,10 +7,10 @@
 // renewals of leases, are joined: see watches.ts and renewals.ts.
 
 import { hostname } from "node:os";
+import { failWith, sendBytes } from "../api/common/send.ts";
+import { counters, gauges, type Metric, renderMetrics } from "../api/http/exposition.ts";
 import { json, notFound, plainText } from "../api/http/health-checks.ts";
-import { counters, gauges, type Metric, renderMetrics } from "../api/metrics/exposition.ts";
 import { ObservedStreamCall } from "../api/observed-calls.ts";
-import { failWith, sendBytes } from "../api/send.ts";
 import { latin1 } from "../base/latin1.ts";
 import type { Logger } from "../base/log.ts";
 import { Gauge } from "../base/metrics.ts";

@@ -2,7 +2,15 @@
 // daemon/config/flags.ts.
 
 import type { MemberRecord } from "../state/members.ts";
-import type { JwtOptions } from "./auth/jwt.ts";
+
+export interface JwtOptions {
+  /** The algorithm, such as "RS256". */
+  readonly method: string;
+  /** The public key as PEM. For HS algorithms the secret is `privateKey`, taken as it is. */
+  readonly publicKey?: Uint8Array | undefined;
+  readonly privateKey?: Uint8Array | undefined;
+  readonly ttlMs: number;
+}
 
 export interface AuthOptions {
   /** "none": logins give no token; users are only recognised by their client certificates. */
@@ -19,6 +27,16 @@ export const DEFAULT_AUTH: AuthOptions = {
   clientCertAuth: false,
   bcryptCost: 10,
 };
+
+/** Limits for one connection or user. 0 means unlimited. */
+export interface CallerLimits {
+  /** Requests in flight. */
+  readonly requests: number;
+  /** Total size of the requests in flight. */
+  readonly bytes: number;
+  /** Requests per second. */
+  readonly rate: number;
+}
 
 export interface BackupOptions {
   readonly directory: string;
@@ -105,6 +123,9 @@ export interface MemberOptions extends TestOptions {
   readonly memoryBytes?: number | undefined;
   readonly maxRequestBytes: number;
   readonly maxTxnOps: number;
+  /** Unlimited if omitted, as is `userLimits`. */
+  readonly connectionLimits?: CallerLimits;
+  readonly userLimits?: CallerLimits;
   readonly maxLearners: number;
   /** Start even if etcd has left keys in the v2 store, which are then lost. */
   readonly discardsV2Data?: boolean;

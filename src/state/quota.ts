@@ -15,18 +15,19 @@ export const PUT_OVERHEAD_BYTES = 256;
 export class Quota {
   /** Infinity means no quota. */
   readonly quotaBytes: number;
-  /**
-   * Returns the bytes that auto-maintenance can reclaim: free pages and compactable history.
-   * Without auto-maintenance it returns 0, which gives etcd's behavior.
-   */
-  reclaimableBytes: () => number = () => 0;
+  readonly #reclaimableBytes: () => number;
   readonly #store: { readonly sizeBytes: number };
 
   /**
    * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
-   * it.
+   * it. `reclaimableBytes` returns the part of the file that does not count against the quota.
    */
-  constructor(quotaBytes: number, store: { readonly sizeBytes: number }) {
+  constructor(
+    quotaBytes: number,
+    store: { readonly sizeBytes: number },
+    reclaimableBytes: () => number = () => 0,
+  ) {
+    this.#reclaimableBytes = reclaimableBytes;
     if (quotaBytes < 0) this.quotaBytes = Number.POSITIVE_INFINITY;
     else this.quotaBytes = quotaBytes === 0 ? DEFAULT_QUOTA_BYTES : quotaBytes;
     this.#store = store;
@@ -43,7 +44,7 @@ export class Quota {
     return (
       costBytes === 0 ||
       costBytes < remainingBytes ||
-      costBytes < remainingBytes + this.reclaimableBytes()
+      costBytes < remainingBytes + this.#reclaimableBytes()
     );
   }
 }

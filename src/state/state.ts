@@ -38,6 +38,8 @@ export interface StateOptions {
   readonly log: Logger;
   /** `--quota-backend-bytes`: 0 selects the default, and a negative value disables the quota. */
   readonly quotaBytes: number;
+  /** Returns the part of the file that the member can reclaim by itself. Default: 0, as in etcd. */
+  readonly reclaimableBytes?: ((mvcc: Mvcc) => number) | undefined;
   /** The minimum lease TTL, in seconds. */
   readonly minLeaseTtl: number;
   readonly maxLearners: number;
@@ -102,7 +104,11 @@ export class State {
     this.authStore = new AuthStore(records, options.log);
     this.permissions = new PermissionChecker(this.authStore, (slot) => this.mvcc.index.keyOf(slot));
     this.authorizer = new Authorizer(this.authStore, this.permissions, this.leases);
-    this.quota = new Quota(options.quotaBytes, records);
+    this.quota = new Quota(
+      options.quotaBytes,
+      records,
+      () => options.reclaimableBytes?.(this.mvcc) ?? 0,
+    );
   }
 
   /** Loads the state synchronously. `onProgress` receives the number of records read so far. */

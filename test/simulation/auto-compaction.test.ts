@@ -5,8 +5,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, type Logger, silentLogger } from "../../src/base/log.ts";
 import { autoCompaction } from "../../src/daemon/config/auto-compaction.ts";
+import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import { AutoMaintenance } from "../../src/server/maintenance/auto-maintenance.ts";
-import { Member } from "../../src/server/member.ts";
 import type { AutoCompaction } from "../../src/server/options.ts";
 import type { Waiter } from "../../src/server/replication/proposals.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
@@ -203,7 +203,7 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
     named: () => log,
   };
   let readyMs = -1;
-  const running = new Member({
+  const running = createMember({
     world: world.machine(1n).start(),
     log,
     options: { ...memberOptions(), autoCompaction: setting },
@@ -222,7 +222,7 @@ function member(setting: AutoCompaction | undefined, putsPerMinute: number, minu
   for (let minute = 0; minute < minutes; minute++) {
     for (let put = 0; put < putsPerMinute; put++) {
       const body = encodePutRequest({ key: Buffer.from(`k${put % 7}`), value: Buffer.of(1) });
-      running.propose(RequestField.Put, body, 0, body.length, waiter);
+      running.proposals.propose(RequestField.Put, body, 0, body.length, waiter);
     }
     world.runFor(MINUTE_MS);
   }

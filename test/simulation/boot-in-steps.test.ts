@@ -4,8 +4,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { type Fields, silentLogger } from "../../src/base/log.ts";
 import { boot } from "../../src/server/bootstrap/boot.ts";
-import type { MemberParts } from "../../src/server/member.ts";
-import { Member } from "../../src/server/member.ts";
+import { createMember, type MemberDeps } from "../../src/server/bootstrap/create-member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { SmallCluster } from "./small-cluster.ts";
@@ -23,16 +22,17 @@ test("a member pauses for other work while it reads a large log and database", (
     settle: () => settled++,
     fail: () => assert.fail("a put failed"),
   };
-  assert.ok(world.runUntil(() => first.isReadReady, LIMIT_MS));
+  assert.ok(world.runUntil(() => first.reads.isReady, LIMIT_MS));
   for (let at = 0; at < PUTS; at++) {
     const body = encodePutRequest({ key: Buffer.from(`k${at}`), value: Buffer.alloc(VALUE_BYTES) });
-    first.propose(RequestField.Put, body, 0, body.length, waiter);
+    first.proposals.propose(RequestField.Put, body, 0, body.length, waiter);
     if (at % 100 === 99) assert.ok(world.runUntil(() => settled === at + 1, LIMIT_MS));
   }
-  const { revision, options, log } = first;
+  const { options, log } = first;
+  const { revision } = first.status;
   cluster.stop(1);
 
-  const parts: MemberParts = {
+  const parts: MemberDeps = {
     ...{ world: world.machine(1n).start(), options, log },
     ...{ onFatal: (error) => assert.fail(error), onAnswered: () => {}, onReady: () => {} },
   };
@@ -42,10 +42,10 @@ test("a member pauses for other work while it reads a large log and database", (
   for (; step.done !== true; step = steps.next()) pauses++;
   // It yields after each 4 MiB of the log, which is read twice, and after 5,000 database records.
   assert.ok(pauses >= 5, `${pauses} pauses`);
-  const member = new Member(parts, step.value);
-  assert.equal(member.revision, revision);
+  const member = createMember(parts, step.value);
+  assert.equal(member.status.revision, revision);
   member.start();
-  assert.ok(world.runUntil(() => member.isReadReady, LIMIT_MS));
+  assert.ok(world.runUntil(() => member.reads.isReady, LIMIT_MS));
 });
 
 test("a start tells the time left while it looks for free pages, and waits five seconds at most", () => {

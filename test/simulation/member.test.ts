@@ -5,7 +5,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
-import { Member } from "../../src/server/member.ts";
+import { createMember } from "../../src/server/bootstrap/create-member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
@@ -81,7 +82,7 @@ class Run {
 
   #start(io: ReturnType<ReturnType<SimWorld["machine"]>["start"]>): Member {
     let isReady = false;
-    const member = new Member({
+    const member = createMember({
       world: io,
       log: silentLogger,
       options: this.#options,
@@ -105,7 +106,7 @@ class Run {
     this.known.set(key, known);
     known.unknown.push(value);
     const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from(value) });
-    member.propose(RequestField.Put, body, 0, body.length, {
+    member.proposals.propose(RequestField.Put, body, 0, body.length, {
       settle: (outcome: ApplyOutcome) => {
         assert.equal(outcome.error, null);
         assert.ok(outcome.revision > known.revision, "revisions grow");
@@ -119,9 +120,9 @@ class Run {
   }
 
   #compact(member: Member, back: number): void {
-    const body = encodeCompactionRequest({ revision: Math.max(1, member.revision - back) });
+    const body = encodeCompactionRequest({ revision: Math.max(1, member.status.revision - back) });
     const waiter = { settle: () => {}, fail: () => {} };
-    member.propose(RequestField.Compaction, body, 0, body.length, waiter);
+    member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
   }
 
   #verify(member: Member): void {

@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { QUOTA_KEYS } from "../../src/server/admission/quota-keys.ts";
-import type { Member } from "../../src/server/member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import { encodePutRequest } from "../../src/wire/generated/messages/rpc-kv.ts";
 import { RequestField } from "../../src/wire/internal-raft-request.ts";
 import { SmallCluster } from "./small-cluster.ts";
@@ -14,7 +14,7 @@ const SHORT_LOG = { snapshotCount: 50, snapshotCatchupEntries: 10, backendBatchI
 function refusal(member: Member, key: string): string | undefined {
   const body = encodePutRequest({ key: Buffer.from(key), value: Buffer.from("1") });
   const waiter = { settle: () => {}, fail: () => {} };
-  const admission = member.care.quotas.admission(RequestField.Put, body, 0, body.length, waiter);
+  const admission = member.prefixQuotas.admission(RequestField.Put, body, 0, body.length, waiter);
   admission.cancel();
   return admission.refusal?.message;
 }

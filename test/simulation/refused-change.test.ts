@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import { SmallCluster } from "./small-cluster.ts";
@@ -18,7 +18,7 @@ function changeTwice(cluster: SmallCluster, leader: Member): string[] {
   const { peerUrls } = leader.members.find(leader.id)!;
   const responses: string[] = [];
   for (let asked = 0; asked < 2; asked++) {
-    leader.duties.membership.update(leader.id, peerUrls, (result) => {
+    leader.membership.update(leader.id, peerUrls, (result) => {
       responses.push(result instanceof RpcError ? result.message : "ok");
     });
   }
@@ -40,11 +40,11 @@ for (const size of [1, 3]) {
     const { cluster, leader, left } = leased(size);
     cluster.world.runFor(20_000);
     const beganMs = leader.clock.monotonicMs();
-    const before = { term: leader.term, index: leader.appliedIndex, left: left() };
+    const before = { term: leader.status.term, index: leader.status.appliedIndex, left: left() };
     assert.deepEqual(changeTwice(cluster, leader), ["ok", Errors.Timeout.message]);
     assert.equal(cluster.leader, leader);
-    assert.equal(leader.term, before.term, "no other member has led");
-    assert.ok(leader.appliedIndex >= before.index + 2, "the refused one has an entry");
+    assert.equal(leader.status.term, before.term, "no other member has led");
+    assert.ok(leader.status.appliedIndex >= before.index + 2, "the refused one has an entry");
     const passed = (leader.clock.monotonicMs() - beganMs) / 1000;
     const expected = before.left - passed;
     assert.ok(Math.abs(left() - expected) < 0.1, `${left()} s are left instead of ${expected}`);
@@ -56,7 +56,7 @@ test("a new leader gives every lease its full time", () => {
   cluster.world.runFor(20_000);
   const next = cluster.running.find((member) => member !== leader)!;
   let isMoved = false;
-  leader.moveLeader(next.id, () => {
+  leader.leadership.move(next.id, () => {
     isMoved = true;
   });
   assert.ok(cluster.until(() => isMoved && next.leaseClock.isPrimary));

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import {
   AlarmAction,
   AlarmType,
@@ -16,7 +16,7 @@ const ALARMS = [AlarmType.NOSPACE, AlarmType.CORRUPT];
 function alarm(member: Member, memberID: bigint, type: AlarmType): void {
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm: type });
   const waiter = { settle: () => {}, fail: () => {} };
-  member.propose(RequestField.Alarm, body, 0, body.length, waiter);
+  member.proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
 }
 
 test("the alarms of a member end when it is removed, and others stay", () => {
@@ -26,16 +26,16 @@ test("the alarms of a member end when it is removed, and others stay", () => {
   const gone = cluster.running.find((one) => one !== leader)!;
   // A client may raise an alarm for a member that never existed, in order to stop all writes.
   for (const id of [gone.id, 1n]) for (const type of ALARMS) alarm(leader, id, type);
-  assert.ok(cluster.until(() => cluster.running.every(({ alarms }) => alarms.length === 4)));
-  leader.duties.membership.remove(gone.id, () => {});
+  assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 4)));
+  leader.membership.remove(gone.id, () => {});
   assert.ok(cluster.until(() => cluster.removed.has(gone)));
   cluster.kill(cluster.numberOf(gone));
-  assert.ok(cluster.until(() => cluster.running.every(({ alarms }) => alarms.length === 2)));
-  for (const { alarms } of cluster.running) {
+  assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
+  for (const { alarms } of cluster.running.map(({ status }) => status)) {
     assert.ok(alarms.every(({ memberID }) => memberID === 1n));
   }
   // An entry that was on its way may raise the alarm again.
   alarm(leader, gone.id, AlarmType.NOSPACE);
-  assert.ok(cluster.until(() => leader.alarms.length === 3));
-  assert.ok(cluster.until(() => cluster.running.every(({ alarms }) => alarms.length === 2)));
+  assert.ok(cluster.until(() => leader.status.alarms.length === 3));
+  assert.ok(cluster.until(() => cluster.running.every(({ status }) => status.alarms.length === 2)));
 });

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../src/server/member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import type { MemberRecord as ClusterMember } from "../../src/state/members.ts";
 import { RpcError } from "../../src/wire/status.ts";
 import { CALM, urlOf } from "./sim-network.ts";
@@ -49,7 +49,7 @@ test("a member that replaces another one is soon ready, even under load", () => 
     const leader = cluster.leader!;
     writeOn(cluster, leader);
     const gone = cluster.running.find((one) => one !== leader)!;
-    const { membership } = leader.duties;
+    const { membership } = leader;
     changed(cluster, (done) => membership.remove(gone.id, done));
     cluster.crash(cluster.numberOf(gone));
     const urls = [urlOf(BigInt(NEWCOMER))];

@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { silentLogger } from "../../src/base/log.ts";
 import { initialMembers } from "../../src/server/bootstrap/boot.ts";
 import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts";
-import { clusterIdOf } from "../../src/server/bootstrap/identity.ts";
+import { clusterIdOf } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodeMember } from "../../src/state/members.ts";
 import { restoreDataDir } from "../../src/storage/snapshot/restore.ts";

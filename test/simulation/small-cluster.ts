@@ -3,8 +3,9 @@
 import assert from "node:assert/strict";
 import { type Logger, silentLogger } from "../../src/base/log.ts";
 import type { ProcessMemory } from "../../src/server/admission/memory-room.ts";
+import { createMember } from "../../src/server/bootstrap/create-member.ts";
 import type { ProcessStats } from "../../src/server/health/resources.ts";
-import { Member } from "../../src/server/member.ts";
+import type { Member } from "../../src/server/member/member.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { RangeResult, range } from "../../src/state/range/range.ts";
 import { validSnapshots } from "../../src/storage/wal/read-log.ts";
@@ -69,7 +70,7 @@ export class SmallCluster {
   }
 
   get leader(): Member | undefined {
-    return this.running.find((member) => member.raftStatus().role === "leader");
+    return this.running.find((member) => member.status.raftStatus().role === "leader");
   }
 
   numberOf(member: Member): number {
@@ -100,7 +101,7 @@ export class SmallCluster {
     machine.disk.fates = ["kept", "lost", "torn"];
     const world = machine.start();
     const { program } = this;
-    const member: Member = new Member({
+    const member: Member = createMember({
       ...(program === undefined ? {} : { program: () => program(world.clock.wallMs(), at) }),
       ...(this.memory === undefined ? {} : { memory: this.memory(at) }),
       world,
@@ -165,7 +166,7 @@ export class SmallCluster {
 
   #propose(member: Member, field: number, body: Uint8Array, answered = () => {}): void {
     this.#asked++;
-    member.propose(field, body, 0, body.length, {
+    member.proposals.propose(field, body, 0, body.length, {
       settle: ({ error }) => {
         this.#answered++;
         if (error !== null) this.failures.push(error.message);
@@ -223,8 +224,8 @@ export class SmallCluster {
   /** Waits until all members have applied the highest commit index. */
   awaitEqual(): boolean {
     const isEqual = (): boolean => {
-      const commit = Math.max(...this.running.map((member) => member.commitIndex));
-      return this.running.every((member) => member.appliedIndex === commit);
+      const commit = Math.max(...this.running.map((member) => member.status.commitIndex));
+      return this.running.every((member) => member.status.appliedIndex === commit);
     };
     return this.until(isEqual);
   }

@@ -20,14 +20,14 @@ test("a client with a user name learns that authentication is not enabled", () =
 test("a user name that would crash Go members is rejected before it enters the log", () => {
   const bench = served();
   const name = "x".repeat(32_769);
-  const { appliedIndex } = bench.member;
+  const { appliedIndex } = bench.member.status;
   for (const [path, request] of [
     [Paths.Auth.RoleAdd, encodeAuthRoleAddRequest({ name })],
     [Paths.Auth.UserAdd, encodeAuthUserAddRequest({ name, options: { noPassword: true } })],
   ] as const) {
     assert.match(bench.invokeForError(path, request), /request is too large/);
   }
-  assert.equal(bench.member.appliedIndex, appliedIndex);
+  assert.equal(bench.member.status.appliedIndex, appliedIndex);
 });
 
 test("AuthStatus returns the revision of users and roles", () => {

@@ -3,7 +3,10 @@
 
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
-import type { Member } from "../../server/member.ts";
+import type { Authentication } from "../../server/auth/authentication.ts";
+import type { Proposer } from "../../server/replication/proposals.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
+import type { AuthStore } from "../../state/auth/auth-store.ts";
 import { checkName, ROOT } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
@@ -34,14 +37,17 @@ import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Method, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
-import { runForCall } from "../run-for-call.ts";
-import { ProposalWaiter, sendBytes, sendChunks, withoutFields } from "../send.ts";
+import type { ServiceContext } from "../common/context.ts";
+import { runForCall } from "../common/run-for-call.ts";
+import { ProposalWaiter, sendBytes, sendChunks, withoutFields } from "../common/send.ts";
 
-/** What this needs of a member. */
-type AuthServiceMember = Pick<
-  Member,
-  "auth" | "clock" | "confirmRead" | "headerAt" | "log" | "mvcc" | "options" | "propose" | "state"
->;
+/** What the Auth service needs from the member. */
+interface AuthBackend extends ServiceContext, Proposer {
+  readonly reads: ReadBarrier;
+  readonly auth: Authentication;
+  /** Users and roles, for reading only. */
+  readonly authStore: AuthStore;
+}
 
 /** The permissions of the role root, whatever was granted to it. */
 const EVERYTHING = encodePermission({
@@ -52,9 +58,9 @@ const EVERYTHING = encodePermission({
 
 type Handle = Extract<Method, { kind: "unary" }>["handle"];
 
-export function authMethods(member: AuthServiceMember): [string, Method][] {
+export function authMethods(member: AuthBackend): [string, Method][] {
   const unary = (handle: Handle): Method => ({ kind: "unary", handle });
-  const { authStore } = member.state;
+  const { authStore } = member;
   return [
     ...changes(member),
     [Paths.Auth.UserAdd, unary((call, ...request) => addUser(member, call, ...request))],
@@ -70,7 +76,7 @@ export function authMethods(member: AuthServiceMember): [string, Method][] {
           const { isEnabled: enabled, revision: authRevision } = authStore;
           sendBytes(
             call,
-            encodeAuthStatusResponse({ header: member.headerAt(), enabled, authRevision }),
+            encodeAuthStatusResponse({ header: member.headers.at(), enabled, authRevision }),
           );
         }),
       ),
@@ -101,18 +107,14 @@ export function authMethods(member: AuthServiceMember): [string, Method][] {
 }
 
 /** Returns the method that answers with all names in the order of the database. */
-function listOf(
-  member: AuthServiceMember,
-  method: string,
-  names: () => string[],
-): [string, Method] {
+function listOf(member: AuthBackend, method: string, names: () => string[]): [string, Method] {
   const handle = (call: UnaryCall): void =>
     whenCurrent(member, call, () => sendSorted({ member, call, method }, names()));
   return [method, withoutFields(handle)];
 }
 
 /** Requests that are proposed as the client sent them. */
-function changes(member: AuthServiceMember): [string, Method][] {
+function changes(member: AuthBackend): [string, Method][] {
   return ACCOUNT_REQUESTS.map(({ path, field, check }) => {
     const handle: Handle = (call, bytes, start, end) => {
       // Every member must be able to decode what is in the log.
@@ -124,7 +126,7 @@ function changes(member: AuthServiceMember): [string, Method][] {
 }
 
 function propose(
-  member: AuthServiceMember,
+  member: AuthBackend,
   call: UnaryCall,
   field: number,
   bytes: Uint8Array,
@@ -132,14 +134,14 @@ function propose(
   end: number = bytes.length,
 ): void {
   const response = new ProposalWaiter(call, ({ revision }) => {
-    sendBytes(call, encodeAuthEnableResponse({ header: member.headerAt(revision) }));
+    sendBytes(call, encodeAuthEnableResponse({ header: member.headers.at(revision) }));
   });
   member.propose(field, bytes, start, end, response, member.auth.whoIs(call));
 }
 
 /** Proposes the user with a hash; the password itself never enters the log. */
 function addUser(
-  member: AuthServiceMember,
+  member: AuthBackend,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -164,7 +166,7 @@ function addUser(
 
 /** Accepts a hash in place of the password, as etcd does. */
 function changePassword(
-  member: AuthServiceMember,
+  member: AuthBackend,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -184,7 +186,7 @@ function changePassword(
 }
 
 function authenticate(
-  member: AuthServiceMember,
+  member: AuthBackend,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -195,15 +197,15 @@ function authenticate(
     member.auth.logIn(call, name, password, (result) => {
       if (result instanceof RpcError) call.fail(result);
       else {
-        const header = member.headerAt(result.revision);
+        const header = member.headers.at(result.revision);
         sendBytes(call, encodeAuthenticateResponse({ header, token: result.token }));
       }
     });
   });
 }
 
-function sendRole(member: AuthServiceMember, call: UnaryCall, name: string): void {
-  const { authStore } = member.state;
+function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
+  const { authStore } = member;
   const refusal = refuseOthers(member, call, (username) => {
     return authStore.user(username)?.roles.includes(name) === true;
   });
@@ -219,7 +221,7 @@ function sendRole(member: AuthServiceMember, call: UnaryCall, name: string): voi
 
 /** Returns an error unless the caller is an administrator or the user that the request is about. */
 function refuseOthers(
-  { auth }: AuthServiceMember,
+  { auth }: AuthBackend,
   call: UnaryCall,
   isAbout: (username: string) => boolean,
 ): RpcError | null {
@@ -228,8 +230,8 @@ function refuseOthers(
 }
 
 /** Runs `answer` once this member has applied everything that was committed before the call. */
-function whenCurrent(member: AuthServiceMember, call: UnaryCall, answer: () => void): void {
-  if (member.confirmRead({ ready: answer, fail: (error) => call.fail(error) })) answer();
+function whenCurrent(member: AuthBackend, call: UnaryCall, answer: () => void): void {
+  if (member.reads.confirm({ ready: answer, fail: (error) => call.fail(error) })) answer();
 }
 
 // Requests about users and roles that are proposed as the client sent them.
@@ -297,7 +299,7 @@ const CHARACTERS_PER_MOVE = 64;
 
 /** A call of a method that answers with a list. */
 interface ListCall {
-  readonly member: AuthServiceMember;
+  readonly member: AuthBackend;
   readonly call: UnaryCall;
   readonly method: string;
 }
@@ -322,13 +324,13 @@ function sendSorted(to: ListCall, names: readonly string[]): void {
  * them in the same field.
  */
 function sendNames(to: ListCall, names: readonly string[]): void {
-  const header = encodeAuthRoleListResponse({ header: to.member.headerAt() });
+  const header = encodeAuthRoleListResponse({ header: to.member.headers.at() });
   sendList(to, header, names, (roles) => encodeAuthRoleListResponse({ roles }));
 }
 
 /** Sends encoded permissions. */
 function sendPermissions(to: ListCall, permissions: readonly Uint8Array[]): void {
-  const header = encodeAuthRoleGetResponse({ header: to.member.headerAt() });
+  const header = encodeAuthRoleGetResponse({ header: to.member.headers.at() });
   sendList(to, header, permissions, (perm) => encodeAuthRoleGetResponse({ perm }));
 }
 

@@ -86,10 +86,11 @@ test("a login fails if the password changes before its log entry is applied", ()
 test("a lagging or leaderless member still rejects calls without the required role", (t) => {
   const guarded = new GuardedMember();
   const { member } = guarded.served;
-  t.mock.getter(member, "isReadReady", () => false);
-  t.mock.method(member, "awaitRead", (waiter: { ready(): void }) => waiter.ready());
+  t.mock.getter(member.reads, "isReady", () => false);
+  t.mock.method(member.reads, "wait", (waiter: { ready(): void }) => waiter.ready());
   assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
-  t.mock.getter(member, "hasLeader", () => false);
+  t.mock.getter(member.status, "hasLeader", () => false);
+  t.mock.getter(member.reads, "mayBeStale", () => false);
   assert.equal(guarded.refusal("ann", Paths.Admin.Writers), DENIED);
   assert.equal(guarded.refusal("", Paths.Admin.Writers), Errors.UserEmpty.message);
 });

@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
 import { FakeStream } from "../../../test/simulation/watch/fake-call.ts";
+import { METHOD_RIGHTS } from "../../server/admission/method-rights.ts";
 import { Errors } from "../../wire/errors.ts";
 import { METHODS, Paths } from "../../wire/generated/services.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { METHOD_RIGHTS } from "./method-rights.ts";
 
 test("every method has a row in method-rights.ts", () => {
   const without = [...METHODS.keys()].filter((path) => !METHOD_RIGHTS.has(path));

@@ -3,13 +3,13 @@ import { test } from "node:test";
 import { GuardedMember } from "../../../test/integration/auth/guarded-member.ts";
 import { served } from "../../../test/simulation/watch/served-member.ts";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
-import type { Member } from "../../server/member.ts";
+import type { Member } from "../../server/member/member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
-import type { Metric } from "../metrics/exposition.ts";
 import { careMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
+import type { Metric } from "./exposition.ts";
 
 const { member: idle } = served();
 

@@ -4,14 +4,20 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Job } from "../../base/job.ts";
 import type { Clock } from "../../io/io.ts";
 import type { RaftStatus } from "../../raft/ready.ts";
-import type { Member } from "../../server/member.ts";
+import type { Authentication } from "../../server/auth/authentication.ts";
+import type { MemberStatus } from "../../server/member/status.ts";
 import { idText } from "../../state/members.ts";
+import type { State } from "../../state/state.ts";
 import type { HttpHandler, HttpRequest, HttpResponse } from "../../wire/rpc.ts";
-import { type Metric, renderMetrics } from "../metrics/exposition.ts";
+import { type Metric, renderMetrics } from "./exposition.ts";
 import { type HealthChecks, json, methodNotAllowed, notFound, plainText } from "./health-checks.ts";
 
-/** What this needs of a member. */
-type EndpointsMember = Pick<Member, "auth" | "members" | "raftStatus" | "storageVersion">;
+/** What /version, /metrics and /debug/vars report on. */
+interface EndpointSource {
+  readonly auth: Pick<Authentication, "isEnabled">;
+  readonly state: Pick<State, "members" | "storageVersion">;
+  readonly status: Pick<MemberStatus, "raftStatus">;
+}
 
 /** Information about the process, supplied by `cmd/`. */
 export interface ProcessFacts {
@@ -25,7 +31,7 @@ const METRICS_CONTENT_TYPE = "text/plain; version=0.0.4; charset=utf-8; escaping
 
 export function clientHttpHandler(parts: {
   readonly clock: Clock;
-  readonly member: EndpointsMember;
+  readonly member: EndpointSource;
   readonly health: HealthChecks;
   readonly metrics: readonly Metric[];
   readonly facts: ProcessFacts;
@@ -120,9 +126,9 @@ export function startingHttpHandler(clock: Clock, metrics: readonly Metric[]): H
   };
 }
 
-function version(member: EndpointsMember): HttpResponse {
-  const etcdcluster = member.members.clusterVersion ?? "not_decided";
-  const storage = member.storageVersion ?? "unknown";
+function version(member: EndpointSource): HttpResponse {
+  const etcdcluster = member.state.members.clusterVersion ?? "not_decided";
+  const storage = member.state.storageVersion ?? "unknown";
   return json(JSON.stringify({ etcdserver: ETCD_VERSION, etcdcluster, storage }));
 }
 
@@ -208,12 +214,12 @@ class MetricsPage {
 }
 
 /** Returns the variables in the format of Go's expvar: an object with one line per variable. */
-function debugVars(member: EndpointsMember, facts: ProcessFacts): HttpResponse {
+function debugVars(member: EndpointSource, facts: ProcessFacts): HttpResponse {
   const variables: [string, unknown][] = [
     ["cmdline", facts.commandLine],
     ["file_descriptor_limit", facts.fileDescriptorLimit()],
     ["memstats", facts.memoryStats()],
-    ["raft.status", raftStatus(member.raftStatus())],
+    ["raft.status", raftStatus(member.status.raftStatus())],
   ];
   const lines = variables.map(
     ([name, value]) => `${JSON.stringify(name)}: ${JSON.stringify(value)}`,

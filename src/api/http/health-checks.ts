@@ -4,31 +4,32 @@
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
-import type { Member } from "../../server/member.ts";
+import type { MemberStatus } from "../../server/member/status.ts";
 import { quarantined } from "../../server/replication/fault.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { alarmName } from "../alarm-name.ts";
+import { alarmName } from "../common/alarm-name.ts";
 
-/** What this needs of a member. */
-type HealthChecksMember = Pick<
-  Member,
-  "alarms" | "confirmRead" | "hasLeader" | "isLearner" | "isQuarantined"
->;
+/** What the health checks examine. */
+interface HealthSource {
+  readonly status: Pick<MemberStatus, "alarms" | "hasLeader" | "isLearner" | "isQuarantined">;
+  readonly reads: Pick<ReadBarrier, "confirm">;
+}
 
 /** Returns null if healthy, else the reason. */
-type Check = (member: HealthChecksMember) => Promise<string | null>;
+type Check = (member: HealthSource) => Promise<string | null>;
 
 const CHECKS: Record<string, Check> = {
   data_corruption: async (member) => {
-    if (member.isQuarantined) return quarantined.message;
-    const hasAlarm = member.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
+    if (member.status.isQuarantined) return quarantined.message;
+    const hasAlarm = member.status.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
     return hasAlarm ? "alarm activated: CORRUPT" : null;
   },
   serializable_read: async (member) => readable(member, false),
   linearizable_read: async (member) => readable(member, true),
-  non_learner: async (member) => (member.isLearner ? "not supported for learner" : null),
+  non_learner: async (member) => (member.status.isLearner ? "not supported for learner" : null),
 };
 const LIVEZ = ["serializable_read"];
 const READYZ = ["data_corruption", "serializable_read", "linearizable_read", "non_learner"];
@@ -38,10 +39,10 @@ export class HealthChecks {
   readonly failures: Counter = new Counter();
   readonly checks: Family<Counter> = new Family(["type", "name", "status"], () => new Counter());
   readonly check: Family<Gauge> = new Family(["type", "name"], () => new Gauge());
-  readonly #member: HealthChecksMember;
+  readonly #member: HealthSource;
   readonly #log: Logger;
 
-  constructor(member: HealthChecksMember, log: Logger) {
+  constructor(member: HealthSource, log: Logger) {
     this.#member = member;
     this.#log = log;
   }
@@ -73,15 +74,15 @@ export class HealthChecks {
   }
 
   async #unhealthyReason(excluded: string[], isSerializable: boolean): Promise<string> {
-    if (this.#member.isQuarantined) return "QUARANTINED";
-    for (const { alarm, memberID } of this.#member.alarms) {
+    if (this.#member.status.isQuarantined) return "QUARANTINED";
+    for (const { alarm, memberID } of this.#member.status.alarms) {
       const name = alarmName(alarm);
       if (excluded.includes(name)) continue;
       const fields = { alarm: `memberID:${memberID} alarm:${name}` };
       this.#log.warn("serving /health false due to an alarm", fields);
       return `ALARM ${name}`;
     }
-    if (!isSerializable && !this.#member.hasLeader) {
+    if (!isSerializable && !this.#member.status.hasLeader) {
       this.#log.warn("serving /health false; no leader");
       return "RAFT NO LEADER";
     }
@@ -126,15 +127,15 @@ function choose(names: string[], allowed: string[], excluded: string[]): string[
   return names.filter((name) => !excluded.includes(name));
 }
 
-function readable(member: HealthChecksMember, isLinearizable: boolean): Promise<string | null> {
+function readable(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
   if (!isLinearizable) return Promise.resolve(null);
-  if (member.isQuarantined) return Promise.resolve(quarantined.message);
+  if (member.status.isQuarantined) return Promise.resolve(quarantined.message);
   return new Promise((resolve) => {
     const waiter = {
       ready: () => resolve(null),
       fail: (error: RpcError) => resolve(error.message),
     };
-    if (member.confirmRead(waiter)) resolve(null);
+    if (member.reads.confirm(waiter)) resolve(null);
   });
 }
 

@@ -2,7 +2,6 @@
 // read buffer and write their responses in place; one small object per request keeps the call while
 // it waits. All other methods use the generated codecs.
 
-import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
@@ -29,39 +28,13 @@ import { PutView, RangeView, readPut, readRange } from "../../wire/kv-requests.t
 import { sizePutResponse, writePutResponse } from "../../wire/kv-responses.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { failWrite, proposeFor } from "../propose-for.ts";
-import { type Encoder, ProposalWaiter, send, sendChunks } from "../send.ts";
+import { type Encoder, ProposalWaiter, send, sendChunks } from "../common/send.ts";
+import type { KvBackend } from "./backend.ts";
+import { failWrite } from "./backend.ts";
 import { RangeResponder, sendRange } from "./range-responder.ts";
 import { rangeStreamMethod } from "./range-stream.ts";
-import { isSlow, warnSlow } from "./slow-requests.ts";
 import { handleTxn } from "./txn-method.ts";
 import { checkPut, checkRangeView } from "./validate.ts";
-
-/** What this needs of a member. */
-type KvMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "backend"
-  | "care"
-  | "clock"
-  | "confirmRead"
-  | "hasLeader"
-  | "header"
-  | "headerAt"
-  | "isLearner"
-  | "isReadReady"
-  | "log"
-  | "metrics"
-  | "mvcc"
-  | "nowMs"
-  | "options"
-  | "propose"
-  | "refuse"
-  | "refuseOverQuota"
-  | "state"
-  | "term"
->;
 
 const compaction: Encoder<CompactionResponseInit> = {
   size: sizeCompactionResponse,
@@ -69,13 +42,13 @@ const compaction: Encoder<CompactionResponseInit> = {
 };
 
 export class KvService {
-  readonly #member: KvMember;
+  readonly #member: KvBackend;
   // Reused for every request, because handlers are synchronous.
   readonly #put = new PutView();
   readonly #range = new RangeView();
   readonly #result = new RangeResult();
 
-  constructor(member: KvMember) {
+  constructor(member: KvBackend) {
     this.#member = member;
   }
 
@@ -101,23 +74,16 @@ export class KvService {
       ignoreLease: put.ignoreLease,
     });
     const member = this.#member;
-    const { writers } = member.care;
-    writers.note(
-      call.origin,
-      member.auth.whoIs(call).username,
-      WriteKind.Put,
-      end - start,
-      member.nowMs,
-    );
-    const cost = putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
-    const refusal = error ?? member.refuseOverQuota(cost);
-    if (refusal !== null) {
-      writers.refused(call.origin);
-      member.refuse(call, refusal);
+    const { admission } = member;
+    admission.recordWrite(call, WriteKind.Put, end - start);
+    if (error !== null) {
+      admission.recordRejection(call);
+      call.fail(error);
       return;
     }
+    const costBytes = putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
     const response = new PutWaiter(member, call, end - start);
-    proposeFor(member, call, RequestField.Put, bytes, start, end, response);
+    admission.write(call, RequestField.Put, bytes, start, end, costBytes, response);
   };
 
   readonly #handleRange = (
@@ -130,11 +96,11 @@ export class KvService {
     readRange(bytes, start, end, view);
     const error = checkRangeView(view) ?? this.#refuseOnLearner(view.serializable);
     if (error !== null) call.fail(error);
-    else if (view.serializable || this.#member.isReadReady) {
+    else if (view.serializable || this.#member.reads.isReady) {
       this.#answerRange(call, bytes, start, end, view);
     } else {
       const copy = bytes.slice(start, end);
-      this.#member.awaitRead(new RangeWait(this, call, copy));
+      this.#member.reads.wait(new RangeWait(this, call, copy));
     }
   };
 
@@ -153,12 +119,12 @@ export class KvService {
     view: RangeView,
   ): void {
     const member = this.#member;
-    const refusal = member.auth.refuseRequest(call, RequestField.Range, bytes, start, end);
+    const refusal = member.authorizeRead(call, RequestField.Range, bytes, start, end);
     if (refusal !== null) {
       call.fail(refusal);
       return;
     }
-    if (view.revision > 0) member.care.noteRead(view.revision);
+    if (view.revision > 0) member.noteRead(view.revision);
     const { metrics, clock, mvcc } = member;
     const result = this.#result;
     const beganMs = clock.monotonicMs();
@@ -178,7 +144,7 @@ export class KvService {
   }
 
   #refuseOnLearner(isSerializable: boolean): RpcError | null {
-    return this.#member.isLearner && !isSerializable ? Errors.NotSupportedForLearner : null;
+    return this.#member.isLearner() && !isSerializable ? Errors.NotSupportedForLearner : null;
   }
 
   readonly #handleDeleteRange = (
@@ -193,15 +159,9 @@ export class KvService {
       return;
     }
     const member = this.#member;
-    member.care.writers.note(
-      call.origin,
-      member.auth.whoIs(call).username,
-      WriteKind.Delete,
-      end - start,
-      member.nowMs,
-    );
+    member.admission.recordWrite(call, WriteKind.Delete, end - start);
     const response = new ProposalWaiter(call, (outcome) => sendDeleted(member, call, outcome));
-    proposeFor(member, call, RequestField.DeleteRange, bytes, start, end, response);
+    member.admission.write(call, RequestField.DeleteRange, bytes, start, end, 0, response);
   };
 
   readonly #handleCompact = (
@@ -212,13 +172,13 @@ export class KvService {
   ): void => {
     const member = this.#member;
     const finish = (revision: number): void =>
-      send(call, compaction, { header: member.headerAt(revision) });
+      send(call, compaction, { header: member.headers.at(revision) });
     const { physical } = decodeCompactionRequest(bytes, start, end);
-    member.propose(RequestField.Compaction, bytes, start, end, {
+    member.compact(bytes, start, end, {
       settle: ({ error, revision, compaction: job }) => {
         const answer = error === null ? () => finish(revision) : () => call.fail(error);
         if (!physical || job === null) answer();
-        else job.whenDone(() => member.backend.commit(answer));
+        else job.whenDone(() => member.commit(answer));
       },
       fail: (error) => call.fail(error),
     });
@@ -228,11 +188,11 @@ export class KvService {
 class PutWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
-  readonly #member: KvMember;
+  readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;
 
-  constructor(member: KvMember, call: UnaryCall, requestBytes: number) {
+  constructor(member: KvBackend, call: UnaryCall, requestBytes: number) {
     this.#member = member;
     this.#call = call;
     this.#requestBytes = requestBytes;
@@ -244,7 +204,7 @@ class PutWaiter implements Waiter {
       return;
     }
     const call = this.#call;
-    const { header, term } = this.#member;
+    const { template: header, term } = this.#member.headers;
     const { previous, revision } = outcome;
     const bytes = previous === null || previous.count === 0 ? undefined : previous.buffers[0];
     const start = bytes === undefined ? 0 : previous!.starts[0]!;
@@ -253,7 +213,7 @@ class PutWaiter implements Waiter {
     const at = call.reserve(sizeBytes);
     writePutResponse(call.buffer, at, header, revision, term, bytes, start, end);
     call.send();
-    if (isSlow(this.#member, this.proposedAtMs)) this.#warn(sizeBytes);
+    if (this.#member.slowRequests.isSlow(this.proposedAtMs)) this.#warn(sizeBytes);
   }
 
   fail(error: RpcError): void {
@@ -261,7 +221,7 @@ class PutWaiter implements Waiter {
   }
 
   #warn(responseBytes: number): void {
-    warnSlow(this.#member, this.#call, {
+    this.#member.slowRequests.warn(this.#call, {
       method: Paths.KV.Put,
       startedMs: this.proposedAtMs,
       requestBytes: this.#requestBytes,
@@ -300,11 +260,11 @@ const encoder: Encoder<DeleteRangeResponseInit> = {
 };
 
 function sendDeleted(
-  member: KvMember,
+  member: KvBackend,
   call: UnaryCall,
   { revision, deleted, previous }: ApplyOutcome,
 ): void {
-  const header = member.headerAt(revision);
+  const header = member.headers.at(revision);
   const encoded = previous?.chunks ?? null;
   if (previous === null || encoded === null) {
     send(call, encoder, { header, deleted, prevKvs: previous?.views() });

@@ -2,7 +2,6 @@
 // response is encoded in place. A large one in key order is sent while it is read
 // (`RangeFlow`). Any other is read in slices, and encoded into pieces meanwhile.
 
-import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
@@ -18,15 +17,9 @@ import {
   writeRangeResponse,
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
-import { runForCall } from "../run-for-call.ts";
-import { failWith, IN_PLACE_BYTES, sendChunks } from "../send.ts";
-import { isSlow, warnSlow } from "./slow-requests.ts";
-
-/** What this needs of a member. */
-type RangeResponderMember = Pick<
-  Member,
-  "clock" | "header" | "log" | "metrics" | "mvcc" | "nowMs" | "options" | "term"
->;
+import { runForCall } from "../common/run-for-call.ts";
+import { failWith, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
+import type { KvBackend } from "./backend.ts";
 
 const METHOD = Paths.KV.Range;
 /** Keys measured in one step: about half a millisecond, and most ranges are smaller. */
@@ -35,13 +28,13 @@ const KEYS_MEASURED = 2000;
 const KEYS_PER_STEP = 250;
 
 export class RangeResponder {
-  readonly #member: RangeResponderMember;
+  readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #result = new RangeResult();
   #beganMs = 0;
   #requestBytes = 0;
 
-  constructor(member: RangeResponderMember, call: UnaryCall) {
+  constructor(member: KvBackend, call: UnaryCall) {
     this.#member = member;
     this.#call = call;
   }
@@ -90,16 +83,16 @@ export class RangeResponder {
     const count = (pieces?.count ?? 0) + keptCount;
     const send = pieces === null ? sendRange : sendRangePieces;
     const sizeBytes = send(member, this.#call, this.#result);
-    member.nowMs = member.clock.monotonicMs();
-    this.#observe(count, sizeBytes, member.nowMs - this.#beganMs);
+    member.slowRequests.advance(member.clock.monotonicMs());
+    this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#beganMs);
   }
 
   #observe(responseCount: number, responseBytes: number, readMs: number): void {
     const member = this.#member;
     member.metrics.rangeSeconds.observe(readMs / 1000);
-    const startedMs = member.nowMs - readMs;
-    if (!isSlow(member, startedMs)) return;
-    warnSlow(member, this.#call, {
+    const startedMs = member.slowRequests.nowMs - readMs;
+    if (!member.slowRequests.isSlow(startedMs)) return;
+    member.slowRequests.warn(this.#call, {
       method: METHOD,
       startedMs,
       requestBytes: this.#requestBytes,
@@ -123,7 +116,7 @@ const SIZES_PER_STEP = 1000;
 type Done = (response: { keys: number; bytes: number; readMs: number }) => void;
 
 class RangeFlow implements ResponseSource {
-  readonly #member: RangeResponderMember;
+  readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #range: SizedRange;
   readonly #done: Done;
@@ -132,13 +125,7 @@ class RangeFlow implements ResponseSource {
   #sizeBytes = 0;
   #readMs: number;
 
-  constructor(
-    member: RangeResponderMember,
-    call: UnaryCall,
-    range: SizedRange,
-    beganMs: number,
-    done: Done,
-  ) {
+  constructor(member: KvBackend, call: UnaryCall, range: SizedRange, beganMs: number, done: Done) {
     this.#member = member;
     this.#call = call;
     this.#range = range;
@@ -177,7 +164,7 @@ class RangeFlow implements ResponseSource {
   };
 
   send(): void {
-    const { header, term } = this.#member;
+    const { template: header, term } = this.#member.headers;
     const { sizeBytes, headerRevision, more, total } = this.#range;
     const head = new Uint8Array(header.size(headerRevision, term));
     header.write(head, 0, headerRevision, term);
@@ -216,7 +203,7 @@ class RangeFlow implements ResponseSource {
     const nowMs = this.#member.clock.monotonicMs();
     this.#readMs += nowMs - beganMs;
     if (range.isSent) {
-      this.#member.nowMs = nowMs;
+      this.#member.slowRequests.advance(nowMs);
       this.#done({ keys: range.keyCount, bytes: this.#sizeBytes, readMs: this.#readMs });
     }
     return part;
@@ -237,12 +224,8 @@ class RangeFlow implements ResponseSource {
 // Writes the response to a range in place from the records.
 
 /** Sends the response and returns its size in bytes. */
-export function sendRange(
-  member: RangeResponderMember,
-  call: UnaryCall,
-  result: RangeResult,
-): number {
-  const { header, term } = member;
+export function sendRange(member: KvBackend, call: UnaryCall, result: RangeResult): number {
+  const { template: header, term } = member.headers;
   const { revision, kvs, more, total } = result;
   const size = sizeRangeResponse(header, revision, term, kvs, more, total);
   const at = call.reserve(size);
@@ -252,12 +235,8 @@ export function sendRange(
 }
 
 /** Sends a result with pieces without copying them again, and returns its size in bytes. */
-function sendRangePieces(
-  member: RangeResponderMember,
-  call: UnaryCall,
-  result: RangeResult,
-): number {
-  const { header, term } = member;
+function sendRangePieces(member: KvBackend, call: UnaryCall, result: RangeResult): number {
+  const { template: header, term } = member.headers;
   const { revision, kvs, more, total } = result;
   const head = new Uint8Array(header.size(revision, term));
   header.write(head, 0, revision, term);

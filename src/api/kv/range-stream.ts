@@ -3,7 +3,6 @@
 // Backpressure from the client limits how far the member reads ahead.
 
 import { writeLatin1 } from "../../base/latin1.ts";
-import type { Member } from "../../server/member.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
 import { openRange, type RangeReader, RangeResult } from "../../state/range/range.ts";
@@ -19,14 +18,9 @@ import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { type Encoder, sendOne } from "../send.ts";
+import { type Encoder, sendOne } from "../common/send.ts";
+import type { KvBackend } from "./backend.ts";
 import { checkRangeView } from "./validate.ts";
-
-/** What this needs of a member. */
-type RangeStreamMember = Pick<
-  Member,
-  "auth" | "care" | "clock" | "confirmRead" | "headerAt" | "log" | "mvcc"
->;
 
 /** A piece is sent once it reaches this size; a single large KeyValue may exceed it. */
 const PIECE_BYTES = 512 * 1024;
@@ -47,7 +41,7 @@ const encoder: Encoder<RangeStreamResponseInit> = {
   write: writeRangeStreamResponse,
 };
 
-export function rangeStreamMethod(member: RangeStreamMember): Method {
+export function rangeStreamMethod(member: KvBackend): Method {
   return {
     kind: "server-stream",
     handle: (call, bytes, start, end) => {
@@ -59,10 +53,10 @@ export function rangeStreamMethod(member: RangeStreamMember): Method {
         call.fail(error);
         return { onCancel() {} };
       }
-      if (view.revision > 0) member.care.noteRead(view.revision);
+      if (view.revision > 0) member.noteRead(view.revision);
       const stream = new RangeStream(member, call, request, view);
       const waiter = { ready: stream.start, fail: (reason: RpcError) => call.fail(reason) };
-      if (view.serializable || member.confirmRead(waiter)) stream.start();
+      if (view.serializable || member.reads.confirm(waiter)) stream.start();
       return { onCancel: stream.cancel };
     },
   };
@@ -82,7 +76,7 @@ function unsupported(view: RangeView): RpcError | null {
  * the client keeps reading, a pin protects the revision.
  */
 class RangeStream {
-  readonly #member: RangeStreamMember;
+  readonly #member: KvBackend;
   readonly #call: StreamCall;
   readonly #view: RangeView;
   readonly #result = new RangeResult();
@@ -107,7 +101,7 @@ class RangeStream {
   /** Keys that were counted but not sent. */
   #counted = 0;
 
-  constructor(member: RangeStreamMember, call: StreamCall, request: Uint8Array, view: RangeView) {
+  constructor(member: KvBackend, call: StreamCall, request: Uint8Array, view: RangeView) {
     this.#member = member;
     this.#call = call;
     this.#range = request;
@@ -116,9 +110,15 @@ class RangeStream {
   }
 
   readonly start = (): void => {
-    const { auth, mvcc } = this.#member;
+    const { mvcc } = this.#member;
     const range = this.#range;
-    const refusal = auth.refuseRequest(this.#call, RequestField.Range, range, 0, range.length);
+    const refusal = this.#member.authorizeRead(
+      this.#call,
+      RequestField.Range,
+      range,
+      0,
+      range.length,
+    );
     if (refusal !== null) {
       this.#call.fail(refusal);
       return;
@@ -290,7 +290,7 @@ class RangeStream {
     }
     const isLast = this.#isComplete && this.#sent === kvs.count;
     if (isLast) {
-      const header = this.#member.headerAt(this.#headerRevision);
+      const header = this.#member.headers.at(this.#headerRevision);
       const rangeResponse = { header, kvs: piece, more, count: total };
       sendOne(this.#call, encoder, { rangeResponse });
     } else if (piece.length > 0) {

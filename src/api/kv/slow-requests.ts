@@ -2,11 +2,9 @@
 // --warning-unary-request-duration.
 
 import { isoTime } from "../../io/system-clock.ts";
-import type { Member } from "../../server/member.ts";
+import type { CachedTime } from "../../server/replication/applier.ts";
 import type { Caller } from "../../wire/rpc.ts";
-
-/** What this needs of a member. */
-type SlowRequestsMember = Pick<Member, "clock" | "log" | "nowMs" | "options">;
+import type { ServiceContext } from "../common/context.ts";
 
 interface RequestFacts {
   /** The full path, such as "/etcdserverpb.KV/Put". */
@@ -17,22 +15,42 @@ interface RequestFacts {
   readonly responseBytes: number;
 }
 
-/** Reports whether the request took too long. Cheap enough for every request. */
-export function isSlow(member: SlowRequestsMember, startedMs: number): boolean {
-  return member.nowMs - startedMs > member.options.warningUnaryRequestMs;
-}
+export class SlowRequests {
+  readonly #context: ServiceContext;
+  readonly #time: CachedTime;
 
-export function warnSlow(member: SlowRequestsMember, caller: Caller, facts: RequestFacts): void {
-  const tookMs = member.clock.monotonicMs() - facts.startedMs;
-  const start = isoTime(member.clock.wallMs() - tookMs);
-  member.log.warn("request stats", {
-    "start time": start,
-    "time spent": `${tookMs.toFixed(3)}ms`,
-    remote: caller.remoteAddress,
-    "response type": facts.method,
-    "request count": 1,
-    "request size": facts.requestBytes,
-    "response count": facts.responseCount,
-    "response size": facts.responseBytes,
-  });
+  constructor(context: ServiceContext, time: CachedTime) {
+    this.#context = context;
+    this.#time = time;
+  }
+
+  /** Updates the cached time. Applied entries do so too, so only reads need to call this. */
+  advance(nowMs: number): void {
+    this.#time.nowMs = nowMs;
+  }
+
+  get nowMs(): number {
+    return this.#time.nowMs;
+  }
+
+  /** Reports whether the request took too long. Cheap enough for every request. */
+  isSlow(startedMs: number): boolean {
+    return this.#time.nowMs - startedMs > this.#context.options.warningUnaryRequestMs;
+  }
+
+  warn(caller: Caller, facts: RequestFacts): void {
+    const { clock, log } = this.#context;
+    const tookMs = clock.monotonicMs() - facts.startedMs;
+    const start = isoTime(clock.wallMs() - tookMs);
+    log.warn("request stats", {
+      "start time": start,
+      "time spent": `${tookMs.toFixed(3)}ms`,
+      remote: caller.remoteAddress,
+      "response type": facts.method,
+      "request count": 1,
+      "request size": facts.requestBytes,
+      "response count": facts.responseCount,
+      "response size": facts.responseBytes,
+    });
+  }
 }

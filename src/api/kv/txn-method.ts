@@ -1,12 +1,11 @@
 // etcdserverpb.KV/Txn. The usual kinds of transactions are checked in place and proposed at once.
 // All others are decoded:
 //
-//   decode ─► check ─► space ─► rights ─► quotas ─► propose
+//   decode ─► check ─► admission control ─► propose
 //                 └─► only ranges: read
 
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
-import type { Member } from "../../server/member.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
 import { MAX_TXN_READ_BYTES, TxnJob, type TxnOptions } from "../../state/mvcc/txn.ts";
@@ -29,38 +28,16 @@ import { PutView, RangeView, readPut, readRange } from "../../wire/kv-requests.t
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { failWrite, proposeFor } from "../propose-for.ts";
-import { runForCall } from "../run-for-call.ts";
-import { fits, IN_PLACE_BYTES, sendChunks } from "../send.ts";
-import { admitWrite } from "../throttles.ts";
-import { isSlow, warnSlow } from "./slow-requests.ts";
+import { runForCall } from "../common/run-for-call.ts";
+import { fits, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
+import type { KvBackend } from "./backend.ts";
+import { failWrite } from "./backend.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
-
-/** What this needs of a member. */
-type TxnMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "care"
-  | "clock"
-  | "hasLeader"
-  | "header"
-  | "isReadReady"
-  | "log"
-  | "mvcc"
-  | "nowMs"
-  | "options"
-  | "propose"
-  | "refuse"
-  | "refuseOverQuota"
-  | "state"
-  | "term"
->;
 
 const METHOD = Paths.KV.Txn;
 
 export function handleTxn(
-  member: TxnMember,
+  member: KvBackend,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
@@ -84,16 +61,16 @@ export function handleTxn(
   }
   // Protects the old revisions that the transaction reads from compaction, as for Range.
   if (check.oldestRevision < Number.POSITIVE_INFINITY) {
-    member.care.noteRead(check.oldestRevision);
+    member.noteRead(check.oldestRevision);
   }
   // Every field once and in order: the log must not need a decoder that merges them.
   const body = encodeTxnRequest(request);
   if (!check.isReadOnly) {
     propose(member, call, body, 0, body.length, txnCostBytes(body, 0, body.length));
-  } else if (check.isSerializable || member.isReadReady) {
+  } else if (check.isSerializable || member.reads.isReady) {
     readTxn(member, call, body);
   } else {
-    member.awaitRead({
+    member.reads.wait({
       ready: () => readTxn(member, call, body),
       fail: (reason) => call.fail(reason),
     });
@@ -102,40 +79,32 @@ export function handleTxn(
 
 /** `costBytes`: how much the transaction may add to the database. */
 function propose(
-  member: TxnMember,
+  member: KvBackend,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
   end: number,
   costBytes: number,
 ): void {
-  if (!admitWrite(member, call)) return;
-  const { writers } = member.care;
-  const refusal = member.refuseOverQuota(costBytes);
-  writers.note(
-    call.origin,
-    member.auth.whoIs(call).username,
-    WriteKind.Txn,
-    end - start,
-    member.nowMs,
-  );
-  if (refusal !== null) {
-    writers.refused(call.origin);
-    member.refuse(call, refusal);
+  const { admission } = member;
+  const throttled = admission.checkThrottles(call);
+  if (throttled !== null) {
+    call.fail(throttled);
     return;
   }
+  admission.recordWrite(call, WriteKind.Txn, end - start);
   const response = new TxnWaiter(member, call, end - start);
-  proposeFor(member, call, RequestField.Txn, bytes, start, end, response);
+  admission.write(call, RequestField.Txn, bytes, start, end, costBytes, response);
 }
 
 class TxnWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
-  readonly #member: TxnMember;
+  readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #requestBytes: number;
 
-  constructor(member: TxnMember, call: UnaryCall, requestBytes: number) {
+  constructor(member: KvBackend, call: UnaryCall, requestBytes: number) {
     this.#member = member;
     this.#call = call;
     this.#requestBytes = requestBytes;
@@ -147,8 +116,8 @@ class TxnWaiter implements Waiter {
       return;
     }
     sendTxn(this.#member, this.#call, txn!, (responseBytes) => {
-      if (!isSlow(this.#member, this.proposedAtMs)) return;
-      warnSlow(this.#member, this.#call, {
+      if (!this.#member.slowRequests.isSlow(this.proposedAtMs)) return;
+      this.#member.slowRequests.warn(this.#call, {
         method: METHOD,
         startedMs: this.proposedAtMs,
         requestBytes: this.#requestBytes,
@@ -387,25 +356,15 @@ function isUsualOp(r: Reader, branch: Branch): boolean {
 const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
-function readTxn(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
-  const { auth, state } = member;
-  if (!auth.isEnabled) {
-    read(member, call, bytes);
-    return;
-  }
-  const who = auth.identify(call);
-  if (who instanceof RpcError) {
-    call.fail(who);
-    return;
-  }
-  const refusal = state.authorizer.check(who, RequestField.Txn, bytes, 0, bytes.length);
+function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
+  const refusal = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
   if (refusal === null) read(member, call, bytes);
   else call.fail(refusal);
 }
 
-function read(member: TxnMember, call: UnaryCall, bytes: Uint8Array): void {
-  const { mvcc, state } = member;
-  const job = new TxnJob(mvcc, state.leases.exists, bytes, 0, bytes.length, OPTIONS);
+function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
+  const { mvcc } = member;
+  const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, OPTIONS);
   const answer = (): void => {
     if (job.result instanceof RpcError) call.fail(job.result);
     else sendTxn(member, call, job.result, () => {});
@@ -440,7 +399,7 @@ const tooLarge = new RpcError(
 
 /** Sends the response, perhaps in a later turn; then calls `sent` with its size in bytes. */
 function sendTxn(
-  member: TxnMember,
+  member: KvBackend,
   call: UnaryCall,
   result: TxnResult,
   sent: (sizeBytes: number) => void,
@@ -449,7 +408,7 @@ function sendTxn(
     call.fail(tooLarge);
     return;
   }
-  const { header, term } = member;
+  const { template: header, term } = member.headers;
   const headBytes = header.size(result.revision, term);
   const body = new TxnResponseEncoder(result);
   if (body.size() && body.sizeBytes <= IN_PLACE_BYTES) {

@@ -17,7 +17,7 @@ test("a transaction stops reading when its response could not be sent", () => {
   }
   const all = { requestRange: { key: Buffer.from("k"), rangeEnd: Buffer.from("l") } };
   const put = { requestPut: { key: Buffer.from("other") } };
-  const before = member.member.revision;
+  const before = member.member.status.revision;
   let reads = 0;
   const { mvcc } = member.member;
   const load = mvcc.loadRecord.bind(mvcc);
@@ -33,5 +33,5 @@ test("a transaction stops reading when its response could not be sent", () => {
     assert.match(call.error?.message ?? "", /larger than max/);
     assert.ok(reads <= 300, `${reads} values read`);
   }
-  assert.equal(member.member.revision, before + 1, "the change was made all the same");
+  assert.equal(member.member.status.revision, before + 1, "the change was made all the same");
 });

@@ -8,8 +8,10 @@
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while it is above the threshold.
 
-import type { Member } from "../../server/member.ts";
+import type { MemoryRoom } from "../../server/admission/memory-room.ts";
+import type { Authentication } from "../../server/auth/authentication.ts";
 import { hostOf } from "../../server/usage/writers.ts";
+import type { Leases } from "../../state/lease/leases.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
@@ -26,15 +28,19 @@ export interface Grant {
   isPending: boolean;
 }
 
-type EmptyLeaseMember = Pick<Member, "auth" | "memory" | "state">;
+interface EmptyLeaseDeps {
+  readonly auth: Pick<Authentication, "whoIs">;
+  readonly memory: Pick<MemoryRoom, "emptyLeasesMax">;
+  readonly leases: Leases;
+}
 
 export class EmptyLeaseLimit {
-  readonly #member: EmptyLeaseMember;
+  readonly #deps: EmptyLeaseDeps;
   /** Recent grants by user, or by host if authentication is disabled. */
   readonly #grants = new Map<string, Grant[]>();
 
-  constructor(member: EmptyLeaseMember) {
-    this.#member = member;
+  constructor(deps: EmptyLeaseDeps) {
+    this.#deps = deps;
   }
 
   /**
@@ -42,16 +48,16 @@ export class EmptyLeaseLimit {
    * Otherwise the caller must clear `isPending` when the proposal has succeeded or failed.
    */
   admit(call: Caller, id: bigint): Grant | undefined {
-    const { auth, memory, state } = this.#member;
+    const { auth, memory, leases } = this.#deps;
     const grant = { id, isPending: true };
-    if (state.leases.emptyCount < memory.emptyLeasesMax) {
+    if (leases.emptyCount < memory.emptyLeasesMax) {
       if (this.#grants.size > 0) this.#grants.clear();
       return grant;
     }
     const caller = auth.whoIs(call).username || hostOf(call.remoteAddress);
     let grants = this.#grants.get(caller) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
-      grants = grants.filter((one) => one.isPending || state.leases.find(one.id)?.slots.size === 0);
+      grants = grants.filter((one) => one.isPending || leases.find(one.id)?.slots.size === 0);
     }
     this.#grants.set(caller, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;

@@ -19,7 +19,6 @@
 import { Fifo } from "../../base/fifo.ts";
 import type { Renewal } from "../../server/leases/clock.ts";
 import type { RemoteRenewal } from "../../server/leases/forwarding.ts";
-import type { Member } from "../../server/member.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { LeaseCheckJob } from "../../state/auth/permissions.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -28,28 +27,9 @@ import { Paths } from "../../wire/generated/services.ts";
 import { sizeBig, sizeNumber, writeBig, writeNumber } from "../../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { mayBeOutdated } from "../auth/admission.ts";
-import { runForCall } from "../run-for-call.ts";
-
-/** What this needs of a member. */
-type KeepAliveMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "clock"
-  | "confirmRead"
-  | "hasLeader"
-  | "header"
-  | "isLongAgo"
-  | "isReadReady"
-  | "leaseClock"
-  | "leaseForwarding"
-  | "log"
-  | "mvcc"
-  | "options"
-  | "revision"
-  | "term"
->;
+import { isLongAgo } from "../common/context.ts";
+import { runForCall } from "../common/run-for-call.ts";
+import type { Lessor } from "./lessor.ts";
 
 const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
@@ -74,7 +54,7 @@ interface RenewalsInFlight {
 }
 
 export class KeepAliveCall implements StreamHandler {
-  readonly member: KeepAliveMember;
+  readonly member: Lessor;
   readonly call: StreamCall;
   isClosed = false;
   readonly #inFlight: RenewalsInFlight;
@@ -90,7 +70,7 @@ export class KeepAliveCall implements StreamHandler {
   #isReviewing = false;
   #hasEnded = false;
 
-  constructor(member: KeepAliveMember, call: StreamCall, inFlight: RenewalsInFlight) {
+  constructor(member: Lessor, call: StreamCall, inFlight: RenewalsInFlight) {
     this.member = member;
     this.call = call;
     this.#inFlight = inFlight;
@@ -213,7 +193,7 @@ export class KeepAliveCall implements StreamHandler {
   }
 
   #respond({ id, revision }: PipelinedRenewal, ttlSeconds: number): void {
-    const { header, term } = this.member;
+    const { template: header, term } = this.member.headers;
     let size = header.size(revision, term);
     if (id !== 0n) size += 1 + sizeBig(id);
     if (ttlSeconds !== 0) size += 1 + sizeNumber(ttlSeconds);
@@ -266,13 +246,13 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   start(): void {
     const { member } = this.#stream;
     if (member.leaseClock.isPrimary) this.#confirm();
-    else this.#forward(!mayBeOutdated(member));
+    else this.#forward(!member.reads.mayBeStale);
   }
 
   #confirm(): void {
     const { member } = this.#stream;
     this.#confirmationRequestedMs = member.clock.monotonicMs();
-    if (member.confirmRead(this)) this.ready();
+    if (member.reads.confirm(this)) this.ready();
   }
 
   /**
@@ -283,9 +263,9 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     const { member } = this.#stream;
     if (!member.leaseClock.isPrimary) {
       this.#forward(true);
-    } else if (member.isLongAgo(this.#confirmationRequestedMs)) {
+    } else if (isLongAgo(member, this.#confirmationRequestedMs)) {
       this.#confirmationRequestedMs = Number.POSITIVE_INFINITY;
-      member.awaitRead(this);
+      member.reads.wait(this);
     } else {
       const rejection = this.#authorize();
       if (rejection === null) member.leaseClock.renew(this.id, this);
@@ -305,13 +285,13 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   /** Returns why the renewal must not proceed, or null. Records the header's revision. */
   #authorize(): RpcError | null {
     const { member, call, isClosed } = this.#stream;
-    this.revision = member.revision;
+    this.revision = member.mvcc.currentRevision;
     return isClosed ? Errors.Canceled : member.auth.refuseRenewal(call, this.id);
   }
 
   /** Called if this member lost leadership during a local renewal. */
   notPrimary(): void {
-    this.#forward(!mayBeOutdated(this.#stream.member));
+    this.#forward(!this.#stream.member.reads.mayBeStale);
   }
 
   /** Called if this member became the leader while the renewal was being forwarded. */

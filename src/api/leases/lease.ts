@@ -3,7 +3,6 @@
 
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
-import type { Member } from "../../server/member.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
 import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
@@ -32,40 +31,11 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import { sizeBig, sizeDelimited, writeBig, writeUint32 } from "../../wire/protobuf/writer.ts";
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { proposeFor } from "../propose-for.ts";
-import { runForCall } from "../run-for-call.ts";
-import { type Encoder, ProposalWaiter, send, sendTwo, withoutFields } from "../send.ts";
-import { EmptyLeaseLimit, type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
+import { runForCall } from "../common/run-for-call.ts";
+import { type Encoder, ProposalWaiter, send, sendTwo, withoutFields } from "../common/send.ts";
+import { type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
-
-/** What this needs of a member. */
-type LeaseMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "care"
-  | "clock"
-  | "confirmRead"
-  | "hasLeader"
-  | "header"
-  | "headerAt"
-  | "isLongAgo"
-  | "isReadReady"
-  | "leaseClock"
-  | "leaseForwarding"
-  | "log"
-  | "memory"
-  | "mvcc"
-  | "nextLeaseId"
-  | "nowMs"
-  | "options"
-  | "propose"
-  | "refuse"
-  | "refuseOverQuota"
-  | "revision"
-  | "state"
-  | "term"
->;
+import type { Lessor } from "./lessor.ts";
 
 const grantResponse: Encoder<LeaseGrantResponseInit> = {
   size: sizeLeaseGrantResponse,
@@ -83,13 +53,12 @@ const timeToLiveResponse: Encoder<LeaseTimeToLiveResponseInit> = {
 /** The TTL reported for a lease that does not exist. */
 const NO_LEASE_TTL = -1;
 
-export function leaseMethods(member: LeaseMember): [string, Method][] {
-  const emptyLeases = new EmptyLeaseLimit(member);
+export function leaseMethods(member: Lessor): [string, Method][] {
   const renewalsInFlight = { count: 0 };
   return [
     [
       Paths.Lease.LeaseGrant,
-      unary((call, bytes, start, end) => grant(member, emptyLeases, call, bytes, start, end)),
+      unary((call, bytes, start, end) => grant(member, call, bytes, start, end)),
     ],
     [
       Paths.Lease.LeaseRevoke,
@@ -97,9 +66,9 @@ export function leaseMethods(member: LeaseMember): [string, Method][] {
         // Every member must be able to decode what is in the log.
         decodeLeaseRevokeRequest(bytes, start, end);
         const response = new ProposalWaiter(call, ({ revision }) => {
-          send(call, revokeResponse, { header: member.headerAt(revision) });
+          send(call, revokeResponse, { header: member.headers.at(revision) });
         });
-        proposeFor(member, call, RequestField.LeaseRevoke, bytes, start, end, response);
+        member.admission.write(call, RequestField.LeaseRevoke, bytes, start, end, 0, response);
       }),
     ],
     [
@@ -119,9 +88,13 @@ export function leaseMethods(member: LeaseMember): [string, Method][] {
 class GrantWaiter extends ProposalWaiter {
   readonly #grant: Grant;
 
-  constructor(member: LeaseMember, call: UnaryCall, grant: Grant) {
+  constructor(member: Lessor, call: UnaryCall, grant: Grant) {
     super(call, ({ revision, leaseId, leaseTtl }) => {
-      send(call, grantResponse, { header: member.headerAt(revision), id: leaseId, ttl: leaseTtl });
+      send(call, grantResponse, {
+        header: member.headers.at(revision),
+        id: leaseId,
+        ttl: leaseTtl,
+      });
     });
     this.#grant = grant;
   }
@@ -138,66 +111,53 @@ class GrantWaiter extends ProposalWaiter {
 }
 
 function grant(
-  member: LeaseMember,
-  emptyLeases: EmptyLeaseLimit,
+  member: Lessor,
   call: UnaryCall,
   bytes: Uint8Array,
   start: number,
   end: number,
 ): void {
-  const { writers } = member.care;
-  writers.note(
-    call.origin,
-    member.auth.whoIs(call).username,
-    WriteKind.Lease,
-    end - start,
-    member.nowMs,
-  );
-  const refusal = member.refuseOverQuota(LEASE_COST_BYTES);
-  if (refusal !== null) {
-    writers.refused(call.origin);
-    member.refuse(call, refusal);
-    return;
-  }
+  const { admission, emptyLeases } = member;
+  const reject = (error: RpcError): void => {
+    admission.recordRejection(call);
+    call.fail(error);
+  };
+  admission.recordWrite(call, WriteKind.Lease, end - start);
+  if (!admission.checkQuota(LEASE_COST_BYTES, { fail: reject })) return;
   const { id, ttl } = decodeLeaseGrantRequest(bytes, start, end);
   const admitted = emptyLeases.admit(call, id !== 0n ? id : member.nextLeaseId());
   if (admitted === undefined) {
-    writers.refused(call.origin);
-    call.fail(tooManyEmptyLeases);
+    reject(tooManyEmptyLeases);
     return;
   }
   const response = new GrantWaiter(member, call, admitted);
   if (id !== 0n) {
-    member.propose(RequestField.LeaseGrant, bytes, start, end, response);
+    member.grant(bytes, start, end, response);
   } else {
     const body = encodeLeaseGrantRequest({ id: admitted.id, ttl });
-    member.propose(RequestField.LeaseGrant, body, 0, body.length, response);
+    member.grant(body, 0, body.length, response);
   }
 }
 
 /**
  * Answers with the remaining time. Only callers who may read all keys of the lease can list them.
  */
-function timeToLive(member: LeaseMember, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
+function timeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!request.keys || !member.auth.isEnabled) {
     timeToLiveNow(member, call, request);
     return;
   }
   const ready = (): void => {
-    const lease = member.state.leases.find(request.id);
+    const lease = member.leases.find(request.id);
     const leases = lease === undefined ? [] : [lease];
     checkReadable(member, call, Paths.Lease.LeaseTimeToLive, leases, () => {
       timeToLiveNow(member, call, request);
     });
   };
-  if (member.confirmRead({ ready, fail: call.fail.bind(call) })) ready();
+  if (member.reads.confirm({ ready, fail: call.fail.bind(call) })) ready();
 }
 
-function timeToLiveNow(
-  member: LeaseMember,
-  call: UnaryCall,
-  request: LeaseTimeToLiveRequest,
-): void {
+function timeToLiveNow(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!member.leaseClock.isPrimary) {
     askForTimeToLive(member, call, request);
     return;
@@ -206,21 +166,21 @@ function timeToLiveNow(
     ready: () => answerTimeToLive(member, call, request),
     fail: call.fail.bind(call),
   };
-  if (member.confirmRead(waiter)) waiter.ready();
+  if (member.reads.confirm(waiter)) waiter.ready();
 }
 
 function answerTimeToLive(
-  member: LeaseMember,
+  member: Lessor,
   call: UnaryCall,
   { id, keys: wantsKeys }: LeaseTimeToLiveRequest,
 ): void {
-  const { leaseClock, state } = member;
+  const { leaseClock } = member;
   if (!leaseClock.isPrimary) {
     askForTimeToLive(member, call, { id, keys: wantsKeys });
     return;
   }
-  const header = member.headerAt();
-  const lease = state.leases.find(id);
+  const header = member.headers.at();
+  const lease = member.leases.find(id);
   if (lease === undefined) {
     send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
     return;
@@ -231,7 +191,7 @@ function answerTimeToLive(
     send(call, timeToLiveResponse, response);
     return;
   }
-  const keys = new LeaseKeysEncoder(state.mvcc.index, lease, 0);
+  const keys = new LeaseKeysEncoder(member.mvcc.index, lease, 0);
   const job = { step: () => keys.step() };
   runForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
     sendTwo(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
@@ -240,14 +200,14 @@ function answerTimeToLive(
 
 /** Asks the leader, the only member that knows the remaining time. */
 function askForTimeToLive(
-  member: LeaseMember,
+  member: Lessor,
   call: UnaryCall,
   { id, keys }: LeaseTimeToLiveRequest,
 ): void {
   member.leaseForwarding.timeToLive(id, keys, call.remoteAddress, {
     here: () => timeToLiveNow(member, call, { id, keys }),
     answered: (response) => {
-      const header = member.headerAt();
+      const header = member.headers.at();
       if (response === undefined) send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
       else sendTwo(call, encodeLeaseTimeToLiveResponse({ header }), response);
     },
@@ -261,31 +221,31 @@ function askForTimeToLive(
 /** Keys and leases checked per step: takes half a millisecond. */
 const KEYS_PER_STEP = 2500;
 
-function listLeases(member: LeaseMember, call: UnaryCall): void {
-  const { leaseClock, state } = member;
-  const list = new LeaseList(state.leases, (lease) => leaseClock.expiryMs(lease));
+function listLeases(member: Lessor, call: UnaryCall): void {
+  const { leaseClock } = member;
+  const list = new LeaseList(member.leases, (lease) => leaseClock.expiryMs(lease));
   const method = Paths.Lease.LeaseLeases;
-  checkReadable(member, call, method, state.leases.all(), () => {
+  checkReadable(member, call, method, member.leases.all(), () => {
     runForCall(member, call, method, list, () => {
-      sendTwo(call, encodeLeaseLeasesResponse({ header: member.headerAt() }), list.bytes);
+      sendTwo(call, encodeLeaseLeasesResponse({ header: member.headers.at() }), list.bytes);
     });
   });
 }
 
 /** Calls `then` when the caller may read all keys of the leases, otherwise fails the call. */
 function checkReadable(
-  member: LeaseMember,
+  member: Lessor,
   call: UnaryCall,
   method: string,
   leases: Iterable<Lease>,
   then: () => void,
 ): void {
-  const { auth, state } = member;
+  const { auth } = member;
   if (auth.refuseNonAdminCall(call) === null) {
     then();
     return;
   }
-  const keys = keysOf(leases, (slot) => state.mvcc.index.keyOf(slot));
+  const keys = keysOf(leases, (slot) => member.mvcc.index.keyOf(slot));
   let refusal: RpcError | null = null;
   const step = (): boolean => {
     for (let count = 0; count < KEYS_PER_STEP; count++) {

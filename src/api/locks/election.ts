@@ -2,6 +2,7 @@
 // the value of the first key is the proclamation.
 
 import { latin1Bytes } from "../../base/latin1.ts";
+import { plain } from "../../server/admission/method-policy.ts";
 import {
   decodeCampaignRequest,
   decodeLeaderRequest,
@@ -27,12 +28,12 @@ import {
 } from "../../wire/lock-queue.ts";
 import { type Method, type StreamCall, type UnaryCall, unary } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import type { Awaited } from "../run-for-call.ts";
-import { type Encoder, plain, sendBytes, sendOne } from "../send.ts";
+import type { Awaited } from "../common/run-for-call.ts";
+import { type Encoder, sendBytes, sendOne } from "../common/send.ts";
 import {
   copyOf,
   endOfPrefix,
-  type LockMember,
+  type LockBackend,
   type LockQueue,
   prefixOf,
   QueueCall,
@@ -43,7 +44,7 @@ import {
 
 const missingLeader = new RpcError(Code.Unknown, '"leader" field must be provided');
 
-export function electionMethods(member: LockMember, queue: LockQueue): [string, Method][] {
+export function electionMethods(member: LockBackend, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Election.Campaign,
@@ -51,7 +52,7 @@ export function electionMethods(member: LockMember, queue: LockQueue): [string, 
         const request = decodeCampaignRequest(copyOf(bytes, start, end));
         queue.enter(call, request, ({ key, lease, createRevision: rev, enteredRevision }) => {
           const leader = { name: request.name, key: latin1Bytes(key), rev, lease };
-          const header = member.headerAt(enteredRevision);
+          const header = member.headers.at(enteredRevision);
           sendBytes(call, encodeCampaignResponse({ header, leader }));
         });
       }),
@@ -90,7 +91,7 @@ export function electionMethods(member: LockMember, queue: LockQueue): [string, 
 }
 
 function proclaim(
-  member: LockMember,
+  member: LockBackend,
   queue: LockQueue,
   call: UnaryCall,
   { leader, value }: ProclaimRequest,
@@ -105,7 +106,7 @@ function proclaim(
       call,
       ({ txn: result, revision }) => {
         if (!result!.succeeded) call.fail(NOT_LEADER);
-        else sendBytes(call, encodeProclaimResponse({ header: member.headerAt(revision) }));
+        else sendBytes(call, encodeProclaimResponse({ header: member.headers.at(revision) }));
       },
     );
   });
@@ -113,19 +114,19 @@ function proclaim(
 
 /** Gives up leadership. Succeeds without a change if the caller does not lead. */
 function resign(
-  member: LockMember,
+  member: LockBackend,
   queue: LockQueue,
   call: UnaryCall,
   { key, rev }: LeaderKey,
 ): void {
   queue.propose(leaveQueue(key, rev), call, ({ revision }) => {
-    sendBytes(call, encodeResignResponse({ header: member.headerAt(revision) }));
+    sendBytes(call, encodeResignResponse({ header: member.headers.at(revision) }));
   });
 }
 
-function sendLeader(member: LockMember, call: UnaryCall, prefix: string): void {
+function sendLeader(member: LockBackend, call: UnaryCall, prefix: string): void {
   whenReadable(member, call, prefix, () => {
-    const header = member.headerAt();
+    const header = member.headers.at();
     searchQueue(member, call, { prefix }, (leader) => {
       if (leader === undefined) call.fail(NO_LEADER);
       else sendBytes(call, encodeLeaderResponse({ header, kv: leader.kv }));
@@ -134,14 +135,14 @@ function sendLeader(member: LockMember, call: UnaryCall, prefix: string): void {
 }
 
 /** Calls `then` when a linearizable read of the queue may be served to this caller. */
-function whenReadable(member: LockMember, call: Awaited, prefix: string, then: () => void): void {
+function whenReadable(member: LockBackend, call: Awaited, prefix: string, then: () => void): void {
   const fail = (error: RpcError): void => call.fail(plain(error));
   const ready = (): void => {
     const refusal = refuseQueue(member, call, prefix);
     if (refusal === null) then();
     else fail(refusal);
   };
-  if (member.confirmRead({ ready, fail })) ready();
+  if (member.reads.confirm({ ready, fail })) ready();
 }
 
 // Election.Observe: streams the leader and its proclamations from now on. Each proclamation is a
@@ -176,7 +177,7 @@ class ObserveCall extends QueueCall {
       call.whenDrained(QUEUED_BYTES_MAX / 2, () => awaitLeader(this, undefined, this.#send));
       return;
     }
-    const header = this.queue.member.headerAt(leader.revision);
+    const header = this.queue.member.headers.at(leader.revision);
     sendOne(call, encoder, { header, kv: leader.kv!.kv });
     awaitLeader(this, leader, this.#send);
   };

@@ -10,6 +10,7 @@ import {
 } from "../../wire/generated/messages/v3election.ts";
 import { encodeLockRequest } from "../../wire/generated/messages/v3lock.ts";
 import { Paths } from "../../wire/generated/services.ts";
+import { ResponseHeaders } from "../common/context.ts";
 import { searchQueue } from "./lock-queue.ts";
 
 /** More keys than one slice looks at. */
@@ -43,7 +44,8 @@ test("a long queue is searched in slices, and its holder may leave meanwhile", (
   assert.deepEqual(Buffer.from(decodeLeaderResponse(call.response!).kv!.key), keyOf(oldest));
   const later = new FakeUnary();
   let found: string | undefined;
-  searchQueue(member.member, later, { prefix: "queue/" }, (first) => {
+  const headers = new ResponseHeaders(member.member.header, member.member.status);
+  searchQueue({ ...member.member, headers }, later, { prefix: "queue/" }, (first) => {
     found = first?.key;
   });
   member.world.runFor(1000);

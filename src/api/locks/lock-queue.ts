@@ -5,14 +5,18 @@
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
-import type { Member } from "../../server/member.ts";
+import type { WriteAdmission } from "../../server/admission/admission.ts";
+import { plain } from "../../server/admission/method-policy.ts";
+import type { Authentication } from "../../server/auth/authentication.ts";
+import type { JudgedCall, JudgedCalls, JudgedRange } from "../../server/auth/judged-calls.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
+import { costOf } from "../../state/apply.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { txnCostBytes } from "../../state/mvcc/txn-plan.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import { openRange, RangeResult } from "../../state/range/range.ts";
 import type { KeyListener } from "../../state/watch/listeners.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import {
   encodeDeleteRangeRequest,
@@ -39,34 +43,24 @@ import {
 } from "../../wire/lock-queue.ts";
 import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import type { JudgedCall, JudgedCalls, JudgedRange } from "../auth/judged-calls.ts";
-import { proposeFor } from "../propose-for.ts";
-import { type Awaited, runForCall } from "../run-for-call.ts";
-import { plain, sendBytes } from "../send.ts";
+import type { ServiceContext } from "../common/context.ts";
+import { isLongAgo } from "../common/context.ts";
+import { type Awaited, runForCall } from "../common/run-for-call.ts";
+import { sendBytes } from "../common/send.ts";
 
 /** What locks and elections need of a member. */
-export type LockMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "care"
-  | "clock"
-  | "confirmRead"
-  | "hasLeader"
-  | "headerAt"
-  | "isLongAgo"
-  | "isReadReady"
-  | "log"
-  | "mvcc"
-  | "nextLeaseId"
-  | "options"
-  | "propose"
-  | "refuse"
-  | "refuseOverQuota"
-  | "revision"
-  | "state"
-  | "watch"
->;
+/** What the Lock and Election services need from the member. */
+export interface LockBackend extends ServiceContext {
+  readonly reads: ReadBarrier;
+  readonly admission: WriteAdmission;
+  readonly auth: Authentication;
+  /** Returns a positive ID that no lease has. */
+  nextLeaseId(): bigint;
+  /** Subscribes to the changes of a key range. */
+  readonly listen: WatchableStore["listen"];
+  /** Proposes a DeleteRangeRequest with the member's own permissions. */
+  deleteAsRoot(request: Uint8Array, waiter: Waiter): void;
+}
 
 /** TTL of a lease that is created for the caller. */
 const SESSION_TTL_SECONDS = 60;
@@ -89,12 +83,12 @@ interface EnterRequest {
 
 /** The calls of this member that wait in queues. */
 export class LockQueue {
-  readonly member: LockMember;
+  readonly member: LockBackend;
   readonly judged: JudgedCalls;
   readonly #waiting = new Set<Contender>();
   #timer: Timer | undefined;
 
-  constructor(member: LockMember, judged: JudgedCalls) {
+  constructor(member: LockBackend, judged: JudgedCalls) {
     this.member = member;
     this.judged = judged;
   }
@@ -139,26 +133,14 @@ export class LockQueue {
       then(lease);
       return;
     }
-    const { member } = this;
-    const refusal = member.refuseOverQuota(LEASE_COST_BYTES);
-    if (refusal !== null) {
-      this.#refuse(call, refusal);
-      return;
-    }
-    const id = member.nextLeaseId();
+    const id = this.member.nextLeaseId();
     const body = encodeLeaseGrantRequest({ id, ttl: SESSION_TTL_SECONDS });
     this.proposeEncoded(RequestField.LeaseGrant, body, call, () => then(id));
   }
 
   propose(txn: TxnRequestInit, call: UnaryCall, then: (outcome: ApplyOutcome) => void): void {
     const body = encodeTxnRequest(txn);
-    const refusal = this.member.refuseOverQuota(txnCostBytes(body, 0, body.length));
-    if (refusal === null) this.proposeEncoded(RequestField.Txn, body, call, then);
-    else this.#refuse(call, refusal);
-  }
-
-  #refuse(call: UnaryCall, refusal: RpcError): void {
-    this.member.refuse({ fail: (error) => call.fail(plain(error)) }, refusal);
+    this.proposeEncoded(RequestField.Txn, body, call, then);
   }
 
   /** Proposes in the caller's name, and calls `then` unless that fails the call. */
@@ -175,7 +157,8 @@ export class LockQueue {
       },
       fail: (error) => call.fail(plain(error)),
     };
-    proposeFor(this.member, call, field, body, 0, body.length, waiter);
+    const costBytes = costOf(field, body, 0, body.length);
+    this.member.admission.write(call, field, body, 0, body.length, costBytes, waiter);
   }
 
   end(contender: Contender): void {
@@ -276,7 +259,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   }
 
   protected listen(from: string, to: string, listener: KeyListener = this.#onEvent): void {
-    this.#stops.push(this.queue.member.watch.listen(from, to, listener));
+    this.#stops.push(this.queue.member.listen(from, to, listener));
   }
 
   protected stopListening(): void {
@@ -336,7 +319,7 @@ class Contender extends QueueCall {
 
   confirm(then: (createRevision: number) => void): void {
     const { member } = this.queue;
-    if (!member.isLongAgo(this.#knownMs)) {
+    if (!isLongAgo(member, this.#knownMs)) {
       then(createRevisionOf(member.mvcc, this.key));
       return;
     }
@@ -344,7 +327,7 @@ class Contender extends QueueCall {
     const ready = (): void => {
       if (this.isOver) return;
       this.#knownMs = askedMs;
-      this.revision = member.revision;
+      this.revision = member.mvcc.currentRevision;
       this.confirm(then);
     };
     const fail = (error: RpcError): void => {
@@ -353,7 +336,7 @@ class Contender extends QueueCall {
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
     };
-    if (member.confirmRead({ ready, fail })) ready();
+    if (member.reads.confirm({ ready, fail })) ready();
   }
 
   override fail(error: RpcError): void {
@@ -369,7 +352,7 @@ class Contender extends QueueCall {
     const body = encodeDeleteRangeRequest({ key: latin1Bytes(this.key) });
     const waiter = { settle: () => {}, fail: () => {} };
     // Deleted in the member's own name, because the caller's token may have expired.
-    member.propose(RequestField.DeleteRange, body, 0, body.length, waiter, member.auth.self);
+    member.deleteAsRoot(body, waiter);
   }
 
   /** Ends the call if its key is gone; reports whether it was. */
@@ -381,7 +364,7 @@ class Contender extends QueueCall {
 }
 
 /** Returns why the caller may not read the queue under `prefix`, or null. */
-export function refuseQueue({ auth }: LockMember, call: Caller, prefix: string): RpcError | null {
+export function refuseQueue({ auth }: LockBackend, call: Caller, prefix: string): RpcError | null {
   const refusal = auth.refuseKeys(call, "read", prefix, endOfPrefix(prefix));
   return refusal === null ? null : plain(refusal);
 }
@@ -442,7 +425,7 @@ interface QueueKey {
  * the store may have changed since the search began. A client that disconnects ends the search.
  */
 export function searchQueue(
-  member: LockMember,
+  member: ServiceContext,
   call: Awaited,
   { prefix, before }: { readonly prefix: string; readonly before?: number | undefined },
   then: (found: QueueKey | undefined) => void,
@@ -470,14 +453,14 @@ function queueKey(kv: Uint8Array): QueueKey {
 // holds the lock, however long that takes. Deleting its key releases the lock, by Unlock or when
 // the lease expires.
 
-export function lockMethods(member: LockMember, queue: LockQueue): [string, Method][] {
+export function lockMethods(member: LockBackend, queue: LockQueue): [string, Method][] {
   return [
     [
       Paths.Lock.Lock,
       unary((call, bytes, start, end) => {
         const { name, lease } = decodeLockRequest(copyOf(bytes, start, end));
         queue.enter(call, { name, lease }, ({ key, revision }) => {
-          const header = member.headerAt(revision);
+          const header = member.headers.at(revision);
           sendBytes(call, encodeLockResponse({ header, key: latin1Bytes(key) }));
         });
       }),
@@ -489,7 +472,7 @@ export function lockMethods(member: LockMember, queue: LockQueue): [string, Meth
         if (key.length === 0) return call.fail(plain(Errors.EmptyKey));
         const body = encodeDeleteRangeRequest({ key });
         queue.proposeEncoded(RequestField.DeleteRange, body, call, ({ revision }) => {
-          sendBytes(call, encodeUnlockResponse({ header: member.headerAt(revision) }));
+          sendBytes(call, encodeUnlockResponse({ header: member.headers.at(revision) }));
         });
       }),
     ],

@@ -3,18 +3,17 @@
 // help texts are ours.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
+import type { Family } from "../../base/metrics.ts";
 import { Counter, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";
-import type { Member } from "../../server/member.ts";
+import type { Member } from "../../server/member/member.ts";
 import { usageOf } from "../../server/usage/usage.ts";
 import { COLUMNS, Column } from "../../state/accounting/prefix-tree.ts";
 import { idText } from "../../state/members.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
-import { alarmName } from "../alarm-name.ts";
-import type { Guard } from "../guard.ts";
-import type { HealthChecks } from "../http/health-checks.ts";
+import { alarmName } from "../common/alarm-name.ts";
 import {
   counters,
   gauges,
@@ -22,7 +21,8 @@ import {
   type Metric,
   type MetricSource,
   type Sample,
-} from "./exposition.ts";
+} from "../http/exposition.ts";
+import type { HealthChecks } from "../http/health-checks.ts";
 
 export function memberMetrics(parts: MetricParts): Metric[] {
   const { member } = parts;
@@ -47,12 +47,11 @@ function integrityMetrics(member: Member): Metric[] {
     ...gauges({
       quorate_quarantined: [
         "1 while this member is out of service because its database is corrupted.",
-        () => Number(member.isQuarantined),
+        () => Number(member.status.isQuarantined),
       ],
       quorate_diverged_members: [
         "Members outside the majority in the last consistency check; all if there is no majority.",
-        () =>
-          member.members.all().filter(({ id }) => member.duties.agreement.hasDiverged(id)).length,
+        () => member.members.all().filter(({ id }) => member.agreement.hasDiverged(id)).length,
       ],
       quorate_scrub_progress_ratio: [
         "Progress of the current database scrub, from 0 to 1.",
@@ -226,7 +225,7 @@ interface MetricFacts {
 interface MetricParts {
   readonly member: Member;
   readonly health: HealthChecks;
-  readonly guard: Guard;
+  readonly guard: { readonly clientRequests: Family<Counter> };
   readonly facts: MetricFacts;
 }
 
@@ -274,7 +273,7 @@ function identityMetrics(member: Member, facts: MetricFacts): Metric[] {
       etcd_debugging_server_alarms: [
         "1 for each active alarm.",
         () =>
-          member.alarms.map(({ memberID, alarm }) => ({
+          member.status.alarms.map(({ memberID, alarm }) => ({
             labels: [
               ["server_id", idText(memberID)],
               ["alarm_type", alarmName(alarm)],
@@ -292,18 +291,21 @@ function agreementMetrics(member: Member): Metric[] {
     ...gauges({
       etcd_server_has_leader: ["1 if this member has a leader.", m.hasLeader],
       etcd_server_is_leader: ["1 if this member is the leader.", m.isLeader],
-      etcd_server_is_learner: ["1 if this member is a learner.", () => Number(member.isLearner)],
+      etcd_server_is_learner: [
+        "1 if this member is a learner.",
+        () => Number(member.status.isLearner),
+      ],
       etcd_server_proposals_committed_total: [
         "Index of the last committed Raft entry.",
-        () => member.commitIndex,
+        () => member.status.commitIndex,
       ],
       etcd_server_proposals_applied_total: [
         "Index of the last applied Raft entry.",
-        () => member.appliedIndex,
+        () => member.status.appliedIndex,
       ],
       etcd_server_proposals_pending: [
         "Number of proposals waiting to be applied.",
-        () => member.pendingProposals,
+        () => member.proposals.pendingCount,
       ],
       etcd_server_quota_backend_bytes: [
         "The backend quota in bytes.",
@@ -321,11 +323,11 @@ function agreementMetrics(member: Member): Metric[] {
       ],
       etcd_server_learner_promote_successes: [
         "Total successful learner promotions.",
-        member.duties.promotion.successes,
+        member.promotion.successes,
       ],
       etcd_server_learner_promote_failures: [
         "Total failed learner promotions, by reason.",
-        member.duties.promotion.failures,
+        member.promotion.failures,
       ],
       etcd_server_heartbeat_send_failures_total: [
         "Total heartbeats that this member sent late while it was the leader.",
@@ -459,12 +461,11 @@ const DEPTH = 2;
 const OTHER = "(other)";
 
 export function careMetrics(member: Member): Metric[] {
-  const { care } = member;
-  const { backups } = care;
+  const { backups, throttles, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
     ...gauges({
-      quorate_throttles_active: ["Number of active throttles.", () => care.throttles.active.length],
+      quorate_throttles_active: ["Number of active throttles.", () => throttles.active.length],
       quorate_prefix_live_bytes: [
         "Size of the latest revisions of the keys under a prefix.",
         (readsNames) => prefixSamples(member, Column.LiveBytes, readsNames),
@@ -487,14 +488,14 @@ export function careMetrics(member: Member): Metric[] {
         "Total write requests, by client.",
         (readsNames) => writerSamples(member, readsNames),
       ],
-      quorate_throttled_requests_total: ["Writes rejected by a throttle.", care.throttles.rejected],
+      quorate_throttled_requests_total: ["Writes rejected by a throttle.", throttles.rejected],
       quorate_auto_maintenance_actions_total: [
         "Total auto-maintenance actions, by action and result.",
-        care.self.actions,
+        maintenance.auto.actions,
       ],
       quorate_auto_maintenance_reclaimed_bytes_total: [
         "Total bytes reclaimed by auto-maintenance.",
-        care.self.bytesWon,
+        maintenance.auto.bytesWon,
       ],
     }),
   ];
@@ -538,11 +539,11 @@ function statusMetrics(member: Member): Metric[] {
     quorate_follower_lag_entries: [
       "Committed Raft entries not yet replicated to a follower. Reported by the leader.",
       () =>
-        [...member.raftStatus().progress]
+        [...member.status.raftStatus().progress]
           .filter(([id]) => id !== member.id)
           .map(([id, { match }]) => ({
             labels: [["member", members.find(id)?.name || idText(id)]] as const,
-            value: Math.max(0, member.commitIndex - match),
+            value: Math.max(0, member.status.commitIndex - match),
           })),
     ],
   });
@@ -614,8 +615,8 @@ function* prefixSamples({ mvcc }: Member, column: number, readsNames: boolean): 
   yield { labels: [["prefix", OTHER]], value: total - shown };
 }
 
-function* writerSamples({ care }: Member, readsNames: boolean): Iterable<Sample> {
-  const { writers } = care;
+function* writerSamples({ usage }: Member, readsNames: boolean): Iterable<Sample> {
+  const { writers } = usage;
   let shown = 0;
   for (const row of writers.top(readsNames ? WRITERS_MAX : 0)) {
     shown += row.writes;

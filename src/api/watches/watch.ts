@@ -9,8 +9,13 @@
 import { Fifo } from "../../base/fifo.ts";
 import { latin1 } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
-import type { Member } from "../../server/member.ts";
+import type { Authentication } from "../../server/auth/authentication.ts";
+import type { JudgedCall, JudgedCalls } from "../../server/auth/judged-calls.ts";
 import { faultOf } from "../../server/replication/fault.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
+import type { WatchScheduler } from "../../server/watch-scheduler.ts";
+import type { PermissionChecker } from "../../state/auth/permissions.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import { type Watcher, WatchFlag, type WatchStream } from "../../state/watch/watcher.ts";
 import { parseWatchRequest } from "../../wire/element-limits.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -26,24 +31,17 @@ import { Paths } from "../../wire/generated/services.ts";
 import type { Method, StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
-import { mayBeOutdated } from "../auth/admission.ts";
-import type { JudgedCall, JudgedCalls } from "../auth/judged-calls.ts";
-import { type Encoder, sendOne } from "../send.ts";
+import type { ServiceContext } from "../common/context.ts";
+import { type Encoder, sendOne } from "../common/send.ts";
 
-/** What this needs of a member. */
-type WatchMember = Pick<
-  Member,
-  | "auth"
-  | "awaitRead"
-  | "clock"
-  | "hasLeader"
-  | "headerAt"
-  | "isReadReady"
-  | "log"
-  | "state"
-  | "watch"
-  | "watchScheduler"
->;
+/** What the Watch service needs from the member. */
+interface WatchBackend extends ServiceContext {
+  readonly reads: ReadBarrier;
+  readonly auth: Authentication;
+  readonly permissions: Pick<PermissionChecker, "checkKeys">;
+  readonly watch: WatchableStore;
+  readonly watchScheduler: WatchScheduler;
+}
 
 /** The id in responses that concern no watcher, or all of them. */
 const NO_WATCHER = -1;
@@ -70,7 +68,7 @@ const FEW_WATCHERS = 100;
 /** Watchers that are notified of their progress in one turn. */
 const NOTIFIED_PER_TURN = 4000;
 
-export function watchMethods(member: WatchMember, judged: JudgedCalls): [string, Method][] {
+export function watchMethods(member: WatchBackend, judged: JudgedCalls): [string, Method][] {
   const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, judged);
   return [[Paths.Watch.Watch, { kind: "bidi-stream", open }]];
 }
@@ -85,7 +83,7 @@ interface HeldRequest {
 class WatchCall implements StreamHandler, JudgedCall {
   readonly stream: WatchStream;
   username = "";
-  readonly #member: WatchMember;
+  readonly #member: WatchBackend;
   readonly #call: StreamCall;
   readonly #judged: JudgedCalls;
   #timer: Timer | undefined;
@@ -100,14 +98,14 @@ class WatchCall implements StreamHandler, JudgedCall {
   /** The value of `#catchUpCount` for the last catch-up that succeeded. */
   #caughtUpCount = 0;
 
-  constructor(member: WatchMember, call: StreamCall, judged: JudgedCalls) {
+  constructor(member: WatchBackend, call: StreamCall, judged: JudgedCalls) {
     this.#member = member;
     this.#call = call;
     this.#judged = judged;
     judged.add(this);
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
       // Without a revision, as in etcd.
-      this.#send({ header: member.headerAt(0), watchId: id, canceled: true, compactRevision });
+      this.#send({ header: member.headers.at(0), watchId: id, canceled: true, compactRevision });
     });
     this.stream.onError = (error) => {
       const fields = { method: Paths.Watch.Watch, "remote-addr": call.remoteAddress };
@@ -155,7 +153,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     const { createRequest, cancelRequest } = request;
     if (createRequest !== undefined) {
       const refusal = this.#refuse(createRequest);
-      if (refusal !== null && !isCaughtUp && mayBeOutdated(this.#member))
+      if (refusal !== null && !isCaughtUp && this.#member.reads.mayBeStale)
         this.#catchUp(createRequest);
       else this.#create(createRequest, refusal);
     } else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
@@ -179,7 +177,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       this.#caughtUpCount = this.#catchUpCount;
       resume();
     };
-    this.#member.awaitRead({ ready, fail: resume });
+    this.#member.reads.wait({ ready, fail: resume });
   }
 
   /** Handles the waiting messages in order, until one of them has to wait again. */
@@ -204,14 +202,14 @@ class WatchCall implements StreamHandler, JudgedCall {
 
   /** Returns why the stream's user may not read the range of a new watcher, or null. */
   #refuse({ key, rangeEnd }: WatchCreateRequest): RpcError | null {
-    const { auth, state } = this.#member;
+    const { auth, permissions } = this.#member;
     if (!auth.isEnabled) return null;
     const who = auth.identify(this.#call);
     if (who instanceof RpcError) return who;
     this.username = who.username;
     const from = key.length === 0 ? "\0" : latin1(key);
     const to = latin1(rangeEnd);
-    return auth.refuseAnonymous(who) ?? state.permissions.checkKeys(who, "read", from, to);
+    return auth.refuseAnonymous(who) ?? permissions.checkKeys(who, "read", from, to);
   }
 
   #create(request: WatchCreateRequest, forbidden: RpcError | null): void {
@@ -228,7 +226,7 @@ class WatchCall implements StreamHandler, JudgedCall {
       startRevision: request.startRevision,
       id: request.watchId,
     });
-    this.#send({ header: this.#member.headerAt(), watchId: watcher.id, created: true });
+    this.#send({ header: this.#member.headers.at(), watchId: watcher.id, created: true });
     if (request.progressNotify && this.#timer === undefined) this.#scheduleProgress();
   }
 
@@ -311,11 +309,11 @@ class WatchCall implements StreamHandler, JudgedCall {
 
   #reportProgress(watchId: number): void {
     const { watch } = this.#member;
-    this.#send({ header: this.#member.headerAt(watch.sentRevision), watchId });
+    this.#send({ header: this.#member.headers.at(watch.sentRevision), watchId });
   }
 
   #answer(watchId: number, rest: WatchResponseInit): void {
-    this.#send({ header: this.#member.headerAt(), watchId, ...rest });
+    this.#send({ header: this.#member.headers.at(), watchId, ...rest });
   }
 
   #send(response: WatchResponseInit): void {

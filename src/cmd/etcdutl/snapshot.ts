@@ -11,7 +11,7 @@ import {
 } from "../../daemon/config/initial-cluster.ts";
 import { parseClusterUrls, parseUrls, urlTexts } from "../../daemon/config/urls.ts";
 import { lookupHost } from "../../net/resolver.ts";
-import { clusterIdOf, memberIdOf } from "../../server/bootstrap/identity.ts";
+import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
 import { type BackupStatus, backupStatus } from "../../storage/snapshot/backup.ts";
 import { createRestoredDataDir, type RestoredMember } from "../../storage/snapshot/restore.ts";

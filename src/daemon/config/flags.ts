@@ -10,12 +10,11 @@
 // The compiler checks that every field of `EtcdConfig` has a row of its type. Durations are
 // nanoseconds in flags and files, as in Go, and milliseconds in `EtcdConfig`.
 
-import type { CallerLimits } from "../../api/caller-limits.ts";
 import { assert } from "../../base/assert.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
 import { ParseError, parseUint64, quote } from "../../cli/go-text.ts";
 import type { PeerTlsOptions } from "../../net/peer/peer-tls.ts";
-import type { MemberOptions, TestOptions } from "../../server/options.ts";
+import type { CallerLimits, MemberOptions, TestOptions } from "../../server/options.ts";
 import type { GateSettings } from "./feature-gates.ts";
 import {
   checkedText,

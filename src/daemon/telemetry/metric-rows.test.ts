@@ -5,7 +5,7 @@ import { join } from "node:path";
 import { test } from "node:test";
 import { SteppedClock } from "../../../test/support/manual-clock.ts";
 import { Authority } from "../../../test/support/net/authority.ts";
-import { renderMetrics } from "../../api/metrics/exposition.ts";
+import { renderMetrics } from "../../api/http/exposition.ts";
 import { silentLogger } from "../../base/log.ts";
 import { ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import { HandshakeQueue } from "../../net/tls/handshake-queue.ts";

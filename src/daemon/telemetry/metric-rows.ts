@@ -1,13 +1,12 @@
 // Exports how many lines the audit log has, and how many the disk was too slow for.
 
-import type { LimitedCallers } from "../../api/caller-limits.ts";
 import {
   counters,
   gauges,
   histograms,
   type Metric,
   type Sample,
-} from "../../api/metrics/exposition.ts";
+} from "../../api/http/exposition.ts";
 import type { SharedBudget } from "../../io/shared-budget.ts";
 import type { StallMeter } from "../../io/stall-meter.ts";
 import { CODE_COUNT, type GrpcMetrics } from "../../net/grpc/metrics.ts";
@@ -15,6 +14,7 @@ import type { ResponseScheduler } from "../../net/http2/response-scheduler.ts";
 import type { PeerMetrics } from "../../net/peer/peer-metrics.ts";
 import type { CertificateExpiry, ExpiryWatch } from "../../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../../net/tls/handshake-queue.ts";
+import type { CallerLimiter } from "../../server/admission/caller-limits.ts";
 import { CODE_NAMES } from "../../wire/status-text.ts";
 import type { AuditFile } from "./audit-file.ts";
 import { filePagesBytes } from "./process-facts.ts";
@@ -157,7 +157,7 @@ export function largeResponseRows(responses: ResponseScheduler): Metric[] {
 
 // Exports how many requests were rejected because of --connection-limits or --user-limits.
 
-export function limitRows({ refused }: LimitedCallers): Metric[] {
+export function limitRows({ refused }: CallerLimiter): Metric[] {
   return counters({
     quorate_limit_rejected_requests_total: [
       "Total requests rejected by --connection-limits or --user-limits.",

@@ -6,7 +6,7 @@ import { resolve } from "node:path";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessFacts } from "../../api/http/endpoints.ts";
-import type { Metric, Sample } from "../../api/metrics/exposition.ts";
+import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";

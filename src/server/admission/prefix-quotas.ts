@@ -73,6 +73,11 @@ export class PrefixQuotas {
     return this.#states.length === 0;
   }
 
+  /** Samples the usage of every quota, for its forecast. */
+  noteLevels(): void {
+    for (const { quota, room } of this.states) if (typeof quota !== "string") room.noteLevel();
+  }
+
   /**
    * Checks a request that the user may make and `waiter` waits for. Unless the result has a
    * refusal, propose the request with it as the waiter.

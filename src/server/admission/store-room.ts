@@ -16,6 +16,7 @@
 // Without auto-maintenance the size of the file decides, as in etcd.
 
 import { Column } from "../../state/accounting/prefix-tree.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { State } from "../../state/state.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
@@ -48,7 +49,6 @@ export class StoreRoom {
     this.#backend = backend;
     this.#isManaged = options.autoMaintenance === "on";
     this.#hasRetention = options.autoCompaction !== undefined;
-    state.quota.reclaimableBytes = () => this.#spareBytes();
   }
 
   /** The size of what is in the database or about to be written to it. */
@@ -72,14 +72,12 @@ export class StoreRoom {
       neededBytes + this.#backend.heldBytes < EXCESS_FACTOR * quotaBytes
     );
   }
+}
 
-  #spareBytes(): number {
-    if (!this.#isManaged) return 0;
-    return Math.max(0, this.#backend.sizeBytes - this.#liveBytes());
-  }
-
-  /** Returns the least that live data can take, so that no put is refused that might fit. */
-  #liveBytes(): number {
-    return Math.min(this.usedBytes, this.#state.mvcc.space.total(Column.LiveBytes));
-  }
+/** Returns the size of the file's free pages and history, which auto-maintenance can reclaim. */
+export function reclaimableBytes(backend: Backend, mvcc: Mvcc): number {
+  // Use a lower bound for live data, so that no put is rejected that might fit.
+  const usedBytes = backend.sizeInUseBytes + backend.uncommittedBytes;
+  const liveBytes = Math.min(usedBytes, mvcc.space.total(Column.LiveBytes));
+  return Math.max(0, backend.sizeBytes - liveBytes);
 }

@@ -23,7 +23,7 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { ClientInfo } from "../../wire/rpc.ts";
-import type { Proposals } from "../replication/proposals.ts";
+import type { Proposer } from "../replication/proposals.ts";
 import { hostOf, shortText } from "../usage/writers.ts";
 import { type Setting, SettingKeys } from "./setting-keys.ts";
 import {
@@ -41,7 +41,7 @@ interface ThrottlesDeps {
   readonly state: Pick<State, "mvcc">;
   /** The identity of the member's own requests. */
   readonly systemUser: () => AuthInfo;
-  readonly proposals: Pick<Proposals, "propose">;
+  readonly proposals: Proposer;
 }
 
 interface ThrottleState extends ThrottleLimit {

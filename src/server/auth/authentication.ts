@@ -20,7 +20,7 @@ import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { type AuthOptions, DEFAULT_AUTH } from "../options.ts";
-import type { Proposals } from "../replication/proposals.ts";
+import type { Proposer } from "../replication/proposals.ts";
 import { JwtTokens } from "./jwt.ts";
 import { type PasswordHasher, Passwords } from "./passwords.ts";
 import { SimpleTokens } from "./simple-tokens.ts";
@@ -46,14 +46,14 @@ interface AuthenticationParts {
   readonly random: Random;
   readonly log: Logger;
   readonly state: State;
-  readonly proposals: Pick<Proposals, "propose">;
+  readonly proposals: Proposer;
   readonly options: { readonly auth?: AuthOptions | undefined };
   readonly hasher: PasswordHasher | undefined;
+  /** Called when a user has lost permissions. */
+  readonly onRightsLost: () => void;
 }
 
 export class Authentication implements AuthStoreListener {
-  /** Called when a user has lost permissions. */
-  onRightsLost: () => void = () => {};
   readonly #parts: AuthenticationParts;
   readonly #options: AuthOptions;
   readonly #random: Random;
@@ -75,7 +75,6 @@ export class Authentication implements AuthStoreListener {
       hasher: parts.hasher ?? noHasher,
       cost: bcryptCost,
     });
-    state.authStore.listener = this;
   }
 
   /** True when authentication is enabled and calls need a user. */
@@ -246,7 +245,7 @@ export class Authentication implements AuthStoreListener {
   }
 
   permissionsReduced(): void {
-    this.onRightsLost();
+    this.#parts.onRightsLost();
   }
 
   // ---

@@ -17,6 +17,7 @@ import {
 } from "node:crypto";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
 import { Code, RpcError } from "../../wire/status.ts";
+import type { JwtOptions } from "../options.ts";
 
 /**
  * Maximum number of verified tokens in the cache. Verifying takes 50 to 150 µs, a cache hit almost
@@ -28,15 +29,6 @@ const REMEMBERED_MAX = 10_000;
  * numbers.
  */
 const TOKEN_LENGTH_MAX = 16 * 1024;
-
-export interface JwtOptions {
-  /** The algorithm, such as "RS256". */
-  readonly method: string;
-  /** The public key as PEM. For HS algorithms the secret is `privateKey`, taken as it is. */
-  readonly publicKey?: Uint8Array | undefined;
-  readonly privateKey?: Uint8Array | undefined;
-  readonly ttlMs: number;
-}
 
 /** Members that only have a public key can verify tokens but not sign them. */
 const verifyOnly = new RpcError(Code.Unknown, "auth: token signing attempted with verify-only key");

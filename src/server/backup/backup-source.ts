@@ -17,14 +17,14 @@ const CATCH_UP_RETRY_MS = 500;
 /** Peers that do not respond within this time are left out of the comparison. */
 const PEER_TIMEOUT_MS = 2000;
 
-export interface BackupSourceDeps {
+interface BackupSourceDeps {
   readonly clock: Clock;
   readonly memberId: bigint;
   readonly state: Pick<State, "alarms" | "mvcc">;
   readonly backend: Backend;
   readonly raft: Pick<Raft, "lead">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
-  readonly agreement: () => Pick<Agreement, "askOthers" | "heard" | "isSuspect" | "own">;
+  readonly agreement: Pick<Agreement, "askOthers" | "heard" | "isSuspect" | "own">;
 }
 
 export class BackupSource {
@@ -81,7 +81,7 @@ export class BackupSource {
    */
   compareWithCluster(done: (result: number | Error) => void): void {
     const { clock, memberId, state } = this.#deps;
-    const agreement = this.#deps.agreement();
+    const agreement = this.#deps.agreement;
     const askedMs = clock.monotonicMs();
     agreement.askOthers(PEER_TIMEOUT_MS, () => {
       const marks = new Map<bigint, readonly Mark[]>();

@@ -9,7 +9,7 @@ import type { Clock } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type ContentSummary, summarize } from "../../state/mvcc/content-summary.ts";
 import { RpcError } from "../../wire/status.ts";
-import type { Member } from "../member.ts";
+import type { Member } from "../member/member.ts";
 import { BackupSource } from "./backup-source.ts";
 import { Backups, testRestoreInProcess } from "./backups.ts";
 
@@ -62,8 +62,8 @@ class Harness {
         state: member.state,
         backend: member.backend,
         raft: { lead: member.id },
-        confirmRead: (waiter) => member.confirmRead(waiter),
-        agreement: () => member.duties.agreement,
+        confirmRead: (waiter) => member.reads.confirm(waiter),
+        agreement: member.agreement,
       }),
       testRestore: (path, done) => {
         const restored = testRestoreInProcess(disk, path);
@@ -97,7 +97,7 @@ function attemptsOf({ results }: Backups): number {
 
 /** Reads back the newest backup of a member that runs with `backup`. */
 function restoreLatest(cluster: SmallCluster, at: number): ContentSummary | Error {
-  const { name } = cluster.member(at).care.backups!.latest!;
+  const { name } = cluster.member(at).backups!.latest!;
   return testRestoreInProcess(cluster.world.machine(BigInt(at)).disk, `/backups/${name}`);
 }
 
@@ -129,13 +129,13 @@ for (const isLearner of [false, true]) {
     // The leader accepts a new member only after its peers have been connected for five seconds.
     cluster.world.runFor(6000);
     let members: readonly MemberRecord[] | undefined;
-    leader.duties.membership.add([urlOf(4n)], isLearner, (result) => {
+    leader.membership.add([urlOf(4n)], isLearner, (result) => {
       members = result instanceof RpcError ? assert.fail(result.message) : result;
     });
     assert.ok(cluster.until(() => members !== undefined));
     const memberId = members!.find(({ peerUrls }) => peerUrls[0] === urlOf(4n))!.id;
     const joined = { memberId, clusterId: leader.clusterId, members: members! };
-    const backups = cluster.start(4, { joined, backup }).care.backups!;
+    const backups = cluster.start(4, { joined, backup }).backups!;
     assert.ok(cluster.until(() => attemptsOf(backups) > 0));
     assert.equal(backups.latest?.keyCount, 20, backups.lastFailure ?? "");
     assert.deepEqual(restoreLatest(cluster, 4), summarize(leader.mvcc));
@@ -144,7 +144,7 @@ for (const isLearner of [false, true]) {
 
 test("a member without a quorum reports that, and takes the backup when the quorum returns", () => {
   const cluster = new SmallCluster(1, 3);
-  const backups = cluster.start(1, { backup }).care.backups!;
+  const backups = cluster.start(1, { backup }).backups!;
   cluster.world.runFor(6 * MINUTE_MS);
   assert.match(backups.lastFailure ?? "", /has not caught up with a leader within 5/);
   assert.equal(backups.latest, undefined);
@@ -159,7 +159,7 @@ test("a member that has diverged from its peers takes no backup, and they do", (
   const cluster = SmallCluster.started(1, 3, options);
   cluster.putMany(cluster.leader!, 5);
   cluster.world.runFor(7000);
-  const [diverged, healthy] = [1, 2].map((at) => cluster.member(at).care.backups!);
+  const [diverged, healthy] = [1, 2].map((at) => cluster.member(at).backups!);
   const { latest } = diverged!;
   cluster.member(1).mvcc.checksums.set(0, 0);
   cluster.world.runFor(20_000);
@@ -174,7 +174,7 @@ test("backups under constant write load match the member exactly", () => {
   let count = 0;
   const write = (): void => cluster.put(cluster.leader!, `key${count++ % 50}`, `${count}`, write);
   for (let writer = 0; writer < 4; writer++) write();
-  const all = cluster.running.map(({ care }) => care.backups!);
+  const all = cluster.running.map(({ backups }) => backups!);
   assert.ok(cluster.until(() => all.every((backups) => attemptsOf(backups) >= 5)));
   for (const { results, latest } of all) {
     assert.equal(results.with("failed").value, 0);
@@ -188,7 +188,7 @@ test("a new cluster is backed up again whenever its key count doubles, but only 
   const keysInBackupAfter = (keyCount: number): number => {
     cluster.putMany(member, keyCount);
     cluster.world.runFor(15_000);
-    return member.care.backups!.latest!.keyCount;
+    return member.backups!.latest!.keyCount;
   };
   assert.deepEqual([0, 20, 39, 40].map(keysInBackupAfter), [0, 20, 20, 40]);
   cluster.world.runFor(INTERVAL_MS);
@@ -199,7 +199,7 @@ test("a member that was restored with a bumped revision takes good backups", () 
   const cluster = new SmallCluster(1, 1, { backup });
   const machine = cluster.world.machine(1n);
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1), { bumpRevision: 1e9 });
-  const backups = cluster.start(1).care.backups!;
+  const backups = cluster.start(1).backups!;
   assert.ok(cluster.until(() => attemptsOf(backups) > 0));
   assert.match(backups.latest?.name ?? backups.lastFailure!, /-r1000000021-k9\.db$/);
 });

@@ -22,6 +22,7 @@ import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
 import { drawHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
 import type { Entry } from "../../raft/ready.ts";
+import type { AuthStoreListener } from "../../state/auth/auth-store.ts";
 import { encodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import type { ChangesHook } from "../../state/mvcc/changes.ts";
 import type { CheckpointSource } from "../../state/mvcc/restore.ts";
@@ -51,14 +52,16 @@ import { decodeMetadata, encodeMetadata } from "../../wire/generated/messages/et
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { logMemory, MemoryForecast, type ProcessMemory } from "../admission/memory-room.ts";
 import { QUOTA_KEYS } from "../admission/quota-keys.ts";
+import { reclaimableBytes } from "../admission/store-room.ts";
 import { THROTTLE_PREFIX } from "../admission/throttle-keys.ts";
+import { clusterIdOf, memberIdOf } from "../cluster/identity.ts";
 import { FORMAT, type Mark } from "../health/marks.ts";
 import { setAsideCorrupted } from "../health/quarantine.ts";
 import { type MemberOptions, minLeaseTtlSeconds } from "../options.ts";
 import { uncommittedBytesMax } from "../replication/proposals.ts";
 import { discardSavedIndex, findSavedIndex, savingPart } from "../snapshots/index-saver.ts";
+import { correctMembers } from "../snapshots/logged-members.ts";
 import { advise } from "./advice.ts";
-import { clusterIdOf, memberIdOf } from "./identity.ts";
 import { checkLearners } from "./join.ts";
 import {
   type BackendOptionName,
@@ -69,7 +72,6 @@ import {
   openingBackend,
   takeReceivedDatabase,
 } from "./log-and-database.ts";
-import { correctMembers } from "./logged-members.ts";
 import { fillPlaceholder, hasPeers, placeholderPath } from "./placeholder.ts";
 import { findV2Keys, V2DataError } from "./v2-data.ts";
 
@@ -104,8 +106,10 @@ const SAVED_AFTER_MS = 5000;
 const SAVED_AGAIN_FACTOR = 3;
 
 export interface Booted {
-  /** The member that is made of these parts sets its callbacks here. */
-  readonly hooks: BootHooks;
+  /** Routes the callbacks of `backend` and `state`, which exist before the member does, to it. */
+  connect(listeners: StoreListeners & { readonly accounts: AuthStoreListener }): void;
+  /** Returns the corruption that a background check found before `connect`, if any. */
+  readonly corruption: () => CorruptionError | undefined;
   readonly memberId: bigint;
   readonly clusterId: bigint;
   readonly wal: Wal;
@@ -140,6 +144,7 @@ export type BootOptions = Pick<
   | "electionMs"
   | "preVote"
   | "quotaBackendBytes"
+  | "autoMaintenance"
   | BackendOptionName
   | "compactionBatchLimit"
   | "unsafeNoFsync"
@@ -158,16 +163,15 @@ interface BootParts {
   readonly memory?: ProcessMemory;
 }
 
-/**
- * Callbacks of the parts. They do nothing until the member exists; there are no requests or
- * watchers before that.
- */
-interface BootHooks {
+interface StoreListeners {
   isAwaited: (idHigh: number, idLow48: number) => boolean;
   onChanges: ChangesHook;
   onFatal: (error: Error) => void;
   onCorruption: (error: CorruptionError) => void;
-  /** What a background check found before the member existed. */
+}
+
+/** The current listeners. Until `Booted.connect` there are no requests or watchers to notify. */
+interface BootHooks extends StoreListeners {
   corruption?: CorruptionError;
 }
 
@@ -236,7 +240,17 @@ function* booting(parts: BootParts): Generator<undefined, Booted> {
   const booted = isRestart
     ? yield* restart(parts, walOptions, { backend, state, dataDir, isRepairing }, recorded)
     : begin(parts, walOptions, { backend, dataDir });
-  return { ...booted, ...loaded, hooks, dataDir, isRepairing };
+  return {
+    ...booted,
+    ...loaded,
+    dataDir,
+    isRepairing,
+    corruption: () => hooks.corruption,
+    connect({ accounts, ...listeners }) {
+      Object.assign(hooks, listeners);
+      state.authStore.listener = accounts;
+    },
+  };
 }
 
 type Loaded = Pick<Booted, "backend" | "state" | "readBytes">;
@@ -311,6 +325,8 @@ function stateOptionsOf(
     records: backend,
     log,
     quotaBytes: options.quotaBackendBytes,
+    reclaimableBytes:
+      options.autoMaintenance === "on" ? (mvcc) => reclaimableBytes(backend, mvcc) : undefined,
     pinnedPrefixes: [QUOTA_KEYS, THROTTLE_PREFIX],
     minLeaseTtl: minLeaseTtlSeconds(options),
     maxLearners: options.maxLearners,

@@ -30,7 +30,7 @@ import {
   encodeConfChange,
 } from "../../wire/generated/messages/raft.ts";
 import { recordForcedIncarnation } from "../cluster/incarnation.ts";
-import { changeOf } from "../cluster/membership.ts";
+import { changeOf } from "../conf-change.ts";
 import type { MemberOptions } from "../options.ts";
 import {
   type BackendOptionName,

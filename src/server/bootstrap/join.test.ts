@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { type Logger, silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
-import { encodePeerMembers } from "../cluster/ask-peer.ts";
+import { encodePeerMembers } from "../ask-peer.ts";
 import { joinCluster, refuseIfBootstrapped } from "./join.ts";
 
 function member(

@@ -9,7 +9,7 @@ import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Logger } from "../../base/log.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
-import { askPeer, decodePeerMembers } from "../cluster/ask-peer.ts";
+import { askPeer, decodePeerMembers } from "../ask-peer.ts";
 import { askVersions, clusterVersionOf, type MemberVersions } from "../cluster/version-monitor.ts";
 import { type JoinedCluster, MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
 

@@ -11,7 +11,7 @@ import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
 import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
-import { dumpedMembers, loggedMembers } from "./logged-members.ts";
+import { dumpedMembers, loggedMembers } from "../snapshots/logged-members.ts";
 
 /** Returns the path of the placeholder. Its prefix makes the next startup remove it. */
 export function placeholderPath({ snapDirectory }: DataDir): string {

@@ -40,8 +40,8 @@ import {
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
+import { askAll, askPeer, decodePeerMembers } from "../ask-peer.ts";
 import { RefusingSink } from "../snapshots/receiver.ts";
-import { askAll, askPeer, decodePeerMembers } from "./ask-peer.ts";
 
 /** Short, because restored members cannot elect a leader until they have admitted each other. */
 const PROBE_INTERVAL_MS = 200;

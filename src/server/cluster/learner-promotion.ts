@@ -16,9 +16,9 @@ import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
+import { decodePeerMembers } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
-import { decodePeerMembers } from "./ask-peer.ts";
 import type { MembersDone, Membership } from "./membership.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
 

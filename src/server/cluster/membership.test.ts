@@ -4,7 +4,7 @@ import { MembershipBench, newResponse, OWN } from "../../../test/support/members
 import { decodeMember } from "../../state/members.ts";
 import { Errors } from "../../wire/errors.ts";
 import { ConfChangeType } from "../../wire/generated/messages/raft.ts";
-import { memberIdOf } from "../bootstrap/identity.ts";
+import { memberIdOf } from "./identity.ts";
 
 const TWO = 0x22n;
 const THREE = 0x33n;

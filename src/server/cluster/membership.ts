@@ -22,16 +22,11 @@ import {
 } from "../../state/members.ts";
 import type { ConfChangeOutcome } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
-import {
-  type ConfChange,
-  ConfChangeType,
-  decodeConfChange,
-} from "../../wire/generated/messages/raft.ts";
-import { ProtoError } from "../../wire/protobuf/reader.ts";
+import { type ConfChange, ConfChangeType } from "../../wire/generated/messages/raft.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { memberIdOf } from "../bootstrap/identity.ts";
 import { requestTimeoutMs } from "../options.ts";
 import { RequestIds } from "../replication/request-ids.ts";
+import { memberIdOf } from "./identity.ts";
 import type { ReconfigCheck } from "./reconfig-check.ts";
 
 /**
@@ -218,16 +213,3 @@ export class Membership {
 }
 
 // Reads the membership change in a committed entry.
-
-/**
- * Returns the change in an entry. If it cannot be decoded, returns a change without context, which
- * all members refuse.
- */
-export function changeOf({ data }: { readonly data: Uint8Array }): ConfChange {
-  try {
-    return decodeConfChange(data);
-  } catch (error) {
-    if (!(error instanceof ProtoError)) throw error;
-    return decodeConfChange(new Uint8Array(0));
-  }
-}

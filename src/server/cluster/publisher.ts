@@ -14,9 +14,9 @@ import type { State } from "../../state/state.ts";
 import { encodeClusterMemberAttrSetRequest } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { NO_NETWORK } from "../ask-peer.ts";
 import type { MemberOptions } from "../options.ts";
 import type { Proposals, Waiter } from "../replication/proposals.ts";
-import { NO_NETWORK } from "./ask-peer.ts";
 import { VersionMonitor } from "./version-monitor.ts";
 
 interface PublisherParts {

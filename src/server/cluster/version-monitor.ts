@@ -18,9 +18,9 @@ import {
   encodeDowngradeInfoSetRequest,
 } from "../../wire/generated/messages/membership.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
+import { askAll, askPeer } from "../ask-peer.ts";
 import { MIN_CLUSTER_VERSION, requestTimeoutMs } from "../options.ts";
-import type { Proposals, Waiter } from "../replication/proposals.ts";
-import { askAll, askPeer } from "./ask-peer.ts";
+import type { Proposer, Waiter } from "../replication/proposals.ts";
 
 /** Time between two checks (etcd: monitorVersionInterval). */
 const INTERVAL_MS = 4000;
@@ -31,7 +31,7 @@ interface VersionMonitorParts {
   readonly options: { readonly electionMs: number; readonly downgradeCheckMs: number };
   readonly memberId: bigint;
   readonly state: State;
-  readonly proposals: Pick<Proposals, "propose">;
+  readonly proposals: Proposer;
   readonly network: Pick<Network, "ask">;
   readonly isLeader: () => boolean;
 }

@@ -19,7 +19,7 @@ import { quorumOf } from "../../raft/quorum.ts";
 import { compareMinor, idText, type MemberRecord } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
-import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
+import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
 import type { CorruptionCheck } from "./corruption-check.ts";
 import { type Digests, DivergenceDetector } from "./divergence.ts";
 import { compareMarks, FORMAT, isEqual, type Mark, Marks } from "./marks.ts";

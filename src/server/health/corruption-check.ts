@@ -32,10 +32,10 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RpcError } from "../../wire/status.ts";
-import { askAll, askPeer } from "../cluster/ask-peer.ts";
+import { askAll, askPeer } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
 import { faultOf } from "../replication/fault.ts";
-import type { Proposals } from "../replication/proposals.ts";
+import type { Proposer } from "../replication/proposals.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { Digests } from "./divergence.ts";
@@ -48,7 +48,7 @@ interface CorruptionCheckParts {
   readonly network: Pick<Network, "ask">;
   readonly memberId: bigint;
   readonly clusterId: bigint;
-  readonly proposals: Pick<Proposals, "propose">;
+  readonly proposals: Proposer;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
   readonly isLeader: () => boolean;
   readonly options: {

@@ -35,16 +35,18 @@ import {
 import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { displayName } from "../../wire/health-report.ts";
 import type { MemoryRoom } from "../admission/memory-room.ts";
-import type { Care } from "../care/care.ts";
+import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
+import type { Throttles } from "../admission/throttles.ts";
 import { askVersions } from "../cluster/version-monitor.ts";
 import { copyBytesOf } from "../maintenance/policy.ts";
 import type { MemberOptions } from "../options.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { Agreement, Heard } from "./agreement.ts";
 import { compareMarks, type Mark } from "./marks.ts";
 import { evaluateCluster } from "./problems.ts";
 import type { Quarantine } from "./quarantine.ts";
 import type { Repair } from "./repair.ts";
-import { NO_REQUESTS } from "./request-window.ts";
+import { NO_REQUESTS, type RequestTotals, RequestWindow } from "./request-window.ts";
 import { evaluateMemory, evaluateResource, type ProcessStats } from "./resources.ts";
 
 /** A healthy member responds within milliseconds. */
@@ -63,6 +65,13 @@ const LATENCY_SAMPLES_MIN = 30;
 /** Growth over a shorter time says nothing about the next few days. */
 const FORECAST_WINDOW_MIN_MS: number = 10 * 60_000;
 
+/** The state of automatic backups; see `Backups`. */
+interface BackupStatus {
+  readonly ageSeconds: number;
+  readonly lastFailure: string | null;
+  readonly latest: { readonly revision: number; readonly keyCount: number } | undefined;
+}
+
 interface HealthDeps {
   readonly clock: Clock;
   readonly log: Logger;
@@ -72,13 +81,13 @@ interface HealthDeps {
   readonly state: State;
   readonly backend: Backend;
   readonly raft: Raft;
-  readonly care: Pick<
-    Care,
-    "backups" | "history" | "now" | "quotas" | "requests" | "self" | "throttles" | "uptimeMs"
-  >;
+  readonly usage: Pick<UsageMonitor, "history" | "now" | "uptimeMs">;
+  readonly throttles: Pick<Throttles, "active">;
+  readonly prefixQuotas: Pick<PrefixQuotas, "states">;
+  readonly backups: BackupStatus | undefined;
   readonly quarantine: Pick<Quarantine, "phase">;
   readonly repair: Pick<Repair, "obstacle"> | undefined;
-  readonly agreement: () => Pick<
+  readonly agreement: Pick<
     Agreement,
     "askOthers" | "hasDiverged" | "heard" | "own" | "probeErrors"
   >;
@@ -94,6 +103,7 @@ export type Audience = "admin" | "user" | "unauthenticated";
 
 export class Health {
   readonly #deps: HealthDeps;
+  readonly #requests = new RequestWindow();
   /** Callers that are waiting for the current round of probes. */
   readonly #waiting: (() => void)[] = [];
   /** The versions of members that run Go etcd and therefore send no report. */
@@ -103,6 +113,11 @@ export class Health {
 
   constructor(deps: HealthDeps) {
     this.#deps = deps;
+  }
+
+  /** Samples the cumulative request counts, for the failed-request rate. */
+  sampleRequests(totals: RequestTotals): void {
+    this.#requests.sample(this.#deps.clock.monotonicMs(), totals);
   }
 
   /** Probes all members and calls `done` with the report, whose header is left unset. */
@@ -118,7 +133,7 @@ export class Health {
     if (this.#waiting.length > 1) return;
     this.#probeStartedMs = nowMs;
     this.#cache.clear();
-    agreement().askOthers(PROBE_TIMEOUT_MS, () => {
+    agreement.askOthers(PROBE_TIMEOUT_MS, () => {
       this.#fetchGoVersions(() => {
         const job = Job.of(this.#waiting.splice(0).map((task) => () => void task()));
         clock.jobs.own.run(job, { what: "health reports", peer: null }, () => {});
@@ -128,7 +143,7 @@ export class Health {
 
   /** Returns what this member reports about itself. */
   localReport(): MemberReport {
-    const { raft, backend, care, clock, program, quarantine, repair } = this.#deps;
+    const { raft, backend, clock, program, quarantine, repair } = this.#deps;
     const stats = program?.();
     return {
       version: PRODUCT_VERSION,
@@ -140,11 +155,11 @@ export class Health {
       dbSizeInUse: backend.sizeInUseBytes,
       resources: this.#resources(stats),
       certificates: (stats?.certificates ?? []).map((one) => certificateOf(one, clock.wallMs())),
-      requests: care.requests.recent(stats?.requests ?? NO_REQUESTS),
+      requests: this.#requests.recent(stats?.requests ?? NO_REQUESTS),
       walFsyncP99Ms: this.#medianMs("wal_fsync_p99_us"),
       longestStallMs: this.#medianMs("longest_stall_us"),
       backup: this.backup(),
-      throttles: care.throttles.active,
+      throttles: this.#deps.throttles.active,
       quarantined: quarantine.phase !== undefined,
       repairError: repair?.obstacle ?? "",
     };
@@ -163,12 +178,12 @@ export class Health {
 
   /** Returns undefined if automatic backups are off. */
   backup(): BackupHealth | undefined {
-    const { care, options } = this.#deps;
-    if (care.backups === undefined || options.backup === undefined) return undefined;
-    const { ageSeconds, lastFailure, latest } = care.backups;
+    const { backups, usage, options } = this.#deps;
+    if (backups === undefined || options.backup === undefined) return undefined;
+    const { ageSeconds, lastFailure, latest } = backups;
     const ageMs = Number.isNaN(ageSeconds) ? -1 : Math.round(1000 * ageSeconds);
     const overdueMs = BACKUP_OVERDUE_INTERVALS * options.backup.intervalMs + BACKUP_DURATION_MAX_MS;
-    const isOverdue = (ageMs < 0 ? care.uptimeMs : ageMs) > overdueMs;
+    const isOverdue = (ageMs < 0 ? usage.uptimeMs : ageMs) > overdueMs;
     return {
       ageMs,
       lastError: lastFailure ?? "",
@@ -189,16 +204,16 @@ export class Health {
   }
 
   #buildReport(audience: Audience): HealthReport {
-    const { state, care, clock, raft, memberId } = this.#deps;
+    const { state, usage, clock, raft, memberId } = this.#deps;
     const prefixQuotas = audience === "admin" ? this.#prefixQuotas() : [];
     const unixMs = Math.round(clock.wallMs());
-    const changes = care.history.recent("leader_changes", THRESHOLDS.leaderChangesWindowMinutes);
+    const changes = usage.history.recent("leader_changes", THRESHOLDS.leaderChangesWindowMinutes);
     // Redact the facts before they are evaluated, so that no message can leak them.
     const evaluation = evaluateCluster({
       reporterId: memberId,
       leaderId: raft.lead,
       unixMs,
-      uptimeMs: care.uptimeMs,
+      uptimeMs: usage.uptimeMs,
       members: this.#members().map((member) => redact(member, audience)),
       prefixQuotas,
       alarms: state.alarms.list(AlarmType.NONE),
@@ -212,7 +227,7 @@ export class Health {
       unixMs,
       prefixQuotas,
       endpoints: [],
-      autoMaintenance: care.self.mode,
+      autoMaintenance: this.#deps.options.autoMaintenance ?? "off",
     };
   }
 
@@ -230,14 +245,14 @@ export class Health {
 
   /** Returns a member's response to the latest round of probes, or undefined if it failed. */
   #responseOf(id: bigint): Heard["response"] | undefined {
-    const heard = this.#deps.agreement().heard.get(id);
+    const heard = this.#deps.agreement.heard.get(id);
     return heard !== undefined && heard.atMs >= this.#probeStartedMs ? heard.response : undefined;
   }
 
   #members(): MemberHealth[] {
     const { state, memberId, clock, agreement, raft, network } = this.#deps;
     const records = state.members.all().sort((a, b) => (displayName(a) < displayName(b) ? -1 : 1));
-    const { heard, probeErrors } = agreement();
+    const { heard, probeErrors } = agreement;
     const comparisons = this.#compareChecksums(records);
     const local = this.localReport();
     const newestIndex = Math.max(raft.commit, local.appliedIndex);
@@ -266,7 +281,7 @@ export class Health {
         revision: compared?.revision ?? 0,
         checksum: compared?.fingerprint ?? "",
         comparedIndex: compared?.comparedIndex ?? 0,
-        diverged: compared?.differs === true || agreement().hasDiverged(id),
+        diverged: compared?.differs === true || agreement.hasDiverged(id),
         report,
       };
     });
@@ -279,7 +294,7 @@ export class Health {
       if (typeof response === "object") marks.set(id, response.marks);
     }
     const indexes = [...marks.values()].flat().map(({ index }) => index);
-    marks.set(this.#deps.memberId, this.#deps.agreement().own(indexes));
+    marks.set(this.#deps.memberId, this.#deps.agreement.own(indexes));
     return compareMarks(marks);
   }
 
@@ -292,13 +307,13 @@ export class Health {
 
   /** Returns 0 if there are too few samples. */
   #medianMs(series: "wal_fsync_p99_us" | "longest_stall_us"): number {
-    const values = this.#deps.care.history.recent(series, LATENCY_WINDOW_MINUTES);
+    const values = this.#deps.usage.history.recent(series, LATENCY_WINDOW_MINUTES);
     if (values.length < LATENCY_SAMPLES_MIN) return 0;
     return Math.round(values.sort((a, b) => a - b)[values.length >> 1]! / 1000);
   }
 
   #resources(stats: ProcessStats | undefined): Resource[] {
-    const { history } = this.#deps.care;
+    const { history } = this.#deps.usage;
     const resources = [this.#backendQuota()];
     if (stats === undefined) return resources;
     for (const [at, { path, usedBytes: used, totalBytes: limit }] of stats.disks.entries()) {
@@ -320,10 +335,10 @@ export class Health {
    * With auto-maintenance, history is reclaimed before the quota fills, so only live data counts.
    */
   #backendQuota(): Resource {
-    const { care, state, options } = this.#deps;
-    const now = care.now();
-    const rates = care.history.rates(now);
-    const isMaintained = care.self.mode === "on" && options.autoCompaction === undefined;
+    const { usage, state, options } = this.#deps;
+    const now = usage.now();
+    const rates = usage.history.rates(now);
+    const isMaintained = options.autoMaintenance === "on" && options.autoCompaction === undefined;
     const isCompacted = isMaintained || state.mvcc.compactRevision > 0;
     const growthPerMs = isCompacted ? rates.liveBytesPerMs : rates.inUseBytesPerMs;
     const recordCount = state.mvcc.index.liveCount;
@@ -337,8 +352,8 @@ export class Health {
   }
 
   #prefixQuotas(): Resource[] {
-    const { care, clock } = this.#deps;
-    return care.quotas.states.flatMap(({ prefix, quota, room }): Resource[] => {
+    const { prefixQuotas, clock } = this.#deps;
+    return prefixQuotas.states.flatMap(({ prefix, quota, room }): Resource[] => {
       if (typeof quota === "string") return [];
       const scope = printable(Buffer.from(prefix, "latin1").toString());
       const now = { atMs: clock.monotonicMs(), bytes: room.bytes(), keys: room.keys() };

@@ -26,7 +26,7 @@ import type { Raft } from "../../raft/raft.ts";
 import { idText, type MemberRecord, type Members } from "../../state/members.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import type { SnapshotMetadata } from "../../wire/generated/messages/raft.ts";
-import { askPeer, methodNotAllowed, plainText } from "../cluster/ask-peer.ts";
+import { askPeer, methodNotAllowed, plainText } from "../ask-peer.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
 

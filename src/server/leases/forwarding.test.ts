@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { ManualClock } from "../../../test/support/manual-clock.ts";
 import type { Network, PeerResponse } from "../../io/io.ts";
 import { encodeLeaseKeepAliveResponse } from "../../wire/generated/messages/rpc-lease.ts";
-import { plainText } from "../cluster/ask-peer.ts";
+import { plainText } from "../ask-peer.ts";
 import { LeaseForwarding, type LeaseForwardingParts } from "./forwarding.ts";
 
 test("a client with thousands of renewals does not delay those of others", () => {

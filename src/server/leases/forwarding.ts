@@ -22,7 +22,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { Reader } from "../../wire/protobuf/reader.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { askPeer } from "../cluster/ask-peer.ts";
+import { askPeer } from "../ask-peer.ts";
 import { requestTimeoutMs } from "../options.ts";
 import {
   decodeRenewalBatch,

@@ -14,7 +14,7 @@ import {
 } from "../../wire/generated/messages/rpc-lease.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { writeUint32 } from "../../wire/protobuf/writer.ts";
-import { plainText } from "../cluster/ask-peer.ts";
+import { plainText } from "../ask-peer.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { LeaseClock } from "./clock.ts";
 import { decodeRenewalBatch, encodeRenewalBatch, RETRY_TTL } from "./renewal-batch.ts";

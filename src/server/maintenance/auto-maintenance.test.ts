@@ -6,7 +6,6 @@ import { type Fields, silentLogger } from "../../base/log.ts";
 import type { PeerResponse } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
-import { RecentReaders } from "../care/care.ts";
 import type { AutoMaintenanceMode } from "../options.ts";
 import {
   AutoMaintenance,
@@ -17,6 +16,7 @@ import {
   WriteRate,
 } from "./auto-maintenance.ts";
 import type { Figures } from "./policy.ts";
+import { RecentReaders } from "./recent-readers.ts";
 
 const MB = 1 << 20;
 const full: Omit<Figures, keyof OwnFigures> = {

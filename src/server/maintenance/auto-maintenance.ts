@@ -31,9 +31,9 @@ import {
   encodeAlarmRequest,
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { askAll, askPeer, jsonResponse } from "../cluster/ask-peer.ts";
+import { askAll, askPeer, jsonResponse } from "../ask-peer.ts";
 import type { AutoCompaction, AutoMaintenanceMode } from "../options.ts";
-import type { Proposals, Waiter } from "../replication/proposals.ts";
+import type { Proposer, Waiter } from "../replication/proposals.ts";
 import { type Decision, decide, type Figures, HISTORY_WINDOW_MS } from "./policy.ts";
 import { Retention } from "./retention.ts";
 
@@ -86,7 +86,7 @@ interface AutoMaintenanceParts {
   readonly log: Logger;
   readonly state: State;
   readonly backend: Backend;
-  readonly proposals: Pick<Proposals, "propose">;
+  readonly proposals: Proposer;
   readonly memberId: bigint;
   readonly mode: AutoMaintenanceMode;
   /** etcd's retention flags; undefined if they are not set. */

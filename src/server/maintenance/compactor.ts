@@ -93,6 +93,11 @@ export class Compactor {
     this.#clock.endOfTurn(this.#step);
   };
 
+  /** Resumes a compaction that was interrupted by the last shutdown. */
+  start(): void {
+    this.wake();
+  }
+
   stop(): void {
     this.#isStopped = true;
     this.#timer?.cancel();

@@ -19,6 +19,8 @@
 // history that a retention flag covers never is. During a flood, five minutes would not fit into
 // the quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
 
+import { percent } from "../../base/human-size.ts";
+
 /** Share of the quota in use from which old history is compacted. */
 export const FIRST_WATERMARK = 0.5;
 /** Share of the quota in use from which operators are warned. */
@@ -279,10 +281,6 @@ function decideDefragmentation(figures: Figures): Decision {
 
 function warning(reason: string): Decision {
   return { action: "warn", reason };
-}
-
-export function percent(share: number): string {
-  return `${Math.round(share * 100)} %`;
 }
 
 interface Sample {

@@ -36,12 +36,14 @@ class SmallApplier {
       warningApplyMs: 100,
       state: this.#applied.state,
       raft: this.raft,
-      membershipChanged: ({ error }: ConfChangeOutcome) => this.refusals.push(`${error?.message}`),
+      time: { nowMs: 0 },
       proposals: { firstCommitInTerm: () => {} },
       reads: { firstCommitInTerm: () => {} },
-      publisher: { checkVersion: () => {} },
-      leaseClock: {
-        promote: () => {
+      listener: {
+        membershipChanged: ({ error }: ConfChangeOutcome) =>
+          this.refusals.push(`${error?.message}`),
+        termStarted: () => {},
+        becameLeader: () => {
           this.promotions++;
         },
       },

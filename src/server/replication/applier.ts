@@ -16,14 +16,28 @@ import type { ApplyOutcome } from "../../state/outcome.ts";
 import type { ConfChangeOutcome, State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
-import { changeOf } from "../cluster/membership.ts";
-import type { Publisher } from "../cluster/publisher.ts";
-import type { LeaseClock } from "../leases/clock.ts";
-import type { Compactor } from "../maintenance/compactor.ts";
+import { changeOf } from "../conf-change.ts";
 import { fieldName, type ServerMetrics } from "../server-metrics.ts";
 import type { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import type { Proposals } from "./proposals.ts";
 import type { Reads } from "./reads.ts";
+
+/** The monotonic clock as last read, for code that runs too often to read it again. */
+export interface CachedTime {
+  nowMs: number;
+}
+
+/** Side effects of applied entries outside the state machine. */
+interface ApplyListener {
+  /** The first entry of a term was applied. May be called more than once per term. */
+  termStarted(): void;
+  /** This member is the leader and has applied all entries of earlier terms. */
+  becameLeader(): void;
+  clusterVersionSet(): void;
+  compactionScheduled(): void;
+  quotaExceeded(): void;
+  membershipChanged(outcome: ConfChangeOutcome): void;
+}
 
 export interface ApplierParts {
   readonly clock: Clock;
@@ -34,19 +48,15 @@ export interface ApplierParts {
   readonly raft: Raft;
   readonly proposals: Proposals;
   readonly reads: Reads;
-  readonly publisher: Publisher;
   readonly snapshots: LogSnapshots;
-  readonly compactor: Compactor;
-  readonly leaseClock: LeaseClock;
-  readonly raiseNoSpace: () => void;
-  readonly membershipChanged: (outcome: ConfChangeOutcome) => void;
+  readonly listener: ApplyListener;
+  /** Updated with every applied entry. */
+  readonly time: CachedTime;
   readonly fatal: (error: Error) => void;
 }
 
 export class Applier {
   readonly #parts: ApplierParts;
-  /** The monotonic clock as last read. Updated with every applied entry. */
-  nowMs = 0;
   /** The term in which this member was last promoted to primary. */
   #leadsInTerm = 0;
   /** The entry that is partly applied, if any. */
@@ -120,21 +130,21 @@ export class Applier {
   #applied(entry: Entry, outcome: ApplyOutcome, beganMs: number): void {
     const { clock, state } = this.#parts;
     const nowMs = clock.monotonicMs();
-    this.nowMs = nowMs;
+    this.#parts.time.nowMs = nowMs;
     if (outcome.isReplay) return;
     this.#observe(outcome, entry, nowMs - beganMs);
     if (entry.data.length === 0) {
       this.#applyEmpty(entry);
       return;
     }
-    if (outcome.field === RequestField.ClusterVersionSet) this.#parts.publisher.followVersion();
+    if (outcome.field === RequestField.ClusterVersionSet) this.#parts.listener.clusterVersionSet();
     // During a downgrade, save a snapshot at this entry, so that a member of the older version
     // finds its own version in the snapshot it starts from.
     if (outcome.field === RequestField.ClusterVersionSet && state.members.downgrade.enabled) {
       this.#parts.snapshots.saveNow(entry.index, entry.term);
     }
-    if (outcome.compaction !== null) this.#parts.compactor.wake();
-    if (outcome.shouldRaiseNoSpace) this.#parts.raiseNoSpace();
+    if (outcome.compaction !== null) this.#parts.listener.compactionScheduled();
+    if (outcome.shouldRaiseNoSpace) this.#parts.listener.quotaExceeded();
     this.#parts.proposals.settle(outcome, nowMs);
   }
 
@@ -149,15 +159,15 @@ export class Applier {
    * a change that the leader refused.
    */
   #applyEmpty({ term }: Entry): void {
-    const { raft, leaseClock, proposals, reads, publisher } = this.#parts;
+    const { raft, proposals, reads, listener } = this.#parts;
     if (raft.isLeader && term === raft.term && term !== this.#leadsInTerm) {
       this.#leadsInTerm = term;
-      leaseClock.promote();
+      listener.becameLeader();
     }
     // Calling these more than once per term does no harm.
     proposals.firstCommitInTerm(term);
     reads.firstCommitInTerm();
-    publisher.checkVersion();
+    listener.termStarted();
   }
 
   #observe(outcome: ApplyOutcome, entry: Entry, tookMs: number): void {
@@ -191,9 +201,9 @@ export class Applier {
   }
 
   #applyConfChange(entry: Entry): void {
-    const { state, raft, membershipChanged } = this.#parts;
+    const { state, raft, listener } = this.#parts;
     const change = changeOf(entry);
-    membershipChanged(
+    listener.membershipChanged(
       state.applyConfChange(entry.index, entry.term, change, (given) =>
         raft.applyConfChange(given),
       ),

@@ -8,7 +8,7 @@ import { silentLogger } from "../../base/log.ts";
 import type { Network } from "../../io/io.ts";
 import type { MemberRecord } from "../../state/members.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { NO_NETWORK } from "../cluster/ask-peer.ts";
+import { NO_NETWORK } from "../ask-peer.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { HeldProposals, Peers } from "./peers.ts";
 
@@ -63,7 +63,7 @@ describe("Peers", () => {
     const memberOf = (id: bigint, url = `http://${id}`): MemberRecord => ({
       ...{ id, peerUrls: [url], name: `m${id}`, clientUrls: [], isLearner: false },
     });
-    bench.peers.start({ founders: [], remotes: [OWN, 2n, 3n, 4n].map((id) => memberOf(id)) });
+    bench.peers.start([OWN, 2n, 3n, 4n].map((id) => memberOf(id)));
     assert.deepEqual(bench.links.splice(0), ["add 2 http://2", "add 3 http://3", "add 4 http://4"]);
     bench.members = [memberOf(OWN), memberOf(2n), memberOf(3n, "http://new"), memberOf(5n)];
     bench.peers.replaced();

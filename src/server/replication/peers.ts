@@ -78,13 +78,10 @@ export class Peers implements PeerHandlers {
    * Starts the transport with the members known so far. A joining member accepts the streams of the
    * members that it joins at once, though it has none of them in its state yet.
    */
-  start(known: {
-    readonly founders: readonly MemberRecord[];
-    readonly remotes: readonly MemberRecord[];
-  }): void {
+  start(initialPeers: readonly MemberRecord[]): void {
     const { network } = this.#parts;
     network.listen(this);
-    for (const { id, peerUrls } of [...known.remotes, ...known.founders]) this.#add(id, peerUrls);
+    for (const { id, peerUrls } of initialPeers) this.#add(id, peerUrls);
     this.#follow();
   }
 

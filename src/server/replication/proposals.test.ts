@@ -6,20 +6,34 @@ import { silentLogger } from "../../base/log.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import type { RpcError } from "../../wire/status.ts";
+import { Admission } from "../admission/admission.ts";
 import { ServerMetrics } from "../server-metrics.ts";
 import { Proposals, UNCOMMITTED_BYTES_MAX, WaiterRing } from "./proposals.ts";
 
 type Raft = ConstructorParameters<typeof Proposals>[0]["raft"];
 
 function proposalsTo(raft: Raft, clock = new ManualClock()): Proposals {
-  return new Proposals({
-    ...{ clock, log: silentLogger, raft, memberId: 1n },
-    ...{ metrics: new ServerMetrics(), options: { maxRequestBytes: 10_000, electionMs: 1000 } },
+  const metrics = new ServerMetrics();
+  const options = { maxRequestBytes: 10_000, electionMs: 1000 };
+  const proposals = new Proposals({
+    clock,
+    log: silentLogger,
+    raft,
+    memberId: 1n,
+    metrics,
+    options,
     timeouts: { reason: () => Errors.Timeout },
-    room: { has: () => true, refuse: () => {}, refuseGrowth: () => null },
+    admission: {
+      check: (...proposal) => admission.checkProposal(...proposal),
+      hasRoom: () => true,
+      raiseNoSpace() {},
+    },
     appliedIndex: () => 0,
     wake() {},
   });
+  const memory = { refuse: () => null };
+  const admission: Admission = new Admission({ ...options, metrics, proposals, memory } as never);
+  return proposals;
 }
 
 test("while the member lags behind its log, only requests that free space get in", () => {

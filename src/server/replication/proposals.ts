@@ -16,7 +16,7 @@ import { costOf } from "../../state/apply.ts";
 import { type AuthInfo, NO_USER } from "../../state/auth/permissions.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
 import { Errors } from "../../wire/errors.ts";
-import { RequestField, sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
+import { sizeOfProposal, writeProposal } from "../../wire/internal-raft-request.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { fitMemory, type MemberOptions, requestTimeoutMs } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
@@ -35,21 +35,6 @@ export interface Waiter {
   fail(error: RpcError): void;
 }
 
-/**
- * Maximum number of committed entries that wait to be applied; beyond it new requests are refused
- * (etcd: maxGap…).
- */
-const APPLY_BACKLOG_MAX = 5000;
-/**
- * The same limit for requests that free space: they still get in when others are refused. etcd does
- * so for the end of leases, with the feature gate PriorityRequest.
- */
-const RELIEF_BACKLOG_MAX = 10_000;
-const RELIEVING: ReadonlySet<number> = new Set([
-  RequestField.LeaseRevoke,
-  RequestField.DeleteRange,
-  RequestField.Compaction,
-]);
 /**
  * Maximum size of the entries that are not committed, proposed or not. While the disks hang or
  * there is no leader for some seconds, clients could otherwise fill the member's memory.
@@ -112,26 +97,43 @@ interface Held {
   readonly data: Uint8Array;
 }
 
-/** The room that the database has for new data. */
-interface Room {
+/** Submits requests to the Raft log. */
+export interface Proposer {
+  readonly propose: Proposals["propose"];
+}
+
+/** The load of the proposal pipeline, for backpressure. See `Proposals` for each member. */
+export interface ProposalLoad {
+  readonly applyBacklog: number;
+  hasCapacity(entryBytes: number, mustWait: boolean): boolean;
+}
+
+/** The admission control that every proposal passes; see admission/admission.ts. */
+interface ProposalAdmission {
+  /** Returns why the request must not be proposed, or null. */
+  check(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    entryBytes: number,
+    mustWait: boolean,
+  ): RpcError | null;
   /** Reports whether a request that has waited for `waitedMs` may add `bytes` to the database. */
-  has(bytes: number, waitedMs: number): boolean;
-  /** Raises the NOSPACE alarm, then calls `fail`. */
-  refuse(fail: () => void): void;
-  /** Returns why there is no memory for what the request adds, or null. */
-  refuseGrowth(field: number, bytes: Uint8Array, start: number, end: number): RpcError | null;
+  hasRoom(bytes: number, waitedMs: number): boolean;
+  /** Raises the NOSPACE alarm, then calls `then`. */
+  raiseNoSpace(then: () => void): void;
 }
 
 type Consensus = Pick<Raft, "propose" | "commit" | "lead" | "term" | "uncommittedBytes">;
 
-export class Proposals {
+export class Proposals implements Proposer, ProposalLoad {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #raft: Consensus;
   readonly #metrics: ServerMetrics;
   readonly #appliedIndex: () => number;
   readonly #wake: () => void;
-  readonly #maxRequestBytes: number;
   readonly #uncommittedBytesMax: number;
   readonly #timeoutMs: number;
   readonly #electionMs: number;
@@ -140,7 +142,7 @@ export class Proposals {
   readonly #slab = new EntrySlab();
   readonly #waiting = new WaiterRing<Waiter>();
   readonly #failures: DueResponses<Failure>;
-  readonly #room: Room;
+  readonly #admission: ProposalAdmission;
   /** Requests held while there is no leader, or it transfers its leadership, and their size. */
   #leaderless: Held[] = [];
   #leaderlessBytes = 0;
@@ -165,7 +167,7 @@ export class Proposals {
     metrics: ServerMetrics;
     options: ProposalSizes & { readonly electionMs: number };
     timeouts: Pick<Timeouts, "reason">;
-    room: Room;
+    admission: ProposalAdmission;
     appliedIndex: () => number;
     wake: () => void;
   }) {
@@ -175,12 +177,11 @@ export class Proposals {
     this.#metrics = parts.metrics;
     this.#appliedIndex = parts.appliedIndex;
     this.#wake = parts.wake;
-    this.#maxRequestBytes = parts.options.maxRequestBytes;
     this.#uncommittedBytesMax = uncommittedBytesMax(parts.options);
     this.#timeoutMs = requestTimeoutMs(parts.options);
     this.#electionMs = parts.options.electionMs;
     this.#timeouts = parts.timeouts;
-    this.#room = parts.room;
+    this.#admission = parts.admission;
     this.#ids = new RequestIds(parts.memberId, parts.clock.wallMs());
     this.#failures = new DueResponses(parts.clock);
   }
@@ -212,8 +213,9 @@ export class Proposals {
     const { username, authRevision } = who;
     const sizeBytes = sizeOfProposal(high, low, field, end - start, username, authRevision);
     const mustWait = this.#mustWait(field, sizeBytes, bytes, start, end);
-    const refusal =
-      this.#refuse(field, sizeBytes, mustWait) ?? this.#room.refuseGrowth(field, bytes, start, end);
+    const refusal = this.#stopped
+      ? Errors.Stopped
+      : this.#admission.check(field, bytes, start, end, sizeBytes, mustWait);
     if (refusal !== null) {
       waiter.fail(refusal);
       return;
@@ -241,7 +243,7 @@ export class Proposals {
     end: number,
   ): boolean {
     const hasRoom =
-      this.#roomless.length === 0 && this.#room.has(this.#proposedBytes + sizeBytes, 0);
+      this.#roomless.length === 0 && this.#admission.hasRoom(this.#proposedBytes + sizeBytes, 0);
     return !hasRoom && costOf(field, bytes, start, end) > 0;
   }
 
@@ -256,14 +258,15 @@ export class Proposals {
       const waiter = this.#waiting.get(low);
       const waitedMs = nowMs - (waiter?.proposedAtMs ?? 0);
       const hasRoom =
-        this.#raft.lead !== 0n && this.#room.has(this.#proposedBytes + data.length, waitedMs);
+        this.#raft.lead !== 0n &&
+        this.#admission.hasRoom(this.#proposedBytes + data.length, waitedMs);
       if (!hasRoom && waitedMs < ROOM_WAIT_MAX_MS) break;
       this.#roomlessBytes -= data.length;
       if (waiter === undefined) continue;
       if (hasRoom) {
         this.#count(waiter, data.length);
         this.#proposeToRaft(data, low);
-      } else this.#room.refuse(() => this.#fail(low, Errors.NoSpace));
+      } else this.#admission.raiseNoSpace(() => this.#fail(low, Errors.NoSpace));
     }
     held.splice(0, count);
     if (held.length > 0 && !this.#stopped) {
@@ -283,20 +286,16 @@ export class Proposals {
     return waiter;
   }
 
-  #refuse(field: number, sizeBytes: number, mustWait: boolean): RpcError | null {
-    if (this.#stopped) return Errors.Stopped;
-    const backlog = this.#raft.commit - this.#appliedIndex();
-    const isBehind =
-      backlog > APPLY_BACKLOG_MAX && (!RELIEVING.has(field) || backlog > RELIEF_BACKLOG_MAX);
+  /** The number of entries that are committed but not applied. */
+  get applyBacklog(): number {
+    return this.#raft.commit - this.#appliedIndex();
+  }
+
+  /** Reports whether the queues can take an entry. `mustWait`: it would wait for a compaction. */
+  hasCapacity(entryBytes: number, mustWait: boolean): boolean {
     const heldBytes = this.#raft.uncommittedBytes + this.#roomlessBytes + this.#leaderlessBytes;
-    const isFull =
-      heldBytes + sizeBytes > this.#uncommittedBytesMax ||
-      (mustWait && this.#roomless.length >= HELD_MAX);
-    if (isBehind || isFull) {
-      this.#metrics.proposalsFailed.add();
-      return Errors.RequestTooManyRequests;
-    }
-    return sizeBytes > this.#maxRequestBytes ? Errors.RequestTooLarge : null;
+    if (heldBytes + entryBytes > this.#uncommittedBytesMax) return false;
+    return !mustWait || this.#roomless.length < HELD_MAX;
   }
 
   #proposeToRaft(data: Uint8Array, low: number): void {
@@ -347,7 +346,7 @@ export class Proposals {
     this.#metrics.requestSeconds.observe(outcome.field, outcome.error === null, seconds);
     if (outcome.shouldRaiseNoSpace) {
       // As with etcd, a script that lists the alarms next must find it, on any member.
-      this.#room.refuse(() => waiter.fail(Errors.NoSpace));
+      this.#admission.raiseNoSpace(() => waiter.fail(Errors.NoSpace));
       return;
     }
     try {
@@ -378,7 +377,7 @@ export class Proposals {
       const waiter = this.#waiting.get(low)!;
       if (waiter.proposedAtMs! > before) break;
       const isHeld = low === this.#leaderless[0]?.low;
-      const error = isHeld ? neverProposed : this.timeoutReason(waiter.proposedAtMs!);
+      const error = isHeld ? neverProposed : this.#timeouts.reason(waiter.proposedAtMs!);
       if (isHeld) this.#leaderlessBytes -= this.#leaderless.shift()!.data.length;
       this.#take(low);
       failures.push({ waiter, error });
@@ -392,11 +391,6 @@ export class Proposals {
     }
     this.#metrics.proposalsFailed.add(failures.length);
     this.#failures.add(failures, ({ waiter, error }) => waiter.fail(error));
-  }
-
-  /** Returns the error for a request that began at `sinceMs` and has timed out. */
-  timeoutReason(sinceMs: number): RpcError {
-    return this.#timeouts.reason(sinceMs);
   }
 
   stop(): void {

@@ -18,7 +18,7 @@ test("the reads of a later slice wait for the end of a half applied entry", () =
     ...{ clock, state, log: silentLogger, options: { electionMs: 1000 }, wake() {} },
     metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
     raft: {
-      ...{ isOnlyVoterAndLeader: false, commit: 5, term: 1, termAt: () => 1 },
+      ...{ isOnlyVoterAndLeader: false, lead: 1n, commit: 5, term: 1, termAt: () => 1 },
       readIndex: (bytes) => (context = bytes),
     },
   });
@@ -55,7 +55,14 @@ test("a slow ReadIndex is logged with etcd's text", () => {
     options: { electionMs: 1000 },
     wake() {},
     metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
-    raft: { isOnlyVoterAndLeader: false, commit: 5, term: 1, termAt: () => 1, readIndex() {} },
+    raft: {
+      isOnlyVoterAndLeader: false,
+      lead: 1n,
+      commit: 5,
+      term: 1,
+      termAt: () => 1,
+      readIndex() {},
+    },
   });
   reads.wait({ ready() {}, fail() {} });
   reads.begin();

@@ -26,6 +26,14 @@ export interface ReadWaiter {
   fail(error: RpcError): void;
 }
 
+/** The barrier of a linearizable read. See `Reads` for each member. */
+export interface ReadBarrier {
+  readonly isReady: boolean;
+  readonly mayBeStale: boolean;
+  confirm(waiter: ReadWaiter): boolean;
+  wait(waiter: ReadWaiter): void;
+}
+
 interface Round {
   readonly startedAtMs: number;
   readonly waiters: ReadWaiter[];
@@ -39,9 +47,12 @@ interface Round {
 /** Time before raft is asked again (etcd: readIndexRetryTime). */
 const RETRY_MS = 500;
 
-type Consensus = Pick<Raft, "isOnlyVoterAndLeader" | "commit" | "term" | "termAt" | "readIndex">;
+type Consensus = Pick<
+  Raft,
+  "lead" | "isOnlyVoterAndLeader" | "commit" | "term" | "termAt" | "readIndex"
+>;
 
-export class Reads {
+export class Reads implements ReadBarrier {
   readonly #clock: Clock;
   readonly #log: Logger;
   readonly #raft: Consensus;
@@ -83,6 +94,14 @@ export class Reads {
   /** True if a linearizable read may be served right now. */
   get isReady(): boolean {
     return this.#confirmsItself && this.#state.readableIndex >= this.#raft.commit;
+  }
+
+  /**
+   * True if the local state may lag behind the cluster's and `wait` can catch up, which requires a
+   * leader. A permission check that fails in this state must be repeated after catching up.
+   */
+  get mayBeStale(): boolean {
+    return !this.isReady && this.#raft.lead !== 0n;
   }
 
   /**

@@ -33,7 +33,7 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { readMetas } from "../../storage/bolt/meta.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { askPeer, plainText } from "../cluster/ask-peer.ts";
+import { askPeer, plainText } from "../ask-peer.ts";
 import { savedIndexPath } from "./index-saver.ts";
 
 const INDEX_PATH = "/quorate/index";

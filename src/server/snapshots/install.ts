@@ -31,11 +31,11 @@ import { wasLastAppliedByQuorate } from "../../storage/schema.ts";
 import { contentsOf, openStoreSteps, type Store } from "../../storage/store.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
 import type { Snapshot } from "../../wire/generated/messages/raft.ts";
-import { correctMembers } from "../bootstrap/logged-members.ts";
 import { type MemberOptions, READ_AT_START_BYTES } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import { discardSavedIndex, findSavedIndex, savedIndexPath } from "./index-saver.ts";
 import type { LogSnapshots } from "./log-snapshots.ts";
+import { correctMembers } from "./logged-members.ts";
 
 /** Records read per step: about half a millisecond. */
 const STEP_RECORDS = 250;

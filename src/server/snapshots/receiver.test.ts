@@ -24,7 +24,7 @@ function transfer() {
   const receiver = new SnapshotReceiver({
     ...{ clock, disk, network, dataDir, log, memberId: 1n, raft: { commit: 0 } },
     metrics: new ServerMetrics(),
-    install: () => ({ indexArrived: () => {}, transferEnded: () => {} }),
+    install: { indexArrived: () => {}, transferEnded: () => {} },
     step: () => assert.fail("raft got the snapshot"),
   });
   const message = { snapshot: { metadata: { index: 9 } }, context: new Uint8Array(16) } as Message;

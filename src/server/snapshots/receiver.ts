@@ -31,7 +31,7 @@ interface SnapshotReceiverParts extends FetchParts {
   readonly log: Logger;
   readonly metrics: ServerMetrics;
   readonly raft: Pick<Raft, "commit">;
-  readonly install: () => Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
+  readonly install: Pick<SnapshotInstall, "indexArrived" | "transferEnded">;
   /** Passes the message to raft, or to the repair that asked for it. */
   readonly step: (message: Message) => void;
 }
@@ -125,7 +125,7 @@ class FileSink implements SnapshotSink {
     disk.remove(this.#path);
     this.#file = disk.open(this.#path, { mode: "create" });
     this.#indexFetch = new IndexFetch(parts, this.#source, (number) =>
-      parts.install().indexArrived(number),
+      parts.install.indexArrived(number),
     );
   }
 
@@ -316,7 +316,7 @@ class FileSink implements SnapshotSink {
   #putInPlace(done: Done, refuse: (error: Error) => void): void {
     const { disk, dataDir, log, step } = this.#parts;
     const path = dataDir.receivedDatabasePath(this.#index);
-    this.#parts.install().transferEnded();
+    this.#parts.install.transferEnded();
     try {
       disk.rename(this.#path, path);
       disk.syncDirectory(dataDir.snapDirectory, (error) => {
@@ -335,7 +335,7 @@ class FileSink implements SnapshotSink {
 
   #discard(): void {
     this.#indexFetch.stop();
-    this.#parts.install().transferEnded();
+    this.#parts.install.transferEnded();
     this.#whenSynced(() => {
       try {
         this.#file.close();

@@ -18,7 +18,7 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { encodeV2Store } from "../../storage/snapshot/v2-store.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { plainText } from "../cluster/ask-peer.ts";
+import { plainText } from "../ask-peer.ts";
 import { Offer, parseFetch, TRANSFER_SECRET_BYTES } from "./fetched-pieces.ts";
 import type { IndexSaver } from "./index-saver.ts";
 

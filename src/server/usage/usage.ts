@@ -1,11 +1,10 @@
 // The tree of prefixes, each with sums over everything below it, as `etcdctl du` shows it.
 
 import { Heap } from "../../base/heap.ts";
-import { humanSize } from "../../base/human-size.ts";
+import { humanSize, percent } from "../../base/human-size.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/prefix-tree.ts";
 import type { SpaceUsage } from "../../state/accounting/space-usage.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
-import { percent } from "../maintenance/policy.ts";
 
 /** How many prefixes a warning names. */
 const FULLEST_COUNT = 3;

@@ -41,6 +41,11 @@ interface WatchableStoreDeps {
   readonly fragmentBytes: number;
   /** Called when there is work for `continueDelivery` or `step`. */
   readonly onWork: () => void;
+  /**
+   * Called with the next revision of an unsynced watcher that is removed, because its client is
+   * likely to reconnect and resume from that revision.
+   */
+  readonly onUnsyncedRemoved?: (nextRevision: number) => void;
 }
 
 export class WatchableStore {
@@ -48,11 +53,6 @@ export class WatchableStore {
   /** Streams that are closed but still have watchers. */
   readonly #closed = new Set<WatchStream>();
   readonly limits: WatchLimits;
-  /**
-   * Called with the next revision of an unsynced watcher that is removed, because its client is
-   * likely to reconnect and resume from that revision.
-   */
-  onUnsyncedRemoved: (nextRevision: number) => void = () => {};
   readonly #deps: WatchableStoreDeps;
   readonly #mvcc: Mvcc;
   readonly #sender: EventSender;
@@ -338,7 +338,7 @@ export class WatchableStore {
       this.#synced.remove(watcher);
       return;
     }
-    this.onUnsyncedRemoved(watcher.nextRevision);
+    this.#deps.onUnsyncedRemoved?.(watcher.nextRevision);
     this.#removeUnsynced(watcher);
   }
 

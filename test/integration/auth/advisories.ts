@@ -3,8 +3,8 @@
 // would prove nothing.
 
 import assert from "node:assert/strict";
-import { METHOD_RIGHTS, type Right } from "../../../src/api/auth/method-rights.ts";
 import type { Logger } from "../../../src/base/log.ts";
+import { METHOD_RIGHTS, type Right } from "../../../src/server/admission/method-rights.ts";
 import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
@@ -67,7 +67,7 @@ export const advisories: readonly Advisory[] = [
       assert.equal(guarded.refusal("", Paths.Cluster.MemberList), "etcdserver: user name is empty");
       // The same request over the peer port.
       let status = 0;
-      guarded.served.member.duties.answer(
+      guarded.served.member.peerRequests.handle(
         { method: "POST", path: "/members/promote/1" },
         (response) => {
           status = response.status;
@@ -159,7 +159,7 @@ export const advisories: readonly Advisory[] = [
       const large = put("a", { value: new Uint8Array(quotaBackendBytes) });
       assert.match(txn(guarded, "ann", large), /database space exceeded$/);
       assert.match(txn(guarded, "ann", { requestTxn: { failure: [large] } }), /space exceeded$/);
-      assert.equal(guarded.served.member.revision, 1);
+      assert.equal(guarded.served.member.status.revision, 1);
     },
     mistakes: {
       "what is nested costs nothing": () =>

@@ -193,8 +193,8 @@ test("an administrator with a certificate learns that only the leader can promot
     return call.error!.message;
   };
   assert.equal(promote(), "etcdserver: member not found");
-  const status = member.raftStatus();
-  t.mock.method(member, "raftStatus", () => ({ ...status, lead: 1n }));
+  const status = member.status.raftStatus();
+  t.mock.method(member.status, "raftStatus", () => ({ ...status, lead: 1n }));
   assert.equal(promote(), "etcdserver: not leader");
 });
 
@@ -286,8 +286,8 @@ test("what a stream sends while its user is checked is charged to it", () => {
   const guarded = new GuardedMember();
   const { served } = guarded;
   const waiters: { ready(): void }[] = [];
-  Object.defineProperty(served.member, "isReadReady", { get: () => false });
-  served.member.awaitRead = (waiter) => void waiters.push(waiter);
+  Object.defineProperty(served.member.reads, "isReady", { get: () => false });
+  served.member.reads.wait = (waiter) => void waiters.push(waiter);
   const call = new FakeStream(() => {}, guarded.metadata("ann"));
   const stream = served.open(Watch.Watch, call);
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
@@ -304,8 +304,8 @@ test("a burst of watch requests waits while the user of the stream is checked", 
   const guarded = new GuardedMember();
   const { served } = guarded;
   const waiters: { ready(): void }[] = [];
-  Object.defineProperty(served.member, "isReadReady", { get: () => false });
-  served.member.awaitRead = (waiter) => void waiters.push(waiter);
+  Object.defineProperty(served.member.reads, "isReady", { get: () => false });
+  served.member.reads.wait = (waiter) => void waiters.push(waiter);
   let responses = 0;
   const call = new FakeStream(() => void responses++, guarded.metadata("ann"));
   const stream = served.open(Watch.Watch, call);

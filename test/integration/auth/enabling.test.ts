@@ -85,7 +85,7 @@ test("no acknowledged write is lost while authentication is enabled", () => {
   // A follower may not have applied yet what another member has acknowledged.
   const { member } = cluster.nodes[0]!;
   const acknowledgedIndex = cluster.oracle.index;
-  assert.ok(cluster.runUntil(() => member!.appliedIndex >= acknowledgedIndex, LIMIT_MS));
+  assert.ok(cluster.runUntil(() => member!.status.appliedIndex >= acknowledgedIndex, LIMIT_MS));
   for (const { accepted } of [...users, ...anonymous]) {
     assert.ok(accepted.length > 0);
     for (const key of accepted) assert.notEqual(member!.mvcc.index.findText(key), -1, key);

@@ -5,7 +5,7 @@ import { closeSync, openSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../../../src/client/rpc/client.ts";
-import { memberIdOf } from "../../../src/server/bootstrap/identity.ts";
+import { memberIdOf } from "../../../src/server/cluster/identity.ts";
 import { BARE_ENVIRONMENT } from "../../support/member-process.ts";
 import { freePort } from "../../support/ports.ts";
 import { within } from "../../support/until.ts";

@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { hashOf } from "../../model/hash-of.ts";
 import { autoMaintenanceOptions } from "../../simulation/member-options.ts";
 import { SmallCluster } from "../../simulation/small-cluster.ts";
@@ -21,7 +21,7 @@ function fill(
   values: Map<string, string>,
   at: number,
 ): void {
-  for (let i = 0; !member.care.self.isActing; i++) {
+  for (let i = 0; !member.maintenance.auto.isActing; i++) {
     assert.ok(i < 10_000, "pressure makes it act");
     const key = `k${i % 40}`;
     const value = `${at}.${i} `.padEnd(600, "v");
@@ -47,7 +47,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
     const { inflight, compacting } = stateOf(member);
     const what = `${inflight ? "defragment" : ""}${compacting ? "compact" : ""}`;
     caught.set(what, (caught.get(what) ?? 0) + 1);
-    const { revision, appliedIndex } = member;
+    const { revision, appliedIndex } = member.status;
     const expected = hashOf(member.state, revision).hash;
     // Only the process that compacted to a revision knows the hash of that revision.
     const isHashed = member.mvcc.compactRevision < revision;
@@ -60,7 +60,7 @@ test(`${ROUNDS} crashes during auto-maintenance leave valid pages and equal hash
       [],
     );
     // The compaction is a log entry too, and determines which revisions are hashed.
-    assert.ok(cluster.world.runUntil(() => member.appliedIndex >= appliedIndex, LIMIT_MS));
+    assert.ok(cluster.world.runUntil(() => member.status.appliedIndex >= appliedIndex, LIMIT_MS));
     const { hash } = hashOf(member.state, revision);
     assert.ok(!isHashed || hash === expected, `round ${round}: equal HashKV`);
     let problems: string[] | undefined;

@@ -4,7 +4,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { encodeCompactionRequest } from "../../../src/wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../../../src/wire/internal-raft-request.ts";
@@ -57,8 +57,8 @@ test("if the leader fails during an action, the next leader continues auto-maint
   let caught = 0;
   for (let round = 0; round < 6; round++) {
     const leader = awaitLeader(cluster);
-    for (let i = 0; !leader.care.self.isActing && i < 5000; i++) fill(cluster, leader, 1);
-    if (leader.care.self.isActing) caught++;
+    for (let i = 0; !leader.maintenance.auto.isActing && i < 5000; i++) fill(cluster, leader, 1);
+    if (leader.maintenance.auto.isActing) caught++;
     const at = cluster.numberOf(leader);
     cluster.crash(at);
     const next = awaitLeader(cluster);
@@ -72,7 +72,7 @@ test("if the leader fails during an action, the next leader continues auto-maint
   cluster.world.runFor(HOUR_MS);
   assert.deepEqual(cluster.failures, []);
   assertCared(cluster);
-  const { revision } = awaitLeader(cluster);
+  const { revision } = awaitLeader(cluster).status;
   const hashes = cluster.running.map(({ state }) => hashOf(state, revision));
   for (const hash of hashes) assert.deepEqual(hash, hashes[0]);
 });
@@ -106,12 +106,12 @@ test("auto-maintenance and an operator's cron job do not disturb each other", ()
       fill(cluster, member, 150);
       cluster.world.runFor(HOUR_MS / 4);
     }
-    const body = encodeCompactionRequest({ revision: member.revision });
+    const body = encodeCompactionRequest({ revision: member.status.revision });
     const note = (error: { message: string } | null): void => {
       results.push(error?.message ?? "done");
     };
     const waiter = { fail: note, settle: note.bind(null, null) };
-    member.propose(RequestField.Compaction, body, 0, body.length, waiter);
+    member.proposals.propose(RequestField.Compaction, body, 0, body.length, waiter);
     member.backend.defragment(note);
     // Keep writing while both are in progress.
     fill(cluster, member, 300);
@@ -119,7 +119,7 @@ test("auto-maintenance and an operator's cron job do not disturb each other", ()
   cluster.world.runFor(HOUR_MS);
   assert.ok(results.length === 48 && results.every((result) => result === "done"), `${results}`);
   assert.deepEqual(cluster.failures, []);
-  const failed = member.care.self.events.filter(({ result }) => result.startsWith("failed"));
+  const failed = member.maintenance.auto.events.filter(({ result }) => result.startsWith("failed"));
   assert.deepEqual(failed, []);
   assert.ok(actionsOf(member, "compact") >= 1);
   assertCared(cluster);
@@ -128,7 +128,7 @@ test("auto-maintenance and an operator's cron job do not disturb each other", ()
 /** Opens a watcher for all keys whose client has stopped reading. */
 function stalledWatcher(member: Member) {
   const watcher = {
-    heldFrom: member.revision + 1,
+    heldFrom: member.status.revision + 1,
     responses: 0,
     isCancelled: false,
     /** The client reads again. */
@@ -169,7 +169,7 @@ test("a watcher that blocks compaction for days is reported, and gets all its ev
     cluster.world.runFor(HOUR_MS);
   }
   cluster.world.runFor(3 * DAY_MS);
-  const warnings = member.care.self.events.filter(({ action }) => action === "warn");
+  const warnings = member.maintenance.auto.events.filter(({ action }) => action === "warn");
   const wanted = new RegExp(`a watcher holds history from revision ${watcher.heldFrom} on`);
   assert.ok(
     warnings.length >= 3 && warnings.every(({ reason }) => wanted.test(reason)),
@@ -214,9 +214,9 @@ test("if live data exceed the quota, puts are refused and a warning names the la
   cluster.put(again, "/big/more", "v");
   assert.ok(cluster.awaitResponses());
   assert.match(cluster.failures.at(-1)!, /database space exceeded/);
-  assert.ok(cluster.world.runUntil(() => again.care.self.events.length > 0, LIMIT_MS));
+  assert.ok(cluster.world.runUntil(() => again.maintenance.auto.events.length > 0, LIMIT_MS));
   cluster.world.runFor(HOUR_MS);
-  const warnings = again.care.self.events.filter(({ action }) => action === "warn");
+  const warnings = again.maintenance.auto.events.filter(({ action }) => action === "warn");
   assert.ok(warnings.length > 0);
   for (const { reason } of warnings) {
     assert.match(reason, /by live data, which no compaction helps: \/big\/ \(.*, \/small\/ \(/);

@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { RangeResult, range } from "../../../src/state/range/range.ts";
 import { encodeRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import { RangeView, readRange } from "../../../src/wire/kv-requests.ts";
@@ -69,7 +69,7 @@ test("at 80 % of the quota, a revision stays readable on every member for five m
   const cluster = startedCluster(41, 3);
   cluster.world.runFor(6 * MINUTE_MS);
   fillTo(cluster, 0.6);
-  const named = cluster.running.map((member) => ({ member, revision: member.revision }));
+  const named = cluster.running.map((member) => ({ member, revision: member.status.revision }));
   fillTo(cluster, 0.8);
   for (let minute = 0; minute < 4; minute++) {
     cluster.world.runFor(MINUTE_MS);
@@ -93,7 +93,7 @@ test("a lagging watcher whose client reconnects continues where it was", () => {
   const cluster = startedCluster(42, 1);
   const [member] = cluster.running;
   const { state, sink } = watchFrom(member!, 0);
-  const next = member!.revision + 1;
+  const next = member!.status.revision + 1;
   // The client stops reading for a long time, then its connection breaks.
   sink.queuedBytes = 1e9;
   fillTo(cluster, 0.8);
@@ -110,14 +110,14 @@ test("a lagging watcher whose client reconnects continues where it was", () => {
 test("when writes would soon be refused, recent history is compacted, the oldest first", () => {
   const cluster = startedCluster(43, 3);
   cluster.world.runFor(6 * MINUTE_MS);
-  const first = cluster.leader!.revision;
+  const first = cluster.leader!.status.revision;
   fillTo(cluster, 0.85);
   assert.equal(cluster.leader!.mvcc.compactRevision, -1);
   for (let i = 0; i < 5000; i++) {
     cluster.put(cluster.leader!, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));
     if (i % 10 !== 9) continue;
     cluster.world.runFor(100);
-    const { revision } = cluster.leader!;
+    const { revision } = cluster.leader!.status;
     cluster.world.runFor(1000);
     for (const member of cluster.running) assert.equal(errorOfPage(member, revision), undefined);
   }
@@ -134,7 +134,7 @@ test("during a flood every member stays below three quarters of the quota, with 
   for (let i = 0; i < 3000; i++) {
     cluster.put(cluster.leader!, `/jobs/k${i % 10}`, `${i} `.padEnd(VALUE_BYTES, "v"));
     cluster.world.runFor(100);
-    named.push(cluster.leader!.revision);
+    named.push(cluster.leader!.status.revision);
     for (const member of cluster.running) {
       assert.ok(usageOf(member) < 0.75, `${usageOf(member)} of the quota after ${i} puts`);
       assert.equal(errorOfPage(member, named.at(-200) ?? 0), undefined, "20 seconds stay");

@@ -15,7 +15,9 @@ function assertCared(story: Story): void {
   assert.deepEqual(story.errors, [], "no write was refused");
   for (const member of story.cluster.running) {
     assert.equal(member.state.alarms.isActive(AlarmType.NOSPACE), false);
-    const failed = member.care.self.events.filter(({ result }) => result.startsWith("failed"));
+    const failed = member.maintenance.auto.events.filter(({ result }) =>
+      result.startsWith("failed"),
+    );
     assert.deepEqual(failed, []);
   }
 }
@@ -47,14 +49,14 @@ test("without auto-maintenance, the same loads fill the quota", () => {
   const story = new Story(3, 1, { autoMaintenance: "off" });
   for (let day = 0; day < DAYS && story.errors.length === 0; day++) story.day(40);
   assert.match(story.errors[0] ?? "", /database space exceeded/);
-  assert.deepEqual(story.cluster.running[0]!.care.self.events, []);
+  assert.deepEqual(story.cluster.running[0]!.maintenance.auto.events, []);
 });
 
 test("observe mode reports and does nothing", () => {
   const story = new Story(4, 1, { autoMaintenance: "observe" });
   for (let day = 0; day < 4; day++) story.day(40);
   const [member] = story.cluster.running;
-  const { events } = member!.care.self;
+  const { events } = member!.maintenance.auto;
   assert.ok(events.some(({ action, result }) => action === "compact" && result === "observed"));
   assert.ok(events.every(({ result }) => result === "observed" || result === "logged"));
   assert.equal(member!.mvcc.compactRevision, -1);

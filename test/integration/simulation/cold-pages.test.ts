@@ -115,7 +115,7 @@ class Bench {
     return events.map((one) => `${summary(one.kv)} after ${summary(one.prevKv)}`);
   }
 
-  compact(revision = this.served.member.revision): number {
+  compact(revision = this.served.member.status.revision): number {
     return this.ask(Paths.KV.Compact, txn.encodeCompactionRequest({ revision, physical: true }));
   }
 }

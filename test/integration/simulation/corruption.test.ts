@@ -5,7 +5,7 @@ import { test } from "node:test";
 import { HealthChecks } from "../../../src/api/http/health-checks.ts";
 import { CorruptionError } from "../../../src/base/corruption-error.ts";
 import { silentLogger } from "../../../src/base/log.ts";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { FREELIST_ABSENT, readMetas } from "../../../src/storage/bolt/meta.ts";
 import { DataDir } from "../../../src/storage/data-dir.ts";
@@ -42,7 +42,7 @@ const followerOf = (cluster: SmallCluster): number =>
 function assertRepaired(cluster: SmallCluster, at: number): void {
   const isRepaired = (): boolean =>
     diskOf(cluster, at).exists(`${DATABASE}.corrupted`) &&
-    !cluster.member(at).isQuarantined &&
+    !cluster.member(at).status.isQuarantined &&
     cluster.member(at).scrubber.lastCompletedMs > 0;
   assert.ok(cluster.until(isRepaired), "the member is repaired");
   assert.ok(cluster.awaitReady());
@@ -51,7 +51,7 @@ function assertRepaired(cluster: SmallCluster, at: number): void {
   assert.deepEqual(cluster.failures, []);
   assert.equal(cluster.read(cluster.member(at), "key100"), valueFor(100));
   assert.equal(new Set(cluster.running.map(({ state }) => hashOf(state, 0).hash)).size, 1);
-  assert.deepEqual(cluster.leader!.alarms, []);
+  assert.deepEqual(cluster.leader!.status.alarms, []);
 }
 
 const DAMAGE: Record<string, (disk: SimDisk) => void> = {
@@ -86,13 +86,13 @@ test("a leader that finds corruption in a periodic scrub hands over, and no writ
   const at = cluster.numberOf(leader);
   const other = cluster.member(followerOf(cluster));
   flipBitIn(diskOf(cluster, at), TARGET, 1001);
-  assert.ok(cluster.until(() => leader.isQuarantined));
-  const { term } = leader;
+  assert.ok(cluster.until(() => leader.status.isQuarantined));
+  const { term } = leader.status;
   const beganMs = cluster.world.nowMs;
   cluster.put(other, "during", "handover");
   assert.ok(cluster.awaitResponses());
   assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
-  assert.equal(other.term, term + 1);
+  assert.equal(other.status.term, term + 1);
   assertRepaired(cluster, at);
 });
 
@@ -101,7 +101,7 @@ test("a read of a corrupted value fails instead of returning it", () => {
   const at = followerOf(cluster);
   flipBitIn(diskOf(cluster, at), TARGET, 1001);
   assert.throws(() => cluster.read(cluster.member(at), "key100"), CorruptionError);
-  assert.ok(cluster.member(at).isQuarantined);
+  assert.ok(cluster.member(at).status.isQuarantined);
   assertRepaired(cluster, at);
 });
 
@@ -167,7 +167,7 @@ test("a quarantined member votes and stores entries, but never leads", () => {
     assert.ok(cluster.awaitResponses());
   }
   assert.deepEqual(cluster.failures, []);
-  assert.ok(cluster.member(at).isQuarantined);
+  assert.ok(cluster.member(at).status.isQuarantined);
   allowRepair();
   assertRepaired(cluster, at);
 });
@@ -182,7 +182,7 @@ test("a leader that stops does not hand over to a quarantined member", () => {
   cluster.world.runFor(10_000);
   cluster.start(healthy).backend.snapshot = (_, failed) => failed(new Error("not now"));
   cluster.world.runFor(15_000);
-  assert.ok(cluster.member(at).isQuarantined);
+  assert.ok(cluster.member(at).status.isQuarantined);
   const beganMs = cluster.world.nowMs;
   cluster.stop(cluster.numberOf(leader));
   assert.ok(cluster.world.nowMs - beganMs < leader.options.electionMs);
@@ -192,7 +192,7 @@ test("a leader that stops does not hand over to a quarantined member", () => {
 test("the quarantine survives a power failure", () => {
   const { cluster, at, allowRepair } = withQuarantined();
   cluster.crash(at);
-  assert.ok(cluster.start(at).isQuarantined);
+  assert.ok(cluster.start(at).status.isQuarantined);
   allowRepair();
   assertRepaired(cluster, at);
 });
@@ -201,7 +201,7 @@ test("--force-new-cluster is rejected on a quarantined member, which stays repai
   const { cluster, at, allowRepair } = withQuarantined();
   cluster.stop(at);
   await assert.rejects(force(cluster, at), /quarantined/);
-  assert.ok(cluster.start(at).isQuarantined);
+  assert.ok(cluster.start(at).status.isQuarantined);
   allowRepair();
   assertRepaired(cluster, at);
 });

@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { AutoCompaction } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
 import { Errors } from "../../../src/wire/errors.ts";
@@ -170,9 +170,9 @@ test("a put that finds no space when it is applied fails only after the alarm is
   const follower = cluster.running.find((member) => member !== cluster.leader)!;
   const request = encodePutRequest({ key: Buffer.from("key"), value: new Uint8Array(200_000) });
   const seen: unknown[] = [];
-  const note = (error: unknown): void => void seen.push(error, follower.alarms.length > 0);
+  const note = (error: unknown): void => void seen.push(error, follower.status.alarms.length > 0);
   const waiter = { settle: ({ error }: ApplyOutcome) => note(error), fail: note };
-  follower.propose(RequestField.Put, request, 0, request.length, waiter);
+  follower.proposals.propose(RequestField.Put, request, 0, request.length, waiter);
   assert.ok(cluster.until(() => seen.length > 0));
   assert.deepEqual(seen, [Errors.NoSpace, true]);
 });

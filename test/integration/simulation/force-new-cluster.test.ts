@@ -54,7 +54,7 @@ test("an uncommitted removal of the remaining member is dropped", async () => {
   cluster.put(leader, "k", "v");
   assert.ok(cluster.awaitResponses());
   cluster.world.network.isolate(BigInt(at));
-  leader.duties.membership.remove(leader.id, () => {});
+  leader.membership.remove(leader.id, () => {});
   cluster.world.runFor(500);
   for (const one of [1, 2, 3]) cluster.kill(one);
   await assertGoesOnAlone(cluster, at);
@@ -78,9 +78,9 @@ test("a log that is older than its database is refused and not changed", async (
 
 /** Adds a member to the cluster of member 1, and starts it as member 2. */
 function join(cluster: SmallCluster, isLearner: boolean): void {
-  const { duties, members, clusterId } = cluster.member(1);
+  const { membership, members, clusterId } = cluster.member(1);
   let memberId = 0n;
-  duties.membership.add([urlOf(2n)], isLearner, (_, added) => {
+  membership.add([urlOf(2n)], isLearner, (_, added) => {
     memberId = added.id;
   });
   assert.ok(cluster.until(() => memberId !== 0n));
@@ -103,7 +103,7 @@ test("a member that was killed while it installed its first database goes on alo
     cluster.world.machine(2n).clock.turnMs = 10;
     assert.ok(cluster.until(() => cluster.snapshotsOf(joined).length > 0));
     cluster.world.runFor(seed * 20);
-    if (joined.revision < 200) interruptedCount++;
+    if (joined.status.revision < 200) interruptedCount++;
     cluster.kill(1);
     cluster.kill(2);
     await assertGoesOnAlone(cluster, 2);
@@ -132,7 +132,7 @@ test("a restored member of three, of which the others never come, can go on alon
   restoreMember(cluster.world, machine, backupOf(20), cluster.optionsOf(1));
   const waiting = cluster.start(1);
   cluster.world.runFor(5000);
-  assert.equal(waiting.raftStatus().role, "follower");
+  assert.equal(waiting.status.raftStatus().role, "follower");
   cluster.stop(1);
   await force(cluster, 1);
   const member = cluster.start(1);
@@ -146,9 +146,9 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   cluster.world.runFor(6000);
   cluster.kill(1);
   assert.ok(cluster.until(() => cluster.leader !== undefined));
-  const { duties, members, clusterId } = cluster.leader!;
+  const { membership, members, clusterId } = cluster.leader!;
   let memberId = 0n;
-  duties.membership.add([urlOf(4n)], false, (_, added) => {
+  membership.add([urlOf(4n)], false, (_, added) => {
     memberId = added.id;
   });
   assert.ok(cluster.until(() => memberId !== 0n));
@@ -163,15 +163,15 @@ test("a forced cluster rejects an old member that joined while the survivor was 
   assert.ok(cluster.awaitReady());
   cluster.put(survivor, "k", "new");
   assert.ok(cluster.awaitResponses());
-  const { term } = survivor.raftStatus();
+  const { term } = survivor.status.raftStatus();
   // The old side elects a leader with a higher term. The survivor has not removed m4, because it
   // never knew of it.
   cluster.world.network.isolate(1n);
   for (const at of [2, 3, 4]) cluster.start(at);
-  for (let election = 0; cluster.member(4).raftStatus().role !== "leader"; election++) {
+  for (let election = 0; cluster.member(4).status.raftStatus().role !== "leader"; election++) {
     assert.ok(election < 20, "m4 never became the leader");
     assert.ok(cluster.awaitReady());
-    const leader = [2, 3].find((at) => cluster.member(at).raftStatus().role === "leader");
+    const leader = [2, 3].find((at) => cluster.member(at).status.raftStatus().role === "leader");
     if (leader !== undefined) {
       cluster.kill(leader);
       cluster.start(leader);
@@ -179,6 +179,6 @@ test("a forced cluster rejects an old member that joined while the survivor was 
     cluster.world.runFor(5000);
   }
   cluster.world.network.heal();
-  cluster.world.runUntil(() => survivor.raftStatus().term !== term, 10_000);
-  assert.deepEqual([survivor.raftStatus().term, cluster.read(survivor, "k")], [term, "new"]);
+  cluster.world.runUntil(() => survivor.status.raftStatus().term !== term, 10_000);
+  assert.deepEqual([survivor.status.raftStatus().term, cluster.read(survivor, "k")], [term, "new"]);
 });

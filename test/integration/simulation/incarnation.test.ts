@@ -68,18 +68,18 @@ for (const [isRestored, title] of [
 
 test("restored members do not contact an old one with another ID, which could stop them", () => {
   const cluster = SmallCluster.started(4, 3, { strictReconfigCheck: false });
-  const { duties, members, clusterId } = cluster.member(2);
+  const { membership, members, clusterId } = cluster.member(2);
   for (const at of [3, 1]) {
     const { id } = cluster.member(at);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
-    duties.membership.remove(id, () => {});
+    membership.remove(id, () => {});
     cluster.world.runFor(5000);
     assert.ok(members.isRemoved(id));
     cluster.kill(at);
   }
   // m3's URL now belongs to a member with another ID than a restore gives it.
   let memberId = 0n;
-  duties.membership.add([urlOf(3n)], false, (_, added) => {
+  membership.add([urlOf(3n)], false, (_, added) => {
     memberId = added.id;
   });
   assert.ok(cluster.until(() => memberId !== 0n));

@@ -4,8 +4,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Api } from "../../../src/api/api.ts";
 import { silentLogger } from "../../../src/base/log.ts";
-import { plainText } from "../../../src/server/cluster/ask-peer.ts";
-import type { Member } from "../../../src/server/member.ts";
+import { plainText } from "../../../src/server/ask-peer.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import {
   encodeAuthRoleAddRequest,
   encodeAuthUserAddRequest,
@@ -203,7 +203,7 @@ test("rejected watch requests on one stream share their catch-up with the leader
     ],
     [RequestField.AuthEnable, new Uint8Array(0)],
   ] as const) {
-    leader.propose(field, body, 0, body.length, { settle() {}, fail: assert.ifError });
+    leader.proposals.propose(field, body, 0, body.length, { settle() {}, fail: assert.ifError });
   }
   assert.ok(cluster.until(() => follower.auth.isEnabled));
   let rejectedCount = 0;

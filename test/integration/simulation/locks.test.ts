@@ -5,7 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Api } from "../../../src/api/api.ts";
 import { silentLogger } from "../../../src/base/log.ts";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { encodeDeleteRangeRequest } from "../../../src/wire/generated/messages/rpc-kv.ts";
 import {
   decodeLeaseKeepAliveResponse,
@@ -131,7 +131,7 @@ for (const [name, { path, request, keyIn }] of Object.entries(KINDS)) {
       cluster.grant(leader, 3n, 600);
       assert.ok(cluster.awaitResponses());
       const early = ask(started, follower, path, request(2n));
-      assert.ok(cluster.until(() => leader.revision > 1));
+      assert.ok(cluster.until(() => leader.status.revision > 1));
       assert.equal(early.length, 0);
       pause(started, follower, SHORT_PAUSE_MS);
       fill(started);

@@ -6,7 +6,8 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
 import type { World } from "../../../src/io/io.ts";
-import { Member } from "../../../src/server/member.ts";
+import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import {
   encodeDeleteRangeRequest,
@@ -31,7 +32,7 @@ const options = (different: Partial<MemberOptions> = {}): MemberOptions =>
 
 function begin(world: SimWorld, io: World, given: MemberOptions): Member {
   let isReady = false;
-  const member = new Member({
+  const member = createMember({
     world: io,
     log: silentLogger,
     options: given,
@@ -49,7 +50,7 @@ function begin(world: SimWorld, io: World, given: MemberOptions): Member {
 /** Proposes a request and waits for the outcome. */
 function ask(world: SimWorld, member: Member, field: number, body: Uint8Array): void {
   let isDone = false;
-  member.propose(field, body, 0, body.length, {
+  member.proposals.propose(field, body, 0, body.length, {
     settle: () => {
       isDone = true;
     },
@@ -88,8 +89,8 @@ function settled(world: SimWorld, member: Member): void {
 
 /** Summarizes the store in one line. */
 function fingerprint(member: Member): string {
-  const hash = hashOf(member.state, member.revision);
-  return `${member.revision} ${hash.compactRevision} ${hash.hash} ${member.mvcc.index.liveCount}`;
+  const hash = hashOf(member.state, member.status.revision);
+  return `${member.status.revision} ${hash.compactRevision} ${hash.hash} ${member.mvcc.index.liveCount}`;
 }
 
 function perform(world: SimWorld, member: Member, work: Work): void {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { silentLogger } from "../../../src/base/log.ts";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { AlarmType } from "../../../src/wire/generated/messages/rpc-maintenance.ts";
 import { backupOf, restoreMember } from "../../simulation/restoring.ts";
 import { SimRandom } from "../../simulation/sim-random.ts";
@@ -53,7 +53,7 @@ test("members restored from the same backup under different names form a cluster
   cluster.put1("a");
   assert.ok(cluster.awaitEqual());
   cluster.world.runFor(60_000);
-  assert.deepEqual(new Set(cluster.running.map(({ revision }) => revision)), new Set([22]));
+  assert.deepEqual(new Set(cluster.running.map(({ status }) => status.revision)), new Set([22]));
   assert.deepEqual([...cluster.refusals, ...cluster.errors, ...corruptMembers(cluster)], []);
 });
 
@@ -174,10 +174,10 @@ test("a mismatch that the next comparison does not confirm has no effect", () =>
   const { checksums } = member.mvcc;
   const right = checksums.at(0);
   checksums.set(0, right + 1);
-  assert.ok(cluster.until(() => member.duties.agreement.isSuspect));
+  assert.ok(cluster.until(() => member.agreement.isSuspect));
   checksums.set(0, right);
   cluster.world.runFor(60_000);
-  assert.ok(!member.isQuarantined && !member.duties.agreement.isSuspect);
+  assert.ok(!member.status.isQuarantined && !member.agreement.isSuspect);
   assertHealed(cluster);
 });
 
@@ -187,7 +187,7 @@ test("two members that differ wait for the third to decide", () => {
   damage(cluster.member(1));
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
-  assert.ok(cluster.running.every(({ isQuarantined }) => !isQuarantined));
+  assert.ok(cluster.running.every(({ status }) => !status.isQuarantined));
   cluster.start(3);
   cluster.world.runFor(30_000);
   assertHealed(cluster);
@@ -212,8 +212,8 @@ test("a member of another cluster at the address of one that is down raises no a
   const [stranger] = other.running as [Member];
   damage(stranger);
   const follower = cluster.running.find((one) => one !== cluster.leader)!;
-  const { agreement } = stranger.duties;
-  Object.assign(follower.duties.agreement, { answer: agreement.answer.bind(agreement) });
+  const { agreement } = stranger;
+  Object.assign(follower.agreement, { answer: agreement.answer.bind(agreement) });
   cluster.world.runFor(60_000);
   assert.deepEqual(corruptMembers(cluster), []);
 });
@@ -225,15 +225,15 @@ test("with a Go member as the tiebreaker, ours is repaired and a diverged Go mem
       const go = cluster.running.find((one) => (one === cluster.leader) === isLeaderGo)!;
       const notFound = { status: 404, headers: {}, body: new Uint8Array(0) };
       // A Go member compares nothing by itself.
-      go.duties.agreement.stop();
-      Object.assign(go.duties.agreement, { answer: () => notFound });
+      go.agreement.stop();
+      Object.assign(go.agreement, { answer: () => notFound });
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), [], "no false alarm");
       damage(isGoWrong ? go : cluster.running.findLast((one) => one !== go)!);
       cluster.world.runFor(60_000);
       assert.deepEqual(corruptMembers(cluster), []);
       for (const member of cluster.running.filter((one) => one !== go)) {
-        assert.equal(member.duties.agreement.hasDiverged(go.id), isGoWrong);
+        assert.equal(member.agreement.hasDiverged(go.id), isGoWrong);
         assert.equal(cluster.read(member, "a"), "1");
       }
     }

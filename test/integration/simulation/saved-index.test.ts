@@ -6,7 +6,8 @@ import { Job } from "../../../src/base/job.ts";
 import { type Fields, silentLogger } from "../../../src/base/log.ts";
 import type { World } from "../../../src/io/io.ts";
 import { boot } from "../../../src/server/bootstrap/boot.ts";
-import { Member } from "../../../src/server/member.ts";
+import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { Backend } from "../../../src/storage/backend.ts";
 import {
   encodeDeleteRangeRequest,
@@ -48,14 +49,14 @@ class Bench {
     const log = { ...silentLogger, info, warn };
     const options = memberOptions({ backendBatchLimit: 25, readAtStartBytes: 1 });
     const callbacks = { onFatal: () => {}, onAnswered: () => {}, onReady: () => {} };
-    this.member = new Member({ world: io, log, options, ...callbacks });
+    this.member = createMember({ world: io, log, options, ...callbacks });
     this.member.start();
-    assert.ok(this.world.runUntil(() => this.member.isReadReady, LIMIT_MS));
+    assert.ok(this.world.runUntil(() => this.member.reads.isReady, LIMIT_MS));
   }
 
   ask(field: number, body: Uint8Array): void {
     let isDone = false;
-    this.member.propose(field, body, 0, body.length, {
+    this.member.proposals.propose(field, body, 0, body.length, {
       settle: () => {
         isDone = true;
       },
@@ -75,7 +76,7 @@ class Bench {
   }
 
   compact(): void {
-    const revision = this.member.revision - 5;
+    const revision = this.member.status.revision - 5;
     this.ask(RequestField.Compaction, encodeCompactionRequest({ revision }));
     const { compaction } = this.member.state;
     assert.ok(this.world.runUntil(() => compaction.current === undefined, LIMIT_MS));
@@ -96,7 +97,8 @@ class Bench {
   }
 
   content(): string {
-    const { state, revision } = this.member;
+    const { state } = this.member;
+    const { revision } = this.member.status;
     const { hash, compactRevision } = hashOf(state, revision);
     const { checksums, index, space } = state.mvcc;
     const sizes = [0, 1, 2, 3, 4].map((column) => space.total(column));
@@ -296,9 +298,12 @@ test("a stop in a compaction's pass over the keys saves the index", () => {
   bench.world.runFor(30_000);
   for (let n = 0; n < 10; n++) write(100 * n);
   const { compaction } = bench.member.state;
-  const { revision } = bench.member;
+  const { revision } = bench.member.status;
   const body = encodeCompactionRequest({ revision });
-  bench.member.propose(RequestField.Compaction, body, 0, body.length, { settle() {}, fail() {} });
+  bench.member.proposals.propose(RequestField.Compaction, body, 0, body.length, {
+    settle() {},
+    fail() {},
+  });
   assert.ok(bench.world.runUntil(() => Boolean(compaction.current?.fromKey), LIMIT_MS));
   const job = compaction.current!;
   bench.stop();

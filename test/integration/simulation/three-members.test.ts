@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import type { Done, SnapshotSink } from "../../../src/io/io.ts";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import {
   decodeLeaseTimeToLiveResponse,
   type LeaseTimeToLiveResponse,
@@ -18,7 +18,9 @@ test("three members elect one leader and agree", () => {
     const cluster = new SmallCluster(seed, 3);
     cluster.startAll();
     assert.ok(cluster.awaitReady(), `seed ${seed}: all are ready`);
-    const leaders = cluster.running.filter((member) => member.raftStatus().role === "leader");
+    const leaders = cluster.running.filter(
+      (member) => member.status.raftStatus().role === "leader",
+    );
     assert.equal(leaders.length, 1);
     for (const member of cluster.running) cluster.put(member, "k", `of ${member.id}`);
     assert.ok(cluster.awaitResponses());
@@ -36,8 +38,8 @@ test("any member can crash and return", () => {
       const rest = cluster.running;
       assert.equal(rest.length, 2);
       const leads = (): boolean => {
-        const lead = rest[0]!.raftStatus().lead;
-        return rest.some(({ id }) => id === lead) && rest[1]!.raftStatus().lead === lead;
+        const lead = rest[0]!.status.raftStatus().lead;
+        return rest.some(({ id }) => id === lead) && rest[1]!.status.raftStatus().lead === lead;
       };
       assert.ok(cluster.until(leads), "the others have a leader");
       cluster.put(rest[0]!, "k", `${at}`);
@@ -59,7 +61,8 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
     disk.syncMs = [60_000, 60_001];
     cluster.put(stuck, "k", "of the old");
     const rest = cluster.running.filter((member) => member !== stuck);
-    const leads = (): boolean => rest.some((member) => member.raftStatus().role === "leader");
+    const leads = (): boolean =>
+      rest.some((member) => member.status.raftStatus().role === "leader");
     const sinceMs = cluster.world.schedule.nowMs;
     assert.ok(cluster.until(leads), `seed ${seed}: the others have a leader`);
     assert.ok(cluster.world.schedule.nowMs - sinceMs < 5000);
@@ -75,7 +78,7 @@ test("if the leader's disk hangs, another member becomes the leader", () => {
 test("if all disks are slow, the leader stays and writes succeed", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
-    const { term } = cluster.leader!;
+    const { term } = cluster.leader!.status;
     for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [500, 2500];
     let answeredCount = 0;
     const next = (): void => {
@@ -84,7 +87,7 @@ test("if all disks are slow, the leader stays and writes succeed", () => {
     };
     next();
     cluster.world.runFor(60_000);
-    const terms = cluster.running.map((member) => member.term);
+    const terms = cluster.running.map((member) => member.status.term);
     assert.ok(Math.max(...terms) <= term + 1, `seed ${seed}: terms ${term} to ${terms}`);
     assert.ok(answeredCount > 15, `seed ${seed}: ${answeredCount} writes`);
   }
@@ -94,14 +97,17 @@ test("members with slow disks elect a leader", () => {
   for (const seed of SEEDS) {
     const cluster = SmallCluster.started(seed, 3);
     for (const at of [1n, 2n, 3n]) cluster.world.machine(at).disk.syncMs = [500, 2500];
-    const { term } = cluster.leader!;
+    const { term } = cluster.leader!.status;
     const at = cluster.numberOf(cluster.leader!);
     cluster.kill(at);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
     cluster.put(cluster.leader!, "k", "v");
     assert.ok(cluster.awaitResponses());
     assert.deepEqual(cluster.failures, [], `seed ${seed}`);
-    assert.ok(cluster.leader!.term <= term + 2, `seed ${seed}: term ${cluster.leader!.term}`);
+    assert.ok(
+      cluster.leader!.status.term <= term + 2,
+      `seed ${seed}: term ${cluster.leader!.status.term}`,
+    );
   }
 });
 
@@ -112,13 +118,13 @@ test("followers learn of a commit at once, and under load a few milliseconds lat
     const follower = cluster.running.find((member) => member !== leader)!;
     const { schedule } = cluster.world;
     const put = (): number => {
-      const index = leader.appliedIndex + 1;
+      const index = leader.status.appliedIndex + 1;
       cluster.put(leader, "k", "v");
-      assert.ok(cluster.until(() => leader.appliedIndex === index));
+      assert.ok(cluster.until(() => leader.status.appliedIndex === index));
       return schedule.nowMs;
     };
     const lagMs = (sinceMs: number): number => {
-      assert.ok(cluster.until(() => follower.appliedIndex === leader.appliedIndex));
+      assert.ok(cluster.until(() => follower.status.appliedIndex === leader.status.appliedIndex));
       return schedule.nowMs - sinceMs;
     };
     // The follower must hear of the commit at once, not from a heartbeat up to 100 ms later.
@@ -164,12 +170,12 @@ test("a member that was down for long gets the database, and its watchers miss n
     const cluster = SmallCluster.started(seed, 3, SHORT_LOG);
     const member = cluster.running.find((one) => one !== cluster.leader)!;
     const revisions = cluster.watchAll(member);
-    const first = member.revision + 1;
+    const first = member.status.revision + 1;
     cluster.world.network.isolate(BigInt(cluster.numberOf(member)));
     cluster.putMany(cluster.leader!, 400);
     assert.ok(cluster.awaitResponses());
-    const { revision } = cluster.leader!;
-    const before = member.appliedIndex;
+    const { revision } = cluster.leader!.status;
+    const before = member.status.appliedIndex;
     cluster.world.network.heal();
     assert.ok(cluster.awaitEqual(), `seed ${seed}: caught up`);
     assert.ok(before > 0 && cluster.snapshotsOf(member).length > 0, "entries would not have done");
@@ -306,7 +312,7 @@ test("the end of a transfer from an earlier term does not end the present one", 
   assert.ok(cluster.until(() => sentCount === 1));
   cluster.world.runFor(2000);
   for (const next of [other, leader]) {
-    cluster.leader!.moveLeader(next.id, () => {});
+    cluster.leader!.leadership.move(next.id, () => {});
     assert.ok(cluster.until(() => cluster.leader === next));
   }
   assert.ok(cluster.awaitEqual());
@@ -427,8 +433,8 @@ test("leadership can be transferred to any voter, but not to unknown members", (
   const leader = cluster.leader!;
   const other = cluster.running.find((one) => one !== leader)!;
   const results: (string | null)[] = [];
-  leader.moveLeader(5n, (error) => results.push(error?.message ?? null));
-  leader.moveLeader(other.id, (error) => results.push(error?.message ?? null));
+  leader.leadership.move(5n, (error) => results.push(error?.message ?? null));
+  leader.leadership.move(other.id, (error) => results.push(error?.message ?? null));
   assert.ok(cluster.until(() => results.length === 2));
   assert.deepEqual(results, ["etcdserver: bad leader transferee", null]);
   assert.equal(cluster.leader, other);
@@ -440,7 +446,7 @@ test("writes wait while their leader tries to transfer its leadership, in vain o
     const leader = cluster.leader!;
     const other = cluster.running.find((one) => one !== leader)!;
     if (!isUp) cluster.crash(cluster.numberOf(other));
-    leader.moveLeader(other.id, () => {});
+    leader.leadership.move(other.id, () => {});
     cluster.world.runFor(1);
     cluster.put(leader, "a", "1");
     assert.ok(cluster.awaitResponses());
@@ -455,7 +461,7 @@ test("writes wait for the next leader when theirs is removed", () => {
     const leader = cluster.leader!;
     const rest = cluster.running.filter((one) => one !== leader);
     let isOver = false;
-    rest[0]!.duties.membership.remove(leader.id, () => {
+    rest[0]!.membership.remove(leader.id, () => {
       isOver = true;
     });
     assert.ok(cluster.until(() => isOver));
@@ -475,7 +481,7 @@ test("a removed member stops for good, whether it leads or not", () => {
     cluster.world.runFor(10_000);
     const removed = seed % 2 === 0 ? cluster.leader! : cluster.member(1);
     let result: unknown;
-    cluster.member(2).duties.membership.remove(removed.id, (members) => {
+    cluster.member(2).membership.remove(removed.id, (members) => {
       result = members;
     });
     assert.ok(cluster.until(() => cluster.removed.has(removed)));
@@ -552,7 +558,7 @@ test("a renewal that was sent to a lost leader reaches the next one", () => {
     fail: ({ message }) => responses.push(message),
   });
   assert.ok(cluster.until(() => responses.length === 1));
-  const expected = follower.raftStatus().role === "leader" ? "here" : 60;
+  const expected = follower.status.raftStatus().role === "leader" ? "here" : 60;
   assert.deepEqual(responses, [expected]);
 });
 
@@ -570,13 +576,13 @@ test("a follower stores entries and votes while it installs the leader's databas
     assert.ok(cluster.until(() => cluster.snapshotsOf(returned).length > 0));
     cluster.kill(cluster.numberOf(other!));
     const leader = cluster.leader!;
-    const { term } = leader;
+    const { term } = leader.status;
     cluster.putMany(leader, 50, "meanwhile");
     assert.ok(cluster.awaitResponses(), `seed ${seed}: two members go on`);
     assert.deepEqual(cluster.failures, []);
     cluster.world.runFor(10_000);
-    assert.equal(leader.term, term, "the leader is heard");
-    assert.ok(returned.appliedIndex < leader.appliedIndex);
+    assert.equal(leader.status.term, term, "the leader is heard");
+    assert.ok(returned.status.appliedIndex < leader.status.appliedIndex);
     if (seed % 2 === 0) {
       cluster.crash(at);
       cluster.start(at);

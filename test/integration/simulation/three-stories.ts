@@ -4,7 +4,7 @@
 // scaled down with the load.
 
 import assert from "node:assert/strict";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import { Column } from "../../../src/state/accounting/prefix-tree.ts";
 import {
@@ -108,7 +108,7 @@ export class Story {
       settle: (o: { error: Failed | null }) => fail(o.error),
       fail,
     };
-    this.cluster.leader!.propose(field, body, 0, body.length, waiter);
+    this.cluster.leader!.proposals.propose(field, body, 0, body.length, waiter);
   }
 
   #measure(): void {
@@ -132,7 +132,7 @@ export class Story {
     const lines = [`${name}: ${summary}`];
     for (const [at, member] of this.cluster.running.entries()) {
       lines.push(`member ${at + 1}: file ${kib(member.backend.sizeBytes)}`);
-      for (const event of member.care.self.events) {
+      for (const event of member.maintenance.auto.events) {
         const day = ((event.unixMs - firstMs(member)) / DAY_MS).toFixed(1);
         const sizes = `${kib(event.bytesBefore)} → ${kib(event.bytesAfter)}`;
         lines.push(`  +${day} d ${event.action} ${event.result}: ${sizes}, ${event.reason}`);
@@ -143,10 +143,10 @@ export class Story {
 }
 
 function firstMs(member: Member): number {
-  return member.care.self.events[0]?.unixMs ?? 0;
+  return member.maintenance.auto.events[0]?.unixMs ?? 0;
 }
 
 export function actionsOf(member: Member, action: string): number {
-  const { events } = member.care.self;
+  const { events } = member.maintenance.auto;
   return events.filter((event) => event.action === action && event.result === "done").length;
 }

@@ -83,8 +83,8 @@ export class SimCluster implements NodeObserver {
 
   get leader(): SimNode | undefined {
     return this.upNodes
-      .filter(({ member }) => member!.raftStatus().role === "leader")
-      .sort((left, right) => right.member!.term - left.member!.term)[0];
+      .filter(({ member }) => member!.status.raftStatus().role === "leader")
+      .sort((left, right) => right.member!.status.term - left.member!.status.term)[0];
   }
 
   /** Starts a member. Returns false when its disk is unusable. */
@@ -144,10 +144,10 @@ export class SimCluster implements NodeObserver {
 
   applied(node: SimNode, entry: Entry): void {
     const member = node.member!;
-    if (entry.type !== EntryType.Normal || member.appliedIndex !== entry.index) return;
+    if (entry.type !== EntryType.Normal || member.status.appliedIndex !== entry.index) return;
     const expected = this.oracle.revisionAt(entry.index);
-    require(member.revision === expected, "members are equal at an index", () => {
-      return `m${node.number} has revision ${member.revision} at ${entry.index}, not ${expected}`;
+    require(member.status.revision === expected, "members are equal at an index", () => {
+      return `m${node.number} has revision ${member.status.revision} at ${entry.index}, not ${expected}`;
     });
     const value = member.mvcc.checksums.sum;
     const first = this.#checksums.get(entry.index) ?? value;

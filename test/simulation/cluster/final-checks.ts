@@ -66,13 +66,13 @@ export function recover(cluster: SimCluster, mayLose = true): void {
 function awaitRepair(cluster: SimCluster): void {
   const node = cluster.corrupted;
   if (node === undefined) return;
-  if (node.member?.isQuarantined === false) node.member.scrubber.start();
+  if (node.member?.status.isQuarantined === false) node.member.scrubber.start();
   const sinceMs = node.machine.clock.wallMs();
   const before = node.member;
   const isHealthy = (): boolean => {
     const { member, isLost, isReady } = node;
     if (isLost) return true;
-    if (member === undefined || member.isQuarantined || !isReady) return false;
+    if (member === undefined || member.status.isQuarantined || !isReady) return false;
     return member.scrubber.lastCompletedMs >= (member === before ? sinceMs : 1);
   };
   require(cluster.runUntil(isHealthy, RECOVERY_LIMIT_MS), "a corrupted member is repaired", () => {
@@ -131,7 +131,7 @@ function awaitRemoved(cluster: SimCluster): void {
   });
   // A member removed before it received anything knows no peers to ask, in etcd as here.
   for (const node of removedNodes()) {
-    if (node.member!.term > 0) continue;
+    if (node.member!.status.term > 0) continue;
     node.kill();
     node.isLost = true;
   }
@@ -171,10 +171,10 @@ function proveLife(cluster: SimCluster): void {
 function awaitEqual(cluster: SimCluster, living: readonly SimNode[]): void {
   const areEqual = (): boolean => {
     const { index } = cluster.oracle;
-    return living.every(({ member, isLost }) => isLost || member?.appliedIndex === index);
+    return living.every(({ member, isLost }) => isLost || member?.status.appliedIndex === index);
   };
   require(cluster.runUntil(areEqual, RECOVERY_LIMIT_MS), "members catch up", () =>
-    living.map(({ number, member }) => `m${number} ${member?.appliedIndex}`).join(", "));
+    living.map(({ number, member }) => `m${number} ${member?.status.appliedIndex}`).join(", "));
 }
 
 /** Asks the other members too, because the member itself may not know it yet. */
@@ -262,7 +262,7 @@ function readAll(cluster: SimCluster): void {
 function awaitFreeQuotas(cluster: SimCluster): void {
   const held = (): string[] =>
     cluster.upNodes.flatMap(({ number, member }) =>
-      member!.care.quotas.states
+      member!.prefixQuotas.states
         .filter(({ room }) => room.pendingCount > 0)
         .map(({ prefix, room }) => `m${number} counts ${room.pendingCount} puts below ${prefix}`),
     );
@@ -280,7 +280,7 @@ function compareStates(cluster: SimCluster): void {
     equal(leases, right, `the leases of m${number}`);
     equal(state.members.all(), first!.member!.members.all(), `the members of m${number}`);
     equal(
-      alarmTexts(member!.alarms),
+      alarmTexts(member!.status.alarms),
       alarmTexts(cluster.oracle.alarms),
       `the alarms of m${number}`,
     );

@@ -35,7 +35,7 @@ export class MemberChanges {
   act(client: SimClient, done: (result: Result) => void): void {
     const { nodes } = this.#cluster;
     const { random } = client;
-    const learner = nodes.find((node) => node.isReady && node.member!.isLearner);
+    const learner = nodes.find((node) => node.isReady && node.member!.status.isLearner);
     if (learner !== undefined && random.oneIn(2)) {
       this.#promote(client, learner, done);
     } else if (learner !== undefined || (random.oneIn(3) && this.#votersLeft > 3)) {

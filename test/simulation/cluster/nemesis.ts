@@ -219,7 +219,7 @@ export class Nemesis {
   #corrupt(node: SimNode): void {
     const cluster = this.#cluster;
     const { member } = node;
-    if (cluster.plan.memberCount < 3 || !node.isReady || member!.isQuarantined) return;
+    if (cluster.plan.memberCount < 3 || !node.isReady || member!.status.isQuarantined) return;
     cluster.corrupted = node;
     const isLive = this.#random.oneIn(2);
     if (!isLive) {

@@ -103,7 +103,7 @@ export class OddRequests {
 
   #propose([field, request]: readonly [number, Uint8Array]): void {
     const waiter = { settle() {}, fail() {} };
-    this.#cluster.leader?.member?.propose(field, request, 0, request.length, waiter);
+    this.#cluster.leader?.member?.proposals.propose(field, request, 0, request.length, waiter);
   }
 
   #alarm(client: SimClient, done: Done): void {
@@ -206,7 +206,7 @@ export class OddRequests {
     if (member === undefined) return;
     const ghost = this.#ghost();
     if (ghost !== undefined && random.oneIn(3)) {
-      member.duties.membership.update(ghost, random.pick(URLS), () => {});
+      member.membership.update(ghost, random.pick(URLS), () => {});
       return;
     }
     const ver = random.pick(VERSIONS);

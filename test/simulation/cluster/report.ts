@@ -29,14 +29,14 @@ function rowOf(node: SimNode, workload: Workload | undefined): string[] {
     const state = node.isLost ? "lost" : "down";
     return [name, state, "-", "-", walOf(node), "-", "-"];
   }
-  const { role, term, commit } = member.raftStatus();
+  const { role, term, commit } = member.status.raftStatus();
   const paused = node.machine.clock.isPaused ? " (paused)" : "";
-  const isLearner = member.isLearner ? "learner" : role;
-  const indexes = `${commit}/${member.appliedIndex}/${member.backend.durableAppliedIndex}`;
+  const isLearner = member.status.isLearner ? "learner" : role;
+  const indexes = `${commit}/${member.status.appliedIndex}/${member.backend.durableAppliedIndex}`;
   const watchers = workload?.watchers.countAt(node) ?? 0;
   return [
     ...[name, isLearner + paused, `${term}`, indexes, walOf(node)],
-    ...[`${member.revision}`, `${watchers}`],
+    ...[`${member.status.revision}`, `${watchers}`],
   ];
 }
 

@@ -2,7 +2,7 @@
 // linearizable read must return a revision from between its request and its response; a
 // serializable one may return any revision that has existed.
 
-import { retryElsewhere } from "../../../src/api/guard.ts";
+import { retryElsewhere } from "../../../src/server/admission/admission.ts";
 import { quarantined } from "../../../src/server/replication/fault.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import type { ResponseHeader } from "../../../src/wire/generated/messages/rpc.ts";

@@ -4,7 +4,8 @@
 import { Api } from "../../../src/api/api.ts";
 import type { Logger } from "../../../src/base/log.ts";
 import type { Entry } from "../../../src/raft/ready.ts";
-import { Member } from "../../../src/server/member.ts";
+import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import { type AuthOptions, DEFAULT_AUTH, type MemberOptions } from "../../../src/server/options.ts";
 import type { MethodTable } from "../../../src/wire/rpc.ts";
 import { SimHasher } from "../sim-hasher.ts";
@@ -89,7 +90,7 @@ export class SimNode {
     this.isReady = false;
     const io = this.machine.start();
     try {
-      const member: Member = new Member({
+      const member: Member = createMember({
         world: io,
         log: this.#logger(),
         options: { ...this.options, auth: AUTH },
@@ -154,7 +155,7 @@ export class SimNode {
     const { apply, applySlice } = callbacks;
     let applying: Entry;
     const note = (isDone: boolean): boolean => {
-      if (isDone && !member.isQuarantined) this.observer.applied(this, applying);
+      if (isDone && !member.status.isQuarantined) this.observer.applied(this, applying);
       return isDone;
     };
     callbacks.apply = (entry) => {

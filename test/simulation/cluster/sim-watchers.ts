@@ -108,7 +108,7 @@ export class SimWatchers {
 
   #connect(): Stream | undefined {
     const nodes = this.#cluster.nodes.filter(
-      (node) => node.isReady && !node.machine.clock.isPaused && !node.member!.isLearner,
+      (node) => node.isReady && !node.machine.clock.isPaused && !node.member!.status.isLearner,
     );
     if (nodes.length === 0) return undefined;
     const node = this.#random.pick(nodes);
@@ -144,7 +144,7 @@ export class SimWatchers {
 
   #drawRequest(client: WatchClient): Partial<WatchCreateRequest> {
     const random = this.#random;
-    const { revision } = client.member;
+    const { revision } = client.member.status;
     const [key, rangeEnd] = random.pick([
       ["k0", ""],
       ["k1", ""],

@@ -220,7 +220,7 @@ export class Scenario {
 
   #propose(field: number, request: Uint8Array): void {
     const waiter = { settle() {}, fail() {} };
-    this.#node(undefined).member!.propose(field, request, 0, request.length, waiter);
+    this.#node(undefined).member!.proposals.propose(field, request, 0, request.length, waiter);
   }
 
   #compare(expected: string, value: string | undefined): void {
@@ -237,7 +237,7 @@ export class Scenario {
       if (leader === node) return true;
       if (isAsked || leader?.isReady !== true) return false;
       isAsked = true;
-      leader.member!.moveLeader(node.member!.id, () => {
+      leader.member!.leadership.move(node.member!.id, () => {
         isAsked = false;
       });
       return false;
@@ -303,7 +303,8 @@ export class Scenario {
   }
 
   #campaign(node: SimNode): void {
-    const { id, term } = node.member!;
+    const { id } = node.member!;
+    const { term } = node.member!.status;
     const chosen = { type: MessageType.MsgTimeoutNow, from: id, to: id, term };
     const port = this.cluster.world.network.port(node.machine.id);
     port!.handlers!.message({ ...newMessage(), ...chosen });
@@ -338,8 +339,8 @@ export class Scenario {
   #complaintAt(node: SimNode, expected: string, revision: unknown): string {
     const [key, right] = expected.split("=") as [string, string];
     const member = node.member!;
-    if (revision !== undefined && member.revision !== revision) {
-      return `the revision is ${member.revision}`;
+    if (revision !== undefined && member.status.revision !== revision) {
+      return `the revision is ${member.status.revision}`;
     }
     const request = encodeRangeRequest({ key: bytes(key), serializable: true });
     let text = "nothing";

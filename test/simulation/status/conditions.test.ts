@@ -94,13 +94,13 @@ function raiseAlarm(cluster: StatusCluster, alarm: AlarmType, at: number): void 
   const memberID = cluster.member(at).id;
   const body = encodeAlarmRequest({ action: AlarmAction.ACTIVATE, memberID, alarm });
   const waiter = { settle: () => {}, fail: () => assert.fail("the alarm was not raised") };
-  cluster.member(1).propose(RequestField.Alarm, body, 0, body.length, waiter);
+  cluster.member(1).proposals.propose(RequestField.Alarm, body, 0, body.length, waiter);
   cluster.world.runFor(100);
 }
 
 function addMember(cluster: StatusCluster, isLearner: boolean): void {
   cluster.world.runFor(10_000);
-  cluster.member(1).duties.membership.add([urlOf(4n)], isLearner, () => {});
+  cluster.member(1).membership.add([urlOf(4n)], isLearner, () => {});
   assert.ok(cluster.until(() => cluster.running.every((one) => one.members.all().length === 4)));
 }
 
@@ -380,8 +380,8 @@ const CONDITIONS: Readonly<Record<string, Condition>> = {
       const expires = Math.round(cluster.wallMs) + 45.5 * MINUTE_MS;
       throttle(cluster, "cn=kube-apiserver", `rate=0&expires=${expires}`);
       const origin = new ClientInfo("10.0.0.1:1", "kube-apiserver");
-      for (const { care } of cluster.running) {
-        for (let n = 0; n < 400; n++) assert.ok(!care.throttles.admit("", origin));
+      for (const { throttles } of cluster.running) {
+        for (let n = 0; n < 400; n++) assert.ok(!throttles.admit("", origin));
       }
       cluster.setStats({
         requests: { reads: 4000, failedReads: 0, writes: 400, failedWrites: 400 },

@@ -53,8 +53,8 @@ export class StatusCluster extends SmallCluster {
 
   elect(at: number): void {
     const { id } = this.member(at);
-    if (this.leader?.id !== id) this.leader!.moveLeader(id, () => {});
-    assert.ok(this.until(() => this.running.every((one) => one.raftStatus().lead === id)));
+    if (this.leader?.id !== id) this.leader!.leadership.move(id, () => {});
+    assert.ok(this.until(() => this.running.every((one) => one.status.raftStatus().lead === id)));
   }
 
   /** Sets statistics on all running members. */
@@ -103,7 +103,11 @@ export class StatusCluster extends SmallCluster {
           own.dbSize = SMALL_DB_BYTES;
           own.resources.find(({ kind }) => kind === "backend-quota")!.used = SMALL_DB_BYTES;
         }
-        return encodeHealthReport({ ...report, header: this.member(at).headerAt() });
+        const { header, status } = this.member(at);
+        return encodeHealthReport({
+          ...report,
+          header: header.encode(status.revision, status.term),
+        });
       },
     };
   }

@@ -29,7 +29,7 @@ export const mutants: readonly Mutant[] = [
     plant: (run) =>
       replace(synced, "admit", (admit) => {
         return function (this: SyncedWatchers, watcher, revision) {
-          return admit.call(this, watcher, Math.min(revision + 1, run.member.revision));
+          return admit.call(this, watcher, Math.min(revision + 1, run.member.status.revision));
         };
       }),
   },
@@ -72,7 +72,7 @@ export const mutants: readonly Mutant[] = [
     name: "progress has the current revision during a delivery",
     plant: (run) => {
       const original = Object.getOwnPropertyDescriptor(store, "sentRevision")!;
-      const get = (): number => run.member.revision;
+      const get = (): number => run.member.status.revision;
       Object.defineProperty(store, "sentRevision", { ...original, get });
       return () => Object.defineProperty(store, "sentRevision", original);
     },

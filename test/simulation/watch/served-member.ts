@@ -4,7 +4,8 @@ import assert from "node:assert/strict";
 import { Api } from "../../../src/api/api.ts";
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
 import type { World } from "../../../src/io/io.ts";
-import { Member } from "../../../src/server/member.ts";
+import { createMember } from "../../../src/server/bootstrap/create-member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { MethodTable, StreamHandler } from "../../../src/wire/rpc.ts";
 import { memberOptions } from "../member-options.ts";
@@ -23,7 +24,7 @@ export class ServedMember {
 
   constructor(world: SimWorld, io: World, options: MemberOptions, log: Logger = silentLogger) {
     this.#world = world;
-    this.member = new Member({
+    this.member = createMember({
       world: io,
       log,
       options,

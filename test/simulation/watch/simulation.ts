@@ -5,7 +5,7 @@
 
 import assert from "node:assert/strict";
 import type { World } from "../../../src/io/io.ts";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import type { MemberOptions } from "../../../src/server/options.ts";
 import type { ApplyOutcome } from "../../../src/state/outcome.ts";
 import type { WatchLimits } from "../../../src/state/watch/watcher.ts";
@@ -138,7 +138,7 @@ export class WatchSimulation {
     this.#methods = served.methods;
     served.start(() => {
       // After a restart the member first has the data on disk, then replays the log.
-      if (member.revision >= this.#history.revision) this.#observe();
+      if (member.status.revision >= this.#history.revision) this.#observe();
     });
   }
 
@@ -162,7 +162,7 @@ export class WatchSimulation {
   }
 
   #observe(): void {
-    this.#history.observe(this.member.backend, this.member.revision);
+    this.#history.observe(this.member.backend, this.member.status.revision);
   }
 
   #run(durationMs: number): void {
@@ -211,7 +211,7 @@ export class WatchSimulation {
     then: (outcome: ApplyOutcome) => void = () => {},
   ): void {
     const waiter = { settle: then, fail: () => {} };
-    this.member.propose(field, body, 0, body.length, waiter);
+    this.member.proposals.propose(field, body, 0, body.length, waiter);
   }
 
   #putOf(key: string, lease = 0n): RequestOpInit["requestPut"] {
@@ -254,7 +254,7 @@ export class WatchSimulation {
   }
 
   #compact(): void {
-    const revision = Math.max(1, this.member.revision - this.#random.below(30));
+    const revision = Math.max(1, this.member.status.revision - this.#random.below(30));
     this.#propose(RequestField.Compaction, encodeCompactionRequest({ revision }));
   }
 
@@ -271,7 +271,7 @@ export class WatchSimulation {
   #watchSome(): void {
     const random = this.#random;
     const [key, rangeEnd] = random.pick(RANGES);
-    const { revision } = this.member;
+    const { revision } = this.member.status;
     const startRevision = random.pick([
       0,
       0,
@@ -327,8 +327,8 @@ export class WatchSimulation {
         call.isFast = true;
         call.take(Number.POSITIVE_INFINITY);
       }
-      const { pendingProposals, watch } = this.member;
-      return pendingProposals === 0 && !watch.isDelivering && watch.lag().watchers === 0;
+      const { proposals, watch } = this.member;
+      return proposals.pendingCount === 0 && !watch.isDelivering && watch.lag().watchers === 0;
     };
     assert.ok(this.world.runUntil(isCaughtUp, LIMIT_MS), "a watcher never catches up");
     // Compaction cancellations are also sent incrementally.

@@ -2,7 +2,7 @@
 // are routed by watch ID, and after a disconnect each watcher resumes after its last event.
 
 import assert from "node:assert/strict";
-import type { Member } from "../../../src/server/member.ts";
+import type { Member } from "../../../src/server/member/member.ts";
 import {
   decodeWatchResponse,
   encodeWatchRequest,
@@ -27,7 +27,7 @@ export class ClientWatch implements WatchRecord {
 
   constructor(request: WatchCreateRequest, member: Member) {
     this.request = request;
-    this.revisionAtCreate = member.revision;
+    this.revisionAtCreate = member.status.revision;
     this.compactRevisionAtCreate = member.mvcc.compactRevision;
     this.nextRevision = request.startRevision;
   }

@@ -1,9 +1,9 @@
 // Enables and disables authentication.
 
-import { METHOD_RIGHTS } from "../../../api/auth/method-rights.ts";
 import { latin1 } from "../../../base/latin1.ts";
 import type { Body } from "../../../cli/command.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
+import { METHOD_RIGHTS } from "../../../server/admission/method-rights.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
 import { PermissionTree } from "../../../state/auth/permission-tree.ts";
 import { coversKeys } from "../../../state/auth/permissions.ts";

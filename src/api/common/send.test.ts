@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
-import { Code } from "../wire/status.ts";
+import { FakeUnary } from "../../../test/simulation/watch/fake-call.ts";
+import { Code } from "../../wire/status.ts";
 import { send } from "./send.ts";
 
 test("a response too large for one message is rejected before memory is reserved", () => {

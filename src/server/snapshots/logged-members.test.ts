@@ -17,7 +17,7 @@ import { encodeMember, type MemberRecord } from "../../state/members.ts";
 import { Backend } from "../../storage/backend.ts";
 import { Batch } from "../../storage/batch.ts";
 import { Bucket, MetaKey } from "../../storage/schema.ts";
-import { boot } from "./boot.ts";
+import { boot } from "../bootstrap/boot.ts";
 
 const DATABASE = "/data/member/snap/db";
 
@@ -67,7 +67,7 @@ for (const [what, snapshotCount] of [
     const voter = members[0]!.name === "m1" ? 1 : 2;
     const member = cluster.start(voter);
     cluster.world.runFor(10_000);
-    assert.notEqual(member.raftStatus().role, "leader", "it accepts writes alone");
+    assert.notEqual(member.status.raftStatus().role, "leader", "it accepts writes alone");
     cluster.start(3 - voter);
     assert.ok(cluster.until(() => cluster.leader !== undefined));
   });

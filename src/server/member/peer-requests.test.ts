@@ -54,11 +54,25 @@ class Peer {
       isLeader: () => true,
     });
     this.requests = new PeerRequests({
-      ...{ clock, log: silentLogger, clusterId: CLUSTER, state, members: state.members },
-      ...{ promotion, applied: appliedWait, leaseClock: this.leaseClock, confirmRead },
+      clock,
+      log: silentLogger,
+      memberId: OWN,
+      clusterId: CLUSTER,
+      state,
+      members: state.members,
+      promotion,
+      applied: appliedWait,
+      leaseClock: this.leaseClock,
+      confirmRead,
+      status: { isQuarantined: false },
+      maintenance: { answerPeer: () => assert.fail("unexpected request") },
+      sender: undefined as never,
       metrics: new ServerMetrics(),
       auth: { refuseNonAdminCall: () => this.refusal },
-      agreement: { answer: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }) },
+      agreement: {
+        isSuspect: false,
+        answer: () => ({ status: 200, headers: {}, body: new Uint8Array(0) }),
+      },
     });
     state.setStorageVersion("3.7.0");
   }

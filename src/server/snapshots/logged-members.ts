@@ -24,7 +24,7 @@ import { type DumpedMembership, decodeV2Store } from "../../storage/snapshot/v2-
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { EntryType } from "../../wire/generated/messages/raft.ts";
 import { decodeLegacyRequest } from "../../wire/legacy-request.ts";
-import { changeOf } from "../cluster/membership.ts";
+import { changeOf } from "../conf-change.ts";
 
 const NOBODY: DumpedMembership = { members: [], removed: [], version: undefined };
 /** The path of a member's name and client URLs in the v2 store. */

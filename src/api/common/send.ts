@@ -1,10 +1,9 @@
 // Sends responses outside the hot path.
 
-import type { Member } from "../server/member.ts";
-import { faultOf } from "../server/replication/fault.ts";
-import type { Waiter } from "../server/replication/proposals.ts";
-import type { ApplyOutcome } from "../state/outcome.ts";
-import { ProtoError, Reader } from "../wire/protobuf/reader.ts";
+import { faultOf } from "../../server/replication/fault.ts";
+import type { Waiter } from "../../server/replication/proposals.ts";
+import type { ApplyOutcome } from "../../state/outcome.ts";
+import { ProtoError, Reader } from "../../wire/protobuf/reader.ts";
 import {
   type Caller,
   MAX_MESSAGE_BYTES,
@@ -12,11 +11,9 @@ import {
   type StreamCall,
   type UnaryCall,
   unary,
-} from "../wire/rpc.ts";
-import { Code, RpcError } from "../wire/status.ts";
-
-/** What this needs of a member. */
-type SendMember = Pick<Member, "log">;
+} from "../../wire/rpc.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import type { ServiceContext } from "./context.ts";
 
 /** Responses up to this size are encoded in one step; that takes a fraction of a millisecond. */
 export const IN_PLACE_BYTES: number = 256 << 10;
@@ -108,7 +105,7 @@ export class ProposalWaiter implements Waiter {
 
 /** Fails the call. A malformed request gets the same error as from grpc-go. */
 export function failWith(
-  member: SendMember,
+  member: Pick<ServiceContext, "log">,
   method: string,
   call: Caller & { fail(error: RpcError): void },
   error: unknown,
@@ -135,19 +132,4 @@ export function withoutFields(handle: (call: UnaryCall) => void): Method {
 
 function skipAll(reader: Reader): void {
   while (reader.at < reader.end) reader.skip(reader.tag());
-}
-
-// The services for locks and elections are clients of the member in etcd, and pass its errors on as
-// texts. So all their errors have the code Unknown.
-
-const SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
-
-/** Returns the error with the code Unknown. */
-export function plain(error: RpcError): RpcError {
-  return error.code === Code.Unknown ? error : new RpcError(Code.Unknown, error.message);
-}
-
-/** Returns the error as the method's service words it. */
-export function errorOf(path: string, error: RpcError): RpcError {
-  return SERVICES.test(path) ? plain(error) : error;
 }

@@ -4,12 +4,15 @@
 // enabled and the call has no user. Clients then call again, log in if they can, and resume; those
 // without permission are rejected at that point.
 
-import type { Member } from "../../server/member.ts";
+import type { Clock } from "../../io/io.ts";
 import type { AuthInfo } from "../../state/auth/permissions.ts";
+import type { State } from "../../state/state.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 
-/** What this needs of a member. */
-type JudgedCallsMember = Pick<Member, "auth" | "clock" | "state">;
+interface JudgedCallsDeps {
+  readonly clock: Clock;
+  readonly state: Pick<State, "authStore" | "permissions">;
+}
 
 /** A range of keys: one key if both are equal, all keys from `from` on if `to` is undefined. */
 export interface JudgedRange {
@@ -31,13 +34,12 @@ const RANGES_PER_SLICE = 10_000;
 const rightsLost = new RpcError(Code.Unavailable, "etcdserver: rights of the user have changed");
 
 export class JudgedCalls {
-  readonly #member: JudgedCallsMember;
+  readonly #deps: JudgedCallsDeps;
   readonly #calls = new Set<JudgedCall>();
   #left: JudgedCall[] = [];
 
-  constructor(member: JudgedCallsMember) {
-    this.#member = member;
-    member.auth.onRightsLost = () => this.#begin();
+  constructor(deps: JudgedCallsDeps) {
+    this.#deps = deps;
   }
 
   add(call: JudgedCall): void {
@@ -52,8 +54,8 @@ export class JudgedCalls {
    * Starts checking at once, before any later entry is applied, so that a call does not deliver
    * changes made after the permission was lost.
    */
-  #begin(): void {
-    if (!this.#member.auth.isEnabled) return;
+  begin(): void {
+    if (!this.#deps.state.authStore.isEnabled) return;
     const isUnderWay = this.#left.length > 0;
     this.#left = [...this.#calls];
     if (!isUnderWay) this.#judge();
@@ -67,11 +69,11 @@ export class JudgedCalls {
       count += judged.ranges.size;
       if (this.#calls.has(judged) && !this.#mayGoOn(judged)) judged.fail(rightsLost);
     }
-    this.#member.clock.endOfTurn(this.#judge);
+    this.#deps.clock.endOfTurn(this.#judge);
   };
 
   #mayGoOn({ ranges, username }: JudgedCall): boolean {
-    const { authStore, permissions } = this.#member.state;
+    const { authStore, permissions } = this.#deps.state;
     const who: AuthInfo = { username, authRevision: username === "" ? 0 : authStore.revision };
     for (const { from, to } of ranges.values()) {
       const rangeEnd = to === undefined ? "\0" : to === from ? "" : to;

@@ -1,12 +1,12 @@
 // Sends a request to a member that may have several addresses. The first useful response counts.
 
-import type { Network, PeerRequest, PeerResponse } from "../../io/io.ts";
+import type { Network, PeerRequest, PeerResponse } from "../io/io.ts";
 import {
   decodeMemberValue,
   encodeMember,
   type MemberRecord,
   parseWithIds,
-} from "../../state/members.ts";
+} from "../state/members.ts";
 
 interface Question<Result> {
   readonly network: Pick<Network, "ask">;

@@ -1,16 +1,13 @@
 // Puts the job of a call into the member's `JobQueue`, and ties it to the call: its cancellation,
 // its faults, the pages that it waits for, and the memory of its response.
 
-import type { Job } from "../base/job.ts";
-import type { Member } from "../server/member.ts";
-import { fitMemory } from "../server/options.ts";
-import type { Caller } from "../wire/rpc.ts";
-import type { RpcError } from "../wire/status.ts";
+import type { Job } from "../../base/job.ts";
+import { fitMemory } from "../../server/options.ts";
+import type { Caller } from "../../wire/rpc.ts";
+import type { RpcError } from "../../wire/status.ts";
+import type { ServiceContext } from "./context.ts";
 import { HELD_BYTES_MAX, HeldMemory, type Holder } from "./held-memory.ts";
 import { failWith } from "./send.ts";
-
-/** What this needs of a member. */
-type RunForCallMember = Pick<Member, "clock" | "log" | "mvcc" | "options">;
 
 /** The call that waits for the result. `fail` ends it. */
 export interface Awaited extends Caller {
@@ -30,7 +27,7 @@ interface ClosableJob extends Job {
  * when the client cancels the call, and when a step fails, which fails the call.
  */
 export function runForCall(
-  member: RunForCallMember,
+  member: ServiceContext,
   call: Awaited,
   method: string,
   job: ClosableJob,
@@ -79,9 +76,9 @@ function isHolder(job: ClosableJob): job is Holder & ClosableJob {
   return job.heldBytes !== undefined;
 }
 
-const memories = new WeakMap<RunForCallMember, HeldMemory>();
+const memories = new WeakMap<ServiceContext, HeldMemory>();
 
-function heldMemoryOf(member: RunForCallMember): HeldMemory {
+function heldMemoryOf(member: ServiceContext): HeldMemory {
   let memory = memories.get(member);
   if (memory === undefined) {
     memory = new HeldMemory(fitMemory(member.options, HELD_BYTES_MAX));

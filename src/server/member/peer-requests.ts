@@ -6,6 +6,7 @@
 //   GET  /downgrade/enabled    GET /members/hashkv     POST /leases, /leases/internal
 //   GET  /quorate/checksums    ours: see health/agreement.ts
 //   POST /quorate/leases       ours: see leases/renewal-batch.ts
+// The other paths under /quorate/ belong to health/repair.ts and maintenance/auto-maintenance.ts.
 //
 // What a follower fetches of a snapshot is in snapshots/fetched-pieces.ts.
 
@@ -16,17 +17,21 @@ import { idText, type Members } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
 import { Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
+import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "../ask-peer.ts";
 import type { Authentication } from "../auth/authentication.ts";
+import { type LearnerPromotion, NOT_LEARNER_TEXT } from "../cluster/learner-promotion.ts";
 import { type Agreement, MARKS_PATH } from "../health/agreement.ts";
 import { hashKv } from "../health/corruption-check.ts";
+import { answerRepair, REPAIR_PATH } from "../health/repair.ts";
 import type { LeaseClock } from "../leases/clock.ts";
 import { RENEWAL_BATCH_PATH } from "../leases/renewal-batch.ts";
 import { answerLeaseRenewal, answerRenewalBatch, answerTimeToLive } from "../leases/requests.ts";
+import { NEEDED_REVISION_PATH } from "../maintenance/auto-maintenance.ts";
+import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
 import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
-import { encodePeerMembers, jsonResponse, methodNotAllowed, plainText } from "./ask-peer.ts";
-import { type LearnerPromotion, NOT_LEARNER_TEXT } from "./learner-promotion.ts";
+import type { SnapshotSender } from "../snapshots/sender.ts";
 
 interface PeerRequestsParts {
   readonly clock: Clock;
@@ -37,9 +42,13 @@ interface PeerRequestsParts {
   readonly metrics: ServerMetrics;
   readonly leaseClock: LeaseClock;
   readonly promotion: LearnerPromotion;
-  readonly agreement: Pick<Agreement, "answer">;
+  readonly agreement: Pick<Agreement, "answer" | "isSuspect">;
   readonly auth: Pick<Authentication, "refuseNonAdminCall">;
   readonly applied: AppliedWait;
+  readonly memberId: bigint;
+  readonly status: { readonly isQuarantined: boolean };
+  readonly maintenance: Pick<MaintenanceScheduler, "answerPeer">;
+  readonly sender: SnapshotSender;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
 }
 
@@ -47,6 +56,8 @@ type Respond = (response: PeerResponse) => void;
 
 const CLUSTER_ID = "x-etcd-cluster-id";
 const PROMOTE_PREFIX = "/members/promote/";
+/** The paths that a quarantined member serves, because they need no state. */
+const QUARANTINE_PATHS: readonly string[] = ["/version", MARKS_PATH];
 const MAX_ID = 2n ** 64n - 1n;
 
 export class PeerRequests {
@@ -61,6 +72,10 @@ export class PeerRequests {
   /** Handles a request. Calls `respond` once, usually before it returns. */
   handle(request: PeerRequest, respond: Respond): void {
     const path = request.path.split("?", 1)[0]!;
+    if (this.#parts.status.isQuarantined && !QUARANTINE_PATHS.includes(path)) {
+      respond(plainText(503, "member is quarantined"));
+      return;
+    }
     if (path.startsWith(PROMOTE_PREFIX)) {
       this.#only("POST", request, respond, () => this.#promote(path, request, respond));
       return;
@@ -80,6 +95,16 @@ export class PeerRequests {
         break;
       case MARKS_PATH:
         this.#only("GET", request, respond, () => respond(this.#parts.agreement.answer(request)));
+        break;
+      case REPAIR_PATH: {
+        const { members, memberId, sender, agreement } = this.#parts;
+        respond(
+          answerRepair(request, { members, memberId, sender, isSuspect: agreement.isSuspect }),
+        );
+        break;
+      }
+      case NEEDED_REVISION_PATH:
+        respond(this.#parts.maintenance.answerPeer());
         break;
       case RENEWAL_BATCH_PATH:
         this.#only("POST", request, respond, () =>

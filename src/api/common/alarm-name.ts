@@ -1,6 +1,6 @@
 // Names of alarms as etcd prints them.
 
-import { AlarmType } from "../wire/generated/messages/rpc-maintenance.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
 
 const NAMES: ReadonlyMap<number, string> = new Map(
   Object.entries(AlarmType).map(([name, type]) => [type, name]),

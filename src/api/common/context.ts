@@ -1,0 +1,50 @@
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { MemberOptions } from "../../server/options.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { HeaderTemplate } from "../../wire/kv-responses.ts";
+
+/** What every service needs to respond. Each service's interface adds its own operations. */
+export interface ServiceContext {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly options: MemberOptions;
+  /** For reading only. Writes go through the Raft log. */
+  readonly mvcc: Mvcc;
+  readonly headers: ResponseHeaders;
+}
+
+interface Position {
+  readonly term: number;
+  readonly revision: number;
+}
+
+/** Builds the ResponseHeader of each response. */
+export class ResponseHeaders {
+  /** For hot paths, which write the header directly into the output buffer. */
+  readonly template: HeaderTemplate;
+  readonly #position: Position;
+
+  constructor(template: HeaderTemplate, position: Position) {
+    this.template = template;
+    this.#position = position;
+  }
+
+  get term(): number {
+    return this.#position.term;
+  }
+
+  /** Returns the encoded header with the given revision, by default the current one. */
+  at(revision: number = this.#position.revision): Uint8Array {
+    return this.template.encode(revision, this.term);
+  }
+}
+
+/**
+ * Reports whether an election timeout has passed since `sinceMs`. Within that time no other member
+ * can become leader, and a lease that was just renewed cannot expire. After it, for example because
+ * the process was paused, check again before granting anything.
+ */
+export function isLongAgo({ clock, options }: ServiceContext, sinceMs: number): boolean {
+  return clock.monotonicMs() - sinceMs >= options.electionMs;
+}

@@ -1,0 +1,40 @@
+import type { WriteAdmission } from "../../server/admission/admission.ts";
+import type { Waiter } from "../../server/replication/proposals.ts";
+import type { ReadBarrier } from "../../server/replication/reads.ts";
+import type { ServerMetrics } from "../../server/server-metrics.ts";
+import type { Leases } from "../../state/lease/leases.ts";
+import { Errors } from "../../wire/errors.ts";
+import type { Caller, UnaryCall } from "../../wire/rpc.ts";
+import type { RpcError } from "../../wire/status.ts";
+import type { ServiceContext } from "../common/context.ts";
+import type { SlowRequests } from "./slow-requests.ts";
+
+/** What the KV service needs from the member (etcd: RaftKV). */
+export interface KvBackend extends ServiceContext {
+  readonly metrics: ServerMetrics;
+  readonly slowRequests: SlowRequests;
+  readonly reads: ReadBarrier;
+  readonly admission: WriteAdmission;
+  /** Returns why the caller may not run the read-only request `bytes[start, end)`, or null. */
+  authorizeRead(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+  ): RpcError | null;
+  /** Protects a revision that a client has read from automatic compaction for a while. */
+  noteRead(revision: number): void;
+  readonly leaseExists: Leases["exists"];
+  isLearner(): boolean;
+  /** Proposes the CompactionRequest `bytes[start, end)`. */
+  compact(bytes: Uint8Array, start: number, end: number, waiter: Waiter): void;
+  /** Calls `done` when all applied changes are in the database file. */
+  commit(done: () => void): void;
+}
+
+/** Fails a write. NOSPACE counts as a rejection in the client's statistics. */
+export function failWrite(member: KvBackend, call: UnaryCall, error: RpcError): void {
+  if (error === Errors.NoSpace) member.admission.recordRejection(call);
+  call.fail(error);
+}

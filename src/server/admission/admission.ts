@@ -1,0 +1,288 @@
+// Admission control: every check between the arrival of a request and its proposal to Raft.
+//
+// The checks form one chain in three stages. The first failing check decides the error, so the
+// order is visible to clients.
+//
+//   checkCall       every RPC, before its request is decoded    called by api/guard.ts
+//   write           writes, after the handler has validated     called by the handlers
+//   checkProposal   every log entry, including our own          called by Proposals.propose
+//
+// All of this runs before an entry is proposed and never at apply time, because it depends on
+// per-member settings and load. Admitting a request allocates nothing unless caller limits or
+// prefix quotas are configured.
+
+import { LeaseCheckJob } from "../../state/auth/permissions.ts";
+import type { State } from "../../state/state.ts";
+import { Errors } from "../../wire/errors.ts";
+import { RequestField } from "../../wire/internal-raft-request.ts";
+import type { Caller } from "../../wire/rpc.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { CachedTime } from "../replication/applier.ts";
+import { quarantined } from "../replication/fault.ts";
+import type { ProposalLoad, Proposer, Waiter } from "../replication/proposals.ts";
+import type { ReadBarrier } from "../replication/reads.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import type { WriteKind, Writers } from "../usage/writers.ts";
+import { type CallerLimiter, Permit } from "./caller-limits.ts";
+import type { MemoryRoom } from "./memory-room.ts";
+import { errorOf, type MethodPolicy } from "./method-policy.ts";
+import type { PrefixQuotas } from "./prefix-quotas.ts";
+import type { SpaceAlarm } from "./space-alarm.ts";
+import type { Throttles } from "./throttles.ts";
+
+/** Maximum number of committed but unapplied entries (etcd: maxGapBetweenApplyAndCommitIndex). */
+const APPLY_BACKLOG_MAX = 5000;
+/**
+ * The higher limit for requests that free space. etcd prioritizes lease revocations in the same way
+ * with the feature gate PriorityRequest.
+ */
+const PRIORITY_BACKLOG_MAX = 10_000;
+const PRIORITY_REQUESTS: ReadonlySet<number> = new Set([
+  RequestField.LeaseRevoke,
+  RequestField.DeleteRange,
+  RequestField.Compaction,
+]);
+
+export const notJoined: RpcError = new RpcError(
+  Code.Unavailable,
+  "etcdserver: this member has not joined the others since its start, and tells only its status",
+);
+
+/**
+ * etcd's Go client balances over all endpoints and retries a write only after this exact error,
+ * which promises that the write was not attempted. With any other error, one quarantined member
+ * would fail a third of the writes of every client, although the cluster has a leader.
+ */
+export const retryElsewhere: RpcError = new RpcError(
+  Code.Unavailable,
+  "there is no connection available",
+);
+
+/**
+ * Returned by `checkCall` instead of a permission error that may stem from stale state: the login
+ * or the role may be in entries that this member has not applied yet. The caller waits for a read
+ * barrier and then calls `recheckCall`. Never sent to a client.
+ */
+export const CATCH_UP_FIRST: RpcError = new RpcError(Code.Internal, "catch up first");
+
+/** The state of the member that decides whether it serves a request. */
+export interface Availability {
+  readonly hasLeader: boolean;
+  readonly isLearner: boolean;
+  readonly isQuarantined: boolean;
+  readonly isJoining: boolean;
+}
+
+interface Rejectable {
+  fail(error: RpcError): void;
+}
+
+/** Admission control as the handlers of writes use it. See `Admission` for each method. */
+export type WriteAdmission = Pick<
+  Admission,
+  "write" | "checkThrottles" | "checkQuota" | "recordWrite" | "recordRejection"
+>;
+
+interface AdmissionDeps {
+  readonly metrics: ServerMetrics;
+  readonly time: CachedTime;
+  readonly maxRequestBytes: number;
+  readonly availability: Availability;
+  readonly state: Pick<State, "authorizer" | "quota">;
+  readonly auth: Authentication;
+  readonly reads: ReadBarrier;
+  readonly proposals: Proposer & ProposalLoad;
+  readonly writers: Writers;
+  readonly callerLimiter: CallerLimiter;
+  readonly throttles: Throttles;
+  readonly prefixQuotas: PrefixQuotas;
+  readonly spaceAlarm: SpaceAlarm;
+  readonly memory: MemoryRoom;
+}
+
+export class Admission {
+  readonly #deps: AdmissionDeps;
+
+  constructor(deps: AdmissionDeps) {
+    this.#deps = deps;
+  }
+
+  // --- The chain
+
+  /** Stage 1. Returns the error for the call, `CATCH_UP_FIRST`, or null if it is admitted. */
+  checkCall(method: MethodPolicy, call: Caller, permit?: Permit): RpcError | null {
+    return (
+      this.#checkCallerLimits(call, permit) ??
+      this.#checkAvailability(method, call) ??
+      this.#checkRights(method, call, false) ??
+      (method.isThrottled ? this.checkThrottles(call) : null)
+    );
+  }
+
+  /**
+   * Stage 2. Proposes the request `bytes[start, end)` in the caller's name, or fails `waiter`.
+   * `field` is its field in InternalRaftRequest, and `costBytes` what it may add to the database.
+   */
+  write(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    costBytes: number,
+    waiter: Waiter,
+    hasCaughtUp = false,
+  ): void {
+    if (!this.checkQuota(costBytes, waiter)) return;
+    // Apply checks permissions again. This check keeps unauthorized users from filling the log.
+    const who = this.#deps.auth.whoIs(call);
+    const denial = this.#deps.state.authorizer.check(who, field, bytes, start, end);
+    if (denial !== null && !(denial instanceof LeaseCheckJob)) {
+      if (hasCaughtUp || !this.#deps.reads.mayBeStale) waiter.fail(denial);
+      else this.#writeAfterCatchUp(call, field, bytes.slice(start, end), waiter);
+      return;
+    }
+    // After the permission check, because the error reveals how full a prefix is.
+    const admitted = this.#reservePrefixQuotas(call, field, bytes, start, end, waiter);
+    if (admitted !== null) this.#deps.proposals.propose(field, bytes, start, end, admitted, who);
+  }
+
+  /** Stage 3. Returns why an entry of `entryBytes` must not be proposed, or null. */
+  checkProposal(
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    entryBytes: number,
+    mustWait: boolean,
+  ): RpcError | null {
+    return (
+      this.#checkBackpressure(field, entryBytes, mustWait) ??
+      (entryBytes > this.#deps.maxRequestBytes ? Errors.RequestTooLarge : null) ??
+      this.#deps.memory.refuse(field, bytes, start, end)
+    );
+  }
+
+  // --- The checks, in the same order
+
+  /** Returns a permit for `checkCall` if caller limits apply. Release it when the call ends. */
+  newPermit(method: MethodPolicy, requestBytes: number): Permit | undefined {
+    const isLimited = method.isLimited && this.#deps.callerLimiter.isEnabled;
+    return isLimited ? new Permit(requestBytes) : undefined;
+  }
+
+  #checkCallerLimits(call: Caller, permit: Permit | undefined): RpcError | null {
+    if (permit === undefined || this.#deps.callerLimiter.acquire(call, permit)) return null;
+    this.recordRejection(call);
+    return Errors.RequestTooManyRequests;
+  }
+
+  #checkAvailability(method: MethodPolicy, call: Caller): RpcError | null {
+    const member = this.#deps.availability;
+    if (member.isQuarantined && !method.isStatus) {
+      return member.hasLeader && method.isKvWrite ? retryElsewhere : quarantined;
+    }
+    if (member.isJoining && !method.isStatus) return notJoined;
+    if (!method.isServedByLearner && member.isLearner) return Errors.NotSupportedForLearner;
+    if (!member.hasLeader && call.metadata("hasleader") === "true") return Errors.NoLeader;
+    return null;
+  }
+
+  #checkRights(method: MethodPolicy, call: Caller, hasCaughtUp: boolean): RpcError | null {
+    const { auth, availability, reads } = this.#deps;
+    const { right } = method;
+    if (!auth.isEnabled || right === "anyone" || right === "messages") return null;
+    if (method.isStatus && !availability.hasLeader) return null;
+    const who = auth.identify(call);
+    let denial: RpcError | null;
+    if (who instanceof RpcError) denial = who;
+    else denial = right === "admin" ? auth.refuseNonAdmin(who) : auth.refuseAnonymous(who);
+    if (denial === null) return null;
+    return !hasCaughtUp && reads.mayBeStale ? CATCH_UP_FIRST : errorOf(method.path, denial);
+  }
+
+  /** Resumes stage 1 after `CATCH_UP_FIRST`. */
+  recheckCall(method: MethodPolicy, call: Caller): RpcError | null {
+    return (
+      this.#checkRights(method, call, true) ??
+      (method.isThrottled ? this.checkThrottles(call) : null)
+    );
+  }
+
+  /** Charges a write to the caller's throttles. Txn calls this once it knows that it writes. */
+  checkThrottles(call: Caller): RpcError | null {
+    const { auth, throttles, writers } = this.#deps;
+    if (throttles.isEmpty) return null;
+    const { username } = auth.whoIs(call);
+    if (throttles.admit(username, call.origin)) return null;
+    writers.throttled(call.origin, username);
+    return Errors.RequestTooManyRequests;
+  }
+
+  /**
+   * Returns true if `costBytes` fit into the backend quota. Otherwise raises NOSPACE and fails
+   * `request` once the alarm is applied, so that a script that lists the alarms next finds it.
+   */
+  checkQuota(costBytes: number, request: Rejectable): boolean {
+    if (this.#deps.state.quota.isAvailable(costBytes)) return true;
+    this.#rejectNoSpace(request);
+    return false;
+  }
+
+  // The two methods below hold the closures of the rejection paths. V8 would otherwise allocate a
+  // context for the captured variables on every request.
+
+  #rejectNoSpace(request: Rejectable): void {
+    this.#deps.spaceAlarm.refuse(() => request.fail(Errors.NoSpace));
+  }
+
+  #writeAfterCatchUp(call: Caller, field: number, request: Uint8Array, waiter: Waiter): void {
+    this.#deps.reads.wait({
+      // The cost is 0 because the request has already passed the quota check.
+      ready: () => this.write(call, field, request, 0, request.length, 0, waiter, true),
+      fail: (error) => waiter.fail(error),
+    });
+  }
+
+  /** Returns the waiter to propose with, or null after failing `waiter`. */
+  #reservePrefixQuotas(
+    call: Caller,
+    field: number,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    waiter: Waiter,
+  ): Waiter | null {
+    const { prefixQuotas } = this.#deps;
+    if (prefixQuotas.isEmpty) return waiter;
+    const reservation = prefixQuotas.admission(field, bytes, start, end, waiter);
+    if (reservation.refusal === null) return reservation;
+    this.recordRejection(call);
+    waiter.fail(reservation.refusal);
+    return null;
+  }
+
+  #checkBackpressure(field: number, entryBytes: number, mustWait: boolean): RpcError | null {
+    const { proposals, metrics } = this.#deps;
+    const backlog = proposals.applyBacklog;
+    const isBehind =
+      backlog > APPLY_BACKLOG_MAX &&
+      (!PRIORITY_REQUESTS.has(field) || backlog > PRIORITY_BACKLOG_MAX);
+    if (!isBehind && proposals.hasCapacity(entryBytes, mustWait)) return null;
+    metrics.proposalsFailed.add();
+    return Errors.RequestTooManyRequests;
+  }
+
+  // --- Per-client statistics
+
+  /** Counts a write for its client, whether or not it is admitted. */
+  recordWrite(call: Caller, kind: WriteKind, requestBytes: number): void {
+    const { auth, time, writers } = this.#deps;
+    writers.note(call.origin, auth.whoIs(call).username, kind, requestBytes, time.nowMs);
+  }
+
+  recordRejection(call: Caller): void {
+    this.#deps.writers.refused(call.origin);
+  }
+}

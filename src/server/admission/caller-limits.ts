@@ -1,0 +1,145 @@
+// Enforces --connection-limits and --user-limits: the number and size of requests in flight, and
+// requests per second. They keep a single caller from using all of a member's capacity.
+//
+// A request above a limit fails like one that comes when the whole member is short: "too many
+// requests". Streams (watches, keep-alives) and requests that free space are not limited.
+
+import { Counter } from "../../base/metrics.ts";
+import { TokenBucket } from "../../base/token-bucket.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Caller, ClientInfo } from "../../wire/rpc.ts";
+import { RpcError } from "../../wire/status.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { CallerLimits, MemberOptions } from "../options.ts";
+
+/** Above this number of remembered users, those without recent requests are forgotten. */
+const USERS_REMEMBERED = 1000;
+
+/** What one caller has in progress. */
+class Usage {
+  readonly #limits: CallerLimits;
+  #requests = 0;
+  #bytes = 0;
+  readonly #bucket: TokenBucket | undefined;
+
+  constructor(limits: CallerLimits, nowMs: number) {
+    this.#limits = limits;
+    this.#bucket = limits.rate > 0 ? new TokenBucket(limits.rate, nowMs) : undefined;
+  }
+
+  /** Reports whether a request may begin. */
+  hasRoom(sizeBytes: number, nowMs: number): boolean {
+    const { requests, bytes } = this.#limits;
+    if (requests > 0 && this.#requests >= requests) return false;
+    // A request that is larger than the limit can be made alone.
+    if (bytes > 0 && this.#bytes > 0 && this.#bytes + sizeBytes > bytes) return false;
+    return this.#bucket?.hasToken(nowMs) ?? true;
+  }
+
+  begin(sizeBytes: number): void {
+    this.#requests++;
+    this.#bytes += sizeBytes;
+    this.#bucket?.take();
+  }
+
+  end(sizeBytes: number): void {
+    this.#requests--;
+    this.#bytes -= sizeBytes;
+  }
+
+  /** Reports whether a new object would allow the same. */
+  isIdle(nowMs: number): boolean {
+    return this.#requests === 0 && (this.#bucket?.isFull(nowMs) ?? true);
+  }
+}
+
+/** The share of its connection's and user's limits that a request holds while it is in flight. */
+export class Permit {
+  readonly sizeBytes: number;
+  /** Undefined unless the permit was granted. */
+  callers: readonly Usage[] | undefined;
+
+  constructor(sizeBytes: number) {
+    this.sizeBytes = sizeBytes;
+  }
+
+  get isGranted(): boolean {
+    return this.callers !== undefined;
+  }
+
+  /** Call once, when the request ends. */
+  release(): void {
+    for (const usage of this.callers ?? []) usage.end(this.sizeBytes);
+  }
+}
+
+interface CallerLimiterDeps {
+  readonly options: Pick<MemberOptions, "connectionLimits" | "userLimits">;
+  readonly auth: Pick<Authentication, "identify">;
+  readonly clock: Pick<Clock, "monotonicMs">;
+}
+
+export class CallerLimiter {
+  readonly refused: Counter = new Counter();
+  /** False if no limit is configured. */
+  readonly isEnabled: boolean;
+  readonly #deps: CallerLimiterDeps;
+  readonly #connections = new WeakMap<ClientInfo, Usage>();
+  readonly #users = new Map<string, Usage>();
+
+  constructor(deps: CallerLimiterDeps) {
+    this.#deps = deps;
+    this.isEnabled = isLimited(deps.options.connectionLimits) || isLimited(deps.options.userLimits);
+  }
+
+  /** Grants the permit and returns true if the connection and user are within their limits. */
+  acquire(call: Caller, permit: Permit): boolean {
+    const nowMs = this.#deps.clock.monotonicMs();
+    const callers = this.#callersOf(call, nowMs);
+    if (!callers.every((usage) => usage.hasRoom(permit.sizeBytes, nowMs))) {
+      this.refused.add();
+      return false;
+    }
+    for (const usage of callers) usage.begin(permit.sizeBytes);
+    permit.callers = callers;
+    return true;
+  }
+
+  #callersOf(call: Caller, nowMs: number): Usage[] {
+    const { connectionLimits, userLimits } = this.#deps.options;
+    const callers: Usage[] = [];
+    if (isLimited(connectionLimits)) {
+      const { origin } = call;
+      let usage = this.#connections.get(origin);
+      if (usage === undefined) {
+        usage = new Usage(connectionLimits, nowMs);
+        this.#connections.set(origin, usage);
+      }
+      callers.push(usage);
+    }
+    if (!isLimited(userLimits)) return callers;
+    const who = this.#deps.auth.identify(call);
+    if (!(who instanceof RpcError) && who.username !== "") {
+      callers.push(this.#userOf(who.username, userLimits, nowMs));
+    }
+    return callers;
+  }
+
+  #userOf(name: string, limits: CallerLimits, nowMs: number): Usage {
+    let usage = this.#users.get(name);
+    if (usage === undefined) {
+      if (this.#users.size >= USERS_REMEMBERED) {
+        for (const [other, idle] of this.#users) {
+          if (idle.isIdle(nowMs)) this.#users.delete(other);
+        }
+      }
+      usage = new Usage(limits, nowMs);
+      this.#users.set(name, usage);
+    }
+    return usage;
+  }
+}
+
+function isLimited(limits: CallerLimits | undefined): limits is CallerLimits {
+  return limits !== undefined && (limits.requests > 0 || limits.bytes > 0 || limits.rate > 0);
+}

@@ -1,0 +1,115 @@
+// Which admission checks (admission.ts) apply to each RPC.
+
+import { assert } from "../../base/assert.ts";
+import { Paths } from "../../wire/generated/services.ts";
+import { Code, RpcError } from "../../wire/status.ts";
+import { METHOD_RIGHTS, type Right } from "./method-rights.ts";
+
+export interface MethodPolicy {
+  readonly path: string;
+  readonly right: Right;
+  /** Counts against --connection-limits and --user-limits, if the method is unary. */
+  readonly isLimited: boolean;
+  readonly isThrottled: boolean;
+  readonly isServedByLearner: boolean;
+  readonly isKvWrite: boolean;
+  /** True for the status RPC, which must work when nothing else does. */
+  readonly isStatus: boolean;
+}
+
+/** Looks up a method's policy. Called once per method, at startup. */
+export function policyOf(path: string): MethodPolicy {
+  const right = METHOD_RIGHTS.get(path);
+  assert(right !== undefined, "method missing in the table of rights", path);
+  return {
+    path,
+    right,
+    isLimited: !UNLIMITED_METHODS.has(path),
+    isThrottled: THROTTLED_METHODS.has(path),
+    isServedByLearner: LEARNER_METHODS.has(path),
+    isKvWrite: KV_WRITE_METHODS.has(path),
+    isStatus: path === Paths.Admin.Status,
+  };
+}
+
+/** Methods that free space or that an operator needs during an incident. */
+const UNLIMITED_METHODS: ReadonlySet<string> = new Set([
+  Paths.KV.DeleteRange,
+  Paths.KV.Compact,
+  Paths.Lease.LeaseRevoke,
+  Paths.Maintenance.Defragment,
+  Paths.Maintenance.Alarm,
+  Paths.Maintenance.Status,
+  Paths.Health.Check,
+  Paths.Auth.AuthStatus,
+]);
+
+/**
+ * The methods that always write. Txn is missing because only its handler knows whether it writes.
+ *
+ * Logins and lease renewals are exempt so that a throttled client can still read and keeps its
+ * keys. Membership changes, maintenance and the throttle RPCs are exempt so that an operator who
+ * matches a throttle can still repair the cluster.
+ */
+export const THROTTLED_METHODS: ReadonlySet<string> = new Set([
+  Paths.KV.Put,
+  Paths.KV.DeleteRange,
+  Paths.KV.Compact,
+  Paths.Lease.LeaseGrant,
+  Paths.Lease.LeaseRevoke,
+  Paths.Lock.Lock,
+  Paths.Lock.Unlock,
+  Paths.Election.Campaign,
+  Paths.Election.Proclaim,
+  Paths.Election.Resign,
+  Paths.Auth.AuthEnable,
+  Paths.Auth.AuthDisable,
+  Paths.Auth.UserAdd,
+  Paths.Auth.UserDelete,
+  Paths.Auth.UserChangePassword,
+  Paths.Auth.UserGrantRole,
+  Paths.Auth.UserRevokeRole,
+  Paths.Auth.RoleAdd,
+  Paths.Auth.RoleDelete,
+  Paths.Auth.RoleGrantPermission,
+  Paths.Auth.RoleRevokePermission,
+]);
+
+/**
+ * Methods that a learner serves. Of Range it serves only serializable reads, which `kv.ts` checks.
+ */
+const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
+  Paths.Maintenance.Status,
+  Paths.Maintenance.Snapshot,
+  Paths.KV.Range,
+  Paths.Admin.Usage,
+  Paths.Admin.Writers,
+  Paths.Admin.Forecast,
+  Paths.Admin.MaintenanceLog,
+  Paths.Admin.Quotas,
+  Paths.Admin.Status,
+  Paths.Admin.TimeSeries,
+  Paths.Health.Check,
+  Paths.Health.Watch,
+]);
+
+const KV_WRITE_METHODS: ReadonlySet<string> = new Set(
+  Object.values(Paths.KV).filter(
+    (path) => path !== Paths.KV.Range && path !== Paths.KV.RangeStream,
+  ),
+);
+
+// The services for locks and elections are clients of the member in etcd, and pass its errors on as
+// texts. So all their errors have the code Unknown.
+
+const SERVICES = /^\/(v3lockpb\.Lock|v3electionpb\.Election)\//;
+
+/** Returns the error with the code Unknown. */
+export function plain(error: RpcError): RpcError {
+  return error.code === Code.Unknown ? error : new RpcError(Code.Unknown, error.message);
+}
+
+/** Returns the error as the method's service words it. */
+export function errorOf(path: string, error: RpcError): RpcError {
+  return SERVICES.test(path) ? plain(error) : error;
+}

@@ -1,0 +1,626 @@
+// The composition root: creates every component of a member and connects them.
+//
+// Components are created bottom-up and receive their collaborators as constructor arguments. Where
+// a component has to call one that is created later, it receives a closure, and must not call it
+// from its constructor.
+
+import { Job } from "../../base/job.ts";
+import type { Logger } from "../../base/log.ts";
+import type { World } from "../../io/io.ts";
+import { WatchableStore } from "../../state/watch/watchable-store.ts";
+import { HeaderTemplate } from "../../wire/kv-responses.ts";
+import { Admission } from "../admission/admission.ts";
+import { CallerLimiter } from "../admission/caller-limits.ts";
+import { MemoryRoom, type ProcessMemory } from "../admission/memory-room.ts";
+import { PrefixQuotas } from "../admission/prefix-quotas.ts";
+import { SpaceAlarm } from "../admission/space-alarm.ts";
+import { StoreRoom } from "../admission/store-room.ts";
+import { Throttles } from "../admission/throttles.ts";
+import { NO_NETWORK } from "../ask-peer.ts";
+import { Authentication } from "../auth/authentication.ts";
+import { JudgedCalls } from "../auth/judged-calls.ts";
+import type { PasswordHasher } from "../auth/passwords.ts";
+import { BackupSource } from "../backup/backup-source.ts";
+import {
+  Backups,
+  type TestRestore,
+  testRestoreInProcess,
+  type WhenReachable,
+} from "../backup/backups.ts";
+import { guardIncarnation } from "../cluster/incarnation.ts";
+import { Leadership } from "../cluster/leadership.ts";
+import { LearnerPromotion } from "../cluster/learner-promotion.ts";
+import { Membership } from "../cluster/membership.ts";
+import { Publisher } from "../cluster/publisher.ts";
+import { ReconfigCheck } from "../cluster/reconfig-check.ts";
+import { Agreement } from "../health/agreement.ts";
+import { CorruptionCheck } from "../health/corruption-check.ts";
+import { Health } from "../health/health.ts";
+import { Quarantine } from "../health/quarantine.ts";
+import { Repair } from "../health/repair.ts";
+import type { ProcessStats } from "../health/resources.ts";
+import { Scrubber } from "../health/scrubber.ts";
+import { LeaseClock } from "../leases/clock.ts";
+import { LeaseForwarding } from "../leases/forwarding.ts";
+import { Compactor } from "../maintenance/compactor.ts";
+import { MaintenanceScheduler } from "../maintenance/scheduler.ts";
+import { Lifecycle, type MemberOwner, type Service } from "../member/lifecycle.ts";
+import { LoopCallbacks } from "../member/loop-callbacks.ts";
+import type { Member } from "../member/member.ts";
+import { PeerRequests } from "../member/peer-requests.ts";
+import { MemberStatus } from "../member/status.ts";
+import { GRPC_OVERHEAD_BYTES, type MemberOptions, requestTimeoutMs } from "../options.ts";
+import { AppliedWait } from "../replication/applied-wait.ts";
+import { Applier, type CachedTime } from "../replication/applier.ts";
+import { Loop } from "../replication/loop.ts";
+import { Peers } from "../replication/peers.ts";
+import { Proposals } from "../replication/proposals.ts";
+import { Reads, type ReadWaiter } from "../replication/reads.ts";
+import { RequestIds } from "../replication/request-ids.ts";
+import { Timeouts } from "../replication/timeouts.ts";
+import { ServerMetrics } from "../server-metrics.ts";
+import { IndexSaver } from "../snapshots/index-saver.ts";
+import { SnapshotInstall } from "../snapshots/install.ts";
+import { LogSnapshots } from "../snapshots/log-snapshots.ts";
+import { SnapshotReceiver } from "../snapshots/receiver.ts";
+import { isForRepair, SnapshotSender } from "../snapshots/sender.ts";
+import { UsageMonitor } from "../usage/usage-monitor.ts";
+import { WatchScheduler } from "../watch-scheduler.ts";
+import { adviceFor } from "./advice.ts";
+import { type Booted, boot } from "./boot.ts";
+
+/** Interval at which the leader compares the members' revisions and checksums. */
+const AGREEMENT_CHECK_MS = 10_000;
+
+export interface MemberDeps extends MemberOwner {
+  /** Without a network, the member runs alone. */
+  readonly world: Pick<World, "clock" | "disk" | "random"> & Partial<Pick<World, "network">>;
+  readonly log: Logger;
+  readonly options: MemberOptions;
+  /** Called after a batch of responses, so that the connections can flush them. */
+  readonly onAnswered: () => void;
+  /** Verifies a backup. Default: a test restore on this thread. */
+  readonly testRestore?: TestRestore;
+  /** Default: the backup directory is assumed to be responsive. */
+  readonly whenReachable?: WhenReachable;
+  /** If omitted, password logins fail. */
+  readonly hasher?: PasswordHasher;
+  /** If omitted, the resource usage of the process and its host is unknown. */
+  readonly program?: () => ProcessStats;
+  /** If omitted, memory is unlimited. */
+  readonly memory?: ProcessMemory;
+}
+
+/**
+ * Creates a member that is ready for `start`. Opens the data directory synchronously, unless the
+ * caller has already done so incrementally with `boot`.
+ *
+ * @throws Error that names the file and the remedy if the directory cannot be used
+ */
+export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(deps))): Member {
+  const { log, options } = deps;
+  const { clock, disk, random } = deps.world;
+  const { memberId, clusterId, dataDir, wal, backend, state, raft } = booted;
+  const { mvcc, members } = state;
+  const metrics = new ServerMetrics();
+  const header = new HeaderTemplate(clusterId, memberId);
+  const time: CachedTime = { nowMs: 0 };
+  // Identity, configuration and instrumentation. Collaborators are always passed by name.
+  const env = { memberId, clusterId, options, clock, log, metrics };
+
+  const isLeader = (): boolean => raft.isLeader;
+  const wake = (): void => loop.wake();
+  const fatal = (error: Error): void => lifecycle.fatal(error);
+  const restart = (): void => lifecycle.restart();
+  const confirmRead = (waiter: ReadWaiter): boolean => reads.confirm(waiter);
+
+  // --- Proposals and reads
+
+  const network = guardIncarnation({
+    ...env,
+    disk,
+    dataDir,
+    members,
+    network: deps.world.network ?? NO_NETWORK,
+    isJustRestored: booted.restored?.index === raft.lastIndex,
+  });
+  const timeouts = new Timeouts({ ...env, network, raft, members });
+  const room = new StoreRoom({ options, state, backend });
+  const proposals: Proposals = new Proposals({
+    ...env,
+    raft,
+    timeouts,
+    wake,
+    appliedIndex: () => backend.appliedIndex,
+    admission: {
+      check: (field, bytes, start, end, entryBytes, mustWait) =>
+        admission.checkProposal(field, bytes, start, end, entryBytes, mustWait),
+      hasRoom: (bytes, waitedMs) => room.has(bytes, waitedMs),
+      raiseNoSpace: (then) => spaceAlarm.refuse(then),
+    },
+  });
+  const reads = new Reads({ ...env, raft, state, wake });
+  const applied = new AppliedWait(
+    clock,
+    () => raft.commit,
+    () => state.readableIndex,
+  );
+  const quarantine = new Quarantine({
+    ...env,
+    raft,
+    backend,
+    dataDir,
+    tickMs: options.tickMs,
+    isRepairing: booted.isRepairing,
+    stopServices: () => lifecycle.stopServices(),
+    wake,
+    restart,
+    fatal,
+  });
+  const status = new MemberStatus({ raft, state, backend, quarantine });
+
+  // --- Watches, authentication and admission control
+
+  const watch = new WatchableStore({
+    mvcc,
+    header,
+    term: () => raft.term,
+    fragmentBytes: options.maxRequestBytes + GRPC_OVERHEAD_BYTES,
+    onWork: () => watchScheduler.wake(),
+    onUnsyncedRemoved: (nextRevision) => maintenance.noteRead(nextRevision),
+  });
+  const watchScheduler: WatchScheduler = new WatchScheduler({
+    clock,
+    backend,
+    random: random.fork("watch"),
+    store: watch,
+    progressNotifyMs: options.watchProgressNotifyMs,
+  });
+  const judgedCalls = new JudgedCalls({ clock, state });
+  const auth = new Authentication({
+    ...env,
+    random,
+    state,
+    proposals,
+    hasher: deps.hasher,
+    onRightsLost: () => judgedCalls.begin(),
+  });
+  const usage = new UsageMonitor({ ...env, state, backend, wal, watch });
+  const memory = new MemoryRoom({ ...env, mvcc, memory: deps.memory });
+  const spaceAlarm = new SpaceAlarm({ ...env, state, proposals });
+  const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
+  prefixQuotas.refresh();
+  const throttles = new Throttles({ ...env, state, proposals, systemUser: () => auth.self });
+  const callerLimiter = new CallerLimiter({ ...env, auth });
+  const admission = new Admission({
+    metrics,
+    time,
+    maxRequestBytes: options.maxRequestBytes,
+    availability: status,
+    state,
+    auth,
+    reads,
+    proposals,
+    writers: usage.writers,
+    callerLimiter,
+    throttles,
+    prefixQuotas,
+    spaceAlarm,
+    memory,
+  });
+
+  // --- Leases
+
+  const leaseClock = new LeaseClock({
+    ...env,
+    leases: state.leases,
+    electionMs: options.electionMs,
+    retryMs: requestTimeoutMs(options),
+    sharesCheckpoints: options.leaseCheckpoint,
+    propose: proposals.propose,
+    confirmRead,
+    isLeader,
+    term: () => raft.term,
+    self: () => auth.self,
+  });
+  const isPrimary = (): boolean => leaseClock.isPrimary;
+  const leaseForwarding = new LeaseForwarding({ ...env, network, raft, members, isPrimary });
+  const leaseIds = new RequestIds(memberId, clock.wallMs());
+  const nextLeaseId = (): bigint => {
+    for (;;) {
+      const id = BigInt.asUintN(63, leaseIds.whole(leaseIds.nextLow()));
+      if (id !== 0n && !state.leases.exists(id)) return id;
+    }
+  };
+
+  // --- Snapshots
+
+  const { readBytes, snapshotIndex } = booted;
+  const indexSaver = new IndexSaver({ ...env, disk, random, dataDir, state, backend, readBytes });
+  const snapshots = new LogSnapshots({
+    ...env,
+    raft,
+    wal,
+    backend,
+    state,
+    dataDir,
+    snapshotIndex,
+    fatal,
+  });
+  const sender = new SnapshotSender({
+    ...env,
+    disk,
+    random,
+    network,
+    dataDir,
+    raft,
+    state,
+    backend,
+    indexSaver,
+    wake,
+  });
+  const install = new SnapshotInstall({
+    ...env,
+    disk,
+    dataDir,
+    wal,
+    backend,
+    state,
+    watch,
+    snapshots,
+    replaced: (index) => {
+      agreement.marks.forget();
+      scrubber.start();
+      indexSaver.replaced();
+      snapshots.replaced(index);
+      peers.replaced();
+      publisher.replaced();
+      compactor.wake();
+      callbacks.applied();
+    },
+  });
+  const receiver = new SnapshotReceiver({
+    ...env,
+    disk,
+    network,
+    dataDir,
+    raft,
+    install,
+    step: (message) => {
+      if (isForRepair(message)) repair?.received(message.snapshot!.metadata!);
+      else raft.step(message);
+      wake();
+    },
+  });
+
+  // --- Membership
+
+  const publisher = new Publisher({
+    ...env,
+    network,
+    state,
+    proposals,
+    isLeader,
+    onPublished: deps.onReady,
+  });
+  const isQuarantined = (id: bigint): boolean => agreement.isQuarantined(id);
+  const leadership = new Leadership({ ...env, network, raft, members, isQuarantined, wake });
+  const check = options.strictReconfigCheck
+    ? new ReconfigCheck({ ...env, network, members })
+    : undefined;
+  const timeoutReason = (sinceMs: number) => timeouts.reason(sinceMs);
+  const membership = new Membership({ ...env, raft, members, check, timeoutReason, wake });
+  const promotion = new LearnerPromotion({
+    ...env,
+    network,
+    raft,
+    members,
+    membership,
+    applied,
+    check,
+  });
+
+  // --- Maintenance, backups and health
+
+  const compactor = new Compactor({
+    ...env,
+    state,
+    backend,
+    indexSaver,
+    sleepMs: options.compactionSleepMs,
+    isAwaited: () => proposals.areWaitingForRoom || memory.awaitsCompaction,
+  });
+  const maintenance: MaintenanceScheduler = new MaintenanceScheduler({
+    ...env,
+    network,
+    raft,
+    state,
+    backend,
+    watch,
+    proposals,
+    usage,
+    room,
+    memory,
+    onPeriodicCheck: () => {
+      const stats = deps.program?.();
+      if (stats !== undefined) health.sampleRequests(stats.requests);
+      usage.sample(stats);
+      throttles.deleteExpired();
+      prefixQuotas.noteLevels();
+    },
+  });
+  const scrubber = new Scrubber({ ...env, backend, mvcc, intervalMs: options.scrubIntervalMs });
+  const corruption = new CorruptionCheck({
+    ...env,
+    network,
+    state,
+    proposals,
+    confirmRead,
+    isLeader,
+  });
+  const agreement: Agreement = new Agreement({
+    ...env,
+    network,
+    state,
+    quarantine,
+    corruption,
+    restored: booted.restored,
+    everyMs: options.agreementCheckMs ?? AGREEMENT_CHECK_MS,
+    lastIndex: () => raft.lastIndex,
+    healthReport: () => health.encodedLocalReport(),
+  });
+  const advice = (): string => adviceFor(disk, options, members.all());
+  const repair = booted.isRepairing
+    ? new Repair({
+        ...env,
+        disk,
+        network,
+        dataDir,
+        raft,
+        members,
+        snapshots,
+        advice,
+        restart,
+        fatal,
+      })
+    : undefined;
+  const backups =
+    options.backup &&
+    new Backups({
+      ...env,
+      disk,
+      options: options.backup,
+      source: new BackupSource({ ...env, raft, state, backend, agreement, confirmRead }),
+      testRestore: deps.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
+      whenReachable: deps.whenReachable ?? ((_, done) => done()),
+    });
+  const health: Health = new Health({
+    ...env,
+    network,
+    raft,
+    state,
+    backend,
+    usage,
+    memory,
+    throttles,
+    prefixQuotas,
+    backups,
+    quarantine,
+    repair,
+    agreement,
+    program: deps.program,
+  });
+
+  // --- Peers and the Ready loop
+
+  const peerRequests = new PeerRequests({
+    ...env,
+    status,
+    state,
+    members,
+    auth,
+    applied,
+    confirmRead,
+    leaseClock,
+    promotion,
+    agreement,
+    maintenance,
+    sender,
+  });
+  const peers = new Peers({
+    ...env,
+    network,
+    raft,
+    members,
+    sender,
+    receiver,
+    wake,
+    tickMs: options.tickMs,
+    electionMs: options.electionMs,
+    ownUrls: options.initialCluster.get(options.name) ?? [],
+    isRepairing: booted.isRepairing,
+    answer: (request, respond) => peerRequests.handle(request, respond),
+    onRemoved: () => lifecycle.removed(),
+  });
+  const applier = new Applier({
+    ...env,
+    time,
+    warningApplyMs: options.warningApplyMs,
+    raft,
+    state,
+    proposals,
+    reads,
+    snapshots,
+    fatal,
+    listener: {
+      termStarted: () => publisher.checkVersion(),
+      becameLeader: () => leaseClock.promote(),
+      clusterVersionSet: () => publisher.followVersion(),
+      compactionScheduled: () => compactor.wake(),
+      quotaExceeded: () => spaceAlarm.raise(),
+      membershipChanged: (outcome) => {
+        sender.configurationChanged(outcome.index);
+        peers.changed(outcome);
+        membership.settle(outcome);
+      },
+    },
+  });
+  const callbacks: LoopCallbacks = new LoopCallbacks({
+    ...env,
+    raft,
+    state,
+    backend,
+    time,
+    applier,
+    install,
+    peers,
+    reads,
+    quarantine,
+    restart,
+    fatal,
+    listener: {
+      notLeader: () => leaseClock.demote(),
+      leaderChanged: (lead) => {
+        if (lead === memberId) timeouts.elected();
+        peers.leaderChanged();
+        reads.leaderChanged();
+        proposals.leaderKnown();
+        if (!status.isQuarantined) publisher.leaderKnown();
+      },
+      entryApplied: () => agreement.applied(),
+      batchApplied: () => {
+        reads.answerApplied();
+        applied.answerApplied();
+        try {
+          watchScheduler.deliver();
+        } catch (error) {
+          callbacks.contain(error);
+        }
+        prefixQuotas.refresh();
+        throttles.refresh();
+        maintenance.checkAfterApply();
+        spaceAlarm.endRemoved();
+        deps.onAnswered();
+      },
+      advanced: () => {
+        snapshots.recordIfDue(Math.min(backend.appliedIndex, loop.handedCommit));
+        membership.advanced();
+        if (raft.lead === 0n && !status.isQuarantined) leadership.campaignIfAlone();
+      },
+    },
+  });
+  const loop: Loop = new Loop({
+    ...env,
+    raft,
+    wal,
+    hooks: callbacks,
+    durableIndex: raft.lastIndex,
+  });
+
+  // --- Startup and shutdown
+
+  // Started in this order and stopped in reverse. Reads and proposals stop last, because stopping
+  // them fails their waiters, and a service that is still running would retry.
+  const services: Service[] = [
+    reads,
+    proposals,
+    membership,
+    applied,
+    promotion,
+    leaseClock,
+    leaseForwarding,
+    watchScheduler,
+    publisher,
+    install,
+    snapshots,
+    scrubber,
+    compactor,
+    indexSaver,
+    corruption,
+    agreement,
+    usage,
+    maintenance,
+    ...(backups === undefined ? [] : [backups]),
+  ];
+  const lifecycle: Lifecycle = new Lifecycle({
+    ...env,
+    owner: deps,
+    services,
+    tickMs: options.tickMs,
+    onTick: () => {
+      raft.tick();
+      proposals.expire();
+      peers.tick();
+      reads.expire();
+      membership.expire();
+      memory.check();
+      loop.ticked();
+    },
+    initialPeers: [...booted.remotes, ...booted.founders],
+    bootCorruption: booted.corruption,
+    wal,
+    backend,
+    loop,
+    peers,
+    leadership,
+    indexSaver,
+    agreement,
+    quarantine,
+    repair,
+  });
+  booted.connect({
+    isAwaited: (high, low) => proposals.isAwaited(high, low),
+    onChanges: (changes) => watch.onChanges(changes),
+    onFatal: fatal,
+    onCorruption: (error) => lifecycle.corrupted(error),
+    accounts: auth,
+  });
+
+  return {
+    start: () => lifecycle.start(),
+    stop: (done) => lifecycle.stop(done),
+    abandon: () => lifecycle.abandon(),
+    id: memberId,
+    clusterId,
+    options,
+    clock,
+    time,
+    log,
+    metrics,
+    walMetrics: wal.metrics,
+    header,
+    status,
+    state,
+    mvcc,
+    members,
+    backend,
+    watch,
+    watchScheduler,
+    callbacks,
+    proposals,
+    reads,
+    auth,
+    judgedCalls,
+    admission,
+    callerLimiter,
+    throttles,
+    prefixQuotas,
+    memory,
+    leaseClock,
+    leaseForwarding,
+    nextLeaseId,
+    leadership,
+    membership,
+    promotion,
+    peerRequests,
+    usage,
+    compactor,
+    maintenance,
+    backups,
+    health,
+    agreement,
+    corruption,
+    scrubber,
+    repair,
+  };
+}

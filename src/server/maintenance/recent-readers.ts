@@ -1,0 +1,42 @@
+// Remembers the oldest revision that clients have read within the history window. A client that
+// pages through a list at a revision, or compares with the past, will read there again. Reads are
+// kept in buckets of a minute, so a revision is remembered for the window and up to a minute
+// longer.
+
+import { HISTORY_WINDOW_MS } from "./policy.ts";
+
+const BUCKET_MS = 60_000;
+const BUCKETS: number = HISTORY_WINDOW_MS / BUCKET_MS + 1;
+
+export class RecentReaders {
+  /** The oldest revision of each of the last minutes; minute m is at m % BUCKETS. */
+  readonly #oldest = new Float64Array(BUCKETS).fill(Number.POSITIVE_INFINITY);
+  #minute = 0;
+
+  /** Records a read at an explicit revision, or a revision that a client may continue from. */
+  note(revision: number, nowMs: number): void {
+    this.#turn(nowMs);
+    const at = this.#minute % BUCKETS;
+    if (revision < this.#oldest[at]!) this.#oldest[at] = revision;
+  }
+
+  /** Returns the oldest revision that is not compacted, or Infinity if there is none. */
+  oldest(nowMs: number, compactRevision: number): number {
+    this.#turn(nowMs);
+    let oldest = Number.POSITIVE_INFINITY;
+    for (const revision of this.#oldest) {
+      if (revision >= compactRevision && revision < oldest) oldest = revision;
+    }
+    return oldest;
+  }
+
+  /** Clears the buckets of minutes that have left the window. */
+  #turn(nowMs: number): void {
+    const minute = Math.floor(nowMs / BUCKET_MS);
+    const passed = Math.min(BUCKETS, minute - this.#minute);
+    for (let i = 0; i < passed; i++) {
+      this.#oldest[(minute - i) % BUCKETS] = Number.POSITIVE_INFINITY;
+    }
+    this.#minute = minute;
+  }
+}

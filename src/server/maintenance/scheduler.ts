@@ -1,0 +1,176 @@
+// Decides when auto-maintenance runs, and gathers the measurements that its policy (policy.ts)
+// evaluates.
+//
+//   normally        every 10 s; every second while the NOSPACE alarm is active
+//   under pressure  also after applied entries, at most every 100 ms. Pressure means that the file
+//                   is above the first watermark or that NOSPACE is active.
+
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import { Column } from "../../state/accounting/prefix-tree.ts";
+import type { State } from "../../state/state.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { MemoryRoom } from "../admission/memory-room.ts";
+import type { StoreRoom } from "../admission/store-room.ts";
+import type { MemberOptions } from "../options.ts";
+import type { Proposer } from "../replication/proposals.ts";
+import { fullestText } from "../usage/usage.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
+import {
+  AutoMaintenance,
+  answerNeeds,
+  askNeeds,
+  type OwnFigures,
+  WriteRate,
+} from "./auto-maintenance.ts";
+import { FIRST_WATERMARK, type Figures, HistoryWindow } from "./policy.ts";
+import { RecentReaders } from "./recent-readers.ts";
+
+const CHECK_INTERVAL_MS = 10_000;
+/** The interval between checks while the NOSPACE alarm is active. */
+const FULL_INTERVAL_MS = 1000;
+/** Minimum time between two decisions under pressure. */
+const CHECK_INTERVAL_MIN_MS = 100;
+
+interface SchedulerDeps {
+  readonly memberId: bigint;
+  readonly options: MemberOptions;
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly network: Pick<Network, "ask">;
+  readonly raft: Pick<Raft, "isLeader">;
+  readonly state: State;
+  readonly backend: Backend;
+  readonly watch: Pick<WatchableStore, "oldestNeeded">;
+  readonly proposals: Proposer;
+  readonly usage: Pick<UsageMonitor, "now">;
+  readonly room: Pick<StoreRoom, "usedBytes">;
+  readonly memory: Pick<MemoryRoom, "historyRecordsMax">;
+  /** Called before each periodic check, for housekeeping that shares this timer. */
+  readonly onPeriodicCheck: () => void;
+}
+
+export class MaintenanceScheduler {
+  readonly auto: AutoMaintenance;
+  readonly #deps: SchedulerDeps;
+  readonly #readers = new RecentReaders();
+  readonly #writeRate = new WriteRate(2000);
+  readonly #writtenLately = new WriteRate(60_000);
+  readonly #window: HistoryWindow;
+  readonly #pressureBytes: number;
+  #timer: Timer | undefined;
+  /** The next check under pressure. */
+  #soon: Timer | undefined;
+  #lastCheckMs = Number.NEGATIVE_INFINITY;
+
+  constructor(deps: SchedulerDeps) {
+    const { state, options, raft } = deps;
+    this.#deps = deps;
+    this.#pressureBytes = FIRST_WATERMARK * state.quota.quotaBytes;
+    this.#window = new HistoryWindow(state.quota.quotaBytes);
+    const silentSinceMs = new Map<bigint, number>();
+    this.auto = new AutoMaintenance({
+      ...deps,
+      mode: options.autoMaintenance ?? "off",
+      autoCompaction: options.autoCompaction,
+      isLeader: () => raft.isLeader,
+      figures: (own) => this.#figures(own),
+      askPeers: (timeoutMs, done) =>
+        askNeeds({ ...deps, members: state.members.all(), timeoutMs, silentSinceMs }, done),
+    });
+  }
+
+  start(): void {
+    this.auto.start();
+    this.#checkPeriodically();
+  }
+
+  stop(): void {
+    this.#timer?.cancel();
+    this.#soon?.cancel();
+    this.auto.stop();
+  }
+
+  /** Called after each batch of applied entries. */
+  checkAfterApply(): void {
+    if (this.auto.mode === "off") return;
+    const { backend, clock, state } = this.#deps;
+    const isCalm = backend.sizeBytes + backend.uncommittedBytes < this.#pressureBytes;
+    if (isCalm && !state.alarms.isActive(AlarmType.NOSPACE)) return;
+    const leftMs = this.#lastCheckMs + CHECK_INTERVAL_MIN_MS - clock.monotonicMs();
+    // The last entry may be an alarm, after which nothing is applied.
+    if (leftMs > 0) this.#soon ??= clock.after(leftMs, this.#check);
+    else this.#check();
+  }
+
+  readonly #check = (): void => {
+    this.#soon?.cancel();
+    this.#soon = undefined;
+    this.#lastCheckMs = this.#deps.clock.monotonicMs();
+    this.auto.check();
+  };
+
+  #checkPeriodically(): void {
+    const { clock, state, backend } = this.#deps;
+    const nowMs = clock.monotonicMs();
+    const { writtenBytes } = backend;
+    this.#window.note({ atMs: nowMs, revision: state.mvcc.currentRevision, writtenBytes });
+    this.#deps.onPeriodicCheck();
+    this.#check();
+    const isFull = this.auto.mode === "on" && state.alarms.isActive(AlarmType.NOSPACE);
+    const delayMs = isFull ? FULL_INTERVAL_MS : CHECK_INTERVAL_MS;
+    this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
+  }
+
+  /** Reports to a peer which history this member's clients still need. */
+  answerPeer(): PeerResponse {
+    const nowMs = this.#deps.clock.monotonicMs();
+    const watched = this.#deps.watch.oldestNeeded();
+    const window = this.#window.revision(nowMs) ?? Number.POSITIVE_INFINITY;
+    return answerNeeds({ revision: Math.min(watched, window, this.#oldestRead(nowMs)), watched });
+  }
+
+  /** Keeps a revision that a client has read at from being compacted soon, unless it already is. */
+  noteRead(revision: number): void {
+    const { clock, state } = this.#deps;
+    if (revision >= state.mvcc.compactRevision) this.#readers.note(revision, clock.monotonicMs());
+  }
+
+  #oldestRead(nowMs: number): number {
+    return this.#readers.oldest(nowMs, this.#deps.state.mvcc.compactRevision);
+  }
+
+  #figures(own: OwnFigures): Figures {
+    const { state, backend, room, watch, raft, memberId } = this.#deps;
+    const { mvcc, alarms } = state;
+    const now = this.#deps.usage.now();
+    this.#writtenLately.note(backend.writtenBytes, now.atMs);
+    const noSpace = alarms.list(AlarmType.NOSPACE);
+    const historyRecords = mvcc.space.total(Column.HistoryRecords);
+    return {
+      ...now,
+      ...own,
+      inUseBytes: room.usedBytes,
+      writtenBytesPerMs: this.#writeRate.note(backend.writtenBytes, now.atMs),
+      minuteBytes: this.#writtenLately.writtenBytes,
+      quotaBytes: state.quota.quotaBytes,
+      recordCount: mvcc.space.total(Column.Keys) + historyRecords,
+      historyRecords,
+      historyRecordsMax: this.#deps.memory.historyRecordsMax,
+      currentRevision: mvcc.currentRevision,
+      compactRevision: mvcc.compactRevision,
+      windowRevision: this.#window.revision(now.atMs) ?? 0,
+      watchedRevision: watch.oldestNeeded(),
+      readRevision: this.#oldestRead(now.atMs),
+      fullest: () => fullestText(mvcc.space),
+      isLeader: raft.isLeader,
+      isNoSpace: noSpace.length > 0,
+      isNoSpaceMine: noSpace.some((alarm) => alarm.memberID === memberId),
+      isCompacting: state.compaction.current !== undefined,
+      isDefragmenting: backend.metrics.defragInflight.value === 1,
+    };
+  }
+}

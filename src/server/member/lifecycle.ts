@@ -1,0 +1,215 @@
+// Starts and stops a member.
+//
+//   start   listen to peers ─► verify a restored backup ─► tick ─► start services ─► campaign
+//   stop    transfer leadership ─► stop services ─► drain the loop ─► save the index ─► close files
+//
+// Consensus outlives the services: a quarantined member stops all services but keeps voting.
+
+import { BufferPool } from "../../base/buffer-pool.ts";
+import type { CorruptionError } from "../../base/corruption-error.ts";
+import type { Logger } from "../../base/log.ts";
+import { every } from "../../io/every.ts";
+import type { Clock, Timer } from "../../io/io.ts";
+import type { MemberRecord } from "../../state/members.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { Wal } from "../../storage/wal/wal.ts";
+import type { Leadership } from "../cluster/leadership.ts";
+import type { Agreement } from "../health/agreement.ts";
+import type { Quarantine } from "../health/quarantine.ts";
+import type { Repair } from "../health/repair.ts";
+import type { Loop } from "../replication/loop.ts";
+import type { Peers } from "../replication/peers.ts";
+import type { IndexSaver } from "../snapshots/index-saver.ts";
+
+/** Delay between a member's removal and its shutdown, as in etcd. */
+const REMOVED_DELAY_MS = 1000;
+/** How often a quarantined member checks whether its last WAL write has completed. */
+const WAL_IDLE_POLL_MS = 5;
+
+/** A component with background activity. `stop` may be called without a prior `start`. */
+export interface Service {
+  start?(): void;
+  stop(): void;
+}
+
+/** How a member notifies the code that owns it. */
+export interface MemberOwner {
+  /** Called once, when the member can serve requests. */
+  readonly onReady: () => void;
+  /** Called after an error that makes the data unreliable. The process must exit. */
+  readonly onFatal: (error: Error) => void;
+  /** Called when this member was removed from its cluster and must stop permanently. */
+  readonly onRemoved?: () => void;
+  /**
+   * Called on entering or leaving quarantine. The owner must stop this member and create a new one
+   * on the same data directory. If omitted, `onFatal` is called instead.
+   */
+  readonly onRestart?: (() => void) | undefined;
+}
+
+interface LifecycleDeps {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly owner: MemberOwner;
+  /** Started in this order and stopped in reverse. */
+  readonly services: readonly Service[];
+  readonly tickMs: number;
+  readonly onTick: () => void;
+  /** Peers that may not be in the applied membership yet. */
+  readonly initialPeers: readonly MemberRecord[];
+  /** Returns the corruption that was detected while the data directory was opened, if any. */
+  readonly bootCorruption: () => CorruptionError | undefined;
+  readonly wal: Wal;
+  readonly backend: Backend;
+  readonly loop: Loop;
+  readonly peers: Peers;
+  readonly leadership: Leadership;
+  readonly indexSaver: IndexSaver;
+  readonly agreement: Agreement;
+  readonly quarantine: Quarantine;
+  readonly repair: Repair | undefined;
+}
+
+export class Lifecycle {
+  readonly #deps: LifecycleDeps;
+  #tick: Timer | undefined;
+  #isStopping = false;
+  #isRemoved = false;
+  #isStopped = false;
+  #areServicesStopped = false;
+
+  constructor(deps: LifecycleDeps) {
+    this.#deps = deps;
+  }
+
+  /**
+   * Starts the member; `onReady` is called later. A member that was just restored from a backup
+   * first compares its data with its peers'. Until then it responds to them but does not vote.
+   */
+  start(): void {
+    const { peers, initialPeers, bootCorruption, agreement } = this.#deps;
+    peers.isHearing = false;
+    peers.start(initialPeers);
+    const corruption = bootCorruption();
+    if (corruption !== undefined) this.corrupted(corruption);
+    agreement.compareRestored((refusal) => {
+      if (this.#isStopping) return;
+      if (refusal === null) this.#joinConsensus();
+      else this.fatal(Object.assign(new Error(refusal), { stack: undefined }));
+    });
+  }
+
+  #joinConsensus(): void {
+    const { clock, tickMs, onTick, peers, repair, loop, owner, services, leadership } = this.#deps;
+    peers.isHearing = true;
+    this.#tick = every(clock, tickMs, onTick);
+    if (this.#isQuarantined) {
+      // There is nothing to publish: the member is ready to report that it is unavailable.
+      repair?.start();
+      loop.wake();
+      owner.onReady();
+      return;
+    }
+    for (const service of services) service.start?.();
+    loop.wake();
+    leadership.campaignIfAlone();
+    leadership.startElection();
+  }
+
+  /** Transfers leadership, stops the loop, commits, and closes the files. */
+  stop(done: () => void): void {
+    if (this.#isStopping) return;
+    this.#isStopping = true;
+    if (this.#isQuarantined) this.#stopNow(done);
+    else this.#deps.leadership.handOver(() => this.#stopNow(done));
+  }
+
+  /**
+   * Ends all activity after a fatal error, for an application that continues without the member.
+   * The application closes the files, because a write to them may still be in flight.
+   */
+  abandon(): void {
+    if (this.#isStopping) return;
+    this.#isStopping = true;
+    this.#endActivity();
+    this.#deps.loop.stop(() => {});
+  }
+
+  #stopNow(done: () => void): void {
+    if (this.#isStopped) return;
+    this.#isStopped = true;
+    this.#endActivity();
+    const { clock, backend, wal, loop, indexSaver } = this.#deps;
+    const close = (): void => {
+      backend.close(() => {
+        wal.close();
+        // Release the pools, because an application that embeds the member keeps running.
+        BufferPool.clearAll();
+        done();
+      });
+    };
+    if (!this.#isQuarantined) {
+      loop.stop(() => indexSaver.saveLast(close));
+      return;
+    }
+    // Do not wait for the loop: an error may have interrupted it, or it may be waiting for a
+    // snapshot that the next startup installs.
+    loop.stop(() => {});
+    const closeWhenIdle = (): void => {
+      if (wal.isIdle) close();
+      else clock.after(WAL_IDLE_POLL_MS, closeWhenIdle);
+    };
+    closeWhenIdle();
+  }
+
+  #endActivity(): void {
+    this.#deps.leadership.stop();
+    this.#tick?.cancel();
+    this.#deps.peers.stop();
+    this.stopServices();
+  }
+
+  /** Stops everything except consensus. */
+  stopServices(): void {
+    if (this.#areServicesStopped) return;
+    this.#areServicesStopped = true;
+    this.#deps.repair?.stop();
+    for (const service of this.#deps.services.toReversed()) service.stop();
+  }
+
+  fatal(error: Error): void {
+    this.#isStopped = true;
+    this.#deps.owner.onFatal(error);
+  }
+
+  corrupted(error: CorruptionError): void {
+    // A shutdown in progress would wait forever for its last commit.
+    if (this.#isStopped && !this.#isQuarantined) this.fatal(error);
+    else this.#deps.quarantine.enter(error);
+  }
+
+  restart(): void {
+    if (this.#isStopping) return;
+    const { onRestart } = this.#deps.owner;
+    if (onRestart !== undefined) onRestart();
+    else this.fatal(new Error("the member must be restarted to enter or leave quarantine"));
+  }
+
+  /** Notifies the owner after a delay, so that the other members learn of the removal too. */
+  removed(): void {
+    if (this.#isRemoved) return;
+    this.#isRemoved = true;
+    const { clock, log, owner } = this.#deps;
+    clock.after(REMOVED_DELAY_MS, () => {
+      if (this.#isStopping) return;
+      const error = "the member has been permanently removed from the cluster";
+      log.warn("server error", { error });
+      log.warn("data-dir used by this member must be removed");
+      owner.onRemoved?.();
+    });
+  }
+
+  get #isQuarantined(): boolean {
+    return this.#deps.quarantine.phase !== undefined;
+  }
+}

@@ -1,0 +1,172 @@
+// Connects the Ready loop (replication/loop.ts) to the rest of the member, and contains corruption:
+// a CorruptionError during apply quarantines the member, after which entries are no longer applied
+// but the loop keeps running.
+
+import { CorruptionError } from "../../base/corruption-error.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Done } from "../../io/io.ts";
+import type { Raft } from "../../raft/raft.ts";
+import type { Entry, HardState, Ready } from "../../raft/ready.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { Snapshot } from "../../wire/generated/messages/raft.ts";
+import type { Quarantine } from "../health/quarantine.ts";
+import type { Applier, CachedTime } from "../replication/applier.ts";
+import type { LoopHooks } from "../replication/loop.ts";
+import type { Peers } from "../replication/peers.ts";
+import type { Reads } from "../replication/reads.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import type { SnapshotInstall } from "../snapshots/install.ts";
+
+interface LoopListener {
+  /** Raft's role or leader has changed, and this member is not the leader. */
+  notLeader(): void;
+  /** A leader is known, and it is not the one that was known last. */
+  leaderChanged(lead: bigint): void;
+  entryApplied(): void;
+  /** A batch of entries was applied, or a snapshot was installed. Not called in quarantine. */
+  batchApplied(): void;
+  /** Raft has advanced past the applied entries, so the log may be truncated. */
+  advanced(): void;
+}
+
+interface LoopCallbacksDeps {
+  readonly memberId: bigint;
+  readonly log: Logger;
+  readonly metrics: ServerMetrics;
+  readonly raft: Raft;
+  readonly state: State;
+  readonly backend: Backend;
+  readonly time: CachedTime;
+  readonly applier: Applier;
+  readonly install: SnapshotInstall;
+  readonly peers: Peers;
+  readonly reads: Reads;
+  readonly quarantine: Quarantine;
+  readonly listener: LoopListener;
+  readonly restart: () => void;
+  readonly fatal: (error: Error) => void;
+}
+
+export class LoopCallbacks implements LoopHooks {
+  readonly #deps: LoopCallbacksDeps;
+  #lastLead = 0n;
+
+  constructor(deps: LoopCallbacksDeps) {
+    this.#deps = deps;
+  }
+
+  begin(): void {
+    this.#deps.reads.begin();
+  }
+
+  send(ready: Pick<Ready, "messages">): void {
+    this.#deps.peers.send(ready.messages);
+  }
+
+  news(ready: Pick<Ready, "softState" | "readStates">): void {
+    const { metrics, reads, listener } = this.#deps;
+    if (ready.softState !== undefined) {
+      const { lead, role } = ready.softState;
+      metrics.hasLeader.set(lead === 0n ? 0 : 1);
+      metrics.isLeader.set(role === "leader" ? 1 : 0);
+      if (role !== "leader") listener.notLeader();
+      if (lead !== this.#lastLead) this.#logLeader(lead);
+      if (lead !== 0n && lead !== this.#lastLead) {
+        metrics.leaderChangesSeen.add();
+        listener.leaderChanged(lead);
+      }
+      this.#lastLead = lead;
+    }
+    if (ready.readStates.length > 0) reads.confirmed(ready.readStates);
+  }
+
+  apply(entry: Entry): boolean {
+    const { phase } = this.#deps.quarantine;
+    if (phase === undefined) return this.#applyStep(entry);
+    if (phase === "repairing") this.#deps.applier.applyMembership(entry);
+    return true;
+  }
+
+  /** Begins `entry`, or continues the current one. Returns false if more slices are needed. */
+  #applyStep(entry: Entry | undefined): boolean {
+    try {
+      const isDone =
+        entry === undefined ? this.#deps.applier.applySlice() : this.#deps.applier.apply(entry);
+      if (isDone) this.#deps.listener.entryApplied();
+      return isDone;
+    } catch (error) {
+      // Keep the loop running, because a leader still has to hand over.
+      this.contain(error);
+      // Hide the half-applied entry from reads that are already in progress.
+      this.#deps.state.mvcc.pause();
+      return true;
+    }
+  }
+
+  /** Quarantines the member if `error` is a CorruptionError, and rethrows it otherwise. */
+  contain(error: unknown): void {
+    if (!(error instanceof CorruptionError)) throw error;
+    this.#deps.quarantine.enter(error);
+  }
+
+  get nowMs(): number {
+    return this.#deps.time.nowMs;
+  }
+
+  get isOverloaded(): boolean {
+    return this.#deps.backend.isOverloaded;
+  }
+
+  whenReady(task: () => void): void {
+    const { backend } = this.#deps;
+    backend.afterPrefetch(() => backend.afterOverload(task), true);
+  }
+
+  applySlice(): boolean {
+    return this.#deps.quarantine.phase !== undefined || this.#applyStep(undefined);
+  }
+
+  /**
+   * During a downgrade a snapshot may be recorded at any entry, and the log must have its commit
+   * index first.
+   */
+  get canApplyEarly(): boolean {
+    return !this.#deps.state.members.downgrade.enabled;
+  }
+
+  applied(): void {
+    if (this.#deps.quarantine.phase === undefined) this.#deps.listener.batchApplied();
+  }
+
+  advanced(): void {
+    if (this.#deps.quarantine.phase !== "stopping") this.#deps.listener.advanced();
+  }
+
+  recordSnapshot(snapshot: Snapshot, hardState: HardState, done: Done): void {
+    this.#deps.install.record(snapshot, hardState, done);
+  }
+
+  replaceState(index: number, done: Done): void {
+    if (this.#deps.quarantine.phase === undefined) {
+      this.#deps.install.replace(index, done);
+      return;
+    }
+    // Startup installs a recorded snapshot, which also ends the quarantine.
+    this.#deps.restart();
+  }
+
+  fatal(error: Error): void {
+    this.#deps.fatal(error);
+  }
+
+  /** Logs a change of the known leader with etcd's text, which diagnostic tools count. */
+  #logLeader(lead: bigint): void {
+    const { log, memberId, raft } = this.#deps;
+    const [self, from, to] = [memberId, this.#lastLead, lead].map((id) => id.toString(16));
+    let change = `changed leader from ${from} to ${to}`;
+    if (lead === 0n) change = `lost leader ${from}`;
+    else if (this.#lastLead === 0n) change = `elected leader ${to}`;
+    log.named("raft").info(`raft.node: ${self} ${change} at term ${raft.term}`);
+  }
+}

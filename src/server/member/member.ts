@@ -1,0 +1,103 @@
+import type { Logger } from "../../base/log.ts";
+import type { Clock } from "../../io/io.ts";
+import type { Members } from "../../state/members.ts";
+import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { State } from "../../state/state.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { WalMetrics } from "../../storage/wal/wal.ts";
+import type { HeaderTemplate } from "../../wire/kv-responses.ts";
+import type { Admission } from "../admission/admission.ts";
+import type { CallerLimiter } from "../admission/caller-limits.ts";
+import type { MemoryRoom } from "../admission/memory-room.ts";
+import type { PrefixQuotas } from "../admission/prefix-quotas.ts";
+import type { Throttles } from "../admission/throttles.ts";
+import type { Authentication } from "../auth/authentication.ts";
+import type { JudgedCalls } from "../auth/judged-calls.ts";
+import type { Backups } from "../backup/backups.ts";
+import type { Leadership } from "../cluster/leadership.ts";
+import type { LearnerPromotion } from "../cluster/learner-promotion.ts";
+import type { Membership } from "../cluster/membership.ts";
+import type { Agreement } from "../health/agreement.ts";
+import type { CorruptionCheck } from "../health/corruption-check.ts";
+import type { Health } from "../health/health.ts";
+import type { Repair } from "../health/repair.ts";
+import type { Scrubber } from "../health/scrubber.ts";
+import type { LeaseClock } from "../leases/clock.ts";
+import type { LeaseForwarding } from "../leases/forwarding.ts";
+import type { Compactor } from "../maintenance/compactor.ts";
+import type { MaintenanceScheduler } from "../maintenance/scheduler.ts";
+import type { MemberOptions } from "../options.ts";
+import type { CachedTime } from "../replication/applier.ts";
+import type { LoopHooks } from "../replication/loop.ts";
+import type { Proposals } from "../replication/proposals.ts";
+import type { Reads } from "../replication/reads.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import type { UsageMonitor } from "../usage/usage-monitor.ts";
+import type { WatchScheduler } from "../watch-scheduler.ts";
+import type { PeerRequests } from "./peer-requests.ts";
+import type { MemberStatus } from "./status.ts";
+
+/**
+ * A wired member, as returned by `createMember`. It is for the code that owns the member: the
+ * daemon, `api/api.ts`, the metrics and tests. Handlers and components never receive it; they
+ * declare an interface for what they need.
+ */
+export interface Member {
+  /** See `Lifecycle` for these three. */
+  start(): void;
+  stop(done: () => void): void;
+  abandon(): void;
+
+  readonly id: bigint;
+  readonly clusterId: bigint;
+  readonly options: MemberOptions;
+  readonly clock: Clock;
+  readonly time: CachedTime;
+  readonly log: Logger;
+  readonly metrics: ServerMetrics;
+  readonly walMetrics: WalMetrics;
+  readonly header: HeaderTemplate;
+  readonly status: MemberStatus;
+
+  readonly state: State;
+  readonly mvcc: Mvcc;
+  readonly members: Members;
+  readonly backend: Backend;
+  readonly watch: WatchableStore;
+  readonly watchScheduler: WatchScheduler;
+
+  /** Exposed so that the simulator can observe applied entries. */
+  readonly callbacks: LoopHooks;
+  readonly proposals: Proposals;
+  readonly reads: Reads;
+  readonly auth: Authentication;
+  readonly judgedCalls: JudgedCalls;
+  readonly admission: Admission;
+  readonly callerLimiter: CallerLimiter;
+  readonly throttles: Throttles;
+  readonly prefixQuotas: PrefixQuotas;
+  readonly memory: MemoryRoom;
+
+  readonly leaseClock: LeaseClock;
+  readonly leaseForwarding: LeaseForwarding;
+  /** Returns a positive ID that no lease has. */
+  readonly nextLeaseId: () => bigint;
+
+  readonly leadership: Leadership;
+  readonly membership: Membership;
+  readonly promotion: LearnerPromotion;
+  readonly peerRequests: PeerRequests;
+
+  readonly usage: UsageMonitor;
+  readonly compactor: Compactor;
+  readonly maintenance: MaintenanceScheduler;
+  /** Undefined if automatic backups are off. */
+  readonly backups: Backups | undefined;
+  readonly health: Health;
+  readonly agreement: Agreement;
+  readonly corruption: CorruptionCheck;
+  readonly scrubber: Scrubber;
+  /** Defined while the member runs on a placeholder database. */
+  readonly repair: Repair | undefined;
+}

@@ -1,0 +1,68 @@
+import type { Raft } from "../../raft/raft.ts";
+import type { RaftStatus } from "../../raft/ready.ts";
+import type { State } from "../../state/state.ts";
+import type { Backend } from "../../storage/backend.ts";
+import { type AlarmMember, AlarmType } from "../../wire/generated/messages/rpc-maintenance.ts";
+import type { Quarantine } from "../health/quarantine.ts";
+
+/** A live view of a member's role and progress. */
+export class MemberStatus {
+  /**
+   * Set by the daemon from startup until the member has joined its cluster. The member may have
+   * been down for months, so its data, users and roles must not be used.
+   */
+  isJoining = false;
+  readonly #raft: Raft;
+  readonly #state: State;
+  readonly #backend: Backend;
+  readonly #quarantine: Quarantine;
+
+  constructor(deps: { raft: Raft; state: State; backend: Backend; quarantine: Quarantine }) {
+    this.#raft = deps.raft;
+    this.#state = deps.state;
+    this.#backend = deps.backend;
+    this.#quarantine = deps.quarantine;
+  }
+
+  /** True if the database is corrupted, in which case no data may be read from this member. */
+  get isQuarantined(): boolean {
+    return this.#quarantine.phase !== undefined;
+  }
+
+  get hasLeader(): boolean {
+    return this.#raft.lead !== 0n;
+  }
+
+  /** Like `hasLeader`, but false once the leader has been silent for an election timeout. */
+  get hearsLeader(): boolean {
+    return this.#raft.hasActiveLeader;
+  }
+
+  get isLearner(): boolean {
+    return this.#raft.isLearner;
+  }
+
+  get term(): number {
+    return this.#raft.term;
+  }
+
+  get commitIndex(): number {
+    return this.#raft.commit;
+  }
+
+  get appliedIndex(): number {
+    return this.#backend.appliedIndex;
+  }
+
+  get revision(): number {
+    return this.#state.mvcc.currentRevision;
+  }
+
+  get alarms(): AlarmMember[] {
+    return this.#state.alarms.list(AlarmType.NONE);
+  }
+
+  raftStatus(): RaftStatus {
+    return this.#raft.status();
+  }
+}

@@ -1,0 +1,159 @@
+// Collects a member's usage statistics: who writes, how fast the store grows, and the time series
+// for forecasts and charts. The sizes per prefix are part of the state machine (state/accounting);
+// this is the part that needs a clock.
+
+import { Job } from "../../base/job.ts";
+import type { Clock } from "../../io/io.ts";
+import { COLUMNS, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
+import type { State } from "../../state/state.ts";
+import type { WatchableStore } from "../../state/watch/watchable-store.ts";
+import type { Backend } from "../../storage/backend.ts";
+import type { Wal } from "../../storage/wal/wal.ts";
+import type { ServerMetrics } from "../server-metrics.ts";
+import { History, type Note } from "./history.ts";
+import { KeySurvey } from "./usage.ts";
+import { Writers } from "./writers.ts";
+
+/** How often to look where keys were created. */
+const COUNT_INTERVAL_MS = 60_000;
+/** How long to reuse a key survey: `top` asks every second. */
+const SURVEY_MS = 5000;
+/**
+ * A large store reuses it for longer, a million keys for a minute: open consoles ask all the time,
+ * and must not keep the member busy. The sums of prefixes are always current.
+ */
+const SURVEY_MS_PER_KEY = 0.06;
+const SURVEY_MS_MAX = 300_000;
+/** Keys to survey per step: half a millisecond when their rows are not in the cache. */
+const SURVEY_STEP_KEYS = 5000;
+
+/** The measurements of the process that are recorded as time series. */
+interface ProcessSample {
+  readonly rssBytes: number;
+  readonly cpuMs: number;
+  readonly connections: number;
+  readonly longestStepMs: number;
+  readonly disks: readonly { readonly usedBytes: number }[];
+}
+
+interface UsageMonitorDeps {
+  readonly clock: Clock;
+  readonly metrics: ServerMetrics;
+  readonly state: Pick<State, "mvcc">;
+  readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
+  readonly wal: Pick<Wal, "metrics">;
+  readonly watch: Pick<WatchableStore, "eventsSent">;
+}
+
+export class UsageMonitor {
+  readonly writers: Writers = new Writers();
+  readonly history: History = new History();
+  readonly #deps: UsageMonitorDeps;
+  readonly #startedMs: number;
+  readonly #createsBefore = new Float64Array(MAX_PREFIX_NODES);
+  readonly #intervals = new Uint16Array(MAX_PREFIX_NODES);
+  #countedMs = Number.NEGATIVE_INFINITY;
+  #survey: { readonly result: KeySurvey; readonly atMs: number } | undefined;
+  #surveyed: ((survey: KeySurvey) => void)[] = [];
+  #isStopped = false;
+
+  constructor(deps: UsageMonitorDeps) {
+    this.#deps = deps;
+    this.#startedMs = deps.clock.monotonicMs();
+  }
+
+  stop(): void {
+    this.#isStopped = true;
+  }
+
+  get uptimeMs(): number {
+    return this.#deps.clock.monotonicMs() - this.#startedMs;
+  }
+
+  /** Returns the current sizes for the forecast. */
+  now(): Note {
+    const { state, backend, clock } = this.#deps;
+    const { space } = state.mvcc;
+    return {
+      atMs: clock.monotonicMs(),
+      fileBytes: backend.sizeBytes,
+      inUseBytes: backend.sizeInUseBytes,
+      liveBytes: space.total(Column.LiveBytes),
+      historyBytes: space.total(Column.HistoryBytes),
+      revision: state.mvcc.currentRevision,
+    };
+  }
+
+  /** Returns for how many consecutive minutes keys were created directly in the directory. */
+  readonly intervalsOf = (node: number): number => this.#intervals[node]!;
+
+  /** Calls `done` with a recent key survey. */
+  survey(done: (survey: KeySurvey) => void): void {
+    const known = this.#survey;
+    const { liveCount } = this.#deps.state.mvcc.index;
+    const reuseMs = Math.min(SURVEY_MS_MAX, Math.max(SURVEY_MS, SURVEY_MS_PER_KEY * liveCount));
+    if (known !== undefined && this.#deps.clock.monotonicMs() - known.atMs < reuseMs) {
+      done(known.result);
+      return;
+    }
+    this.#surveyed.push(done);
+    if (this.#surveyed.length > 1) return;
+    const survey = new KeySurvey(this.#deps.state.mvcc);
+    const { clock } = this.#deps;
+    const job = { step: () => this.#isStopped || survey.step(SURVEY_STEP_KEYS) };
+    clock.jobs.own.run(job, { what: "survey of all keys", peer: null }, () => {
+      if (this.#isStopped) return;
+      this.#survey = { result: survey, atMs: clock.monotonicMs() };
+      const responses = Job.of(this.#surveyed.splice(0).map((task) => () => void task(survey)));
+      clock.jobs.own.run(responses, { what: "responses with a survey", peer: null }, () => {});
+    });
+  }
+
+  /** Appends a sample to the time series. Called about every 10 s. */
+  sample(stats: ProcessSample | undefined): void {
+    const { state, watch, metrics, wal } = this.#deps;
+    const { puts, ranges } = state.mvcc.metrics;
+    const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.now();
+    const { rssBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = stats ?? {};
+    const writes = [...metrics.requestSeconds.family.children()].filter(
+      ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
+    );
+    this.history.note({
+      atMs,
+      puts: puts.value,
+      reads: ranges.value,
+      watch_events: watch.eventsSent,
+      rejected: this.writers.refusedCount,
+      revision,
+      connections,
+      db_size_bytes: fileBytes,
+      db_in_use_bytes: inUseBytes,
+      live_bytes: liveBytes,
+      history_bytes: historyBytes,
+      index_bytes: state.mvcc.memoryBytes,
+      rss_bytes: rssBytes,
+      cpu_percent: cpuMs,
+      disk_used_bytes: stats?.disks[0]?.usedBytes ?? -1,
+      longest_stall_us: 1000 * longestStepMs,
+      leader_changes: metrics.leaderChangesSeen.value,
+      times: {
+        put_p99_us: writes.map(({ metric }) => metric),
+        wal_fsync_p99_us: [wal.metrics.syncSeconds],
+      },
+    });
+    if (atMs - this.#countedMs >= COUNT_INTERVAL_MS) {
+      this.#countedMs = atMs;
+      this.#countIntervals();
+    }
+  }
+
+  #countIntervals(): void {
+    const { counters, idEnd } = this.#deps.state.mvcc.space.tree;
+    for (let node = 0; node < idEnd; node++) {
+      const creates = counters[node * COLUMNS + Column.Creates]!;
+      const grew = creates > this.#createsBefore[node]!;
+      this.#intervals[node] = grew ? Math.min(0xffff, this.#intervals[node]! + 1) : 0;
+      this.#createsBefore[node] = creates;
+    }
+  }
+}
