@@ -2,9 +2,9 @@
 // alternately with and without it, and returns the median difference.
 
 import { WriteKind, Writers } from "../src/server/usage/writers.ts";
-import { SpaceUsage } from "../src/state/accounting/space-usage.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
 import { Mvcc } from "../src/state/mvcc/mvcc.ts";
+import { SpaceUsage } from "../src/state/mvcc/space-usage.ts";
 import { ClientInfo } from "../src/wire/rpc.ts";
 import { MemoryStore } from "../test/model/memory-store.ts";
 import { median } from "./loads.ts";

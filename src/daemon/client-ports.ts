@@ -27,10 +27,10 @@ import { JsonGateway } from "../net/gateway/gateway.ts";
 import { GrpcMetrics } from "../net/grpc/metrics.ts";
 import type { AccessRules } from "../net/http1/web-requests.ts";
 import { defaultLimits } from "../net/limits.ts";
-import { bindAll, type Listener } from "../net/listener.ts";
 import type { PeerMetrics } from "../net/peer/peer-metrics.ts";
 import type { PeerTlsOptions } from "../net/peer/peer-tls.ts";
-import { ClientServer, type ClientServerOptions } from "../net/server.ts";
+import { bindAll, type Listener } from "../net/server/listener.ts";
+import { ClientServer, type ClientServerOptions } from "../net/server/server.ts";
 import type { ExpiryWatch } from "../net/tls/expiry-watch.ts";
 import type { HandshakeQueue } from "../net/tls/handshake-queue.ts";
 import { notJoined } from "../server/admission/admission.ts";
@@ -47,9 +47,9 @@ import {
 } from "../wire/rpc.ts";
 import { FEATURE_GATES, type FeatureGate, gateEnabled } from "./config/feature-gates.ts";
 import type { EtcdConfig } from "./config/flags.ts";
-import type { Loaded } from "./config/load-config.ts";
 import { isSecure, urlTexts } from "./config/urls.ts";
 import { consoleHandler } from "./console-page.ts";
+import type { Loaded } from "./load-config.ts";
 import { detectSupervisor } from "./supervisor.ts";
 import type { AuditFile } from "./telemetry/audit-file.ts";
 import {

@@ -4,10 +4,10 @@ import { silentLogger } from "../base/log.ts";
 import type { Network } from "../io/io.ts";
 import { NodeClock } from "../io/node-clock.ts";
 import { NodeDisk } from "../io/node-disk.ts";
-import { bindAll, type Listener } from "../net/listener.ts";
 import { HttpClient } from "../net/peer/http-client.ts";
-import type { Loaded } from "./config/load-config.ts";
+import { bindAll, type Listener } from "../net/server/listener.ts";
 import { parseClusterUrls } from "./config/urls.ts";
+import type { Loaded } from "./load-config.ts";
 import { prepareStart } from "./prepare-start.ts";
 
 /** Sends requests like the transport; `failures` gets the reasons of those that fail. */

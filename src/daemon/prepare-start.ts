@@ -7,8 +7,8 @@
 import type { Socket } from "node:net";
 import { ParseError } from "../cli/go-text.ts";
 import type { Clock, Disk, Network } from "../io/io.ts";
-import type { Listener } from "../net/listener.ts";
 import { lookupHost } from "../net/resolver.ts";
+import type { Listener } from "../net/server/listener.ts";
 import { initialMembers } from "../server/bootstrap/boot.ts";
 import { forceNewCluster } from "../server/bootstrap/force-new-cluster.ts";
 import { joinCluster, refuseIfBootstrapped } from "../server/bootstrap/join.ts";
@@ -20,8 +20,8 @@ import {
   sameUrls,
   withRetries,
 } from "./config/initial-cluster.ts";
-import type { Loaded } from "./config/load-config.ts";
 import { parseClusterUrls, showClusterUrls, urlTexts } from "./config/urls.ts";
+import type { Loaded } from "./load-config.ts";
 
 export interface PreparedStart {
   /**

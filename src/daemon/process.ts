@@ -5,7 +5,7 @@ import { createRequire } from "node:module";
 import type { Logger } from "../base/log.ts";
 import type { Disk } from "../io/io.ts";
 import { hasUnixDatagrams, sendUnixDatagram } from "../io/unix-datagram.ts";
-import type { bindAll } from "../net/listener.ts";
+import type { bindAll } from "../net/server/listener.ts";
 import type { Environment } from "./config/environment.ts";
 import type { ProcessLogger } from "./telemetry/logger.ts";
 

@@ -18,15 +18,15 @@ import {
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import type { Fields } from "../base/log.ts";
-import { loadConfig, StartRefused, type Surroundings } from "../daemon/config/load-config.ts";
+import { loadConfig, StartRefused, type Surroundings } from "../daemon/load-config.ts";
 import type { Host } from "../daemon/process.ts";
 import { type Running, start } from "../daemon/start.ts";
 import type { ProcessLogger } from "../daemon/telemetry/logger.ts";
 import type { Disk } from "../io/io.ts";
 import { MemoryDisk } from "../io/memory-disk.ts";
 import { NodeDisk } from "../io/node-disk.ts";
-import { bindAll, type Listener } from "../net/listener.ts";
 import { lookupHost } from "../net/resolver.ts";
+import { bindAll, type Listener } from "../net/server/listener.ts";
 import type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./embedded.ts";
 import { MemberDisk } from "./member-disk.ts";
 

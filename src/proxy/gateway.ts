@@ -3,8 +3,8 @@
 
 import { connect, type Socket } from "node:net";
 import type { Logger } from "../base/log.ts";
-import { Listener } from "../net/listener.ts";
 import { lookupHost } from "../net/resolver.ts";
+import { Listener } from "../net/server/listener.ts";
 import { configureSocket, tcpOptions } from "../net/tcp.ts";
 
 /**

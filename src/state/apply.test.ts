@@ -8,8 +8,8 @@ import { AlarmAction, AlarmType } from "../wire/generated/messages/rpc-maintenan
 import { encodeRequestOp } from "../wire/generated/messages/rpc-txn.ts";
 import { RequestField } from "../wire/internal-raft-request.ts";
 import { HANDLERS } from "./apply.ts";
-import { TxnResponseEncoder } from "./mvcc/txn-result.ts";
 import type { ApplyOutcome } from "./outcome.ts";
+import { TxnResponseEncoder } from "./txn/txn-result.ts";
 
 const corrupt = { action: AlarmAction.ACTIVATE, memberID: 5n, alarm: AlarmType.CORRUPT };
 const noSpace = { action: AlarmAction.ACTIVATE, memberID: 5n, alarm: AlarmType.NOSPACE };

@@ -42,11 +42,15 @@ import {
 import { decodeLegacyRequest } from "../wire/legacy-request.ts";
 import { INVALID_UTF8_TEXT, MALFORMED_TEXT, ProtoError } from "../wire/protobuf/reader.ts";
 import { RpcError } from "../wire/status.ts";
+import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./accounting/quota.ts";
 import { LeaseCheckJob } from "./auth/permissions.ts";
 import { AUTH_CHANGES, type AuthChangeKind, requiresAdmin } from "./auth/requests.ts";
 import { DeleteLeaseKeysJob } from "./lease/leases.ts";
 import { compareMinor, idText, isVersion } from "./members.ts";
 import { KeyValueList } from "./mvcc/key-value-list.ts";
+import { ApplyOutcome } from "./outcome.ts";
+import { RangeResult, range } from "./range/range.ts";
+import type { State } from "./state.ts";
 import {
   checkPut,
   DeleteJob,
@@ -55,12 +59,8 @@ import {
   isPreviousUncached,
   TxnJob,
   type TxnOptions,
-} from "./mvcc/txn.ts";
-import { txnCostBytes } from "./mvcc/txn-plan.ts";
-import { ApplyOutcome } from "./outcome.ts";
-import { LEASE_COST_BYTES, PUT_OVERHEAD_BYTES, putCostBytes } from "./quota.ts";
-import { RangeResult, range } from "./range/range.ts";
-import type { State } from "./state.ts";
+} from "./txn/txn.ts";
+import { txnCostBytes } from "./txn/txn-plan.ts";
 
 /** Parse errors that Go members hit too. Such an entry would crash them, so it is safe to skip. */
 const MALFORMED_MESSAGES: ReadonlySet<string> = new Set([MALFORMED_TEXT, INVALID_UTF8_TEXT]);

@@ -6,8 +6,8 @@ import type { AlarmMember } from "../wire/generated/messages/rpc-maintenance.ts"
 import { Code, RpcError } from "../wire/status.ts";
 import type { CompactionJob } from "./mvcc/compaction.ts";
 import type { KeyValueList } from "./mvcc/key-value-list.ts";
-import type { TxnResult } from "./mvcc/txn-result.ts";
 import type { RangeResult } from "./range/range.ts";
+import type { TxnResult } from "./txn/txn-result.ts";
 
 export class ApplyOutcome {
   readonly index: number;

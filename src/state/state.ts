@@ -17,6 +17,7 @@ import type { Logger } from "../base/log.ts";
 import { Bucket, MetaKey } from "../storage/schema.ts";
 import type { ConfChange } from "../wire/generated/messages/raft.ts";
 import type { RpcError } from "../wire/status.ts";
+import { Quota } from "./accounting/quota.ts";
 import { Alarms } from "./alarms.ts";
 import { AuthStore } from "./auth/auth-store.ts";
 import { Authorizer } from "./auth/authorizer.ts";
@@ -31,7 +32,6 @@ import { KeyIndex } from "./mvcc/key-index.ts";
 import { Mvcc } from "./mvcc/mvcc.ts";
 import type { RecordStore } from "./mvcc/record-store.ts";
 import { type CheckpointSource, Restore } from "./mvcc/restore.ts";
-import { Quota } from "./quota.ts";
 
 export interface StateOptions {
   readonly records: RecordStore;

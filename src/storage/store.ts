@@ -4,6 +4,7 @@
 import { basename, dirname } from "node:path/posix";
 import { CorruptionError } from "../base/corruption-error.ts";
 import { Job } from "../base/job.ts";
+import { UnusableDataError } from "../base/unusable-data-error.ts";
 import type { Clock, Disk, File } from "../io/io.ts";
 import { checkState } from "./bolt/check.ts";
 import { Db, emptyFile, type View } from "./bolt/db.ts";
@@ -13,7 +14,6 @@ import { DEFAULT_PAGE_SIZE } from "./bolt/page.ts";
 import { hasChecksums } from "./checksum.ts";
 import { Prefetcher } from "./prefetcher.ts";
 import { ALL_BUCKETS, Bucket, MetaKey, readRevision, readUint64, uint64Bytes } from "./schema.ts";
-import { UnusableDataError } from "./unusable-data-error.ts";
 import { verifySteps } from "./verify.ts";
 
 /** The growth increment (bbolt's AllocSize). A smaller file doubles instead. */

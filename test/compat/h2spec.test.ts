@@ -6,7 +6,7 @@ import { execFile } from "node:child_process";
 import { test } from "node:test";
 import { silentLogger } from "../../src/base/log.ts";
 import { NodeClock } from "../../src/io/node-clock.ts";
-import { ClientServer } from "../../src/net/server.ts";
+import { ClientServer } from "../../src/net/server/server.ts";
 import { stockBinaries } from "../../tools/stock.ts";
 
 const TESTS = 146;

@@ -8,7 +8,7 @@ import { SharedBudget } from "../../src/io/shared-budget.ts";
 import { JsonGateway } from "../../src/net/gateway/gateway.ts";
 import { GrpcMetrics } from "../../src/net/grpc/metrics.ts";
 import { ConnectionError, Flag, FrameType, PREFACE } from "../../src/net/http2/frames.ts";
-import { HpackDecoder } from "../../src/net/http2/hpack/decoder.ts";
+import { HpackDecoder } from "../../src/net/http2/hpack-decoder.ts";
 import { Paths } from "../../src/wire/generated/services.ts";
 import type { Method } from "../../src/wire/rpc.ts";
 import { SteppedClock } from "../support/manual-clock.ts";

@@ -9,11 +9,11 @@ import { apply, applySlice } from "../../src/state/apply.ts";
 import { KeyValueHashJob } from "../../src/state/mvcc/hash.ts";
 import type { KeyValueList } from "../../src/state/mvcc/key-value-list.ts";
 import type { RecordStore } from "../../src/state/mvcc/record-store.ts";
-import { TxnResponseEncoder, writeTxnBody } from "../../src/state/mvcc/txn-result.ts";
 import type { ApplyOutcome } from "../../src/state/outcome.ts";
 import { openRange, RangeResult, range } from "../../src/state/range/range.ts";
 import { SizedRange } from "../../src/state/range/sized-range.ts";
 import { State, type StateOptions } from "../../src/state/state.ts";
+import { TxnResponseEncoder, writeTxnBody } from "../../src/state/txn/txn-result.ts";
 import { writeRevision } from "../../src/storage/schema.ts";
 import { Errors } from "../../src/wire/errors.ts";
 import {

@@ -8,7 +8,7 @@ import { forceNewCluster } from "../../src/server/bootstrap/force-new-cluster.ts
 import { clusterIdOf } from "../../src/server/cluster/identity.ts";
 import type { MemberOptions } from "../../src/server/options.ts";
 import { encodeMember } from "../../src/state/members.ts";
-import { restoreDataDir } from "../../src/storage/snapshot/restore.ts";
+import { restoreDataDir } from "../../src/storage/backup/restore.ts";
 import { SmallCluster } from "./small-cluster.ts";
 import type { SimMachine, SimWorld } from "./world.ts";
 

@@ -2,10 +2,10 @@
 
 import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
-import { type Console, type Piece, toBytes } from "../../src/cmd/etcdctl/console.ts";
-import type { CtlWorld } from "../../src/cmd/etcdctl/ctl-session.ts";
+import { type Console, type Piece, toBytes } from "../../src/cmd/common/console.ts";
 import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
+import type { CtlWorld } from "../../src/cmd/etcdctl/session/ctl-session.ts";
 import { NodeRandom } from "../../src/io/node-random.ts";
 import {
   type FakeCall,

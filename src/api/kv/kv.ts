@@ -5,8 +5,8 @@
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
+import { putCostOf } from "../../state/accounting/quota.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { putCostOf } from "../../state/quota.ts";
 import { RangeResult, range } from "../../state/range/range.ts";
 import { Errors } from "../../wire/errors.ts";
 import {

@@ -4,10 +4,10 @@
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
 import { WriteKind } from "../../server/usage/writers.ts";
+import { LEASE_COST_BYTES } from "../../state/accounting/quota.ts";
 import { LeaseKeysEncoder } from "../../state/lease/lease-keys.ts";
 import type { Lease, Leases } from "../../state/lease/leases.ts";
 import type { ApplyOutcome } from "../../state/outcome.ts";
-import { LEASE_COST_BYTES } from "../../state/quota.ts";
 import {
   decodeLeaseGrantRequest,
   decodeLeaseRevokeRequest,

@@ -1,13 +1,13 @@
 // The program `etcd`: loads the configuration, starts the member and handles signals.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
+import { keepHeapGrowth } from "../../daemon/heap-growth.ts";
 import {
   type Loaded,
   loadConfig,
   processSurroundings,
   StartRefused,
-} from "../../daemon/config/load-config.ts";
-import { keepHeapGrowth } from "../../daemon/heap-growth.ts";
+} from "../../daemon/load-config.ts";
 import { processHost, proxyReady, StopSignals } from "../../daemon/process.ts";
 import { faultText } from "../../daemon/telemetry/fault-text.ts";
 import { createLogger } from "../../daemon/telemetry/logger.ts";

@@ -6,11 +6,11 @@ import { hideSecrets } from "../../cli/hide-secrets.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
-import { processConsole } from "./console.ts";
-import type { CtlWorld } from "./ctl-session.ts";
-import { Interrupts } from "./interrupts.ts";
+import { processConsole } from "../common/console.ts";
 import { type CtlRoot, rootCommand } from "./root.ts";
 import { runEtcdctl } from "./run.ts";
+import type { CtlWorld } from "./session/ctl-session.ts";
+import { Interrupts } from "./session/interrupts.ts";
 
 const tree = rootCommand();
 

@@ -2,8 +2,8 @@
 // implement them.
 
 import type { Command, CommandGroup } from "../../cli/command.ts";
-import type { CtlSession } from "./ctl-session.ts";
-import { type CtlGlobals, defineGlobals } from "./globals.ts";
+import type { CtlSession } from "./session/ctl-session.ts";
+import { type CtlGlobals, defineGlobals } from "./session/globals.ts";
 import {
   alarm,
   auth,

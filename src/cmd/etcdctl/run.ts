@@ -1,9 +1,9 @@
 // Runs one command line of etcdctl in the given world. Loads only the module of that command.
 
 import { execute } from "../../cli/execute.ts";
-import { CtlSession, type CtlWorld } from "./ctl-session.ts";
-import { Exit, ExitCode } from "./exit.ts";
+import { Exit, ExitCode } from "../common/exit.ts";
 import type { CtlRoot } from "./root.ts";
+import { CtlSession, type CtlWorld } from "./session/ctl-session.ts";
 
 /** Returns the exit code. */
 export async function runEtcdctl(

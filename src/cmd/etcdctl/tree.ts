@@ -2,7 +2,7 @@
 
 import type { Command } from "../../cli/command.ts";
 import { FlagSet } from "../../cli/flag-set.ts";
-import type { CtlSession } from "./ctl-session.ts";
+import type { CtlSession } from "./session/ctl-session.ts";
 
 export const kv: readonly Command<CtlSession>[] = [
   {

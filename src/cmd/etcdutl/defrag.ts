@@ -1,7 +1,7 @@
 import { Job } from "../../base/job.ts";
 import type { Body } from "../../cli/command.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
-import { Exit } from "../etcdctl/exit.ts";
+import { Exit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 /** Defragments a database file. Also used by the older command `etcdctl defrag --data-dir`. */

@@ -4,6 +4,7 @@ import { humanSize } from "../../base/human-size.ts";
 import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Body } from "../../cli/command.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
@@ -32,14 +33,13 @@ import {
   SnapError,
 } from "../../storage/snapshot/snapshots.ts";
 import type { Store } from "../../storage/store.ts";
-import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { readLog, validSnapshots, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalEntry } from "../../storage/wal/record.ts";
 import { WalError } from "../../storage/wal/segment.ts";
 import { decodeAlarmMember } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
-import { Exit } from "../etcdctl/exit.ts";
-import type { View } from "../etcdctl/printers.ts";
+import { Exit } from "../common/exit.ts";
+import type { View } from "../common/printers.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 const DIRECTORIES_MAX = 10;

@@ -11,12 +11,12 @@ import {
   type KeyValueHash,
   KeyValueHashJob,
 } from "../../state/mvcc/hash.ts";
-import { BackupError } from "../../storage/snapshot/backup.ts";
+import { BackupError } from "../../storage/backup/backup.ts";
 import { DatabaseCorruptedError, type Store } from "../../storage/store.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { Exit } from "../etcdctl/exit.ts";
-import { drawTable, field, type View } from "../etcdctl/printers.ts";
+import { Exit } from "../common/exit.ts";
+import { drawTable, field, type View } from "../common/printers.ts";
 import { PANIC_EXIT, type UtlSession } from "./utl-session.ts";
 
 const STEP = 10_000;

@@ -4,8 +4,8 @@ import { commandName } from "../../cli/command.ts";
 import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
-import { processConsole } from "../etcdctl/console.ts";
-import { Interrupts } from "../etcdctl/interrupts.ts";
+import { processConsole } from "../common/console.ts";
+import { Interrupts } from "../etcdctl/session/interrupts.ts";
 import { rootCommand, runEtcdutl } from "./root.ts";
 
 export function commandOf(words: readonly string[]): string {

@@ -16,7 +16,7 @@ import {
 import { readLog, validSnapshots } from "../../storage/wal/read-log.ts";
 import { decodeInternalRaftRequest } from "../../wire/generated/messages/raft-internal.ts";
 import { isLegacyMetadata } from "../../wire/legacy-request.ts";
-import { badArguments, Exit } from "../etcdctl/exit.ts";
+import { badArguments, Exit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
 const MINIMUM: StorageVersion = { major: 3, minor: 5 };

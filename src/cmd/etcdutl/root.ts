@@ -5,7 +5,7 @@ import type { Body, Command } from "../../cli/command.ts";
 import { completionBody } from "../../cli/completion.ts";
 import { execute } from "../../cli/execute.ts";
 import { FlagSet } from "../../cli/flag-set.ts";
-import { Exit, ExitCode } from "../etcdctl/exit.ts";
+import { Exit, ExitCode } from "../common/exit.ts";
 import { type UtlGlobals, UtlSession, type UtlWorld } from "./utl-session.ts";
 
 const SECOND_NS = 1e9;

@@ -13,11 +13,11 @@ import { parseClusterUrls, parseUrls, urlTexts } from "../../daemon/config/urls.
 import { lookupHost } from "../../net/resolver.ts";
 import { clusterIdOf, memberIdOf } from "../../server/cluster/identity.ts";
 import { encodeMember } from "../../state/members.ts";
-import { type BackupStatus, backupStatus } from "../../storage/snapshot/backup.ts";
-import { createRestoredDataDir, type RestoredMember } from "../../storage/snapshot/restore.ts";
-import { badArguments, Exit } from "../etcdctl/exit.ts";
-import { drawTable, field, type View } from "../etcdctl/printers.ts";
-import { ProgressLine } from "../etcdctl/progress-line.ts";
+import { type BackupStatus, backupStatus } from "../../storage/backup/backup.ts";
+import { createRestoredDataDir, type RestoredMember } from "../../storage/backup/restore.ts";
+import { badArguments, Exit } from "../common/exit.ts";
+import { drawTable, field, type View } from "../common/printers.ts";
+import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlSession } from "./utl-session.ts";
 
 /** Default of a flag without effect, which is only accepted so that scripts keep working. */

@@ -6,11 +6,11 @@ import type { Fields, Level, Logger } from "../../base/log.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { Backend } from "../../storage/backend.ts";
-import { openDatabase } from "../../storage/snapshot/backup.ts";
+import { openDatabase } from "../../storage/backup/backup.ts";
 import { DatabaseCorruptedError, DatabaseLockedError, type Store } from "../../storage/store.ts";
-import type { Console } from "../etcdctl/console.ts";
-import { Exit } from "../etcdctl/exit.ts";
-import { parseFormat, render, type View } from "../etcdctl/printers.ts";
+import type { Console } from "../common/console.ts";
+import { Exit } from "../common/exit.ts";
+import { parseFormat, render, type View } from "../common/printers.ts";
 
 export interface UtlWorld {
   readonly console: Console;
@@ -137,7 +137,7 @@ function fail(error: Error): never {
 
 // Writes log lines to standard error like zap's console encoder, separated by tabs:
 //
-//   2026-01-31T13:01:02Z  info  snapshot/restore.ts  restoring snapshot  {"path": "a.db"}
+//   2026-01-31T13:01:02Z  info  backup/restore.ts  restoring snapshot  {"path": "a.db"}
 
 /** Printed where zap prints file and line. */
 const CALLER = "etcdutl";

@@ -10,7 +10,7 @@ import type { Logger } from "../../base/log.ts";
 import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { architectureName, runtimeName } from "../../cli/product-version.ts";
 import type { Stall } from "../../io/stall-meter.ts";
-import { SUPPORTS_REUSE_PORT } from "../../net/listener.ts";
+import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
 import { retentionNumber } from "../config/auto-compaction.ts";
 import { showGates } from "../config/feature-gates.ts";
 import { type EtcdConfig, findFlag } from "../config/flags.ts";

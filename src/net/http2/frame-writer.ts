@@ -13,7 +13,7 @@ import {
   writeControlFrame,
   writeFrameHeader,
 } from "./frames.ts";
-import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack/encoder.ts";
+import { fieldsBytesMax, GRPC_BLOCK_BYTES_MAX, HpackEncoder } from "./hpack-encoder.ts";
 import { type Flushable, type Outbox, REST_MS, type Resting } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
 import type { Ending, HeaderFields, Http2Stream } from "./stream.ts";

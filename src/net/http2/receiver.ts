@@ -41,7 +41,7 @@ import {
   Setting,
   WINDOW_BYTES_MAX,
 } from "./frames.ts";
-import { HpackDecoder } from "./hpack/decoder.ts";
+import { HpackDecoder } from "./hpack-decoder.ts";
 import type { OpenStreams } from "./open-streams.ts";
 import type { Outbox } from "./outbox.ts";
 import { RequestHead } from "./request-head.ts";

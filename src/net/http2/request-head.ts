@@ -4,7 +4,7 @@
 import { HEADER_OVERHEAD_BYTES } from "../limits.ts";
 import { HeaderKind, kindOf, PSEUDO_KINDS } from "./header-kind.ts";
 import type { HeaderField } from "./headers.ts";
-import type { FieldSink } from "./hpack/decoder.ts";
+import type { FieldSink } from "./hpack-decoder.ts";
 
 /** All bits at and above this one are regular fields: no pseudo field may follow them. */
 const FIRST_REGULAR_BIT = 1 << PSEUDO_KINDS;

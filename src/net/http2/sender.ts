@@ -12,7 +12,7 @@ import { assert } from "../../base/assert.ts";
 import type { ResponseSource } from "../../wire/rpc.ts";
 import { FrameWriter } from "./frame-writer.ts";
 import { WINDOW_BYTES_DEFAULT } from "./frames.ts";
-import type { HpackEncoder } from "./hpack/encoder.ts";
+import type { HpackEncoder } from "./hpack-encoder.ts";
 import type { Outbox } from "./outbox.ts";
 import type { OutputBuffer } from "./output-buffer.ts";
 import { PartSender } from "./part-sender.ts";

@@ -16,7 +16,7 @@ import { freePort } from "../../../test/support/ports.ts";
 import { silentLogger } from "../../base/log.ts";
 import type { PeerRequest, PeerResponse } from "../../io/io.ts";
 import { NodeClock } from "../../io/node-clock.ts";
-import { bindAll } from "../listener.ts";
+import { bindAll } from "../server/listener.ts";
 import { PeerTransport } from "./transport.ts";
 
 const closing: (() => void)[] = [];

@@ -27,7 +27,7 @@ import {
 } from "./http-bodies.ts";
 import type { PeerContext } from "./peer-context.ts";
 import { SnapshotDownload } from "./snapshots.ts";
-import { FRAME_BYTES_MAX, type StreamKind } from "./streams/codecs.ts";
+import { FRAME_BYTES_MAX, type StreamKind } from "./stream-codecs.ts";
 
 /** Knows the peers: passes streams to their receivers, and records unknown senders. */
 export interface PeerDirectory {

@@ -14,11 +14,11 @@ import type { PeerContext } from "./peer-context.ts";
 import { PeerStatus } from "./peer-status.ts";
 import { Pipeline } from "./pipeline.ts";
 import { Prober } from "./prober.ts";
+import { messageTypeName } from "./raft-message.ts";
 import { SnapshotUpload } from "./snapshots.ts";
-import type { StreamKind } from "./streams/codecs.ts";
-import { messageTypeName } from "./streams/raft-message.ts";
-import { StreamReader } from "./streams/reader.ts";
-import { StreamWriter } from "./streams/writer.ts";
+import type { StreamKind } from "./stream-codecs.ts";
+import { StreamReader } from "./stream-reader.ts";
+import { StreamWriter } from "./stream-writer.ts";
 import { UrlPicker } from "./url-picker.ts";
 
 export class Peer {

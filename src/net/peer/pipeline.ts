@@ -7,7 +7,7 @@ import { CLUSTER_ID_MISMATCH, hexId, INCOMPATIBLE_VERSION } from "./compatibilit
 import { REMOVED_TEXT } from "./http-bodies.ts";
 import type { PeerContext } from "./peer-context.ts";
 import type { PeerStatus } from "./peer-status.ts";
-import { encodeRaftMessage } from "./streams/raft-message.ts";
+import { encodeRaftMessage } from "./raft-message.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
 /** etcd's limit: enough to bridge a second without network. */

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { type Node, peerHeaders, raw, startNode } from "../../../test/support/net/peers.ts";
 import { type Message, MessageType, newMessage } from "../../wire/generated/messages/raft.ts";
-import { encodeRaftMessage } from "./streams/raft-message.ts";
+import { encodeRaftMessage } from "./raft-message.ts";
 
 const SELF = 0xf1n;
 const OTHER = 0xf2n;

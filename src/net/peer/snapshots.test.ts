@@ -18,8 +18,8 @@ import {
   newMessage,
   newSnapshot,
 } from "../../wire/generated/messages/raft.ts";
-import { writeLength } from "./streams/codecs.ts";
-import { encodeRaftMessage } from "./streams/raft-message.ts";
+import { encodeRaftMessage } from "./raft-message.ts";
+import { writeLength } from "./stream-codecs.ts";
 
 const A = 0xan;
 const B = 0xbn;

@@ -18,8 +18,8 @@ import { collect, networkErrorText } from "./http-client.ts";
 import type { PeerContext } from "./peer-context.ts";
 import type { PeerStatus } from "./peer-status.ts";
 import { postError } from "./pipeline.ts";
-import { MessageDecoder, writeLength } from "./streams/codecs.ts";
-import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./streams/raft-message.ts";
+import { messageTypeName, sizeRaftMessage, writeRaftMessage } from "./raft-message.ts";
+import { MessageDecoder, writeLength } from "./stream-codecs.ts";
 import type { UrlPicker } from "./url-picker.ts";
 
 /** Size of a piece that is read and written in one turn: a fraction of a millisecond. */

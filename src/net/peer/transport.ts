@@ -21,8 +21,8 @@ import type {
 } from "../../io/io.ts";
 import type { Message } from "../../wire/generated/messages/raft.ts";
 import { BufferPool } from "../buffer-pool.ts";
-import type { Listener } from "../listener.ts";
 import { networkOf, remoteAddressOf } from "../remote-address.ts";
+import type { Listener } from "../server/listener.ts";
 import { hexId, ownHeaders } from "./compatibility.ts";
 import { peerAddress } from "./dial.ts";
 import { HttpClient } from "./http-client.ts";
@@ -31,8 +31,8 @@ import { DEFAULT_TIMEOUTS, type PeerContext, type PeerTimeouts } from "./peer-co
 import { PeerMetrics } from "./peer-metrics.ts";
 import { type PeerDirectory, PeerServer } from "./peer-server.ts";
 import type { PeerTls } from "./peer-tls.ts";
-import type { StreamKind } from "./streams/codecs.ts";
-import { HEARTBEATS_PER_TIMEOUT } from "./streams/writer.ts";
+import type { StreamKind } from "./stream-codecs.ts";
+import { HEARTBEATS_PER_TIMEOUT } from "./stream-writer.ts";
 
 /** Limits the time of a request to another member. */
 const ASK_TIMEOUT_MS = 5000;

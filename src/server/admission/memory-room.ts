@@ -24,7 +24,7 @@ import type { Logger } from "../../base/log.ts";
 import type { Clock } from "../../io/io.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
 import { type Mvcc, rangeEndText } from "../../state/mvcc/mvcc.ts";
-import { OpField, TxnWalker } from "../../state/mvcc/txn-plan.ts";
+import { OpField, TxnWalker } from "../../state/txn/txn-plan.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { DeleteView, PutView, readDelete, readPut } from "../../wire/kv-requests.ts";
 import { Code, RpcError } from "../../wire/status.ts";

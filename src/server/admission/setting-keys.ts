@@ -5,8 +5,8 @@
 
 import { latin1 } from "../../base/latin1.ts";
 import { Column } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceUsage } from "../../state/accounting/space-usage.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 import { decodeKeyValue } from "../../wire/generated/messages/kv.ts";
 
 /** The sum of these counters grows with every change of a key. */

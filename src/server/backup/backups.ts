@@ -26,8 +26,8 @@ import {
   summaryText,
 } from "../../state/mvcc/content-summary.ts";
 import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
+import { copyBackup, openDatabase } from "../../storage/backup/backup.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
-import { copyBackup, openDatabase } from "../../storage/snapshot/backup.ts";
 import type { BackupOptions } from "../options.ts";
 import {
   type BackupFile,

@@ -1,14 +1,14 @@
 // What the operator of a member with damaged data should do, with the commands for this member. The
 // ids, names and URLs come from the damaged data itself, as far as they can be read.
 
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk, File } from "../../io/io.ts";
 import { decodeMember, idText, type MemberRecord } from "../../state/members.ts";
 import { FileRecords } from "../../state/mvcc/file-records.ts";
+import { openDatabase } from "../../storage/backup/backup.ts";
 import { type DataDirOptions, memberPaths } from "../../storage/data-dir.ts";
 import { Bucket } from "../../storage/schema.ts";
-import { openDatabase } from "../../storage/snapshot/backup.ts";
 import { listSnapshots, readSnapshot } from "../../storage/snapshot/snapshots.ts";
-import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { metadataOf } from "../../storage/wal/read-log.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
 

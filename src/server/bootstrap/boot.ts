@@ -18,6 +18,7 @@ import { durationText } from "../../base/duration-text.ts";
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import { type Disk, readSmall, type World, writeSmall } from "../../io/io.ts";
 import { drawHashKey } from "../../io/node-random.ts";
 import { Raft } from "../../raft/raft.ts";
@@ -39,7 +40,6 @@ import {
   storageVersionProblem,
 } from "../../storage/storage-version.ts";
 import { DatabaseCorruptedError } from "../../storage/store.ts";
-import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import {
   NO_SNAPSHOT,
   newestSnapshotsSteps,

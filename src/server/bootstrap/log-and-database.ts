@@ -7,6 +7,7 @@
 //   database            applied index: must be here ────┘ … or between the two
 
 import type { Logger } from "../../base/log.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Clock, Disk } from "../../io/io.ts";
 import { idText } from "../../state/members.ts";
 import type { State } from "../../state/state.ts";
@@ -15,7 +16,6 @@ import type { BackendOptions } from "../../storage/backend-options.ts";
 import { OVERLOAD_BYTES } from "../../storage/batch.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { appliedIndexOf } from "../../storage/store.ts";
-import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import type { WalContents, WalSnapshot } from "../../storage/wal/read-log.ts";
 import type { WalOptions } from "../../storage/wal/wal.ts";
 import { decodeMetadata } from "../../wire/generated/messages/etcdserver.ts";

@@ -4,12 +4,12 @@
 
 import { Job } from "../../base/job.ts";
 import { latin1Bytes } from "../../base/latin1.ts";
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
 import { encodeMember, idText } from "../../state/members.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { DataDir } from "../../storage/data-dir.ts";
 import { Bucket, ClusterKey, MEMBER_REMOVED } from "../../storage/schema.ts";
-import { UnusableDataError } from "../../storage/unusable-data-error.ts";
 import { readLogSteps, type WalSnapshot } from "../../storage/wal/read-log.ts";
 import { dumpedMembers, loggedMembers } from "../snapshots/logged-members.ts";
 

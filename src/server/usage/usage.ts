@@ -3,8 +3,8 @@
 import { Heap } from "../../base/heap.ts";
 import { humanSize, percent } from "../../base/human-size.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/prefix-tree.ts";
-import type { SpaceUsage } from "../../state/accounting/space-usage.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
+import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 
 /** How many prefixes a warning names. */
 const FULLEST_COUNT = 3;

@@ -30,7 +30,7 @@ import type {
 } from "../../wire/generated/messages/rpc-auth.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import type { RecordStore } from "../mvcc/record-store.ts";
-import { visitEntries } from "../visit-entries.ts";
+import { visitEntries } from "../mvcc/visit-entries.ts";
 import {
   decodeRole,
   grantPermission,

@@ -18,7 +18,7 @@ import {
 } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { Leases } from "../lease/leases.ts";
-import { OpField, TxnWalker, viewCompare } from "../mvcc/txn-plan.ts";
+import { OpField, TxnWalker, viewCompare } from "../txn/txn-plan.ts";
 import type { AuthStore } from "./auth-store.ts";
 import type { AuthInfo, PermissionChecker } from "./permissions.ts";
 import type { Access } from "./role-permissions.ts";

@@ -20,7 +20,7 @@ import { decodeLease, encodeLease } from "../../wire/generated/messages/lease.ts
 import type { RpcError } from "../../wire/status.ts";
 import type { LeaseAttachments, Mvcc } from "../mvcc/mvcc.ts";
 import type { RecordStore } from "../mvcc/record-store.ts";
-import { visitEntries } from "../visit-entries.ts";
+import { visitEntries } from "../mvcc/visit-entries.ts";
 
 /** In seconds; etcd's MaxLeaseTTL. */
 const MAX_TTL_SECONDS = 9_000_000_000;

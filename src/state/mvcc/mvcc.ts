@@ -24,13 +24,13 @@ import { Errors } from "../../wire/errors.ts";
 import { sizeKeyValueOf, writeKeyValueOf } from "../../wire/key-value.ts";
 import { sizeUint32, writeUint32 } from "../../wire/protobuf/writer.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { SpaceUsage } from "../accounting/space-usage.ts";
 import { type ChangesHook, TxnChanges } from "./changes.ts";
 import type { KeyIndex } from "./key-index.ts";
 import type { KeyValueList } from "./key-value-list.ts";
 import { LiveChecksums } from "./live-checksums.ts";
 import { RevisionPins } from "./pins.ts";
 import type { RecordStore } from "./record-store.ts";
+import { SpaceUsage } from "./space-usage.ts";
 
 const KEY_TAG = (1 << 3) | 2;
 /** The default for `sliceKeys`: about 0.5 ms of work. */

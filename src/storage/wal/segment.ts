@@ -1,8 +1,8 @@
 // WAL segment names: `<sequence>-<first index>.wal`, each as 16 hexadecimal digits. Sequence
 // numbers in a directory are contiguous, because segments are purged oldest first.
 
+import { UnusableDataError } from "../../base/unusable-data-error.ts";
 import type { Disk } from "../../io/io.ts";
-import { UnusableDataError } from "../unusable-data-error.ts";
 
 /** etcd's segment size. The WAL rotates after the write that reaches it. */
 export const SEGMENT_BYTES = 64_000_000;

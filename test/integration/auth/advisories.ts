@@ -9,7 +9,7 @@ import { Authentication } from "../../../src/server/auth/authentication.ts";
 import { Passwords } from "../../../src/server/auth/passwords.ts";
 import { Authorizer } from "../../../src/state/auth/authorizer.ts";
 import { PermissionChecker } from "../../../src/state/auth/permissions.ts";
-import { TxnWalker } from "../../../src/state/mvcc/txn-plan.ts";
+import { TxnWalker } from "../../../src/state/txn/txn-plan.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {
   encodeAuthUserAddRequest,

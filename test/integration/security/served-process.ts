@@ -1,7 +1,7 @@
 // Runs a whole member with real ports in this process, so that a test can replace one of its
 // methods to plant a bug.
 
-import { type Loaded, loadConfig, StartRefused } from "../../../src/daemon/config/load-config.ts";
+import { type Loaded, loadConfig, StartRefused } from "../../../src/daemon/load-config.ts";
 import { type Running, start } from "../../../src/daemon/start.ts";
 import type { ProcessLogger } from "../../../src/daemon/telemetry/logger.ts";
 import type { Disk } from "../../../src/io/io.ts";

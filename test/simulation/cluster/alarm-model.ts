@@ -1,6 +1,6 @@
 // A model of alarms, driven by the log: which are active, and which requests they block.
 
-import { txnCostBytes } from "../../../src/state/mvcc/txn-plan.ts";
+import { txnCostBytes } from "../../../src/state/txn/txn-plan.ts";
 import { Errors } from "../../../src/wire/errors.ts";
 import {
   AlarmAction,

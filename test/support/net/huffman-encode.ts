@@ -1,7 +1,7 @@
 // The encoder for HPACK's Huffman code. Only tests need one: the server sends plain strings, which
 // cost less time than they save bytes.
 
-import { CODE_LENGTHS, canonicalCodes } from "../../../src/net/http2/hpack/huffman.ts";
+import { CODE_LENGTHS, canonicalCodes } from "../../../src/net/http2/hpack-huffman.ts";
 
 const codes = Array.from(canonicalCodes(), (code, symbol) =>
   code.toString(2).padStart(CODE_LENGTHS[symbol]!, "0"),

@@ -11,11 +11,11 @@ import type {
   SnapshotSink,
 } from "../../../src/io/io.ts";
 import { NodeClock } from "../../../src/io/node-clock.ts";
-import { bindAll } from "../../../src/net/listener.ts";
 import { hexId } from "../../../src/net/peer/compatibility.ts";
 import type { PeerTimeouts } from "../../../src/net/peer/peer-context.ts";
 import { PeerTls, type PeerTlsOptions } from "../../../src/net/peer/peer-tls.ts";
 import { PeerTransport } from "../../../src/net/peer/transport.ts";
+import { bindAll } from "../../../src/net/server/listener.ts";
 import type { Message } from "../../../src/wire/generated/messages/raft.ts";
 
 const CLUSTER_ID = 0xabcdef0123456789n;

@@ -6,7 +6,7 @@ import { readUint32, writeUint32 } from "../../../src/base/big-endian.ts";
 import { FrameReader } from "../../../src/net/http2/frame-reader.ts";
 import { Flag, FrameType, PREFACE, writeFrameHeader } from "../../../src/net/http2/frames.ts";
 import type { HeaderField } from "../../../src/net/http2/headers.ts";
-import { HpackDecoder } from "../../../src/net/http2/hpack/decoder.ts";
+import { HpackDecoder } from "../../../src/net/http2/hpack-decoder.ts";
 import { until } from "../until.ts";
 
 interface Frame {

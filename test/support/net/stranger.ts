@@ -2,7 +2,11 @@
 // decides what arrives in which packet, and sees when the server stops reading.
 
 import { Duplex } from "node:stream";
-import { endpointsOf, type Listener, type ListenerHooks } from "../../../src/net/listener.ts";
+import {
+  endpointsOf,
+  type Listener,
+  type ListenerHooks,
+} from "../../../src/net/server/listener.ts";
 
 /** Turns of the event loop without a read after which the server has stopped reading. */
 const PATIENCE_TURNS = 50;

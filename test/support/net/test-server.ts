@@ -2,7 +2,7 @@
 
 import { type Logger, silentLogger } from "../../../src/base/log.ts";
 import { GrpcMetrics } from "../../../src/net/grpc/metrics.ts";
-import { ClientServer, type ClientServerOptions } from "../../../src/net/server.ts";
+import { ClientServer, type ClientServerOptions } from "../../../src/net/server/server.ts";
 import type { Method, StreamCall, UnaryCall } from "../../../src/wire/rpc.ts";
 import { Code, RpcError } from "../../../src/wire/status.ts";
 import { SteppedClock } from "../manual-clock.ts";

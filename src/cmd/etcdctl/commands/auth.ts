@@ -16,10 +16,10 @@ import {
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../wire/generated/services.ts";
 import { isError } from "../../../wire/status.ts";
-import { type Piece, toBytes } from "../console.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments, Exit } from "../exit.ts";
-import { messageView, type PermissionRange, rangePieces } from "../printers.ts";
+import { type Piece, toBytes } from "../../common/console.ts";
+import { badArguments, Exit } from "../../common/exit.ts";
+import { messageView, type PermissionRange, rangePieces } from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 import { permissionRange } from "./role.ts";
 
 export const authDisable: Body<CtlSession> = {

@@ -9,9 +9,9 @@ import { errorText } from "../../../client/rpc/error-text.ts";
 import { prefixEnd } from "../../../client/rpc/key-range.ts";
 import { Kv } from "../../../client/rpc/kv.ts";
 import { Maintenance } from "../../../client/rpc/maintenance.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { Exit, ExitCode } from "../exit.ts";
-import { ProgressLine } from "../progress-line.ts";
+import { Exit, ExitCode } from "../../common/exit.ts";
+import { ProgressLine } from "../../common/progress-line.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 interface Workload {
   readonly writesPerSecond: number;

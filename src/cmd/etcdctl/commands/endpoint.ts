@@ -19,8 +19,7 @@ import {
   StatusResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { isError, RpcError } from "../../../wire/status.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { Exit, ExitCode } from "../exit.ts";
+import { Exit, ExitCode } from "../../common/exit.ts";
 import {
   drawTable,
   field,
@@ -29,7 +28,8 @@ import {
   quotedField,
   type Style,
   type View,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 /** @throws Exit */
 export async function endpointsOf(

@@ -22,9 +22,8 @@ import {
   SortOrder,
   SortTarget,
 } from "../../../wire/generated/messages/rpc-kv.ts";
-import type { Piece } from "../console.ts";
-import type { CtlSession, CtlWorld } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import type { Piece } from "../../common/console.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   field,
   headerFields,
@@ -34,7 +33,8 @@ import {
   plain,
   type Style,
   type View,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession, CtlWorld } from "../session/ctl-session.ts";
 
 const orders: Readonly<Record<string, SortOrder>> = {
   "": SortOrder.NONE,

@@ -17,8 +17,7 @@ import {
   type LeaseTimeToLiveResponse,
 } from "../../../wire/generated/messages/rpc-lease.ts";
 import { Code, RpcError } from "../../../wire/status.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   base64,
   field,
@@ -28,7 +27,8 @@ import {
   messageView,
   quotedField,
   type View,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 /** @throws Exit */
 function leaseIdArgument(text: string): bigint {

@@ -7,8 +7,8 @@ import { Kv } from "../../../client/rpc/kv.ts";
 import { Session as LeaseSession, SESSION_TTL_SECONDS } from "../../../client/rpc/session.ts";
 import { CONTEXT_CANCELED } from "../../../net/grpc/client-errors.ts";
 import { newRangeResponse } from "../../../wire/generated/messages/rpc-kv.ts";
-import { type CtlSession, logLine } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { type CtlSession, logLine } from "../session/ctl-session.ts";
 import { rangeView } from "./kv.ts";
 
 const TTL_SECONDS = 10n;

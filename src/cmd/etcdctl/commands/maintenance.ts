@@ -20,9 +20,9 @@ import {
   MoveLeaderResponse_DESCRIPTOR,
   newAlarmResponse,
 } from "../../../wire/generated/messages/rpc-maintenance.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
-import { field, headerFields, idField, messageView, type View } from "../printers.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { field, headerFields, idField, messageView, type View } from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 import { endpointsOf } from "./endpoint.ts";
 
 function nameOf(alarm: AlarmMember): string {
@@ -88,7 +88,7 @@ A member does not serve while its database is rewritten.`,
     const dataDir = flags.string("data-dir", "", "files of a stopped member", { hidden: true });
     return async (session) => {
       if (dataDir.value !== "") {
-        const { runAsEtcdutl } = await import("../older-spelling.ts");
+        const { runAsEtcdutl } = await import("./older-spelling.ts");
         await runAsEtcdutl(session, ["defrag"], [`--data-dir=${dataDir.value}`]);
         return;
       }

@@ -16,8 +16,8 @@ import { Kv } from "../../../client/rpc/kv.ts";
 import { Watcher } from "../../../client/rpc/watcher.ts";
 import { type Event, EventType } from "../../../wire/generated/messages/kv.ts";
 import type { RequestOpInit } from "../../../wire/generated/messages/rpc-txn.ts";
-import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { type CtlSession, logLine, tlsOptions, userAndPassword } from "../session/ctl-session.ts";
 
 /** Keys per request. */
 const PAGE_KEYS = 1000;

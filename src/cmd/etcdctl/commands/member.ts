@@ -19,8 +19,7 @@ import {
   MemberUpdateResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-cluster.ts";
 import type { MessageDescriptor } from "../../../wire/protobuf/descriptor.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   drawTable,
   field,
@@ -31,7 +30,8 @@ import {
   quotedField,
   type Style,
   type View,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 /** Parses the only argument, a member id. @throws Exit */
 function memberIdArgument(args: readonly string[]): bigint {

@@ -22,8 +22,7 @@ import {
   encodeAuthRoleListResponse,
   encodeAuthRoleRevokePermissionResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments } from "../exit.ts";
+import { badArguments } from "../../common/exit.ts";
 import {
   changeView,
   headerFields,
@@ -31,7 +30,8 @@ import {
   type PermissionRange,
   rangePieces,
   roleView,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 /**
  * Defines `--prefix` and `--from-key`. The returned function parses `<key> [endkey]`. @throws Exit

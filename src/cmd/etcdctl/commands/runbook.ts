@@ -6,8 +6,8 @@ import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import type { Body } from "../../../cli/command.ts";
 import { embeddedFile } from "../../../io/embedded-files.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments } from "../exit.ts";
+import { badArguments } from "../../common/exit.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 const INDEX = "README";
 

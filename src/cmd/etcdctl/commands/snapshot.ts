@@ -25,9 +25,9 @@ import { checkDiskSpace } from "../../../storage/disk-space.ts";
 import type { SnapshotResponse } from "../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../wire/status.ts";
 import { statusText } from "../../../wire/status-text.ts";
-import { type CtlSession, logLine } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
-import { ProgressLine } from "../progress-line.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { ProgressLine } from "../../common/progress-line.ts";
+import { type CtlSession, logLine } from "../session/ctl-session.ts";
 
 /** The stream ends with a SHA-256 hash of the database, which is not part of it. */
 const HASH_BYTES = 32;
@@ -264,13 +264,13 @@ export const snapshotSave: Body<CtlSession> = {
 /** `etcdctl snapshot restore`, the older name of `etcdutl snapshot restore`. */
 export async function snapshotRestore(): Promise<Body<CtlSession>> {
   const { restoreCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { olderSpelling } = await import("../older-spelling.ts");
+  const { olderSpelling } = await import("./older-spelling.ts");
   return olderSpelling(["snapshot", "restore"], body);
 }
 
 /** `etcdctl snapshot status`, the older name of `etcdutl snapshot status`. */
 export async function snapshotStatus(): Promise<Body<CtlSession>> {
   const { statusCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { olderSpelling } = await import("../older-spelling.ts");
+  const { olderSpelling } = await import("./older-spelling.ts");
   return olderSpelling(["snapshot", "status"], body);
 }

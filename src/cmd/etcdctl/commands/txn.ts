@@ -15,10 +15,10 @@ import {
   type TxnResponse,
   TxnResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-txn.ts";
-import type { Piece } from "../console.ts";
-import type { CtlSession, CtlWorld } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
-import { field, headerFields, messageView, type Style, type View } from "../printers.ts";
+import type { Piece } from "../../common/console.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { field, headerFields, messageView, type Style, type View } from "../../common/printers.ts";
+import type { CtlSession, CtlWorld } from "../session/ctl-session.ts";
 import {
   deleteFields,
   deleteLines,

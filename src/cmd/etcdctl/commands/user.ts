@@ -21,10 +21,10 @@ import {
   encodeAuthUserListResponse,
   encodeAuthUserRevokeRoleResponse,
 } from "../../../wire/generated/messages/rpc-auth.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments } from "../exit.ts";
-import { newPassword } from "../passwords.ts";
-import { changeView, messageView, roleView, type View } from "../printers.ts";
+import { badArguments } from "../../common/exit.ts";
+import { changeView, messageView, roleView, type View } from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
+import { newPassword } from "../session/passwords.ts";
 
 type UserRequest = AuthUserAddRequestInit & { readonly name: string };
 

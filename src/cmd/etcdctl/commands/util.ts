@@ -2,7 +2,7 @@ import { ETCD_API_VERSION, ETCD_VERSION } from "../../../base/etcd-version.ts";
 import type { Body } from "../../../cli/command.ts";
 import { completionBody } from "../../../cli/completion.ts";
 import { flagTable } from "../../../cli/execute.ts";
-import type { CtlSession } from "../ctl-session.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 
 export const versionCommand: Body<CtlSession> = {
   prepare: () => async (session) => {

@@ -18,9 +18,8 @@ import {
   encodeWatchResponse,
   type WatchResponse,
 } from "../../../wire/generated/messages/rpc-watch.ts";
-import type { Piece } from "../console.ts";
-import type { CtlSession } from "../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../exit.ts";
+import type { Piece } from "../../common/console.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   field,
   headerFields,
@@ -29,7 +28,8 @@ import {
   messageJson,
   type Style,
   type View,
-} from "../printers.ts";
+} from "../../common/printers.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
 import { splitWords } from "./txn.ts";
 
 /** Runs the program for each event, which is passed in environment variables. @throws Exit */

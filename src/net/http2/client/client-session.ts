@@ -28,7 +28,7 @@ import {
   writeFrameHeader,
 } from "../frames.ts";
 import type { HeaderField } from "../headers.ts";
-import { HpackDecoder } from "../hpack/decoder.ts";
+import { HpackDecoder } from "../hpack-decoder.ts";
 import { OutputBuffer } from "../output-buffer.ts";
 import { type CommonFields, RequestEncoder, type RequestHead } from "./request-encoder.ts";
 

@@ -6,7 +6,7 @@
 // writing it into the output buffer.
 
 import { ENTRY_OVERHEAD_BYTES } from "../headers.ts";
-import { STATIC_ENTRIES, TABLE_BYTES_MAX, writeInteger, writeString } from "../hpack/table.ts";
+import { STATIC_ENTRIES, TABLE_BYTES_MAX, writeInteger, writeString } from "../hpack-table.ts";
 
 export type Metadata = Readonly<Record<string, string>>;
 

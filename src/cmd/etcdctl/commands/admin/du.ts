@@ -10,9 +10,9 @@ import {
   type UsageResponse,
   UsageResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments } from "../../exit.ts";
-import { messageView, tableView, type View } from "../../printers.ts";
+import { badArguments } from "../../../common/exit.ts";
+import { messageView, tableView, type View } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { queryFirst } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 

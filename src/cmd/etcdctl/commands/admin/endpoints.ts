@@ -8,8 +8,8 @@ import { Admin } from "../../../../client/rpc/admin.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Code, RpcError } from "../../../../wire/status.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { Exit, ExitCode } from "../../exit.ts";
+import { Exit, ExitCode } from "../../../common/exit.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 
 /** The connection to an endpoint could not be established, or was lost. */
 export class ConnectionError extends Error {

@@ -18,9 +18,9 @@ import {
   MaintenanceLogResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
 import { Code } from "../../../../wire/status.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments } from "../../exit.ts";
-import { messageView, tableView, type View } from "../../printers.ts";
+import { badArguments } from "../../../common/exit.ts";
+import { messageView, tableView, type View } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, EndpointClient, queryFirst } from "./endpoints.ts";
 
 /** Warns about members that may not enforce a setting. etcd members replicate it but ignore it. */

@@ -27,10 +27,10 @@ import {
   PutResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/rpc-kv.ts";
 import { Code } from "../../../../wire/status.ts";
-import { confirm } from "../../confirm.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../../exit.ts";
-import { changeView, messageView, tableView, type View } from "../../printers.ts";
+import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import { changeView, messageView, tableView, type View } from "../../../common/printers.ts";
+import { confirm } from "../../session/confirm.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, queryFirst } from "./endpoints.ts";
 import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 

@@ -24,10 +24,10 @@ import {
   type StatusResponse,
 } from "../../../../wire/generated/messages/rpc-maintenance.ts";
 import { RpcError } from "../../../../wire/status.ts";
-import { confirm } from "../../confirm.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments, Exit, ExitCode } from "../../exit.ts";
-import { alignedTable, render } from "../../printers.ts";
+import { badArguments, Exit, ExitCode } from "../../../common/exit.ts";
+import { alignedTable, render } from "../../../common/printers.ts";
+import { confirm } from "../../session/confirm.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 
 /** Above 90% of the quota the alarm would return almost immediately, so it is left active. */
 const MAX_QUOTA_RATIO = 0.9;

@@ -19,8 +19,8 @@ import {
   resourceName,
   usageText,
 } from "../../../../wire/health-report.ts";
-import { ESCAPE } from "../../console.ts";
-import { alignedTable } from "../../printers.ts";
+import { ESCAPE } from "../../../common/console.ts";
+import { alignedTable } from "../../../common/printers.ts";
 
 const WIDTH = 80;
 

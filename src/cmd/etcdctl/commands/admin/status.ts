@@ -10,9 +10,9 @@ import {
 } from "../../../../wire/generated/messages/quorate.ts";
 import { STATUS_GREETING } from "../../../../wire/rpc.ts";
 import { Code } from "../../../../wire/status.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments, Exit } from "../../exit.ts";
-import { messageView } from "../../printers.ts";
+import { badArguments, Exit } from "../../../common/exit.ts";
+import { messageView } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { ConnectionError, codeOf, EndpointClient, failureText } from "./endpoints.ts";
 import {
   diagnose,

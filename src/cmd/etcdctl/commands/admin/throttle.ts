@@ -15,9 +15,9 @@ import {
   type ThrottleResponse,
   ThrottleResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments } from "../../exit.ts";
-import { messageView, tableView, type View } from "../../printers.ts";
+import { badArguments } from "../../../common/exit.ts";
+import { messageView, tableView, type View } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll, writeOnce } from "./endpoints.ts";
 import { warnIfNotEnforced } from "./maintenance.ts";
 

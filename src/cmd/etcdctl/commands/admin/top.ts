@@ -10,10 +10,10 @@ import type {
   UsageResponse,
   WritersResponse,
 } from "../../../../wire/generated/messages/quorate.ts";
-import { ESCAPE } from "../../console.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments } from "../../exit.ts";
-import { tableView, type View } from "../../printers.ts";
+import { ESCAPE } from "../../../common/console.ts";
+import { badArguments } from "../../../common/exit.ts";
+import { tableView, type View } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { databaseText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";

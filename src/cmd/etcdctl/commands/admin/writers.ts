@@ -14,9 +14,9 @@ import {
   type WritersResponse,
   WritersResponse_DESCRIPTOR,
 } from "../../../../wire/generated/messages/quorate.ts";
-import type { CtlSession } from "../../ctl-session.ts";
-import { badArguments } from "../../exit.ts";
-import { leaseId, messageView, tableView, type View } from "../../printers.ts";
+import { badArguments } from "../../../common/exit.ts";
+import { leaseId, messageView, tableView, type View } from "../../../common/printers.ts";
+import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll } from "./endpoints.ts";
 import { rateText } from "./maintenance.ts";
 

@@ -1,0 +1,41 @@
+// Commands on files that moved from etcdctl to etcdutl. Manuals and scripts still use the old
+// names.
+
+import type { Body } from "../../../cli/command.ts";
+import { NodeClock } from "../../../io/node-clock.ts";
+import { NodeDisk } from "../../../io/node-disk.ts";
+import { Exit } from "../../common/exit.ts";
+import { runEtcdutl } from "../../etcdutl/root.ts";
+import type { CtlSession } from "../session/ctl-session.ts";
+
+/** Runs etcdutl in this process. @throws Exit with its exit code */
+export async function runAsEtcdutl(
+  session: CtlSession,
+  command: readonly string[],
+  words: readonly string[],
+): Promise<void> {
+  session.console.err(`Deprecated: use \`etcdutl ${command.join(" ")}\` instead.\n`);
+  const format = `--write-out=${session.globals.writeOut.value}`;
+  const world = { console: session.console, disk: new NodeDisk(), clock: new NodeClock() };
+  const code = await runEtcdutl([format, ...command, ...words], world);
+  if (code !== 0) throw new Exit(code);
+}
+
+/** Wraps a command of etcdutl with all its flags. `Other` is etcdutl's session type. */
+export function olderSpelling<Other>(
+  command: readonly string[],
+  body: Body<Other>,
+): Body<CtlSession> {
+  return {
+    prepare(flags) {
+      body.prepare(flags);
+      return async (session, args) => {
+        const given = flags
+          .sorted()
+          .filter((flag) => flag.changed && flag.name !== "help")
+          .map((flag) => `--${flag.name}=${flag.text()}`);
+        await runAsEtcdutl(session, command, [...given, "--", ...args]);
+      };
+    },
+  };
+}

@@ -1,0 +1,372 @@
+// What a command works with: the console, the global flags and, on request, a client. The
+// environment and the client flags are only checked when a command requests a client, so that
+// `version` or a wrong number of arguments never fail because of a missing certificate.
+
+import { FileError } from "../../../base/file-error.ts";
+import type { Fields, Level, Logger } from "../../../base/log.ts";
+import { applyEnvironment, variableOf } from "../../../cli/environment.ts";
+import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
+import { hideSecrets } from "../../../cli/hide-secrets.ts";
+import type { CallEngine, CallOptions, Failure } from "../../../client/rpc/call-engine.ts";
+import type { ClientOptions } from "../../../client/rpc/dial.ts";
+import { failureLogger } from "../../../client/rpc/failure-logger.ts";
+import type { ClientTls } from "../../../net/grpc/client-tls.ts";
+import { discoverEndpoints } from "../../../net/srv-endpoints.ts";
+import { systemAuthorities } from "../../../net/tls/context.ts";
+import { readCredentials } from "../../../net/tls/read-credentials.ts";
+import { Code } from "../../../wire/status.ts";
+import type { Console, Piece } from "../../common/console.ts";
+import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
+import { parseFormat, render, type Style, type View } from "../../common/printers.ts";
+import type { CtlGlobals } from "./globals.ts";
+
+/** Prefix of the environment variables for flags. */
+const ENVIRONMENT_PREFIX = "ETCDCTL";
+
+/** Name of the client in its log lines. Clients for a single endpoint have another name. */
+const CLIENT_NAME = "etcd-client";
+
+export interface CtlWorld {
+  readonly console: Console;
+  readonly environment: Readonly<Record<string, string | undefined>>;
+  /** Opens the client. Tests pass a fake. */
+  readonly open: (options: ClientOptions) => Promise<CallEngine>;
+  readonly sleep: (ms: number) => Promise<void>;
+  /**
+   * Resolves when the user (SIGINT) or the system (SIGTERM) wants the program to end. A command
+   * that handles this must call it before it awaits anything else; other commands are killed by the
+   * signal.
+   */
+  readonly interrupted: () => Promise<void>;
+  /** Called when the command has begun to run. */
+  readonly begun: () => void;
+  readonly nowMs: () => number;
+}
+
+export class CtlSession {
+  readonly world: CtlWorld;
+  readonly globals: CtlGlobals;
+  /** All flags of the command, including those of its group, such as `--cluster`. */
+  readonly flags: FlagSet;
+  /** Environment variables that have no flag but are used by the command. */
+  readonly alsoKnown: readonly string[];
+  #style: Style | undefined;
+  #config: Promise<ClientOptions> | undefined;
+  readonly #callers: CallEngine[] = [];
+
+  constructor(
+    world: CtlWorld,
+    globals: CtlGlobals,
+    flags: FlagSet,
+    options: { alsoKnown?: readonly string[] } = {},
+  ) {
+    this.world = world;
+    this.globals = globals;
+    this.flags = flags;
+    this.alsoKnown = options.alsoKnown ?? [];
+  }
+
+  get console(): Console {
+    return this.world.console;
+  }
+
+  /** Options for calls that should be short. */
+  get callOptions(): CallOptions {
+    return { timeoutMs: this.globals.commandTimeoutNs.value / 1e6 };
+  }
+
+  /** Options for calls without a time limit. Only connecting has a timeout. */
+  get patientOptions(): CallOptions {
+    return { connectTimeoutMs: this.callOptions.timeoutMs };
+  }
+
+  /** Reports whether a boolean flag of the command or its group is set. */
+  isSet(name: string): boolean {
+    return this.flags.lookup(name)?.value === true;
+  }
+
+  /** Returns the client for all endpoints. @throws Exit */
+  async caller(): Promise<CallEngine> {
+    const config = await this.config();
+    return this.openCaller(config, CLIENT_NAME);
+  }
+
+  /** Returns a client for one endpoint; `own` replaces options of the flags. @throws Exit */
+  async callerOf(endpoint: string, own: Partial<ClientOptions> = {}): Promise<CallEngine> {
+    const config = await this.config();
+    return this.openCaller({ ...config, ...own, endpoints: [endpoint] }, CLIENT_NAME);
+  }
+
+  /** Returns the client options from flags and environment. @throws Exit */
+  config(): Promise<ClientOptions> {
+    this.#config ??= this.#configure();
+    return this.#config;
+  }
+
+  async openCaller(config: ClientOptions, name: string): Promise<CallEngine> {
+    const caller = "client/rpc/call-engine.ts";
+    const log = stderrLogger((text) => this.console.err(text), { name, caller });
+    try {
+      const logFailure = failureLogger(log, config.endpoints);
+      const onFailure = (failure: Failure): void => {
+        // Go etcd does not have our services. That is no trouble, and the commands tell about it.
+        const isOurs = failure.method.startsWith("/quoratepb.");
+        if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
+      };
+      const opened = await this.world.open({ onFailure, ...config });
+      this.#callers.push(opened);
+      await opened.authenticate();
+      return opened;
+    } catch (error) {
+      const { errorText } = await import("../../../client/rpc/error-text.ts");
+      throw new Exit(ExitCode.BadConnection, errorText(error), { cause: error });
+    }
+  }
+
+  /**
+   * Ends the session before the process ends. That closes the connections as well, and faster, so
+   * they are only closed here if the log of `--debug` shows it.
+   */
+  end(): void {
+    if (!this.globals.debug.value) return;
+    for (const caller of this.#callers) caller.close();
+  }
+
+  /** Returns how to format results. @throws Exit */
+  style(): Style {
+    if (this.#style === undefined) {
+      this.#readEnvironment();
+      const format = parseFormat(this.globals.writeOut.value);
+      this.#style = { format, hex: this.globals.hex.value };
+    }
+    return this.#style;
+  }
+
+  /** Prints a result. @throws Exit when it does not support the requested format */
+  show(view: View): void {
+    this.print(render(view, this.style()));
+  }
+
+  print(output: Piece | readonly Piece[]): void {
+    if (output.length > 0) this.console.out(output);
+  }
+
+  async #configure(): Promise<ClientOptions> {
+    this.style();
+    return clientOptions(this.console, this.globals);
+  }
+
+  #readEnvironment(): void {
+    const { flags } = this.globals;
+    const report = applyEnvironment(
+      ENVIRONMENT_PREFIX,
+      flags,
+      this.world.environment,
+      this.alsoKnown,
+    );
+    const caller = "cli/environment.ts";
+    for (const name of report.conflicts) {
+      const message =
+        "conflicting environment variable is shadowed by corresponding command-line flag " +
+        "(either unset environment variable or disable flag))";
+      const fields = { "environment-variable": name };
+      this.console.err(logLine("fatal", "", caller, message, fields));
+      throw new Exit(ExitCode.Error);
+    }
+    for (const variable of report.unknown) {
+      const message = "unrecognized environment variable";
+      const fields = { "environment-variable": variable };
+      this.console.err(logLine("warn", "", caller, message, fields));
+    }
+    if (!this.globals.debug.value) return;
+    for (const flag of flags.sorted()) {
+      const option = `--${flag.name}=`;
+      const [shown = ""] = hideSecrets([option + flag.text()]);
+      const variable = variableOf(ENVIRONMENT_PREFIX, flag.name);
+      this.console.err(`${variable}=${shown.slice(option.length)}\n`);
+    }
+  }
+}
+
+// Builds the client's options from the global flags: endpoints, TLS files, user and password.
+
+const NS_PER_MS = 1e6;
+
+/** @throws Exit */
+async function clientOptions(console: Console, globals: CtlGlobals): Promise<ClientOptions> {
+  const endpoints =
+    globals.discoverySrv.value === "" ? globals.endpoints.value : await discover(console, globals);
+  const tls = await tlsOptions({
+    ...globals,
+    skipVerify: globals.insecureSkipTlsVerify.value,
+    serverName: serverNameOf(globals),
+  });
+  const identity = await userAndPassword(console, globals, "Password: ");
+  const { requestBytesMax, receiveBytesMax } = globals;
+  return {
+    endpoints,
+    tls,
+    ...identity,
+    token: globals.jwtToken.value === "" ? undefined : globals.jwtToken.value,
+    dialTimeoutMs: globals.dialTimeoutNs.value / NS_PER_MS,
+    keepaliveTimeMs: globals.keepaliveTimeNs.value / NS_PER_MS,
+    keepaliveTimeoutMs: globals.keepaliveTimeoutNs.value / NS_PER_MS,
+    sendBytesMax: requestBytesMax.value > 0n ? Number(requestBytesMax.value) : undefined,
+    receiveBytesMax: receiveBytesMax.value > 0n ? Number(receiveBytesMax.value) : undefined,
+    trace: globals.debug.value ? traceTo(console) : undefined,
+  };
+}
+
+/**
+ * Returns the name that server certificates must have instead of the endpoint's host. Whoever can
+ * forge SRV records chooses the hosts, so secure discovery verifies the domain, as in etcd.
+ */
+export function serverNameOf({ discoverySrv, insecureDiscovery }: CtlGlobals): string | undefined {
+  return discoverySrv.value === "" || insecureDiscovery.value ? undefined : discoverySrv.value;
+}
+
+async function discover(console: Console, globals: CtlGlobals): Promise<readonly string[]> {
+  const found = await discoverEndpoints(
+    globals.discoverySrv.value,
+    globals.discoverySrvName.value,
+  ).catch((error: Error) => {
+    throw new Exit(ExitCode.Error, error.message);
+  });
+  if (globals.insecureDiscovery.value) return found;
+  return found.filter((endpoint) => {
+    const isSecure = endpoint.startsWith("https:");
+    if (!isSecure) console.err(`ignoring discovered insecure endpoint "${endpoint}"\n`);
+    return isSecure;
+  });
+}
+
+/** Returns a function that prints events like Go's logger: `2026/01/31 13:01:02 INFO: …`. */
+function traceTo(console: Console): (event: string) => void {
+  return (event) => {
+    const time = new Date().toISOString().slice(0, 19).replaceAll("-", "/").replace("T", " ");
+    console.err(`${time} INFO: [channel] ${event}\n`);
+  };
+}
+
+function fileFlag(flag: Flag<string>): string {
+  if (flag.changed && flag.value === "") {
+    throw badArguments(`empty string is passed to --${flag.name} option`);
+  }
+  return flag.value;
+}
+
+interface TlsFlags {
+  readonly cert: Flag<string>;
+  readonly key: Flag<string>;
+  readonly cacert: Flag<string>;
+  readonly insecureTransport: Flag<boolean>;
+  readonly skipVerify: boolean;
+  readonly serverName: string | undefined;
+}
+
+/** Returns undefined for plain connections, unless an endpoint says https. @throws Exit */
+export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined> {
+  const cert = fileFlag(flags.cert);
+  const key = fileFlag(flags.key);
+  const cacert = fileFlag(flags.cacert);
+  const { skipVerify, serverName } = flags;
+  if ((cert === "") !== (key === "")) {
+    throw badArguments(`KeyFile and CertFile must both be present[key: ${key}, cert: ${cert}]`);
+  }
+  const isWanted = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
+  if (!isWanted && serverName === undefined) return undefined;
+  // Read again for every connection, because a `watch` can outlive its certificates.
+  const file = (path: string) => (path === "" ? undefined : () => readPem(path));
+  const tls: ClientTls = {
+    cert: file(cert),
+    key: file(key),
+    ca: file(cacert) ?? (skipVerify ? undefined : systemAuthorities),
+    servername: serverName,
+    rejectUnauthorized: !skipVerify,
+  };
+  const { contextOf } = await import("../../../net/grpc/client-tls.ts");
+  try {
+    // Validate the files now, to fail with a clear message instead of at the first connection.
+    contextOf({ ...tls, ca: file(cacert) });
+  } catch (error) {
+    throw badArguments((error as Error).message);
+  }
+  return tls;
+}
+
+/** @throws FileError */
+function readPem(path: string): Uint8Array {
+  try {
+    return readCredentials(path);
+  } catch (error) {
+    throw new FileError("open", path, error);
+  }
+}
+
+/** Returns the credentials. Prompts for the password if only a name was given. @throws Exit */
+export async function userAndPassword(
+  console: Console,
+  flags: { readonly user: Flag<string>; readonly password: Flag<string> },
+  prompt: string,
+): Promise<Pick<ClientOptions, "username" | "password">> {
+  const user = flags.user.value;
+  const password = flags.password.value;
+  if (user === "") return {};
+  if (password !== "") return { username: user, password };
+  const colon = user.indexOf(":");
+  if (colon >= 0) return { username: user.slice(0, colon), password: user.slice(colon + 1) };
+  const { askPassword } = await import("./passwords.ts");
+  return { username: user, password: await askPassword(console, prompt) };
+}
+
+// Writes log lines to standard error in the format of zap's production encoder, as etcd's client
+// does.
+
+function valueText(value: unknown): string {
+  if (typeof value === "bigint") return String(value);
+  return JSON.stringify(value instanceof Error ? value.message : value) ?? "null";
+}
+
+/** Formats a time as `2026-01-31T13:01:02.000123Z`. */
+function timestamp(wallMs: number): string {
+  return new Date(wallMs).toISOString().replace("Z", "000Z");
+}
+
+/** Formats a log line. `caller` is the part of this program that logs. */
+export function logLine(
+  level: Level,
+  name: string,
+  caller: string,
+  message: string,
+  fields: Fields,
+): string {
+  let line = `{"level":"${level}","ts":"${timestamp(Date.now())}"`;
+  if (name !== "") line += `,"logger":${JSON.stringify(name)}`;
+  line += `,"caller":${JSON.stringify(caller)},"msg":${JSON.stringify(message)}`;
+  for (const [key, value] of Object.entries(fields)) {
+    line += `,${JSON.stringify(key)}:${valueText(value)}`;
+  }
+  return `${line}}\n`;
+}
+
+/** Returns a logger for a client. Debug and info lines are dropped unless `verbose`. */
+function stderrLogger(
+  err: (text: string) => void,
+  options: { name: string; caller: string; verbose?: boolean },
+): Logger {
+  const write =
+    (level: Level) =>
+    (message: string, fields: Fields = {}): void =>
+      err(logLine(level, options.name, options.caller, message, fields));
+  const quiet = (): void => {};
+  return {
+    debug: quiet,
+    info: options.verbose === true ? write("info") : quiet,
+    warn: write("warn"),
+    error: write("error"),
+    named: (name) => stderrLogger(err, { ...options, name }),
+  };
+}
+
+// Finds endpoints through DNS: SRV records `_etcd-client-ssl._tcp.<domain>` (https) and
+// `_etcd-client._tcp.<domain>` (http). One of the two is enough.

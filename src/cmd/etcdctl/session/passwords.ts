@@ -1,0 +1,48 @@
+// Prompts for a password on standard output and reads a line. `stty` turns off the terminal's echo,
+// as in other programs without a terminal library. On a pipe stty fails, which is harmless.
+
+import { spawnSync } from "node:child_process";
+import type { Console } from "../../common/console.ts";
+import { badArguments } from "../../common/exit.ts";
+import type { CtlSession } from "./ctl-session.ts";
+
+function echo(isOn: boolean): void {
+  spawnSync("stty", [isOn ? "echo" : "-echo"], { stdio: ["inherit", "inherit", "inherit"] });
+}
+
+function restoreAndEnd(): void {
+  echo(true);
+  process.exit(1);
+}
+
+/** Returns the typed text without spaces around it, as etcdctl does. */
+export async function askPassword(console: Console, prompt: string): Promise<string> {
+  console.out(prompt);
+  echo(false);
+  process.once("SIGINT", restoreAndEnd);
+  try {
+    return (await console.readLine()).trim();
+  } finally {
+    process.off("SIGINT", restoreAndEnd);
+    echo(true);
+    console.out("\n");
+  }
+}
+
+// Reads a new password: typed twice, or one line of standard input.
+
+/** Returns the password. @throws Exit when it is empty or the two inputs differ */
+export async function newPassword(
+  session: CtlSession,
+  name: string,
+  options: { interactive: boolean },
+): Promise<string> {
+  const { console } = session;
+  if (!options.interactive) return (await console.readLine()).trim();
+  const first = await askPassword(console, `Password of ${name}: `);
+  if (first === "") throw badArguments("empty password");
+  const again = `Type password of ${name} again for confirmation: `;
+  const second = await askPassword(console, again);
+  if (first !== second) throw badArguments("given passwords are different");
+  return first;
+}

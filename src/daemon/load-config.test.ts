@@ -1,0 +1,886 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { type AddressInfo, isIP } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { after, test } from "node:test";
+import { createServer } from "node:tls";
+import { FLAG_CASES } from "../../test/compat/flags/table.ts";
+import { Authority } from "../../test/support/net/authority.ts";
+import { ETCD_VERSION } from "../base/etcd-version.ts";
+import { type Fields, type Level, silentLogger } from "../base/log.ts";
+import { NodeClock } from "../io/node-clock.ts";
+import { NodeDisk } from "../io/node-disk.ts";
+import { dial, peerAddress } from "../net/peer/dial.ts";
+import { environmentName } from "./config/flag.ts";
+import { FLAGS, IGNORED_FLAGS } from "./config/flags.ts";
+import { peerTransportOptions } from "./config/port-tls.ts";
+import {
+  defaultInterface,
+  type Loaded,
+  loadConfig,
+  memberOptions,
+  StartRefused,
+} from "./load-config.ts";
+import { type LoggerOptions, type ProcessLogger, parseLevel } from "./telemetry/logger.ts";
+import { logStart } from "./telemetry/start-log.ts";
+
+interface Line {
+  readonly level: Level;
+  readonly message: string;
+  readonly fields: Fields;
+}
+
+interface Result {
+  readonly loaded: Loaded | undefined;
+  readonly code: number | undefined;
+  readonly lines: readonly Line[];
+  readonly logs: readonly LoggerOptions[];
+  readonly stdout: string;
+  readonly stderr: string;
+}
+
+const root = mkdtempSync(join(tmpdir(), "quorate-config-"));
+after(() => rmSync(root, { recursive: true }));
+let directories = 0;
+
+/** Returns a minimal valid command line plus the options under test. */
+function valid(...more: string[]): string[] {
+  const client = "http://127.0.0.1:21310";
+  const peer = "http://127.0.0.1:21311";
+  return [
+    ...["--data-dir", join(root, `data-${directories++}`)],
+    ...["--listen-client-urls", client, "--advertise-client-urls", client],
+    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+    ...["--initial-cluster", `default=${peer}`],
+    ...more,
+  ];
+}
+
+async function load(
+  args: readonly string[],
+  environment: Readonly<Record<string, string>> = {},
+): Promise<Result> {
+  const lines: Line[] = [];
+  const logs: LoggerOptions[] = [];
+  const out = { stdout: "", stderr: "" };
+  let loaded: Loaded | undefined;
+  let code: number | undefined;
+  try {
+    loaded = await loadConfig({
+      args,
+      environment,
+      stdout: (text) => {
+        out.stdout += text;
+      },
+      stderr: (text) => {
+        out.stderr += text;
+      },
+      makeLogger: (options) => {
+        parseLevel(options.level);
+        logs.push(options);
+        return recorder(lines);
+      },
+      disk: new NodeDisk(),
+      resolve: async (name) => {
+        if (isIP(name) !== 0) return [name];
+        if (name === "one.test") return ["192.0.2.1"];
+        throw new Error(`lookup ${name}: no such host`);
+      },
+    });
+  } catch (error) {
+    if (!(error instanceof StartRefused)) throw error;
+    code = error.code;
+  }
+  return { loaded, code, lines, logs, ...out };
+}
+
+function recorder(lines: Line[]): ProcessLogger {
+  const add =
+    (level: Level) =>
+    (message: string, fields: Fields = {}) => {
+      lines.push({ level, message, fields });
+    };
+  return {
+    debug: add("debug"),
+    info: add("info"),
+    warn: add("warn"),
+    error: add("error"),
+    panic: add("panic"),
+    fatal(message, fields) {
+      add("fatal")(message, fields);
+      throw new StartRefused(1);
+    },
+    named: () => recorder(lines),
+    flush() {},
+  };
+}
+
+/** Returns the error in the last line of the log, which is why the start failed. */
+function reason(result: Result): unknown {
+  const last = result.lines.at(-1);
+  return last && failure(last);
+}
+
+function failure({ fields: { error } }: Line): unknown {
+  return error;
+}
+
+test("without flags the configuration has etcd's defaults", async () => {
+  const { loaded } = await load([]);
+  const { config } = loaded!;
+  assert.equal(config.name, "default");
+  assert.equal(config.dataDir, "default.etcd");
+  assert.deepEqual([config.tickMs, config.electionMs], [100, 1000]);
+  assert.deepEqual([config.backendBatchIntervalMs, config.backendBatchLimit], [100, 10_000]);
+  assert.deepEqual([config.compactionBatchLimit, config.compactionSleepMs], [1000, 10]);
+  assert.deepEqual([config.maxRequestBytes, config.maxTxnOps], [1_572_864, 128]);
+  assert.equal(config.maxConcurrentStreams, 4_294_967_295);
+  assert.equal(config.grpcKeepaliveIntervalMs, 7_200_000);
+  assert.equal(config.warningUnaryRequestMs, 300);
+  assert.equal(config.initialCluster, "default=http://localhost:2380");
+  // Unlike etcd: web pages of other sites must be allowed.
+  assert.deepEqual(config.cors, []);
+});
+
+test("every flag of etcd is in the flag table", () => {
+  const known = new Set([...FLAGS.map(({ name }) => name), ...IGNORED_FLAGS]);
+  const missing = FLAG_CASES.filter(({ name }) => !known.has(name));
+  assert.deepEqual(missing, []);
+});
+
+test("a flag and its environment variable have the same effect", async () => {
+  const common = valid();
+  const given = new Set(
+    common.filter((word) => word.startsWith("--")).map((word) => word.slice(2)),
+  );
+  const { config: plain } = (await load(common)).loaded!;
+  let count = 0;
+  for (const { name, good } of FLAG_CASES) {
+    const [flag] = good;
+    if (flag === undefined || given.has(name) || name === "config-file") continue;
+    const value = flag.slice(flag.indexOf("=") + 1).replace("<DIR>", root);
+    const byFlag = await load([...common, `--${name}=${value}`]);
+    const byVariable = await load(common, { [environmentName(name)]: value });
+    // Some flags require others. Then the variable must be refused with the same text.
+    assert.equal(reason(byVariable), reason(byFlag), name);
+    assert.deepEqual(byVariable.loaded?.config, byFlag.loaded?.config, name);
+    if (byFlag.loaded === undefined) continue;
+    if (JSON.stringify(byFlag.loaded.config) !== JSON.stringify(plain)) count++;
+  }
+  assert.ok(count > 50, `${count} values change something`);
+});
+
+test("ignored flags need no value and change nothing", async () => {
+  const { loaded } = await load(valid(...IGNORED_FLAGS.map((name) => `--${name}`), "--v=3"));
+  assert.notEqual(loaded, undefined);
+});
+
+test("flags accept one or two dashes, and a value after a space or =", async () => {
+  const { loaded } = await load(
+    valid("-max-wals=0x10", "--max-txn-ops", "1_0", "-pre-vote=F", "-socket-reuse-port"),
+  );
+  const { maxWals, maxTxnOps, preVote, socketReusePort } = loaded!.config;
+  assert.deepEqual([maxWals, maxTxnOps, preVote, socketReusePort], [16, 10, false, true]);
+});
+
+test("of a repeated flag the last one counts, but feature gates add up", async () => {
+  const { loaded } = await load(
+    valid(
+      ...["--max-wals=1", "--max-wals=2", "--cors=http://a:1", "--cors=http://b:1"],
+      ...["--feature-gates=CompactHashCheck=true", "--feature-gates=InitialCorruptCheck=true"],
+    ),
+  );
+  const { maxWals, cors, featureGates } = loaded!.config;
+  assert.deepEqual([maxWals, cors], [2, ["http://b:1"]]);
+  assert.deepEqual([...featureGates.keys()], ["CompactHashCheck", "InitialCorruptCheck"]);
+});
+
+test("durations, lists and URLs are parsed as in Go", async () => {
+  const { loaded } = await load(
+    valid(
+      ...["--backend-batch-interval", "1m1.5s", "--host-whitelist", "b,a,b"],
+      ...["--listen-metrics-urls", "http://127.0.0.1:2, http://127.0.0.1:1,http://127.0.0.1:2"],
+    ),
+  );
+  const { backendBatchIntervalMs, hostWhitelist, listenMetricsUrls } = loaded!.config;
+  assert.equal(backendBatchIntervalMs, 61_500);
+  assert.deepEqual(hostWhitelist, ["a", "b"]);
+  assert.deepEqual(
+    listenMetricsUrls.map((url) => url.text),
+    ["http://127.0.0.1:1", "http://127.0.0.1:2"],
+  );
+});
+
+const unreadable: readonly (readonly [readonly string[], string])[] = [
+  [["--nope=3"], "flag provided but not defined: -nope"],
+  [["---x"], "bad flag syntax: ---x"],
+  [["--=x"], "bad flag syntax: --=x"],
+  [["--name"], "flag needs an argument: -name"],
+  [
+    ["--backend-batch-interval", "5"],
+    'invalid value "5" for flag -backend-batch-interval: parse error',
+  ],
+  [["--pre-vote=maybe"], 'invalid boolean value "maybe" for -pre-vote: parse error'],
+  [["--max-wals", "-1"], 'invalid value "-1" for flag -max-wals: parse error'],
+  [
+    ["--max-wals=99999999999999999999"],
+    'invalid value "99999999999999999999" for flag -max-wals: value out of range',
+  ],
+  [
+    ["--max-concurrent-streams", "4294967296"],
+    'invalid value "4294967296" for flag -max-concurrent-streams: ' +
+      'strconv.ParseUint: parsing "4294967296": value out of range',
+  ],
+  [
+    ["--quota-backend-bytes", "1.5"],
+    'invalid value "1.5" for flag -quota-backend-bytes: parse error',
+  ],
+  [
+    ["--listen-client-urls", "http://foo"],
+    'invalid value "http://foo" for flag -listen-client-urls: ' +
+      'URL address does not have the form "host:port": http://foo',
+  ],
+  [
+    ["--initial-cluster-state", "foo"],
+    'invalid value "foo" for flag -initial-cluster-state: invalid value',
+  ],
+  [
+    ["--v2-deprecation", "foo"],
+    'invalid value "foo" for flag -v2-deprecation: invalid value "foo"',
+  ],
+  [
+    ["--feature-gates", "Foo=true"],
+    'invalid value "Foo=true" for flag -feature-gates: unrecognized feature gate: Foo',
+  ],
+  [
+    ["--feature-gates", "CompactHashCheck"],
+    'invalid value "CompactHashCheck" for flag -feature-gates: missing bool value for CompactHashCheck',
+  ],
+];
+
+for (const [args, message] of unreadable) {
+  test(`exit 2: ${args.join(" ")}`, async () => {
+    const result = await load(args);
+    assert.equal(result.code, 2);
+    assert.equal(result.stderr.split("\n")[0], message);
+    assert.match(result.stderr, /^Usage:$/m);
+  });
+}
+
+const faulty: readonly (readonly [readonly string[], string])[] = [
+  [["foo"], '"foo" is not a valid flag'],
+  [["--pre-vote", "maybe"], '"maybe" is not a valid flag'],
+  [["--version", "foo"], '"foo" is not a valid flag'],
+  [
+    ["--listen-client-urls", "http://example.com:1"],
+    "expected IP in URL for binding (http://example.com:1)",
+  ],
+  [
+    ["--listen-client-urls", "http://127.0.0.1:1"],
+    "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+  ],
+  [
+    ["--listen-client-urls", ""],
+    "--advertise-client-urls is required when --listen-client-urls is set explicitly",
+  ],
+  [
+    ["--advertise-client-urls", "http://:1"],
+    '--advertise-client-urls "http://:1" must be in the format "host:port", ' +
+      '"unix:/path/to/socket" or "unixs:/path/to/socket" (unexpected empty host (http://:1))',
+  ],
+  [
+    ["--initial-advertise-peer-urls", "http://:1"],
+    '--initial-advertise-peer-urls "http://:1" must be "host:port" (unexpected empty host (http://:1))',
+  ],
+  [
+    ["--discovery-fallback", "proxy"],
+    `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
+  ],
+  [["--heartbeat-interval", "0"], "--heartbeat-interval must be >0 (set to 0ms)"],
+  [["--election-timeout", "0"], "--election-timeout must be >0 (set to 0ms)"],
+  [
+    ["--heartbeat-interval", "300"],
+    "--election-timeout[1000ms] should be at least as 5 times as --heartbeat-interval[300ms]",
+  ],
+  [
+    ["--election-timeout", "60000"],
+    "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
+  ],
+  [["--auto-compaction-mode", "foo"], 'unknown auto-compaction-mode "foo"'],
+  [["--auto-compaction-mode="], "undefined auto-compaction-mode"],
+  [["--logger", "foo"], 'unknown logger option "foo"'],
+  [["--log-level", "foo"], 'unrecognized level: "foo"'],
+  [["--compact-hash-check-time", "0"], "--compact-hash-check-time must be >0 (set to 0s)"],
+  [
+    ["--tls-min-version", "TLS1.1"],
+    'unexpected TLS version "TLS1.1" (must be one of: TLS1.2, TLS1.3)',
+  ],
+  [
+    ["--tls-min-version", "TLS1.3", "--tls-max-version", "TLS1.2"],
+    "min version (TLS1.3) is greater than max version (TLS1.2)",
+  ],
+  [
+    ["--tls-min-version", "TLS1.3", "--cipher-suites", "TLS_AES_128_GCM_SHA256"],
+    "cipher suites cannot be configured when only TLS1.3 is enabled",
+  ],
+  [
+    ["--discovery-srv", "x", "--initial-cluster", "x=http://h:1"],
+    'multiple discovery or bootstrap flags are set. Choose one of "initial-cluster", ' +
+      '"discovery-endpoints" or "discovery-srv"',
+  ],
+  [["--discovery-token", "x"], "both --discovery-token and --discovery-endpoints must be set"],
+  [
+    ["--feature-gates", "LeaseCheckpointPersist=true"],
+    "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
+  ],
+];
+
+for (const [args, message] of faulty) {
+  test(`exit 1: ${args.join(" ")}`, async () => {
+    const result = await load(args);
+    assert.equal(result.code, 1);
+    assert.equal(result.lines.find((line) => line.message === "Running: ")?.level, "info");
+    const verdict = result.lines.find((line) => line.message === "failed to verify flags");
+    assert.equal(verdict && failure(verdict), message);
+  });
+}
+
+const fatal: readonly (readonly [readonly string[], string])[] = [
+  [
+    ["--auto-compaction-retention", "foo"],
+    'error parsing CompactionRetention: time: invalid duration "foo"',
+  ],
+  [
+    ["--auto-compaction-retention", "1.5"],
+    'error parsing CompactionRetention: time: missing unit in duration "1.5"',
+  ],
+  [["--cipher-suites", "FOO"], 'unexpected TLS cipher suite "FOO"'],
+  [["--name", "z"], `couldn't find local name "z" in the initial cluster configuration`],
+  [
+    ["--initial-cluster", "foo"],
+    "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ",
+  ],
+  [
+    ["--initial-cluster", ""],
+    `couldn't find local name "default" in the initial cluster configuration`,
+  ],
+  [
+    ["--initial-cluster", "default=http://127.0.0.1:21311,default=http://127.0.0.1:21312"],
+    "--initial-cluster has default=http://127.0.0.1:21312 but missing from " +
+      "--initial-advertise-peer-urls=http://127.0.0.1:21311 " +
+      '(len(["http://127.0.0.1:21311"]) != len(["http://127.0.0.1:21311" "http://127.0.0.1:21312"]))',
+  ],
+  [
+    ["--initial-advertise-peer-urls", "http://127.0.0.1:21311,http://127.0.0.1:21312"],
+    "--initial-advertise-peer-urls has http://127.0.0.1:21312 but missing from " +
+      "--initial-cluster=default=http://127.0.0.1:21311,default=http://127.0.0.1:21312",
+  ],
+  [
+    ["--initial-cluster", "default=http://localhost:21311"],
+    "--initial-cluster has default=http://localhost:21311 but missing from " +
+      "--initial-advertise-peer-urls=http://127.0.0.1:21311 " +
+      '(resolved urls: "http://127.0.0.1:21311" != "http://localhost:21311")',
+  ],
+  [
+    ["--listen-client-urls", "https://127.0.0.1:21310"],
+    "TLS key/cert (--cert-file, --key-file) must be provided for client url " +
+      "https://127.0.0.1:21310 with HTTPS scheme",
+  ],
+  [
+    ["--listen-metrics-urls", "https://127.0.0.1:1", "--cert-file=/none", "--key-file=/none"],
+    "open /none: no such file or directory",
+  ],
+  [
+    ["--listen-peer-urls", "https://127.0.0.1:21311"],
+    "cannot listen on TLS for 127.0.0.1:21311: KeyFile and CertFile are not presented",
+  ],
+  [
+    ["--listen-client-http-urls", "http://127.0.0.1:21310"],
+    "cannot bind both --listen-client-urls and --listen-client-http-urls " +
+      "on the same url http://127.0.0.1:21310",
+  ],
+  [["--auth-token=nope"], "auth: invalid auth options"],
+  [["--auth-token=Simple"], "auth: invalid auth options"],
+  [["--auth-token=simple,x"], "auth: invalid auth options"],
+  [["--auth-token=jwt,sign-method=none"], "auth: invalid auth options"],
+  [["--auth-token=jwt,sign-method=HS256,ttl=x"], "auth: invalid auth options"],
+  [["--auth-token=jwt,sign-method=RS256,pub-key=/no/such"], "auth: invalid auth options"],
+  [["--auth-token=jwt,sign-method=RS256"], "auth: missing key data"],
+  [["--auth-token=simple,x=1,x=2"], "auth: invalid auth options"],
+];
+
+for (const [args, message] of fatal) {
+  test(`fatal: ${args.join(" ")}`, async () => {
+    const result = await load(valid(...args));
+    assert.equal(result.code, 1);
+    assert.deepEqual(result.lines.at(-1)?.message, "discovery failed");
+    assert.equal(reason(result), message);
+  });
+}
+
+for (const kind of ["simple", "simple,x=1", ""]) {
+  test(`--auth-token=${kind} is accepted`, async () => {
+    assert.equal((await load(valid(`--auth-token=${kind}`))).code, undefined);
+  });
+}
+
+test("a member with data ignores the bootstrap flags", async () => {
+  const args = valid(
+    "--initial-cluster-state=existing",
+    "--initial-cluster=a=http://h:1,b=http://h:2",
+  );
+  const directory = args[1]!;
+  mkdirSync(join(directory, "member", "wal"), { recursive: true });
+  writeFileSync(join(directory, "member", "wal", "0000000000000000-0000000000000000.wal"), "");
+  const { loaded } = await load(args);
+  assert.equal(loaded!.memberInitialized, true);
+  assert.equal(loaded!.initialCluster.size, 0);
+});
+
+test("environment variables are applied and logged", async () => {
+  const result = await load([], { ETCD_MAX_WALS: "3", ETCD_FOO: "x", ETCD_NAME: "", PATH: "/" });
+  assert.equal(result.loaded!.config.maxWals, 3);
+  const firstLines = result.lines.map((line) => `${line.level} ${line.message}`).slice(0, 3);
+  assert.deepEqual(firstLines, [
+    "info recognized and used environment variable",
+    "warn unrecognized environment variable",
+    "warn unrecognized environment variable",
+  ]);
+});
+
+test("a password in an environment variable is not logged", async () => {
+  const { lines } = await load([], {
+    ETCD_DISCOVERY_PASSWORD: "secret",
+    ETCD_DISCOVERY_USER: "root:secret",
+    ETCD_ROOT_PASSWORD: "secret",
+  });
+  const used = lines.filter(({ message }) => message.startsWith("recognized"));
+  assert.deepEqual(
+    used.map(({ fields }) => fields["variable-value"]),
+    ["***", "root:***"],
+  );
+  assert.doesNotMatch(JSON.stringify(lines), /secret/);
+  const other = lines.find(({ message }) => message.startsWith("unrecognized"));
+  assert.equal(other?.fields["environment-variable"], "ETCD_ROOT_PASSWORD=***");
+});
+
+test("a variable and a flag for the same option are a conflict", async () => {
+  const result = await load(["--name", "b"], { ETCD_NAME: "a" });
+  assert.equal(result.code, 1);
+  assert.equal(result.lines.at(-1)!.level, "fatal");
+  assert.equal(result.lines.at(-1)!.fields["environment-variable"], "ETCD_NAME");
+  assert.match(result.lines.at(-1)!.message, /^conflicting environment variable is shadowed/);
+});
+
+test("the error about an invalid variable contains its name", async () => {
+  const result = await load([], { ETCD_MAX_WALS: "x" });
+  assert.equal(reason(result), 'invalid value "x" for ETCD_MAX_WALS: parse error');
+  assert.equal(environmentName("backend-bbolt-freelist-type"), "ETCD_BACKEND_BBOLT_FREELIST_TYPE");
+});
+
+test("ETCD_VERSION causes a warning and does not print the version", async () => {
+  const result = await load([], { ETCD_VERSION: "3.7" });
+  assert.notEqual(result.loaded, undefined);
+  assert.equal(result.lines[0]!.message, "cannot set special environment variable");
+});
+
+test("--version prints etcd's version first", async () => {
+  const result = await load(["--version"]);
+  assert.equal(result.code, 0);
+  const [first, ...lines] = result.stdout.split("\n");
+  assert.equal(first, `etcd Version: ${ETCD_VERSION}`);
+  assert.match(lines.join("\n"), /^Git SHA: .*\nGo Version: .*\nGo OS\/Arch: \w+\/\w+\n/);
+});
+
+test("--help lists every flag with its default", async () => {
+  const result = await load(["-h"]);
+  assert.equal(result.code, 0);
+  for (const flag of FLAGS) assert.match(result.stdout, new RegExp(`^  --${flag.name} '`, "m"));
+  assert.match(result.stderr, /^Usage:/);
+});
+
+test("an invalid certificate file is reported before any port is opened", async () => {
+  const path = join(root, "garbage.pem");
+  writeFileSync(path, "garbage");
+  const url = "https://127.0.0.1:21310";
+  const result = await load(
+    valid("--listen-client-urls", url, "--cert-file", path, "--key-file", path),
+  );
+  assert.match(
+    String(reason(result)),
+    /^tls: failed to find any PEM data in certificate input \(.*garbage/,
+  );
+});
+
+test("the peers' certificate is checked even if no URL has TLS", async () => {
+  const path = join(root, "missing.pem");
+  const result = await load(valid("--peer-cert-file", path, "--peer-key-file", path));
+  assert.equal(reason(result), `open ${path}: no such file or directory`);
+});
+
+test("with only --name set, the initial cluster has one member of that name", async () => {
+  const { loaded } = await load(["--name", "infra0", "--data-dir", join(root, "infra0")]);
+  assert.equal(loaded!.config.initialCluster, "infra0=http://localhost:2380");
+  assert.deepEqual([...loaded!.initialCluster.keys()], ["infra0"]);
+});
+
+test("URLs with different spellings are compared by address", async () => {
+  const { loaded } = await load(
+    valid("--initial-cluster", "default=http://one.test:21311").concat(
+      "--initial-advertise-peer-urls",
+      "http://192.0.2.1:21311",
+    ),
+  );
+  assert.notEqual(loaded, undefined);
+});
+
+async function loggedStart(...flags: string[]): Promise<Fields> {
+  const { loaded } = await load(valid(...flags));
+  const lines: Line[] = [];
+  logStart(loaded!, recorder(lines));
+  return lines.find((line) => line.message === "starting an etcd server")!.fields;
+}
+
+test("the start logs the configuration with flag names as keys", async () => {
+  const fields = await loggedStart("--snapshot-catchup-entries", "1000");
+  assert.equal(fields["snapshot-catchup-entries"], 1000);
+  assert.equal(fields["election-timeout"], "1s");
+  assert.equal(fields["initial-cluster"], "default=http://127.0.0.1:21311");
+  assert.equal(fields["discovery-dial-timeout"], "2s");
+  assert.equal(Object.keys(fields).length, 58);
+});
+
+test("the start logs what discovery and --force-new-cluster are set to", async () => {
+  assert.equal((await loggedStart("--force-new-cluster"))["force-new-cluster"], true);
+  const fields = await loggedStart(
+    ...["--discovery-endpoints", "a:1,b:1", "--discovery-token", "x", "--initial-cluster", ""],
+    ...["--discovery-keepalive-time=9s", "--discovery-user=root:secret"],
+  );
+  const shown = ["endpoints", "token", "keepalive-time", "dial-timeout", "user"].map((name) => {
+    return fields[`discovery-${name}`];
+  });
+  assert.deepEqual(shown, ["a:1,b:1", "x", "9s", "2s", "root"]);
+});
+
+test("memberOptions has the member's part of the configuration", async () => {
+  const { loaded } = await load(valid("--bootstrap-defrag-threshold-megabytes", "3"));
+  const { initialCluster } = loaded!;
+  const options = memberOptions(loaded!, { initialCluster, joined: undefined });
+  assert.deepEqual(options.initialCluster.get("default"), ["http://127.0.0.1:21311"]);
+  assert.equal(options.walDir, undefined);
+  assert.equal(options.bootstrapDefragThresholdBytes, 3 * 1024 * 1024);
+});
+
+// ---------------------------------------------------------------- files
+
+const basis = [
+  "listen-client-urls: http://127.0.0.1:21310",
+  "advertise-client-urls: http://127.0.0.1:21310",
+  "listen-peer-urls: http://127.0.0.1:21311",
+  "initial-advertise-peer-urls: http://127.0.0.1:21311",
+  "initial-cluster: x=http://127.0.0.1:21311",
+  "name: x",
+];
+
+async function loadFile(...more: string[]): Promise<Result> {
+  const path = join(root, `config-${directories++}.yml`);
+  const lines = [...basis, `data-dir: ${path}.data`, ...more];
+  writeFileSync(path, lines.join("\n"));
+  return load(["--config-file", path, "--name", "ignored"], { ETCD_NAME: "ignored too" });
+}
+
+test("a configuration file overrides flags and environment variables", async () => {
+  const result = await loadFile(
+    "max-wals: 1.0",
+    "quota-backend-bytes: 1e9",
+    "pre-vote: off",
+    "backend-batch-interval: 20000000",
+    "log-outputs: [stdout]",
+    "host-whitelist: b,a",
+    "snapshot-count:",
+    "unknown-key: { a: 1 }",
+    "client-transport-security:",
+    "  unknown: 1",
+    "  client-cert-auth: false",
+    "socket-options: { reuse-port: true }",
+    // Only the first document counts.
+    "---",
+    "name: second",
+  );
+  const { config } = result.loaded!;
+  assert.equal(config.name, "x");
+  assert.deepEqual([config.maxWals, config.quotaBackendBytes, config.preVote], [1, 1e9, false]);
+  assert.equal(config.backendBatchIntervalMs, 20);
+  assert.deepEqual(result.logs.at(-1)!.outputs, ["stdout"]);
+  assert.deepEqual(config.hostWhitelist, ["a", "b"]);
+  assert.equal(config.snapshotCount, 10_000);
+  assert.equal(config.socketReusePort, true);
+  assert.ok(result.lines.some((line) => line.message.startsWith("loaded server configuration")));
+});
+
+test("the configuration file can be JSON and named by a variable", async () => {
+  const path = join(root, "config.json");
+  writeFileSync(path, JSON.stringify({ name: "j", "data-dir": join(root, "j") }));
+  const { loaded } = await load([], { ETCD_CONFIG_FILE: path });
+  assert.equal(loaded!.config.name, "j");
+  assert.equal(loaded!.config.initialCluster, "j=http://localhost:2380");
+});
+
+const decode = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
+const wrongInFiles: readonly (readonly [string, string])[] = [
+  [
+    "max-wals: abc",
+    `${decode} string into Go struct field configYAML.Config.max-wals of type uint`,
+  ],
+  [
+    "max-wals: -1",
+    `${decode} number -1 into Go struct field configYAML.Config.max-wals of type uint`,
+  ],
+  [
+    "backend-batch-interval: 10ms",
+    `${decode} string into Go struct field configYAML.Config.backend-batch-interval of type time.Duration`,
+  ],
+  [
+    'pre-vote: "true"',
+    `${decode} string into Go struct field configYAML.Config.pre-vote of type bool`,
+  ],
+  ["name: 5", `${decode} number into Go struct field configYAML.Config.name of type string`],
+  ["name: y", `${decode} bool into Go struct field configYAML.Config.name of type string`],
+  [
+    "log-outputs: stdout",
+    `${decode} string into Go struct field configYAML.Config.log-outputs of type []string`,
+  ],
+  [
+    "feature-gates: {Foo: true}",
+    `${decode} object into Go struct field configYAML.configJSON.feature-gates of type string`,
+  ],
+  ["feature-gates: Foo=true", "unrecognized feature gate: Foo"],
+  [
+    "peer-transport-security: foo",
+    `${decode} string into Go struct field configYAML.configJSON.peer-transport-security ` +
+      "of type embed.securityConfig",
+  ],
+  ["initial-cluster-state: foo", 'unexpected clusterState "foo"'],
+  ["discovery-config: {token: x}", "both --discovery-token and --discovery-endpoints must be set"],
+];
+
+for (const [line, message] of wrongInFiles) {
+  test(`wrong in a file: ${line}`, async () => {
+    const result = await loadFile(line);
+    assert.equal(result.code, 1);
+    assert.equal(reason(result), message);
+  });
+}
+
+test("a file that is missing, not YAML or has a wrong URL is refused", async () => {
+  const urls = await loadFile("listen-client-http-urls: foo");
+  assert.match(
+    urls.stderr,
+    /^unexpected error setting up listen-client-http-urls: URL scheme must/,
+  );
+  const yaml = await loadFile("a: b: c");
+  assert.match(String(reason(yaml)), /^error converting YAML to JSON: yaml: /);
+  const missing = await load(["--config-file", "/nonexistent"]);
+  assert.equal(reason(missing), "open /nonexistent: no such file or directory");
+});
+
+test("TLS options that lost their indentation are never dropped", async () => {
+  const pair = ["cert-file: /cert", "key-file: /key", "client-cert-auth: true"];
+  const peer = await loadFile("peer-transport-security:", ...pair);
+  assert.equal(reason(peer), "invalid peer-transport-security");
+  const client = await loadFile("client-transport-security:", ...pair);
+  assert.equal(
+    reason(client),
+    "cert-file has no effect where it is: " +
+      "indent it below client-transport-security, with the name cert-file",
+  );
+  const flag = await loadFile("peer-client-cert-auth: true");
+  assert.match(
+    String(reason(flag)),
+    /below peer-transport-security, with the name client-cert-auth/,
+  );
+  // Left-overs that protect nothing, or that the group has as well, do no harm.
+  const harmless = ["cert-file: ''", "auto-tls: false", "trusted-ca-file:", "allowed-cn: [a]"];
+  const group = "client-transport-security: { allowed-cn: [b] }";
+  const { loaded } = await loadFile(...harmless, group);
+  assert.deepEqual(loaded!.config.tls.allowedCns, ["b"]);
+});
+
+test("the log names the options that have no effect", async () => {
+  const unknown = ["proxy: on", "enable-v2: false", "discovery-proxy: ''", "max-walls: 3"];
+  const { lines } = await loadFile(...unknown, "peer-transport-security: { peer-cert-auth: true }");
+  const found = lines.filter(({ message }) => message.includes("no effect"));
+  assert.deepEqual(
+    found.map(({ fields }) => fields),
+    [
+      { flags: ["--name", "ETCD_NAME"] },
+      { options: ["max-walls", "peer-transport-security.peer-cert-auth", "proxy"] },
+    ],
+  );
+});
+
+test("the keys of a file may be written in capitals, as in Go", async () => {
+  const result = await loadFile(
+    "Max-WALs: 7",
+    "CLIENT-TRANSPORT-SECURITY:",
+    "  Client-Cert-Auth: true",
+    "Peer-Transport-Security: { Trusted-CA-File: ca }",
+  );
+  const { maxWals, tls, peerTls } = result.loaded!.config;
+  assert.deepEqual([maxWals, tls.clientCertAuth, peerTls.trustedCaFile], [7, true, "ca"]);
+});
+
+test("only the first document of a file counts, as in Go", async () => {
+  const result = await loadFile("max-wals: 7", "---", "max-wals: 8", "a: b: c");
+  assert.equal(result.loaded?.config.maxWals, 7);
+  assert.ok((await loadFile("...")).loaded);
+});
+
+test("client TLS in a file has settings without a flag", async () => {
+  const result = await loadFile(
+    "client-transport-security:",
+    "  allowed-cn: [root]",
+    "  skip-client-san-verification: true",
+  );
+  const { allowedCns, skipClientSanVerification } = result.loaded!.config.tls;
+  assert.deepEqual([allowedCns, skipClientSanVerification], [["root"], true]);
+  const flag = await load(valid("--client-cert-allowed-cn=root"));
+  assert.equal(flag.code, 2);
+});
+
+test("each TLS flag sets the option of its port", async () => {
+  const names = ["cert-file", "key-file", "trusted-ca-file"];
+  const client = [...names, "client-cert-file", "client-key-file", "client-crl-file"];
+  const peer = [...names, "client-cert-file", "client-key-file", "crl-file"].map(
+    (n) => `peer-${n}`,
+  );
+  // The peers' files are read at the start.
+  const authority = new Authority(root);
+  const { certFile, keyFile } = authority.issue("m1");
+  authority.revoke();
+  const pathOf = (name: string): string => {
+    if (!name.startsWith("peer-")) return `/${name}`;
+    if (name.endsWith("crl-file")) return authority.crlFile;
+    if (name.endsWith("ca-file")) return authority.certFile;
+    return name.endsWith("key-file") ? keyFile : certFile;
+  };
+  const { loaded } = await load(
+    valid(
+      ...[...client, ...peer].map((name) => `--${name}=${pathOf(name)}`),
+      ...["--client-cert-auth", "--client-cert-allowed-hostname=a,b"],
+      ...["--peer-client-cert-auth", "--peer-cert-allowed-hostname=c"],
+      ...["--tls-min-version=TLS1.3", "--self-signed-cert-validity=3"],
+    ),
+  );
+  const { tls, peerTls } = loaded!.config;
+  const filesOf = (one: typeof tls): unknown[] => [
+    ...[one.certFile, one.keyFile, one.trustedCaFile],
+    ...[one.clientCertFile, one.clientKeyFile, one.crlFile],
+  ];
+  assert.deepEqual(filesOf(tls), client.map(pathOf));
+  assert.deepEqual(filesOf(peerTls), peer.map(pathOf));
+  assert.deepEqual([tls.allowedHostnames, peerTls.allowedHostnames], [["a", "b"], ["c"]]);
+  for (const one of [tls, peerTls]) {
+    assert.deepEqual([one.clientCertAuth, one.minVersion], [true, "TLS1.3"]);
+  }
+});
+
+test("the interface of the default route is found in the routing table", () => {
+  const table = [
+    "Iface\tDestination\tGateway \tFlags\tRefCnt\tUse\tMetric\tMask\t\tMTU\tWindow\tIRTT",
+    "docker0\t000011AC\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0",
+    "eth0\t00000000\t010011AC\t0003\t0\t0\t0\t00000000\t0\t0\t0",
+    "",
+  ].join("\n");
+  assert.equal(defaultInterface(table), "eth0");
+  assert.equal(defaultInterface("Iface\tDestination\n"), undefined);
+});
+
+test("a backup setting of 0 never deletes backups", async () => {
+  const keepAll = await load(valid("--backup-dir=/backups", "--backup-keep=0"));
+  assert.equal(keepAll.loaded?.config.backup?.keepCount, 0);
+  const noInterval = await load(valid("--backup-dir=/backups", "--backup-interval=0"));
+  assert.equal(noInterval.loaded, undefined);
+  assert.match(JSON.stringify(noInterval.lines), /--backup-interval must be at least 1s/);
+});
+
+test("access restrictions that have no effect cause a warning", async () => {
+  const authority = new Authority(root, "ineffective");
+  const { certFile, keyFile } = authority.issue("member");
+  authority.revoke();
+  const url = "https://127.0.0.1:21310";
+  const secure = [
+    ...["--listen-client-urls", url, "--advertise-client-urls", url],
+    ...["--cert-file", certFile, "--key-file", keyFile],
+  ];
+  const warnings = async (...flags: string[]): Promise<string[]> => {
+    const { lines, loaded } = await load(valid(...flags));
+    assert.ok(loaded !== undefined);
+    return lines
+      .filter(({ level, message }) => level === "warn" && /restrictions|system CAs/.test(message))
+      .map(({ message, fields }) => `${message}: ${fields["flags"] ?? ""}`);
+  };
+  const noTls = "access restrictions are ignored on a URL without TLS";
+  for (const [flag, value] of [
+    ["--trusted-ca-file", authority.certFile],
+    ["--client-crl-file", authority.crlFile],
+    ["--client-cert-allowed-hostname", "a"],
+    ["--peer-trusted-ca-file", authority.certFile],
+    ["--peer-crl-file", authority.crlFile],
+    ["--peer-cert-allowed-cn", "a"],
+    ["--peer-cert-allowed-hostname", "a"],
+  ] as const) {
+    assert.deepEqual(await warnings(flag, value), [`${noTls}: ${flag}`]);
+  }
+  const names = ["--client-cert-allowed-hostname", "a"];
+  assert.deepEqual(await warnings(...secure, ...names), [
+    "access restrictions are ignored without --trusted-ca-file: --client-cert-allowed-hostname",
+  ]);
+  assert.match(String(await warnings(...secure, "--client-cert-auth")), /all system CAs/);
+  const trusted = ["--trusted-ca-file", authority.certFile];
+  assert.deepEqual(await warnings(...secure, ...names, ...trusted), []);
+});
+
+test("a discovery key without its certificate is rejected instead of connecting without TLS", async () => {
+  const discovery = ["--discovery-token=t", "--discovery-endpoints=127.0.0.1:1"];
+  const result = await load([...discovery, "--discovery-key=k"]);
+  assert.match(String(reason(result)), /KeyFile and CertFile must both be present/);
+});
+
+test("a member without a peer certificate verifies https peers with the peer flags", async (t) => {
+  const authority = new Authority(root, "dial-only");
+  const peer = createServer(authority.issue("peer"), (socket) =>
+    socket.on("error", () => {}).end(),
+  );
+  await once(peer.listen(0, "127.0.0.1"), "listening");
+  t.after(() => peer.close());
+  const address = peerAddress(`https://127.0.0.1:${(peer.address() as AddressInfo).port}`);
+  const dialWith = async (...flags: string[]): Promise<string> => {
+    const { loaded } = await load(valid("--peer-trusted-ca-file", authority.certFile, ...flags));
+    const parts = { clock: new NodeClock(), log: silentLogger, expiry: undefined as never };
+    const { tls } = await peerTransportOptions(loaded!.config, parts);
+    return new Promise((resolve) => {
+      const socket = dial(address, { tls, localAddress: undefined }, () => resolve("connected"));
+      socket.on("error", ({ message }) => resolve(message)).resume();
+    });
+  };
+  assert.equal(await dialWith(), "connected");
+  assert.match(await dialWith("--peer-cert-allowed-cn=other"), /authentication failed/);
+});
+
+test("a removed flag or variable names its replacement", async () => {
+  for (const [flag, advice] of [
+    ["experimental-initial-corrupt-check", "--feature-gates=InitialCorruptCheck="],
+    ["experimental-watch-progress-notify-interval", "to --watch-progress-notify-interval"],
+    ["enable-v2", "removed together with the v2 API"],
+  ] as const) {
+    const { code, stderr } = await load(valid(`--${flag}=1`));
+    const [first, second] = stderr.split("\n");
+    assert.deepEqual([code, first], [2, `flag provided but not defined: -${flag}`]);
+    assert.ok(second?.includes(advice), second);
+  }
+  const { lines } = await load(valid(), { ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME: "1m" });
+  assert.ok(JSON.stringify(lines).includes("was renamed to --corrupt-check-time"));
+});

@@ -1,0 +1,564 @@
+// Turns the command line into a validated configuration and the log it asks for:
+//
+//     flags ─▶ environment ┐
+//                          ├─▶ EtcdConfig ─▶ log ─▶ checks ─▶ unsupported options ─▶ bootstrap
+//     configuration file ──┘
+//
+// A step that fails reports the reason with etcd's text and ends the process with etcd's exit code:
+// 2 if the command line cannot be parsed, 1 if the configuration is invalid.
+
+import { readFileSync } from "node:fs";
+import { networkInterfaces } from "node:os";
+import { FileError } from "../base/file-error.ts";
+import type { Logger } from "../base/log.ts";
+import { ParseError, parseDuration, quote } from "../cli/go-text.ts";
+import { hideSecrets } from "../cli/hide-secrets.ts";
+import { versionText } from "../cli/product-version.ts";
+import type { Disk } from "../io/io.ts";
+import { NodeDisk } from "../io/node-disk.ts";
+import { SystemClock } from "../io/system-clock.ts";
+import { lookupHost } from "../net/resolver.ts";
+import { isJwtMethod, JwtTokens } from "../server/auth/jwt.ts";
+import type { AuthOptions, JwtOptions, MemberOptions } from "../server/options.ts";
+import { autoCompaction, retentionNumber } from "./config/auto-compaction.ts";
+import { ADVERTISE_CLIENT_URLS_UNSET, checkConfig, checkListeners } from "./config/check-config.ts";
+import { applyConfigFile, FileUrlError } from "./config/config-file.ts";
+import { applyEnvironment, type Environment, FatalConflict } from "./config/environment.ts";
+import { gateEnabled } from "./config/feature-gates.ts";
+import { environmentName, type ServerFlag } from "./config/flag.ts";
+import {
+  buildConfig,
+  type ConfigSource,
+  type EtcdConfig,
+  FLAG_SECTIONS,
+  FLAGS,
+  FlagValues,
+  findFlag,
+  IGNORED_FLAGS,
+  RAFT_TIMEOUT_MIN_MS,
+} from "./config/flags.ts";
+import {
+  type ClusterUrls,
+  checkExistingCluster,
+  checkNewCluster,
+  type Resolve,
+  withRetries,
+} from "./config/initial-cluster.ts";
+import { removedFlagAdvice } from "./config/removed-flags.ts";
+import { parseClusterUrls, parseUrls } from "./config/urls.ts";
+import { identifyDirectory, isMemberInitialized } from "./data-directory.ts";
+import { createLogger, type LoggerOptions, type ProcessLogger } from "./telemetry/logger.ts";
+import { parseRotation } from "./telemetry/rotating-file.ts";
+
+export interface Loaded {
+  readonly config: EtcdConfig;
+  readonly log: ProcessLogger;
+  /** How users authenticate after their login. */
+  readonly tokens: AuthOptions["tokens"];
+  /** True if this member already has a log. The initial cluster is ignored then. */
+  readonly memberInitialized: boolean;
+  /** The members of a new cluster. Empty if this member is initialized. */
+  readonly initialCluster: ClusterUrls;
+}
+
+/** What loading a configuration needs from the process. Tests pass their own. */
+export interface Surroundings {
+  /** Command line arguments, without the runtime and the program. */
+  readonly args: readonly string[];
+  readonly environment: Environment;
+  readonly stdout: (text: string) => void;
+  readonly stderr: (text: string) => void;
+  /** Opens the log. @throws ParseError for invalid options */
+  readonly makeLogger: (options: LoggerOptions) => ProcessLogger;
+  readonly resolve: Resolve;
+  readonly disk: Disk;
+}
+
+/** More files than a member opens at a time: a segment, a snapshot and their directories. */
+const SPARE_DESCRIPTORS = 8;
+
+/** Returns the real process. `args` excludes the runtime and the program. */
+export function processSurroundings(args: readonly string[]): Surroundings {
+  return {
+    args,
+    environment: process.env,
+    stdout: (text) => process.stdout.write(text),
+    stderr: (text) => process.stderr.write(text),
+    makeLogger: createLogger,
+    resolve: lookupHost,
+    disk: new NodeDisk({ spareCount: SPARE_DESCRIPTORS }),
+  };
+}
+
+/** Ends the process instead of returning a configuration. The reason has already been printed. */
+export class StartRefused extends Error {
+  override name = "StartRefused";
+  readonly code: number;
+
+  constructor(code: number) {
+    super(`exit ${code}`);
+    this.code = code;
+  }
+}
+
+const DEFAULT_LOGGER: LoggerOptions = { level: "info", format: "json", outputs: ["default"] };
+
+/** @throws StartRefused */
+export async function loadConfig(surroundings: Surroundings): Promise<Loaded> {
+  const values = new FlagValues();
+  const rest = readCommandLine(surroundings, values);
+  const early = surroundings.makeLogger(DEFAULT_LOGGER);
+  let log = early;
+  let config: EtcdConfig | undefined;
+  let fault: string | undefined;
+  try {
+    if (rest !== undefined) throw new ParseError(`"${rest}" is not a valid flag`);
+    const source = await readOptions(surroundings.environment, values, early);
+    config = buildConfig(values, source);
+    log = openLog(config, values, surroundings);
+    fault = checkConfig(config, values, log);
+    if (fault === undefined) logSources(values, source, log);
+  } catch (error) {
+    fault = faultOf(error, surroundings);
+  }
+  log.info("Running: ", { args: ["etcd", ...hideSecrets(surroundings.args)] });
+  if (fault !== undefined || config === undefined) return refuse(fault ?? "", log);
+  config = withDefaultNames(config, log);
+  const memberInitialized = isMemberInitialized(config, surroundings.disk);
+  const tokens = checkValues(config, log);
+  identifyDirectory(config, surroundings.disk, log);
+  const initialCluster = memberInitialized
+    ? new Map()
+    : await prepareCluster(config, surroundings.resolve, log);
+  return { config, log, tokens, memberInitialized, initialCluster };
+}
+
+/** Parses the flags. Returns the first word that is not a flag, if there is one. */
+function readCommandLine(surroundings: Surroundings, values: FlagValues): string | undefined {
+  const parsed = parseCommandLine(surroundings.args, values);
+  if (parsed.kind === "help") {
+    surroundings.stderr(USAGE);
+    surroundings.stdout(helpText());
+    throw new StartRefused(0);
+  }
+  if (parsed.kind === "error") {
+    surroundings.stderr(`${parsed.message}\n${USAGE}`);
+    throw new StartRefused(2);
+  }
+  if (parsed.rest.length === 0 && values.given("version") === true) {
+    surroundings.stdout(versionText());
+    throw new StartRefused(0);
+  }
+  return parsed.rest[0];
+}
+
+/** @throws ParseError, FileUrlError, FatalConflict */
+async function readOptions(
+  environment: Environment,
+  values: FlagValues,
+  log: Logger,
+): Promise<ConfigSource> {
+  const { ETCD_CONFIG_FILE: variable = "" } = environment;
+  const path = String(values.given("config-file")) || variable;
+  if (path === "") {
+    applyEnvironment(environment, values, log);
+    for (const side of ["read", "write"]) {
+      if (Number(values.given(`raft-${side}-timeout`)) / 1e6 < RAFT_TIMEOUT_MIN_MS) {
+        log.info(`raft-${side}-timeout increased to minimum value: 5s`);
+      }
+    }
+    return "flags";
+  }
+  // With a configuration file, all other flags are ignored.
+  const given = FLAGS.flatMap(({ name }) => {
+    const variable = environmentName(name);
+    const names = values.isSet(name) ? [`--${name}`] : [];
+    return environment[variable] ? [...names, variable] : names;
+  }).filter((name) => name !== "--config-file" && name !== "ETCD_CONFIG_FILE");
+  values.clear();
+  if (given.length > 0) {
+    log.warn("flags and variables have no effect beside a configuration file", { flags: given });
+  }
+  const ignored = await applyConfigFile(path, values);
+  if (ignored.length > 0) {
+    log.warn("options in the configuration file are unknown and have no effect", {
+      options: ignored,
+    });
+  }
+  for (const advice of ignored.map(removedFlagAdvice)) if (advice !== undefined) log.warn(advice);
+  values.set("config-file", path);
+  return "file";
+}
+
+/** @throws ParseError */
+function openLog(
+  config: EtcdConfig,
+  values: FlagValues,
+  surroundings: Surroundings,
+): ProcessLogger {
+  if (values.given("discovery-fallback") === "proxy") {
+    throw new ParseError(
+      `v2 proxy is deprecated, and --discovery-fallback can't be configured as "proxy"`,
+    );
+  }
+  if (config.logger === "capnslog") throw new ParseError("--logger=capnslog is removed in v3.5");
+  if (config.logger !== "zap") throw new ParseError(`unknown logger option "${config.logger}"`);
+  const outputs = config.logOutputs.length === 0 ? ["default"] : config.logOutputs;
+  return surroundings.makeLogger({
+    level: config.logLevel,
+    format: config.logFormat,
+    outputs,
+    rotation: config.hasLogRotation ? parseRotation(config.logRotation, outputs) : undefined,
+  });
+}
+
+function logSources(values: FlagValues, source: ConfigSource, log: Logger): void {
+  if (source === "file") {
+    log.info(
+      "loaded server configuration, other configuration command line flags and environment " +
+        "variables will be ignored if provided",
+      { path: values.given("config-file") },
+    );
+  }
+  if (values.isSet("max-snapshots")) {
+    log.warn("--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8.");
+  }
+  if (values.isSet("v2-deprecation")) {
+    log.warn(
+      "--v2-deprecation is deprecated and scheduled for removal in v3.8. " +
+        "The default value is enforced, ignoring user input.",
+    );
+  }
+}
+
+function faultOf(error: unknown, surroundings: Surroundings): string {
+  if (error instanceof FileUrlError) {
+    surroundings.stderr(`${error.message}\n`);
+    throw new StartRefused(1);
+  }
+  if (error instanceof FatalConflict) {
+    surroundings.makeLogger(DEFAULT_LOGGER).fatal(error.message, error.fields);
+  }
+  if (error instanceof ParseError) return error.message;
+  throw error;
+}
+
+function refuse(fault: string, log: ProcessLogger): never {
+  log.warn("failed to verify flags", { error: fault });
+  if (fault === ADVERTISE_CLIENT_URLS_UNSET) {
+    log.warn("advertise client URLs are not set", { error: fault });
+  }
+  log.flush();
+  throw new StartRefused(1);
+}
+
+const DEFAULT_CLUSTER = "default=http://localhost:2380";
+
+/**
+ * Fills in options that depend on others: the advertised host, the cluster of one member, the data
+ * directory.
+ */
+function withDefaultNames(config: EtcdConfig, log: Logger): EtcdConfig {
+  let { advertisePeerUrls, advertiseClientUrls, initialCluster, dataDir } = config;
+  const peer = advertisedInstead(advertisePeerUrls, config.listenPeerUrls, 2380);
+  const client = advertisedInstead(advertiseClientUrls, config.listenClientUrls, 2379);
+  if (peer !== undefined || client !== undefined) {
+    try {
+      const host = findDefaultHost();
+      if (peer !== undefined) advertisePeerUrls = parseUrls([`http://${host}:${peer}`]);
+      if (client !== undefined) advertiseClientUrls = parseUrls([`http://${host}:${client}`]);
+      log.info("detected default host for advertise", { host });
+    } catch (error) {
+      log.info("failed to detect default host", { error });
+    }
+  }
+  if (config.name !== "default" && initialCluster === DEFAULT_CLUSTER) {
+    const name = config.name === "" ? "default" : config.name;
+    initialCluster = advertisePeerUrls.map((url) => `${name}=${url.text}`).join(",");
+  }
+  if (dataDir === "") {
+    dataDir = `${config.name}.etcd`;
+    log.warn("'data-dir' was empty; using default", { "data-dir": dataDir });
+  }
+  return { ...config, advertisePeerUrls, advertiseClientUrls, initialCluster, dataDir };
+}
+
+/**
+ * Returns the port to advertise with this machine's address, or undefined to keep the configured
+ * URLs.
+ */
+function advertisedInstead(
+  advertised: EtcdConfig["advertisePeerUrls"],
+  listening: EtcdConfig["listenPeerUrls"],
+  defaultPort: number,
+): string | undefined {
+  const isDefault =
+    advertised.length === 1 && advertised[0]!.text === `http://localhost:${defaultPort}`;
+  return isDefault && listening[0]?.hostname === "0.0.0.0" ? listening[0].port : undefined;
+}
+
+/**
+ * Validates the options that etcd only checks while starting; a fault ends the start with a fatal
+ * log line. Returns the parsed `--auth-token`.
+ */
+function checkValues(config: EtcdConfig, log: ProcessLogger): AuthOptions["tokens"] {
+  try {
+    checkListeners(config, log);
+    retentionNumber(config.autoCompactionMode, config.autoCompactionRetention);
+    return parseAuthToken(config.authToken, log);
+  } catch (error) {
+    if (!(error instanceof ParseError)) throw error;
+    return log.fatal("discovery failed", { error: error.message });
+  }
+}
+
+/**
+ * Returns the members from the flags or from DNS. With a discovery token it returns only this
+ * member; the others are discovered later. @throws ParseError, Error
+ */
+async function namedCluster(config: EtcdConfig, log: ProcessLogger): Promise<ClusterUrls> {
+  if (config.discovery !== undefined) return new Map([[config.name, config.advertisePeerUrls]]);
+  if (config.discoverySrv === "") return parseClusterUrls(config.initialCluster);
+  const { clusterFromDns } = await import("./discovery/srv.ts");
+  return parseClusterUrls(await clusterFromDns(config, log));
+}
+
+async function prepareCluster(
+  config: EtcdConfig,
+  resolve: Resolve,
+  log: ProcessLogger,
+): Promise<ClusterUrls> {
+  let cluster: ClusterUrls;
+  try {
+    cluster = await namedCluster(config, log);
+  } catch (error) {
+    const why = `error setting up initial cluster: ${(error as Error).message}`;
+    return log.fatal("discovery failed", { error: why });
+  }
+  const fault =
+    config.initialClusterState === "existing"
+      ? checkExistingCluster(config, cluster)
+      : await checkNewCluster(config, cluster, withRetries(resolve, log, new SystemClock()));
+  if (fault !== undefined) {
+    log.error("bootstrap failed", { error: fault });
+    log.fatal("discovery failed", { error: fault });
+  }
+  return cluster;
+}
+
+// Parses the command line like Go's flag package, which etcd uses: `-name` equals `--name`, `--name
+// value` equals `--name=value`, booleans take a value only after `=`, and the first word that is
+// not a flag ends the flags. The error texts are Go's.
+
+type ParsedLine =
+  | { readonly kind: "parsed"; readonly rest: readonly string[] }
+  | { readonly kind: "help" }
+  | { readonly kind: "error"; readonly message: string };
+
+interface Word {
+  readonly name: string;
+  readonly value: string | undefined;
+}
+
+function parseCommandLine(words: readonly string[], values: FlagValues): ParsedLine {
+  let at = 0;
+  while (at < words.length) {
+    const raw = words[at]!;
+    if (raw[0] !== "-" || raw === "-") break;
+    at++;
+    if (raw === "--") break;
+    const word = takeApart(raw);
+    if (word === undefined) return { kind: "error", message: `bad flag syntax: ${raw}` };
+    if (IGNORED_FLAGS.includes(word.name)) continue;
+    const flag = findFlag(word.name);
+    if (flag === undefined) {
+      if (word.name === "help" || word.name === "h") return { kind: "help" };
+      const message = `flag provided but not defined: -${word.name}`;
+      const advice = removedFlagAdvice(word.name);
+      return { kind: "error", message: advice === undefined ? message : `${message}\n${advice}` };
+    }
+    let value = word.value;
+    if (value === undefined) {
+      value = flag.kind.standsAlone ? "true" : words[at++];
+      if (value === undefined) {
+        return { kind: "error", message: `flag needs an argument: -${flag.name}` };
+      }
+    }
+    const message = assign(flag, value, values);
+    if (message !== undefined) return { kind: "error", message };
+  }
+  return { kind: "parsed", rest: words.slice(at) };
+}
+
+function takeApart(raw: string): Word | undefined {
+  const match = /^--?([^-=][^=]*)(?:=(.*))?$/s.exec(raw);
+  return match === null ? undefined : { name: match[1]!, value: match[2] };
+}
+
+function assign(flag: ServerFlag, value: string, values: FlagValues): string | undefined {
+  try {
+    values.parse(flag, value);
+    return undefined;
+  } catch (error) {
+    if (!(error instanceof ParseError)) throw error;
+    return flag.kind.standsAlone
+      ? `invalid boolean value ${quote(value)} for -${flag.name}: ${error.message}`
+      : `invalid value ${quote(value)} for flag -${flag.name}: ${error.message}`;
+  }
+}
+
+// Prints `etcd --help`, and the short usage after an invalid command line.
+
+const USAGE = `Usage:
+
+  etcd [flags]
+    Start an etcd server.
+
+  etcd --version
+    Show the version of etcd.
+
+  etcd -h | --help
+    Show the help information about etcd.
+
+  etcd --config-file FILE
+    Take all options from a YAML or JSON file; flags and variables are then ignored.
+    Durations are whole nanoseconds there (600000000000 for 10m).
+
+Every flag has a variable: ETCD_MAX_WALS for --max-wals.
+
+`;
+
+function helpText(): string {
+  const sections = FLAG_SECTIONS.map(([title, flags]) => {
+    const lines = flags.map((one) => {
+      return `  --${one.name} '${one.kind.show(one.initial)}'\n    ${one.help}`;
+    });
+    return `\n${title}:\n${lines.join("\n")}\n`;
+  });
+  return sections.join("");
+}
+
+// Finds the address at which other machines reach this one: that of the interface with the default
+// route. Used if a member listens on all addresses and has no advertise URLs. Linux only, as in
+// etcd.
+
+/** Returns the address. @throws Error when there is no default route */
+function findDefaultHost(): string {
+  const name = defaultInterface(readFileSync("/proc/net/route", "utf8"));
+  const addresses = networkInterfaces()[name ?? ""] ?? [];
+  const found = addresses.find((address) => address.family === "IPv4" && !address.internal);
+  if (found === undefined) throw new Error("could not find default route");
+  return found.address;
+}
+
+/** Returns the first interface with a default route in the kernel's routing table. */
+export function defaultInterface(table: string): string | undefined {
+  const rows = table
+    .split("\n")
+    .slice(1)
+    .map((line) => line.split("\t"));
+  return rows.find((row) => row[1] === "00000000" && row[7] === "00000000")?.[0];
+}
+
+// Parses --auth-token: a kind and its options, as in "jwt,pub-key=k.pem,sign-method=RS256".
+
+const TTL = "5m";
+const NS_PER_MS = 1e6;
+const KNOWN = ["sign-method", "pub-key", "priv-key", "ttl"];
+
+const invalidOptions = "auth: invalid auth options";
+
+/**
+ * Parses the flag and reads the key files that its options name. @throws ParseError with etcd's
+ * text
+ */
+function parseAuthToken(text: string, log: Logger): AuthOptions["tokens"] {
+  const [kind, ...rest] = text.split(",");
+  const pairs = rest.map((option) => option.split("="));
+  const options = new Map(pairs.map(([name = "", value = ""]) => [name, value]));
+  if (pairs.some((pair) => pair.length !== 2) || options.size !== pairs.length) {
+    throw new ParseError(invalidOptions);
+  }
+  if (kind === "simple") return "simple";
+  if (kind === "") return "none";
+  if (kind !== "jwt") throw new ParseError(invalidOptions);
+  const unknown = [...options.keys()].filter((name) => !KNOWN.includes(name));
+  if (unknown.length > 0) log.warn("unknown JWT options", { keys: unknown });
+  const jwt = readJwtOptions(options, log);
+  try {
+    // Constructed only to validate the keys before the member starts.
+    new JwtTokens(jwt);
+  } catch (error) {
+    throw new ParseError((error as Error).message);
+  }
+  return jwt;
+}
+
+/** @throws ParseError */
+function readJwtOptions(options: ReadonlyMap<string, string>, log: Logger): JwtOptions {
+  try {
+    const method = options.get("sign-method") ?? "";
+    if (!isJwtMethod(method)) throw new ParseError("auth: invalid auth signature method");
+    return {
+      method,
+      publicKey: fileOf(options.get("pub-key")),
+      privateKey: fileOf(options.get("priv-key")),
+      ttlMs: parseDuration(options.get("ttl") || TTL) / NS_PER_MS,
+    };
+  } catch (error) {
+    log.error("problem loading JWT options", { error: (error as Error).message });
+    throw new ParseError(invalidOptions);
+  }
+}
+
+/** @throws FileError */
+function fileOf(path: string | undefined): Uint8Array | undefined {
+  if (path === undefined || path === "") return undefined;
+  try {
+    return readFileSync(path);
+  } catch (error) {
+    throw new FileError("open", path, error);
+  }
+}
+
+// Extracts the part of the configuration that the member itself needs.
+
+/** Lifetime of simple tokens if none is configured. */
+const DEFAULT_TTL_SECONDS = 300;
+
+const BCRYPT_COSTS = { min: 4, max: 31, usual: 10 };
+
+function bcryptCostOf(cost: number, log: Logger): number {
+  const { min, max, usual } = BCRYPT_COSTS;
+  if (cost >= min && cost <= max) return cost;
+  log.warn("use default bcrypt cost instead of the invalid given cost", {
+    ...{ "min-cost": min, "max-cost": max, "default-cost": usual, "given-cost": cost },
+  });
+  return usual;
+}
+
+export function memberOptions(
+  { config, tokens, log }: Loaded,
+  { initialCluster, joined }: { initialCluster: ClusterUrls; joined: MemberOptions["joined"] },
+): MemberOptions {
+  return {
+    ...config,
+    walDir: config.walDir === "" ? undefined : config.walDir,
+    clientUrls: config.advertiseClientUrls.map((url) => url.text),
+    initialCluster: new Map(
+      [...initialCluster].map(([name, urls]) => [name, urls.map((url) => url.text)]),
+    ),
+    joined,
+    autoCompaction: autoCompaction(config.autoCompactionMode, config.autoCompactionRetention),
+    auth: {
+      tokens,
+      simpleTokenTtlMs: (config.authTokenTtlSeconds || DEFAULT_TTL_SECONDS) * 1000,
+      clientCertAuth: config.tls.clientCertAuth,
+      bcryptCost: bcryptCostOf(config.bcryptCost, log),
+    },
+    leaseCheckpoint: gateEnabled(config.featureGates, "LeaseCheckpoint"),
+    compactHashCheckMs: gateEnabled(config.featureGates, "CompactHashCheck")
+      ? config.compactHashCheckMs
+      : 0,
+  };
+}

@@ -1,0 +1,134 @@
+// Decodes header blocks (RFC 7541). The decoder's state belongs to the connection: it must decode
+// every block, even of a refused request, or its table would differ from the client's.
+//
+//   1xxxxxxx  indexed field                01xxxxxx  literal, added to the table
+//   001xxxxx  table size update            000xxxxx  literal, not added (0001: never to be)
+
+import { ConnectionError, ErrorCode } from "./frames.ts";
+import { HeaderField } from "./headers.ts";
+import { huffmanDecode } from "./hpack-huffman.ts";
+import { HpackTable, TABLE_BYTES_MAX } from "./hpack-table.ts";
+
+/** Receives the fields of a block in order. */
+export interface FieldSink {
+  onField(field: HeaderField): void;
+}
+
+/** Integers are string lengths or indices; a longer encoding is an attack. */
+const INTEGER_BYTES_MAX = 4;
+/** Building shorter strings by hand is faster than calling into Node. */
+const SHORT_STRING_BYTES = 24;
+
+const SCRATCH_BYTES_MIN = 4096;
+let scratch = Buffer.alloc(0);
+
+export class HpackDecoder {
+  readonly #table = new HpackTable();
+  /** Above this decoded size (RFC 9113, 6.5.2) fields are no longer passed on. */
+  readonly #listBytesMax: number;
+  #bytes: Uint8Array = scratch;
+  #at = 0;
+  #end = 0;
+
+  constructor(listBytesMax: number) {
+    this.#listBytesMax = listBytesMax;
+  }
+
+  /**
+   * Returns false when the list exceeded the limit: `sink` has not received all of it, but the
+   * table is correct. @throws ConnectionError when the block is malformed
+   */
+  decode(bytes: Uint8Array, start: number, end: number, sink: FieldSink): boolean {
+    const table = this.#table;
+    let listBytes = 0;
+    let isFirst = true;
+    this.#bytes = bytes;
+    this.#at = start;
+    this.#end = end;
+    while (this.#at < end) {
+      const first = bytes[this.#at]!;
+      let field: HeaderField;
+      if (first >= 0x80) {
+        const index = first === 0xff ? this.#integer(0x7f) : first & 0x7f;
+        if (first !== 0xff) this.#at++;
+        field = this.#entry(index);
+      } else if (first >= 0x40) {
+        field = this.#literal(0x3f);
+        table.add(field);
+      } else if (first >= 0x20) {
+        if (!isFirst) throw broken("table size update inside a header block");
+        const limitBytes = this.#integer(0x1f);
+        if (limitBytes > TABLE_BYTES_MAX) throw broken("table size above the limit");
+        table.setLimit(limitBytes);
+        continue;
+      } else {
+        field = this.#literal(0x0f);
+      }
+      isFirst = false;
+      listBytes += field.sizeBytes;
+      if (listBytes <= this.#listBytesMax) sink.onField(field);
+    }
+    // An idle connection must not pin its last socket read.
+    this.#bytes = scratch;
+    return listBytes <= this.#listBytesMax;
+  }
+
+  #literal(indexMask: number): HeaderField {
+    const index = this.#integer(indexMask);
+    const name = index === 0 ? this.#string() : this.#entry(index).name;
+    return new HeaderField(name, this.#string());
+  }
+
+  #entry(index: number): HeaderField {
+    const field = this.#table.get(index);
+    if (field === undefined) throw broken("index out of range");
+    return field;
+  }
+
+  /** Reads an integer whose first bits are in the byte at hand (RFC 7541, 5.1). */
+  #integer(mask: number): number {
+    let value = this.#byte() & mask;
+    if (value < mask) return value;
+    for (let count = 0; count < INTEGER_BYTES_MAX; count++) {
+      const byte = this.#byte();
+      value += (byte & 0x7f) << (7 * count);
+      if (byte < 0x80) return value;
+    }
+    throw broken("integer too large");
+  }
+
+  #byte(): number {
+    if (this.#at >= this.#end) throw broken("header block ends inside a field");
+    return this.#bytes[this.#at++]!;
+  }
+
+  #string(): string {
+    const isHuffman = this.#bytes[this.#at]! >= 0x80;
+    const length = this.#integer(0x7f);
+    const start = this.#at;
+    const end = start + length;
+    if (end > this.#end) throw broken("header block ends inside a string");
+    this.#at = end;
+    if (!isHuffman) return latin1(this.#bytes, start, end);
+    // The shortest code has five bits.
+    if (scratch.length < length * 2) {
+      scratch = Buffer.allocUnsafeSlow(Math.max(SCRATCH_BYTES_MIN, length * 2));
+    }
+    const decoded = huffmanDecode(this.#bytes, start, end, scratch);
+    if (decoded < 0) throw broken("invalid Huffman code");
+    return latin1(scratch, 0, decoded);
+  }
+}
+
+function latin1(bytes: Uint8Array, start: number, end: number): string {
+  if (end - start > SHORT_STRING_BYTES) {
+    return Buffer.from(bytes.buffer, bytes.byteOffset + start, end - start).toString("latin1");
+  }
+  let text = "";
+  for (let at = start; at < end; at++) text += String.fromCharCode(bytes[at]!);
+  return text;
+}
+
+function broken(message: string): ConnectionError {
+  return new ConnectionError(ErrorCode.CompressionError, message);
+}

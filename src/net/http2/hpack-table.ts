@@ -1,0 +1,161 @@
+// The two tables of HPACK (RFC 7541, 2.3): 61 static entries, then the dynamic ones, newest first.
+// The dynamic table is a ring, so adding and evicting move no entries.
+
+import { HeaderField } from "./headers.ts";
+
+/**
+ * SETTINGS_HEADER_TABLE_SIZE in both directions: the protocol's default, which is enough for gRPC.
+ */
+export const TABLE_BYTES_MAX = 4096;
+/** A power of two that the table can never exceed, because every entry counts at least 32 bytes. */
+const RING_SIZE = 128;
+export const STATIC_ENTRIES = 61;
+
+/** Fields are made when they are first used: checking them all takes long at the start. */
+const staticFields: (HeaderField | undefined)[] = new Array(STATIC_ENTRIES + 1).fill(undefined);
+
+/** RFC 7541, appendix A: a name and its value, if any. */
+const STATIC_ROWS = `:authority
+:method GET
+:method POST
+:path /
+:path /index.html
+:scheme http
+:scheme https
+:status 200
+:status 204
+:status 206
+:status 304
+:status 400
+:status 404
+:status 500
+accept-charset
+accept-encoding gzip, deflate
+accept-language
+accept-ranges
+accept
+access-control-allow-origin
+age
+allow
+authorization
+cache-control
+content-disposition
+content-encoding
+content-language
+content-length
+content-location
+content-range
+content-type
+cookie
+date
+etag
+expect
+expires
+from
+host
+if-match
+if-modified-since
+if-none-match
+if-range
+if-unmodified-since
+last-modified
+link
+location
+max-forwards
+proxy-authenticate
+proxy-authorization
+range
+referer
+refresh
+retry-after
+server
+set-cookie
+strict-transport-security
+transfer-encoding
+user-agent
+vary
+via
+www-authenticate`.split("\n");
+
+export class HpackTable {
+  readonly #ring: (HeaderField | undefined)[] = new Array(RING_SIZE).fill(undefined);
+  /** Ring position of the newest entry. */
+  #newest = 0;
+  #count = 0;
+  #sizeBytes = 0;
+  #limitBytes = TABLE_BYTES_MAX;
+
+  /** Returns the field at HPACK index `index` (from 1), or undefined. */
+  get(index: number): HeaderField | undefined {
+    if (index <= STATIC_ENTRIES) return staticFields[index] ?? makeStaticField(index);
+    const age = index - STATIC_ENTRIES - 1;
+    if (age >= this.#count) return undefined;
+    return this.#ring[(this.#newest - age) & (RING_SIZE - 1)];
+  }
+
+  add(field: HeaderField): void {
+    this.#evictTo(this.#limitBytes - field.sizeBytes);
+    // An entry larger than the table empties it and is not kept (RFC 7541, 4.4).
+    if (field.sizeBytes > this.#limitBytes) return;
+    this.#newest = (this.#newest + 1) & (RING_SIZE - 1);
+    this.#ring[this.#newest] = field;
+    this.#count++;
+    this.#sizeBytes += field.sizeBytes;
+  }
+
+  setLimit(limitBytes: number): void {
+    this.#limitBytes = limitBytes;
+    this.#evictTo(limitBytes);
+  }
+
+  #evictTo(sizeBytes: number): void {
+    while (this.#count > 0 && this.#sizeBytes > sizeBytes) {
+      const oldest = (this.#newest - this.#count + 1) & (RING_SIZE - 1);
+      this.#sizeBytes -= this.#ring[oldest]!.sizeBytes;
+      this.#ring[oldest] = undefined;
+      this.#count--;
+    }
+  }
+}
+
+/** Returns undefined for index 0, which is no entry. */
+function makeStaticField(index: number): HeaderField | undefined {
+  if (index === 0) return undefined;
+  const [name = "", ...value] = STATIC_ROWS[index - 1]!.split(" ");
+  const field = new HeaderField(name, value.join(" "));
+  staticFields[index] = field;
+  return field;
+}
+
+// Integers and strings as HPACK writes them (RFC 7541, 5).
+
+export function writeInteger(
+  target: Uint8Array,
+  at: number,
+  mask: number,
+  pattern: number,
+  value: number,
+): number {
+  if (value < mask) {
+    target[at] = pattern | value;
+    return at + 1;
+  }
+  target[at] = pattern | mask;
+  let offset = at + 1;
+  let rest = value - mask;
+  while (rest >= 0x80) {
+    target[offset++] = 0x80 | (rest & 0x7f);
+    rest >>>= 7;
+  }
+  target[offset++] = rest;
+  return offset;
+}
+
+/** Characters above 0xff do not occur: header values are latin1. */
+export function writeString(target: Uint8Array, at: number, text: string): number {
+  const offset = writeInteger(target, at, 0x7f, 0x00, text.length);
+  for (let index = 0; index < text.length; index++) {
+    target[offset + index] = text.charCodeAt(index);
+  }
+  return offset + text.length;
+}

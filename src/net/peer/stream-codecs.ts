@@ -1,0 +1,342 @@
+// The names of the streams in their paths. "msgapp" carries what a leader replicates and "message"
+// everything else, so that a heartbeat does not wait behind a megabyte of entries.
+
+import { readUint32, writeUint32 } from "../../base/big-endian.ts";
+import {
+  decodeMessage,
+  type Entry,
+  type Message,
+  MessageType,
+  newEntry,
+  newMessage,
+  readEntry,
+} from "../../wire/generated/messages/raft.ts";
+import { Reader } from "../../wire/protobuf/reader.ts";
+import { UnreadBytes } from "../unread-bytes.ts";
+import {
+  isLinkHeartbeat,
+  linkHeartbeat,
+  sizeRaftMessage,
+  writeEntryHead,
+  writeRaftEntry,
+  writeRaftMessage,
+} from "./raft-message.ts";
+
+export type StreamKind = "msgapp" | "message";
+
+/** The names in etcd's log lines. */
+export const streamNames: Readonly<Record<StreamKind, string>> = {
+  msgapp: "stream MsgApp v2",
+  message: "stream Message",
+};
+
+export function newEncoder(kind: StreamKind): StreamEncoder {
+  return kind === "msgapp" ? new MsgAppEncoder() : new MessageEncoder();
+}
+
+export function newDecoder(kind: StreamKind, localId: bigint, remoteId: bigint): StreamDecoder {
+  return kind === "msgapp" ? new MsgAppDecoder(localId, remoteId) : new MessageDecoder();
+}
+
+// The two kinds of streams between members. A stream has one sender and one receiver; both keep the
+// state that its frames refer to, from the first frame on.
+
+/** Memory that is written in place: call `ensure(n)`, then write n bytes at `length`. */
+export interface FrameOutput {
+  readonly bytes: Uint8Array;
+  length: number;
+  ensure(sizeBytes: number): void;
+  /**
+   * Sends `data` behind what was written, without a copy, so it must not change any more. The rest
+   * of the room continues in other memory: read `bytes` and `length` again.
+   */
+  sendApart(data: Uint8Array): void;
+}
+
+export interface StreamEncoder {
+  /** Appends the frame of `message` and returns its size. */
+  encode(message: Message, output: FrameOutput): number;
+}
+
+export interface StreamDecoder {
+  append(chunk: Uint8Array): void;
+  /**
+   * Returns the next whole message, or undefined when more bytes are needed.
+   * @throws FrameError, ProtoError if the bytes are not a stream of this kind
+   */
+  next(): Message | undefined;
+}
+
+/** etcd's readBytesLimit: a message is held in memory. */
+export const FRAME_BYTES_MAX: number = 512 * 1024 * 1024;
+
+// The stream "message": any message, preceded by its length.
+//
+//   | 8 bytes length, big-endian | raftpb.Message |
+
+const LENGTH_BYTES = 8;
+
+export class MessageEncoder implements StreamEncoder {
+  encode(message: Message, output: FrameOutput): number {
+    const size = sizeRaftMessage(message);
+    output.ensure(LENGTH_BYTES + size);
+    const at = writeLength(output.bytes, output.length, size);
+    output.length = writeRaftMessage(message, output.bytes, at);
+    return LENGTH_BYTES + size;
+  }
+}
+
+export class MessageDecoder implements StreamDecoder {
+  readonly input: FrameInput = new FrameInput();
+  readonly #bytesMax: number;
+
+  constructor(bytesMax: number = FRAME_BYTES_MAX) {
+    this.#bytesMax = bytesMax;
+  }
+
+  append(chunk: Uint8Array): void {
+    this.input.append(chunk);
+  }
+
+  next(): Message | undefined {
+    const { input } = this;
+    if (input.available < LENGTH_BYTES) return undefined;
+    const size = input.length(input.at, this.#bytesMax);
+    if (input.available < LENGTH_BYTES + size) {
+      input.wantedBytes = LENGTH_BYTES + size;
+      return undefined;
+    }
+    const start = input.at + LENGTH_BYTES;
+    const message = decodeMessage(input.bytes, start, start + size);
+    input.consume(start + size);
+    return message;
+  }
+}
+
+// The stream "msgapp" (msgappv2). Appends to a follower that keeps up omit term, index, sender and
+// receiver, because both ends can predict them.
+//
+//   0   link heartbeat      | 00 |
+//   1   entries             | 01 | 8 count | per entry: 8 length, raftpb.Entry | 8 commit |
+//   2   any MsgApp          | 02 | 8 length | raftpb.Message |
+//
+// Both ends keep a term and an index. Kind 2 sets them to the message's term and its last entry.
+// Kind 1 is a MsgApp that continues from there: its log term and term are the kept term, its index
+// is the kept index, which then grows by the number of entries.
+
+const Kind = { LinkHeartbeat: 0, Entries: 1, Message: 2 } as const;
+
+const KIND_BYTES = 1;
+/** An entry is never larger than its data plus three numbers with tags. */
+const ENTRY_OVERHEAD_BYTES = 48;
+
+/**
+ * Data of this size are sent without a copy. A leader with many values of a megabyte would copy
+ * them for each follower otherwise, which takes ten milliseconds.
+ */
+const LARGE_BYTES = 128 << 10;
+
+export class MsgAppEncoder implements StreamEncoder {
+  #term = 0;
+  #index = 0;
+
+  encode(message: Message, output: FrameOutput): number {
+    if (isLinkHeartbeat(message)) {
+      output.ensure(KIND_BYTES);
+      output.bytes[output.length++] = Kind.LinkHeartbeat;
+      return KIND_BYTES;
+    }
+    const { term, logTerm, index } = message;
+    if (index === this.#index && logTerm === this.#term && logTerm === term) {
+      return this.#encodeEntries(message, output);
+    }
+    return this.#encodeMessage(message, output);
+  }
+
+  #encodeEntries(message: Message, output: FrameOutput): number {
+    const { entries } = message;
+    let sizeMax = KIND_BYTES + 2 * LENGTH_BYTES;
+    for (const { data } of entries) {
+      sizeMax += LENGTH_BYTES + ENTRY_OVERHEAD_BYTES + (isLarge(data) ? 0 : data.length);
+    }
+    output.ensure(sizeMax);
+    let { bytes, length: start } = output;
+    let at = start;
+    let size = 0;
+    bytes[at++] = Kind.Entries;
+    at = writeLength(bytes, at, entries.length);
+    for (const entry of entries) {
+      const { data } = entry;
+      const entryAt = at + LENGTH_BYTES;
+      if (!isLarge(data)) {
+        const next = writeRaftEntry(entry, bytes, entryAt);
+        writeLength(bytes, at, next - entryAt);
+        at = next;
+        continue;
+      }
+      output.length = writeEntryHead(entry, bytes, entryAt);
+      writeLength(bytes, at, output.length - entryAt + data.length);
+      size += output.length - start + data.length;
+      output.sendApart(data);
+      ({ bytes, length: start } = output);
+      at = start;
+    }
+    at = writeLength(bytes, at, message.commit);
+    output.length = at;
+    this.#index += entries.length;
+    return size + at - start;
+  }
+
+  #encodeMessage(message: Message, output: FrameOutput): number {
+    const size = sizeRaftMessage(message);
+    output.ensure(KIND_BYTES + LENGTH_BYTES + size);
+    const { bytes } = output;
+    bytes[output.length] = Kind.Message;
+    const at = writeLength(bytes, output.length + KIND_BYTES, size);
+    output.length = writeRaftMessage(message, bytes, at);
+    this.#term = message.term;
+    this.#index = lastIndexOf(message);
+    return KIND_BYTES + LENGTH_BYTES + size;
+  }
+}
+
+export class MsgAppDecoder implements StreamDecoder {
+  readonly #localId: bigint;
+  readonly #remoteId: bigint;
+  readonly #input = new FrameInput();
+  readonly #reader = new Reader(new Uint8Array(0), 0, 0);
+  #term = 0;
+  #index = 0;
+  /** For an incomplete frame of entries: the entries not seen yet, and where they begin. */
+  #missing = -1;
+  #seenBytes = 0;
+
+  constructor(localId: bigint, remoteId: bigint) {
+    this.#localId = localId;
+    this.#remoteId = remoteId;
+  }
+
+  append(chunk: Uint8Array): void {
+    this.#input.append(chunk);
+  }
+
+  next(): Message | undefined {
+    const input = this.#input;
+    if (input.available === 0) return undefined;
+    const kind = input.bytes[input.at]!;
+    switch (kind) {
+      case Kind.LinkHeartbeat:
+        input.consume(input.at + KIND_BYTES);
+        return linkHeartbeat;
+      case Kind.Entries:
+        return this.#hasAllEntries() ? this.#decodeEntries() : undefined;
+      case Kind.Message:
+        return this.#decodeMessage();
+      default:
+        throw new FrameError(`failed to parse type ${kind} in msgappv2 stream`);
+    }
+  }
+
+  /** Continues where it stopped, so that a large frame in small pieces stays cheap. */
+  #hasAllEntries(): boolean {
+    const input = this.#input;
+    const { end } = input;
+    const start = input.at;
+    if (this.#missing < 0) {
+      if (input.available < KIND_BYTES + LENGTH_BYTES) return false;
+      this.#missing = input.length(start + KIND_BYTES, FRAME_BYTES_MAX);
+      this.#seenBytes = KIND_BYTES + LENGTH_BYTES;
+    }
+    let at = start + this.#seenBytes;
+    while (this.#missing > 0) {
+      if (end - at < LENGTH_BYTES) break;
+      const next = at + LENGTH_BYTES + input.length(at, FRAME_BYTES_MAX);
+      if (next - start > FRAME_BYTES_MAX) throw new FrameError("rafthttp: error limit exceeded");
+      if (next > end) {
+        input.wantedBytes = next - start;
+        break;
+      }
+      at = next;
+      this.#missing--;
+    }
+    this.#seenBytes = at - start;
+    return this.#missing === 0 && end - at >= LENGTH_BYTES;
+  }
+
+  #decodeEntries(): Message {
+    const input = this.#input;
+    const message = newMessage();
+    message.type = MessageType.MsgApp;
+    message.from = this.#remoteId;
+    message.to = this.#localId;
+    message.term = this.#term;
+    message.logTerm = this.#term;
+    message.index = this.#index;
+    const end = input.at + this.#seenBytes;
+    let at = input.at + KIND_BYTES + LENGTH_BYTES;
+    while (at < end) {
+      const start = at + LENGTH_BYTES;
+      at = start + input.length(at, FRAME_BYTES_MAX);
+      message.entries.push(this.#readEntry(start, at));
+    }
+    message.commit = input.length(end, Number.MAX_SAFE_INTEGER);
+    this.#index += message.entries.length;
+    this.#missing = -1;
+    input.consume(end + LENGTH_BYTES);
+    return message;
+  }
+
+  #readEntry(start: number, end: number): Entry {
+    this.#reader.reset(this.#input.bytes, start, end);
+    return readEntry(this.#reader, newEntry());
+  }
+
+  #decodeMessage(): Message | undefined {
+    const input = this.#input;
+    const headBytes = KIND_BYTES + LENGTH_BYTES;
+    if (input.available < headBytes) return undefined;
+    const size = input.length(input.at + KIND_BYTES, FRAME_BYTES_MAX);
+    if (input.available < headBytes + size) {
+      input.wantedBytes = headBytes + size;
+      return undefined;
+    }
+    const start = input.at + headBytes;
+    const message = decodeMessage(input.bytes, start, start + size);
+    this.#term = message.term;
+    this.#index = lastIndexOf(message);
+    input.consume(start + size);
+    return message;
+  }
+}
+
+function isLarge(data: Uint8Array): boolean {
+  return data.length >= LARGE_BYTES;
+}
+
+function lastIndexOf(message: Message): number {
+  const last = message.entries.at(-1);
+  return last === undefined ? message.index : last.index;
+}
+
+// Received bytes that do not form a whole frame yet.
+
+/** Thrown when the input violates the protocol: the connection cannot be used any more. */
+export class FrameError extends Error {}
+
+class FrameInput extends UnreadBytes {
+  /** Reads a length of 8 bytes. @throws FrameError above `max` */
+  length(at: number, max: number): number {
+    const bytes = this.bytes;
+    const high = readUint32(bytes, at);
+    const value = high * 0x1_0000_0000 + readUint32(bytes, at + 4);
+    if (value > max) throw new FrameError("rafthttp: error limit exceeded");
+    return value;
+  }
+}
+
+/** 8 bytes, big-endian. */
+export function writeLength(target: Uint8Array, at: number, value: number): number {
+  writeUint32(target, at, Math.floor(value / 0x1_0000_0000));
+  writeUint32(target, at + 4, value >>> 0);
+  return at + 8;
+}

@@ -1,0 +1,301 @@
+// The sending end of a stream: the connection that the peer dialled. A new connection replaces the
+// old one. Messages are encoded as they come, into the memory that the next `flush` writes. What
+// the kernel does not take waits in the socket, and that queue has limits.
+
+import type { Socket } from "node:net";
+import type { Counter } from "../../base/metrics.ts";
+import type { Message } from "../../wire/generated/messages/raft.ts";
+import type { BufferPool } from "../buffer-pool.ts";
+import { hexId } from "./compatibility.ts";
+import { networkErrorText } from "./http-client.ts";
+import type { PeerContext } from "./peer-context.ts";
+import type { PeerStatus } from "./peer-status.ts";
+import { linkHeartbeat } from "./raft-message.ts";
+import {
+  type FrameOutput,
+  newEncoder,
+  type StreamEncoder,
+  type StreamKind,
+  streamNames,
+} from "./stream-codecs.ts";
+
+/** etcd's streamBufSize. */
+const QUEUED_MESSAGES_MAX = 4096;
+/**
+ * A follower that does not read must not fill the leader's memory; raft sends the messages again.
+ */
+const QUEUED_BYTES_MAX = 64 * 1024 * 1024;
+/** Link heartbeats per read timeout: two may be late. */
+export const HEARTBEATS_PER_TIMEOUT = 3;
+
+interface StreamWriterParts {
+  readonly context: PeerContext;
+  readonly kind: StreamKind;
+  readonly peerId: bigint;
+  readonly status: PeerStatus;
+}
+
+export class StreamWriter {
+  readonly #parts: StreamWriterParts;
+  readonly #id: string;
+  readonly #fields: Readonly<Record<string, string>>;
+  readonly #sentBytes: Counter;
+  #link: Link | null = null;
+
+  constructor(parts: StreamWriterParts) {
+    const { context, kind, peerId } = parts;
+    this.#parts = parts;
+    this.#id = hexId(peerId);
+    this.#sentBytes = context.metrics.sentBytes.with(this.#id);
+    const ids = { "local-member-id": context.localId, "remote-peer-id": this.#id };
+    this.#fields = { "stream-writer-type": streamNames[kind], ...ids };
+    context.log.info("started stream writer with remote peer", ids);
+  }
+
+  get isAttached(): boolean {
+    return this.#link !== null;
+  }
+
+  /** `socket` has sent the head of the response already. */
+  attach(socket: Socket): void {
+    const { context, kind, status } = this.#parts;
+    const { log } = context;
+    const old = this.#detach();
+    this.#link = new Link(socket, context, newEncoder(kind), (error) => this.#onBroken(error));
+    log.info("set message encoder", {
+      from: context.localId,
+      to: this.#id,
+      "stream-type": streamNames[kind],
+    });
+    status.activate();
+    if (old) log.warn("closed TCP streaming connection with remote peer", this.#fields);
+    log.info("established TCP streaming connection with remote peer", this.#fields);
+  }
+
+  /** Returns false when the queue is full. Call it only while attached. */
+  send(message: Message): boolean {
+    const link = this.#link!;
+    if (link.isFull) return false;
+    this.#sentBytes.add(link.encode(message));
+    return true;
+  }
+
+  flush(): void {
+    this.#link?.flush();
+  }
+
+  /** Called three times per read timeout. */
+  tick(): void {
+    const link = this.#link;
+    if (link === null) return;
+    const { timeouts } = this.#parts.context;
+    const tickMs = timeouts.readMs / HEARTBEATS_PER_TIMEOUT;
+    if (link.countStuckTicks() * tickMs >= timeouts.writeMs) {
+      this.#onBroken("i/o timeout");
+      return;
+    }
+    if (!link.isFull) this.#sentBytes.add(link.encode(linkHeartbeat));
+    link.flush();
+  }
+
+  stop(): void {
+    const { log } = this.#parts.context;
+    if (this.#detach()) {
+      log.warn("closed TCP streaming connection with remote peer", this.#fields);
+    }
+    log.info("stopped TCP streaming connection with remote peer", this.#fields);
+  }
+
+  #onBroken(error: string): void {
+    const { context, kind, peerId, status } = this.#parts;
+    if (this.#link === null) return;
+    this.#detach();
+    status.deactivate(streamNames[kind], "write", error);
+    context.log.warn("lost TCP streaming connection with remote peer", this.#fields);
+    context.metrics.sentFailures.with(this.#id).add();
+    context.self.unreachable(peerId);
+  }
+
+  #detach(): boolean {
+    const link = this.#link;
+    if (link === null) return false;
+    this.#link = null;
+    if (link.close()) this.#parts.context.self.unreachable(this.#parts.peerId);
+    return true;
+  }
+}
+
+/** One attached connection. */
+class Link {
+  readonly #socket: Socket;
+  readonly #encoder: StreamEncoder;
+  readonly #output: ChunkedOutput;
+  readonly #closeMs: number;
+  #stuckTicks = 0;
+  #isClosed = false;
+
+  constructor(
+    socket: Socket,
+    context: PeerContext,
+    encoder: StreamEncoder,
+    onBroken: (error: string) => void,
+  ) {
+    this.#socket = socket;
+    this.#encoder = encoder;
+    this.#output = new ChunkedOutput(socket, context.pool);
+    this.#closeMs = context.timeouts.writeMs;
+    // The HTTP server's timeouts are for requests; `tick` notices a peer that does not read.
+    socket.setTimeout(0);
+    socket.on("error", (error) => {
+      if (!this.#isClosed) onBroken(networkErrorText(error, ""));
+    });
+    socket.on("close", () => {
+      if (!this.#isClosed) onBroken("EOF");
+    });
+  }
+
+  get isFull(): boolean {
+    const { frames, unwrittenBytes } = this.#output;
+    return frames >= QUEUED_MESSAGES_MAX || unwrittenBytes > QUEUED_BYTES_MAX;
+  }
+
+  encode(message: Message): number {
+    const size = this.#encoder.encode(message, this.#output);
+    this.#output.endFrame();
+    return size;
+  }
+
+  flush(): void {
+    this.#output.flush();
+  }
+
+  /** Returns for how many ticks the kernel has taken none of the waiting output. */
+  countStuckTicks(): number {
+    const output = this.#output;
+    this.#stuckTicks = output.frames > 0 && !output.hasProgressed ? this.#stuckTicks + 1 : 0;
+    output.hasProgressed = false;
+    return this.#stuckTicks;
+  }
+
+  /** Returns whether messages were lost with the connection. */
+  close(): boolean {
+    const socket = this.#socket;
+    this.#isClosed = true;
+    const isLossy = this.#output.frames > 0;
+    // Output in transit may still arrive: a stopping leader has just named its successor.
+    this.#output.flush();
+    socket.end(LAST_CHUNK);
+    socket.setTimeout(this.#closeMs, () => socket.destroy());
+    return isLossy;
+  }
+}
+
+// The body of an outgoing stream: frames of one turn become one HTTP/1.1 chunk and one write.
+//
+//   | size in 8 hex digits, CR LF | frames … | CR LF |
+//     └ filled in at the end
+
+/** The part of a socket that this file needs. */
+interface ChunkSink {
+  write(bytes: Uint8Array, done: () => void): boolean;
+  readonly writableLength: number;
+}
+
+const SIZE_DIGITS = 8;
+const HEAD_BYTES = SIZE_DIGITS + 2;
+const TAIL_BYTES = 2;
+const CR = 13;
+const LF = 10;
+const HEX = Buffer.from("0123456789abcdef", "latin1");
+
+const TAIL = Buffer.from("\r\n", "latin1");
+
+const nothing = Buffer.alloc(0);
+const ignore = (): void => {};
+
+/** The end of a chunked body. */
+const LAST_CHUNK: Uint8Array = Buffer.from("0\r\n\r\n", "latin1");
+
+export class ChunkedOutput implements FrameOutput {
+  bytes: Uint8Array = nothing;
+  length = 0;
+  /** True when the kernel has taken something since this was last set to false. */
+  hasProgressed = false;
+  readonly #sink: ChunkSink;
+  readonly #pool: BufferPool;
+  readonly #onWritten = (): void => {
+    this.hasProgressed = true;
+    this.#queuedFrames -= this.#writes.shift() ?? 0;
+  };
+  /** The number of frames in each write that the kernel has not taken, oldest first. */
+  readonly #writes: number[] = [];
+  #queuedFrames = 0;
+  #openFrames = 0;
+
+  constructor(sink: ChunkSink, pool: BufferPool) {
+    this.#sink = sink;
+    this.#pool = pool;
+  }
+
+  /** Frames that the kernel has not taken. */
+  get frames(): number {
+    return this.#queuedFrames + this.#openFrames;
+  }
+
+  get unwrittenBytes(): number {
+    return this.#sink.writableLength + Math.max(0, this.length - HEAD_BYTES);
+  }
+
+  /** Makes room; may write earlier frames. */
+  ensure(sizeBytes: number): void {
+    if (this.length > 0) {
+      if (this.length + sizeBytes + TAIL_BYTES <= this.bytes.length) return;
+      this.flush();
+    }
+    this.bytes = this.#pool.take(HEAD_BYTES + sizeBytes + TAIL_BYTES);
+    this.length = HEAD_BYTES;
+  }
+
+  sendApart(data: Uint8Array): void {
+    const room = this.bytes.length - this.length - TAIL_BYTES;
+    this.#write(data);
+    this.ensure(room);
+  }
+
+  /** Marks the bytes up to `length` as a complete frame. */
+  endFrame(): void {
+    this.#openFrames++;
+  }
+
+  flush(): void {
+    if (this.length > 0) this.#write(nothing);
+  }
+
+  /** Writes a chunk that ends with `data`. */
+  #write(data: Uint8Array): void {
+    const { bytes, length } = this;
+    this.bytes = nothing;
+    this.length = 0;
+    this.#queuedFrames += this.#openFrames;
+    this.#writes.push(this.#openFrames);
+    this.#openFrames = 0;
+    let size = length - HEAD_BYTES + data.length;
+    for (let at = SIZE_DIGITS - 1; at >= 0; at--) {
+      bytes[at] = HEX[size & 15]!;
+      size >>>= 4;
+    }
+    bytes[SIZE_DIGITS] = CR;
+    bytes[SIZE_DIGITS + 1] = LF;
+    if (data.length === 0) {
+      bytes[length] = CR;
+      bytes[length + 1] = LF;
+      this.#sink.write(bytes.subarray(0, length + TAIL_BYTES), this.#onWritten);
+    } else {
+      this.#sink.write(bytes.subarray(0, length), ignore);
+      this.#sink.write(data, ignore);
+      this.#sink.write(TAIL, this.#onWritten);
+    }
+    // Usually the kernel has taken it already; otherwise the garbage collector gets the memory.
+    if (this.#sink.writableLength === 0) this.#pool.give(bytes);
+  }
+}

@@ -1,0 +1,248 @@
+// Binds one address. Errors such as a port in use become one clear sentence, as in Go.
+//
+// Binding and serving are two steps, so that a server can secure its addresses before it touches
+// anything else. Clients that connect in between wait.
+
+import { unlinkSync } from "node:fs";
+import { createServer, isIPv4, type ListenOptions, type Server, type Socket } from "node:net";
+import { SOCKET_BACKLOG_BYTES_MAX } from "../http2/output-buffer.ts";
+import { WAITING_CONNECTIONS_MAX } from "../limits.ts";
+import { joinHostPort, lookupHost } from "../resolver.ts";
+import { TCP_KEEPALIVE_DELAY_MS } from "../tcp.ts";
+
+/**
+ * Limits how many connections the kernel accepts while this thread is busy. As in Go it is as high
+ * as possible; Linux lowers it to net.core.somaxconn. Node's default of 511 is too low when all
+ * clients of a member reconnect: the others try again after a second.
+ */
+const BACKLOG_MAX = 65_535;
+
+interface BindOptions {
+  /** Sets SO_REUSEPORT on TCP sockets. Ignored unless `SUPPORTS_REUSE_PORT`. */
+  readonly reusePort?: boolean;
+}
+
+/** Node has had the `reusePort` option since 22.12 and 23.1, and implements it on Linux. */
+export const SUPPORTS_REUSE_PORT: boolean =
+  process.platform === "linux" &&
+  !/^(2[01]\.|22\.(\d|1[01])\.|23\.0\.)/.test(process.versions.node);
+
+/**
+ * Binds the addresses of `urls`: all or none. @throws Error (rejects) for a bad URL or an
+ * unavailable address
+ */
+export async function bindAll(
+  urls: readonly string[],
+  options: BindOptions = {},
+): Promise<Listener[]> {
+  const listeners: Listener[] = [];
+  try {
+    for (const endpoint of endpointsOf(urls)) {
+      const listener = new Listener(endpoint);
+      await listener.bind(options);
+      listeners.push(listener);
+    }
+  } catch (error) {
+    for (const listener of listeners) listener.close();
+    throw error;
+  }
+  return listeners;
+}
+
+export interface ListenerHooks {
+  onSocket(socket: Socket): void;
+  /**
+   * Accepting a connection failed, for instance for lack of file descriptors. The listener
+   * continues.
+   */
+  onAcceptError(error: Error): void;
+}
+
+export class Listener {
+  readonly endpoint: ListenAddress;
+  readonly #server: Server;
+  readonly #waiting = new Set<Socket>();
+  #hooks: ListenerHooks | null = null;
+
+  constructor(endpoint: ListenAddress) {
+    this.endpoint = endpoint;
+    this.#server = createServer(
+      {
+        noDelay: true,
+        keepAlive: true,
+        keepAliveInitialDelay: TCP_KEEPALIVE_DELAY_MS,
+        highWaterMark: SOCKET_BACKLOG_BYTES_MAX,
+      },
+      (socket) => {
+        if (this.#hooks === null) this.#keepWaiting(socket);
+        else this.#hooks.onSocket(socket);
+      },
+    );
+    this.#server.on("error", (error) => {
+      if (this.#server.listening) this.#hooks?.onAcceptError(error);
+    });
+  }
+
+  /** @throws Error (rejects) with Go's text when the address cannot be had */
+  async bind(options: BindOptions = {}): Promise<void> {
+    const { path, host, port } = this.endpoint;
+    const tcp = { port, reusePort: SUPPORTS_REUSE_PORT && options.reusePort === true };
+    try {
+      if (path !== null) {
+        removeStaleSocket(path);
+        await this.#listen({ path });
+      } else if (WILDCARDS.has(host)) await this.#listenToAll(tcp);
+      else {
+        // Like Go, prefer the IPv4 address of a name.
+        const addresses = await lookupHost(host);
+        await this.#listen({ ...tcp, host: addresses.find(isIPv4) ?? addresses[0] });
+      }
+    } catch (error) {
+      const { code, message } = error as NodeJS.ErrnoException;
+      const where = path === null ? `tcp ${joinHostPort(host, port)}` : `unix ${path}`;
+      throw Object.assign(new Error(`listen ${where}: ${reasons[code ?? ""] ?? message}`), {
+        code,
+      });
+    }
+  }
+
+  /** Binds one socket for IPv6 and IPv4, as Go does, or for IPv4 where there is no IPv6. */
+  async #listenToAll(tcp: ListenOptions): Promise<void> {
+    try {
+      await this.#listen({ ...tcp, host: "::" });
+    } catch (error) {
+      if (!WITHOUT_IPV6.has((error as NodeJS.ErrnoException).code ?? "")) throw error;
+      await this.#listen({ ...tcp, host: "0.0.0.0" });
+    }
+  }
+
+  #listen(where: ListenOptions): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const onListening = (): void => {
+        this.#server.off("error", onError);
+        resolve();
+      };
+      const onError = (error: Error): void => {
+        this.#server.off("listening", onListening);
+        reject(error);
+      };
+      this.#server.once("error", onError).once("listening", onListening);
+      this.#server.listen({ ...where, backlog: BACKLOG_MAX });
+    });
+  }
+
+  serve(hooks: ListenerHooks): void {
+    this.#hooks = hooks;
+    for (const socket of this.#waiting) hooks.onSocket(socket);
+    this.#waiting.clear();
+  }
+
+  get waitingCount(): number {
+    return this.#waiting.size;
+  }
+
+  /** "127.0.0.1:2379" with the port that was really bound, or the path. */
+  get address(): string {
+    const address = this.#server.address();
+    if (address === null || typeof address === "string") return this.endpoint.path ?? "";
+    return joinHostPort(address.address, address.port);
+  }
+
+  close(): void {
+    this.#server.close();
+    for (const socket of this.#waiting) socket.destroy();
+  }
+
+  /** Data that a client sends meanwhile stays in the socket's buffer, whose size is limited. */
+  #keepWaiting(socket: Socket): void {
+    if (this.#waiting.size >= WAITING_CONNECTIONS_MAX) {
+      socket.destroy();
+      return;
+    }
+    this.#waiting.add(socket);
+    socket.on("error", () => socket.destroy());
+    socket.on("close", () => this.#waiting.delete(socket));
+  }
+}
+
+/** Each of these hosts means every address of the machine, for IPv4 and IPv6. */
+const WILDCARDS: ReadonlySet<string> = new Set(["", "0.0.0.0", "::"]);
+/** Errors of a kernel without IPv6 when a program binds an IPv6 address. */
+const WITHOUT_IPV6: ReadonlySet<string> = new Set(["EAFNOSUPPORT", "EADDRNOTAVAIL", "EINVAL"]);
+
+const reasons: Readonly<Record<string, string>> = {
+  EADDRINUSE: "bind: address already in use",
+  EACCES: "bind: permission denied",
+  EADDRNOTAVAIL: "bind: cannot assign requested address",
+  ENOENT: "bind: no such file or directory",
+};
+
+/** A socket file outlives its process; etcd removes it too. */
+function removeStaleSocket(path: string): void {
+  try {
+    unlinkSync(path);
+  } catch (error) {
+    if ((error as NodeJS.ErrnoException).code !== "ENOENT") throw error;
+  }
+}
+
+// Listen URLs as etcd writes them: http://, https://, unix:// and unixs:// (a socket file, with
+// TLS). URLs that name the same address share one port, where the first byte of a connection shows
+// whether it is http or https.
+
+interface ListenUrl {
+  readonly text: string;
+  readonly isSecure: boolean;
+  /** Path of the socket file, or null for TCP. */
+  readonly path: string | null;
+  readonly host: string;
+  readonly port: number;
+}
+
+const pattern = /^(https?|unixs?):\/\/([^/?#]*)(\/[^?#]*)?$/;
+
+/** @throws Error with etcd's text */
+export function parseListenUrl(text: string): ListenUrl {
+  const match = pattern.exec(text);
+  if (match === null) throw new Error(`URL scheme must be http, https, unix, or unixs: ${text}`);
+  const [, scheme = "", authority = "", path = ""] = match;
+  const isSecure = scheme === "https" || scheme === "unixs";
+  if (scheme.startsWith("unix")) {
+    return { text, isSecure, path: authority + path, host: "", port: 0 };
+  }
+  const hostPort = /^(\[[^\]]*\]|[^:]*):(\d{1,5})$/.exec(authority);
+  if (hostPort === null) {
+    throw new Error(`URL address does not have the form "host:port": ${text}`);
+  }
+  if (path !== "" && path !== "/") throw new Error(`URL must not contain a path: ${text}`);
+  const host = hostPort[1]!.replace(/^\[|\]$/g, "");
+  return { text, isSecure, path: null, host, port: Number(hostPort[2]) };
+}
+
+/** One address to bind, and the protocols spoken there. */
+export interface ListenAddress {
+  readonly path: string | null;
+  readonly host: string;
+  readonly port: number;
+  readonly acceptsPlain: boolean;
+  readonly acceptsTls: boolean;
+}
+
+/** Returns the addresses of `urls`, each once. */
+export function endpointsOf(urls: readonly string[]): ListenAddress[] {
+  const endpoints = new Map<string, ListenAddress>();
+  for (const url of urls.map(parseListenUrl)) {
+    // Like Go: the name means the IPv4 loopback address.
+    const host = url.host === "localhost" ? "127.0.0.1" : url.host;
+    const key = url.path ?? `${host}:${url.port}`;
+    const known = endpoints.get(key);
+    endpoints.set(key, {
+      path: url.path,
+      host,
+      port: url.port,
+      acceptsPlain: !url.isSecure || (known?.acceptsPlain ?? false),
+      acceptsTls: url.isSecure || (known?.acceptsTls ?? false),
+    });
+  }
+  return [...endpoints.values()];
+}

@@ -1,0 +1,412 @@
+// The client port: gRPC over our own HTTP/2, and HTTP/1.1, with and without TLS, all on one
+// address if the URLs say so.
+//
+//   const server = new ClientServer({ clock, log, methods, http, gateway?, limits, tls?, … });
+//   await server.listen(["http://127.0.0.1:2379"]);    server.addresses
+//   server.flush();              // after each batch of responses given in a later turn
+//   await server.close(graceMs); // GOAWAY, calls under way, then the end
+//
+// Responses to requests that are handled at once are flushed with the input that caused them; for
+// all others `flush` writes once per connection, and the end of the turn is the safety net.
+
+import type { Socket } from "node:net";
+import type { TLSSocket } from "node:tls";
+import { FairQueue } from "../../base/fair-queue.ts";
+import type { Logger } from "../../base/log.ts";
+import { Counter } from "../../base/metrics.ts";
+import { every } from "../../io/every.ts";
+import type { Clock, Timer } from "../../io/io.ts";
+import { JobQueue } from "../../io/job-queue.ts";
+import { SharedBudget } from "../../io/shared-budget.ts";
+import type { HttpHandler, MethodTable, RejectedConnection } from "../../wire/rpc.ts";
+import { BufferPool } from "../buffer-pool.ts";
+import { GrpcMetrics } from "../grpc/metrics.ts";
+import { GrpcService } from "../grpc/service.ts";
+import { Http1Server } from "../http1/server.ts";
+import { openExchange } from "../http1/stream-exchange.ts";
+import { type AccessRules, type Gateway, openToAll, WebRequests } from "../http1/web-requests.ts";
+import { Http2Connection } from "../http2/connection.ts";
+import { ErrorCode, PREFACE } from "../http2/frames.ts";
+import { Outbox } from "../http2/outbox.ts";
+import type { Http2Context } from "../http2/receiver.ts";
+import type { RequestHead } from "../http2/request-head.ts";
+import { ResponseScheduler } from "../http2/response-scheduler.ts";
+import type { Http2Stream, StreamSink } from "../http2/stream.ts";
+import {
+  defaultLimits,
+  type Limits,
+  PREFACE_TIMEOUT_MS,
+  TICK_MS,
+  TICKS_PER_SWEEP,
+  WAITING_CONNECTIONS_MAX,
+} from "../limits.ts";
+import { networkOf, remoteAddressOf } from "../remote-address.ts";
+import { TlsAcceptor, type TlsAcceptorOptions } from "../tls/acceptor.ts";
+import { HandshakeQueue } from "../tls/handshake-queue.ts";
+import type { TlsOptions } from "../tls/options.ts";
+import { bindAll, endpointsOf, type ListenAddress, type Listener } from "./listener.ts";
+
+export interface ClientServerOptions {
+  readonly clock: Clock;
+  readonly log: Logger;
+  readonly methods: MethodTable;
+  readonly http: HttpHandler;
+  readonly gateway?: Gateway | undefined;
+  readonly limits?: Partial<Limits> | undefined;
+  /** For servers that share the memory of their clients. */
+  readonly held?: SharedBudget | undefined;
+  /** Needed for https:// and unixs:// URLs. */
+  readonly tls?: TlsOptions | undefined;
+  /** If true, a client's certificate must be valid for the address that the client calls from. */
+  readonly checksCaller?: boolean | undefined;
+  /** Shared by all ports of a process. */
+  readonly handshakes?: HandshakeQueue | undefined;
+  readonly access?: AccessRules | undefined;
+  /** The counters of `methods`. The gateway may count its calls there as well. */
+  readonly grpcMetrics?: GrpcMetrics | undefined;
+  /** Called for each connection that a TLS handshake has refused. */
+  readonly onRefused?: ((refused: RejectedConnection) => void) | undefined;
+  /** Called for each connection whose client certificate has been verified. */
+  readonly onClientCertificate?: TlsAcceptorOptions["onClientCertificate"];
+  /** "grpc" when HTTP has listeners of its own (--listen-client-http-urls), which are "http". */
+  readonly traffic?: "grpc+http" | "grpc" | "http" | undefined;
+  /** Until `admitAll`, connections wait unless their first bytes match this. */
+  readonly admitsOnly?: RegExp | undefined;
+}
+
+/** How often `close` checks whether all connections have ended. */
+const CLOSE_POLL_MS = 20;
+
+export class ClientServer {
+  readonly acceptedConnections: Counter = new Counter();
+  readonly refusedConnections: Counter = new Counter();
+  readonly failedHandshakes: Counter = new Counter();
+  /** GOAWAYs with an error that we sent, by HTTP/2 error code. */
+  readonly goAwayCounts: Float64Array = new Float64Array(Object.keys(ErrorCode).length);
+  readonly #options: ClientServerOptions;
+  readonly #limits: Limits;
+  readonly #context: Http2Context;
+  readonly #grpc: GrpcService;
+  readonly #web: WebRequests;
+  readonly #http1: Http1Server;
+  readonly #tls: TlsAcceptor | null;
+  readonly #outbox: Outbox;
+  /** All that take a slice of each turn. */
+  readonly #queues: readonly JobQueue[];
+  readonly #listeners: Listener[] = [];
+  readonly #connections = new Set<Http2Connection>();
+  /** Every accepted connection, including those in a TLS handshake or speaking HTTP/1.1. */
+  readonly #sockets = new FairQueue<Socket>();
+  /** Sockets whose protocol is not known yet, with their deadlines. */
+  readonly #undecided = new Map<Socket, number>();
+  #admitsOnly: RegExp | undefined;
+  /** Connections that wait for `admitAll`, with the function that serves each. */
+  readonly #waiting = new Map<Socket, () => void>();
+  #isClosing = false;
+  #timer: Timer | null = null;
+  #ticks = 0;
+
+  /** @throws Error when the certificate files cannot be used */
+  constructor(options: ClientServerOptions) {
+    const { clock, log, tls } = options;
+    const limits = { ...defaultLimits, ...options.limits };
+    this.#options = options;
+    this.#limits = limits;
+    this.#admitsOnly = options.admitsOnly;
+    const grpcMetrics = options.grpcMetrics ?? new GrpcMetrics(options.methods);
+    this.#grpc = new GrpcService(options.methods, limits.messageBytesMax, grpcMetrics);
+    this.#outbox = new Outbox(clock);
+    this.#web = new WebRequests({
+      clock,
+      log,
+      handler: options.http,
+      gateway: options.gateway,
+      access: options.access ?? openToAll,
+    });
+    const held = options.held ?? new SharedBudget(clock, limits.heldBytesMax);
+    this.#http1 = new Http1Server(clock, held, (exchange) => this.#web.handle(exchange));
+    this.#context = {
+      clock,
+      log,
+      limits,
+      outbox: this.#outbox,
+      input: new JobQueue(clock),
+      pool: new BufferPool(),
+      held,
+      responses: new ResponseScheduler(clock, limits.largeResponseBytesMax),
+      goAwayCounts: this.goAwayCounts,
+      open: (stream, head) => this.#open(stream, head),
+    };
+    const { own, clients } = clock.jobs;
+    this.#queues = [this.#context.input, this.#http1.input, own, clients];
+    this.#tls =
+      tls === undefined
+        ? null
+        : new TlsAcceptor({
+            ...{ clock, log, tls, endpoint: "client" },
+            prefersHttp1: () => this.#admitsOnly !== undefined,
+            checksCaller: options.checksCaller === true,
+            handshakes: options.handshakes ?? new HandshakeQueue(clock),
+            onSecure: (socket) => this.#onSecure(socket),
+            onClientCertificate: options.onClientCertificate,
+            onRejected: (refused) => {
+              this.failedHandshakes.add();
+              options.onRefused?.(refused);
+            },
+          });
+  }
+
+  /** "127.0.0.1:2379" or the path of a socket file, for each address bound. */
+  get addresses(): string[] {
+    return this.#listeners.map((listener) => listener.address);
+  }
+
+  get connectionCount(): number {
+    return this.#sockets.size;
+  }
+
+  /** What clients make this server hold. */
+  get held(): SharedBudget {
+    return this.#context.held;
+  }
+
+  /** Large responses under way: how many, and their memory. */
+  get largeResponses(): ResponseScheduler {
+    return this.#context.responses;
+  }
+
+  /** @throws Error (rejects) for a bad URL or an unavailable address; nothing is bound then */
+  async listen(urls: readonly string[]): Promise<void> {
+    this.#checkTls(endpointsOf(urls));
+    this.serve(await bindAll(urls));
+  }
+
+  /** Serves addresses that were bound before. */
+  serve(listeners: readonly Listener[]): void {
+    this.#checkTls(listeners.map((listener) => listener.endpoint));
+    for (const listener of listeners) {
+      this.#listeners.push(listener);
+      listener.serve({
+        onSocket: (socket) => this.#onSocket(socket, listener.endpoint),
+        onAcceptError: (error) =>
+          this.#options.log.warn("failed to accept a connection", { error }),
+      });
+    }
+  }
+
+  /** Ends `admitsOnly`, and serves the connections that have waited. */
+  admitAll(): void {
+    this.#admitsOnly = undefined;
+    for (const serve of this.#waiting.values()) this.#context.input.take(serve);
+    this.#waiting.clear();
+  }
+
+  flush(): void {
+    this.#outbox.flush();
+  }
+
+  /** Lets open calls end within `graceMs`, then closes all connections. */
+  close(graceMs: number): Promise<void> {
+    this.#closeListeners();
+    this.#isClosing = true;
+    for (const socket of [...this.#undecided.keys(), ...this.#waiting.keys()]) socket.destroy();
+    this.#tls?.close();
+    for (const connection of this.#connections) connection.drain();
+    this.#http1.drain();
+    this.flush();
+    const { clock } = this.#options;
+    const endMs = clock.monotonicMs() + graceMs;
+    let isGatewayCut = false;
+    return new Promise((resolve) => {
+      const poll = (): void => {
+        const nowMs = clock.monotonicMs();
+        if (!isGatewayCut && nowMs >= endMs - CLOSE_POLL_MS) {
+          // Before closing the sockets, because the last responses need a connection.
+          this.#options.gateway?.cut?.();
+          isGatewayCut = true;
+        } else if (this.#sockets.size > 0 && nowMs >= endMs) this.#cut();
+        if (this.#sockets.size > 0) {
+          clock.after(CLOSE_POLL_MS, poll);
+          return;
+        }
+        this.#timer?.cancel();
+        resolve();
+      };
+      poll();
+    });
+  }
+
+  // ── connections ──
+
+  #onSocket(socket: Socket, endpoint: ListenAddress): void {
+    socket.on("error", () => socket.destroy());
+    const network = networkOf(socket.remoteAddress);
+    this.#sockets.add(network, socket);
+    if (this.#sockets.size > this.#limits.connectionsMax) {
+      this.refusedConnections.add();
+      const newest = this.#sockets.evictNewest(network)!;
+      newest.destroy();
+      if (newest === socket) return;
+    }
+    this.acceptedConnections.add();
+    for (const queue of this.#queues) queue.hurry();
+    socket.on("close", () => this.#sockets.delete(network, socket));
+    this.#timer ??= every(this.#options.clock, TICK_MS, () => this.#tick());
+    if (!endpoint.acceptsPlain && this.#tls !== null) {
+      this.#tls.accept(socket);
+      return;
+    }
+    this.#sniff(socket, (protocol, bytes) => {
+      if (protocol === "tls") this.#acceptTls(socket, endpoint, bytes);
+      else this.#serve(socket, protocol, bytes);
+    });
+  }
+
+  #acceptTls(socket: Socket, endpoint: ListenAddress, bytes: Buffer): void {
+    if (!endpoint.acceptsTls || this.#tls === null) {
+      socket.destroy();
+      return;
+    }
+    this.#tls.accept(socket, bytes);
+  }
+
+  /** Called after the handshake. ALPN names the protocol, but not every client uses ALPN. */
+  #onSecure(socket: TLSSocket): void {
+    socket.on("error", () => socket.destroy());
+    this.#sniff(socket, (protocol, bytes) => this.#serve(socket, protocol, bytes));
+  }
+
+  #sniff(socket: Socket, found: (protocol: Protocol, bytes: Buffer) => void): void {
+    this.#undecided.set(socket, this.#options.clock.monotonicMs() + PREFACE_TIMEOUT_MS);
+    socket.on("close", () => this.#undecided.delete(socket));
+    sniffProtocol(socket, (protocol, bytes) => {
+      this.#undecided.delete(socket);
+      found(protocol, bytes);
+    });
+  }
+
+  #serve(socket: Socket, protocol: Protocol, bytes: Buffer): void {
+    const traffic = this.#options.traffic ?? "grpc+http";
+    if (this.#isClosing || socket.destroyed) {
+      socket.destroy();
+    } else if (this.#admitsOnly?.test(bytes.toString("latin1")) === false) {
+      this.#keepWaiting(socket, () => this.#serve(socket.resume(), protocol, bytes));
+    } else if (protocol === "http2") {
+      const address = remoteAddressOf(socket);
+      const connection = new Http2Connection(this.#context, socket, address, this.#onHttp2Closed);
+      this.#connections.add(connection);
+      connection.receive(bytes);
+    } else if (protocol === "http1" && traffic !== "grpc") {
+      this.#http1.accept(socket, bytes);
+    } else {
+      socket.destroy();
+    }
+  }
+
+  /** Not a closure in `#serve`, which would pin the first socket read for the connection's life. */
+  readonly #onHttp2Closed = (connection: Http2Connection): void => {
+    this.#connections.delete(connection);
+  };
+
+  #keepWaiting(socket: Socket, serve: () => void): void {
+    this.#waiting.set(socket.pause(), serve);
+    socket.on("close", () => this.#waiting.delete(socket));
+    if (this.#waiting.size > WAITING_CONNECTIONS_MAX) socket.destroy();
+  }
+
+  #open(stream: Http2Stream, head: RequestHead): StreamSink {
+    const traffic = this.#options.traffic ?? "grpc+http";
+    if (this.#grpc.isGrpc(head)) {
+      return traffic === "http" ? this.#grpc.refuseHere(stream) : this.#grpc.open(stream, head);
+    }
+    if (traffic === "grpc" || this.#grpc.isMistaken(head)) return this.#grpc.refuse(stream, head);
+    return openExchange(stream, head, (exchange) => this.#web.handle(exchange));
+  }
+
+  // ── time ──
+
+  #tick(): void {
+    if (this.#sockets.size === 0) {
+      this.#timer?.cancel();
+      this.#timer = null;
+      return;
+    }
+    const nowMs = this.#options.clock.monotonicMs();
+    const isSweep = ++this.#ticks % TICKS_PER_SWEEP === 0;
+    for (const connection of this.#connections) connection.tick(nowMs, isSweep);
+    if (isSweep) {
+      this.#context.responses.sweep(nowMs);
+      this.#http1.sweep(nowMs);
+      for (const [socket, untilMs] of this.#undecided) if (nowMs >= untilMs) socket.destroy();
+    }
+    this.flush();
+  }
+
+  #checkTls(endpoints: readonly ListenAddress[]): void {
+    if (this.#tls !== null || !endpoints.some((endpoint) => endpoint.acceptsTls)) return;
+    throw new Error("TLS key/cert must be provided for https and unixs listen URLs");
+  }
+
+  #closeListeners(): void {
+    for (const listener of this.#listeners) listener.close();
+    this.#listeners.length = 0;
+  }
+
+  #cut(): void {
+    for (const connection of this.#connections) connection.destroy();
+    this.#http1.destroy();
+    for (const socket of this.#sockets.items()) socket.destroy();
+  }
+}
+
+// Recognises the protocol of a new connection by its first bytes: TLS begins with 0x16, HTTP/2 with
+// a fixed preface, HTTP/1.1 with a method. Other connections get no response.
+
+type Protocol = "tls" | "http2" | "http1" | "unknown";
+
+const TLS_HANDSHAKE_RECORD = 0x16;
+const METHODS: ReadonlySet<string> = new Set([
+  "GET",
+  "HEAD",
+  "POST",
+  "PUT",
+  "DELETE",
+  "OPTIONS",
+  "PATCH",
+  "CONNECT",
+  "TRACE",
+]);
+const METHOD_CHARS_MAX = 7;
+
+/**
+ * Calls `found` once with all bytes read so far (for "http2" those after the preface). The socket
+ * then flows without listeners.
+ */
+function sniffProtocol(socket: Socket, found: (protocol: Protocol, bytes: Buffer) => void): void {
+  let pending: Buffer | null = null;
+  const onData = (chunk: Buffer): void => {
+    const bytes = pending === null ? chunk : Buffer.concat([pending, chunk]);
+    const protocol = protocolOf(bytes);
+    pending = bytes;
+    if (protocol === null) return;
+    socket.removeListener("data", onData);
+    found(protocol, protocol === "http2" ? bytes.subarray(PREFACE.length) : bytes);
+  };
+  socket.on("data", onData);
+}
+
+/** Returns null while the protocol is not certain. */
+function protocolOf(bytes: Uint8Array): Protocol | null {
+  if (bytes[0] === TLS_HANDSHAKE_RECORD) return "tls";
+  if (isPrefix(bytes, PREFACE)) return bytes.length < PREFACE.length ? null : "http2";
+  const start = Buffer.from(bytes.subarray(0, METHOD_CHARS_MAX + 1)).toString("latin1");
+  const space = start.indexOf(" ");
+  if (space >= 0) return METHODS.has(start.slice(0, space)) ? "http1" : "unknown";
+  return start.length > METHOD_CHARS_MAX || /[^A-Z]/.test(start) ? "unknown" : null;
+}
+
+function isPrefix(bytes: Uint8Array, whole: Uint8Array): boolean {
+  const length = Math.min(bytes.length, whole.length);
+  for (let at = 0; at < length; at++) if (bytes[at] !== whole[at]) return false;
+  return true;
+}

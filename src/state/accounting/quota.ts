@@ -1,0 +1,61 @@
+// The backend quota, and etcd's estimates of how much a request adds to the database. The file size
+// and the reclaimable space differ between members, so at apply time they may affect only the
+// response.
+
+import { PutView, readPut } from "../../wire/kv-requests.ts";
+
+const DEFAULT_QUOTA_BYTES = 2 * 1024 ** 3;
+
+/** etcd's leaseOverhead. */
+export const LEASE_COST_BYTES = 64;
+
+/** etcd's kvOverhead: the cost of a put in addition to its key and value. */
+export const PUT_OVERHEAD_BYTES = 256;
+
+export class Quota {
+  /** Infinity means no quota. */
+  readonly quotaBytes: number;
+  readonly #reclaimableBytes: () => number;
+  readonly #store: { readonly sizeBytes: number };
+
+  /**
+   * `quotaBytes` is `--quota-backend-bytes`: 0 selects the default, and a negative value disables
+   * it. `reclaimableBytes` returns the part of the file that does not count against the quota.
+   */
+  constructor(
+    quotaBytes: number,
+    store: { readonly sizeBytes: number },
+    reclaimableBytes: () => number = () => 0,
+  ) {
+    this.#reclaimableBytes = reclaimableBytes;
+    if (quotaBytes < 0) this.quotaBytes = Number.POSITIVE_INFINITY;
+    else this.quotaBytes = quotaBytes === 0 ? DEFAULT_QUOTA_BYTES : quotaBytes;
+    this.#store = store;
+  }
+
+  /** The quota as Status reports it; 0 means none. */
+  get reportedBytes(): number {
+    return Number.isFinite(this.quotaBytes) ? this.quotaBytes : 0;
+  }
+
+  /** Reports whether another `costBytes` fit within the quota. */
+  isAvailable(costBytes: number): boolean {
+    const remainingBytes = this.quotaBytes - this.#store.sizeBytes;
+    return (
+      costBytes === 0 ||
+      costBytes < remainingBytes ||
+      costBytes < remainingBytes + this.#reclaimableBytes()
+    );
+  }
+}
+
+const put = new PutView();
+
+export function putCostBytes(bytes: Uint8Array, start: number, end: number): number {
+  readPut(bytes, start, end, put);
+  return putCostOf(put.keyEnd - put.keyStart, put.valueEnd - put.valueStart);
+}
+
+export function putCostOf(keyLength: number, valueLength: number): number {
+  return PUT_OVERHEAD_BYTES + keyLength + valueLength;
+}

@@ -1,0 +1,257 @@
+// Incremental space accounting by key prefix. A live key's newest record counts as live data, and
+// all other records count as history until compaction deletes them.
+//
+//   put       live += new record - old record     history += old record
+//   delete    live -= old record                  history += old record + tombstone
+//   compact                                       history -= each deleted record
+//   restore   replays each record as a put or a delete
+//
+// Each slot caches its record size and prefix tree node, so a put costs only a few additions. The
+// tree is walked only for a new key, or when compacting a key that has left the index.
+//
+// A record's size is its size in the "key" bucket: a 17- or 18-byte revision plus the KeyValue.
+// Page overhead is not included.
+
+import { REVISION_BYTES, TOMBSTONE_BYTES } from "../../storage/schema.ts";
+import {
+  COLUMNS,
+  Column,
+  MAX_PREFIX_NODES,
+  PrefixTree,
+  type SavedTree,
+} from "../accounting/prefix-tree.ts";
+import { padArray } from "./key-arena.ts";
+
+/** Per-slot data is stored in blocks, so that growing never copies all of it. */
+const BLOCK_BITS = 13;
+const BLOCK_SLOTS = 1 << BLOCK_BITS;
+const BLOCK_MASK = BLOCK_SLOTS - 1;
+
+/** Values per node in `recordTotals`: bytes, records, tombstones. */
+const TOTALS = 3;
+
+interface Block {
+  /** Size of the newest record; 0 when the key is deleted. */
+  readonly sizes: Uint32Array;
+  /** The node that counts the key. */
+  readonly nodes: Uint16Array;
+}
+
+export class SpaceUsage {
+  readonly tree: PrefixTree;
+  /** The number of slots ever used. `sizeOf` and `nodeOf` accept any slot below it. */
+  slotCount = 0;
+  readonly #blocks: Block[] = [];
+  readonly #pinnedPrefixes: readonly string[];
+
+  /** Each of `pinnedPrefixes` always has its own tree node. */
+  constructor(pinnedPrefixes: readonly string[] = []) {
+    this.#pinnedPrefixes = pinnedPrefixes;
+    this.tree = new PrefixTree(MAX_PREFIX_NODES);
+    for (const prefix of pinnedPrefixes) this.tree.pin(prefix);
+  }
+
+  get memoryBytes(): number {
+    return this.#blocks.length * BLOCK_SLOTS * 6 + this.tree.counters.byteLength;
+  }
+
+  /** Returns the size of a key's newest record, or 0 when it is deleted. */
+  sizeOf(slot: number): number {
+    return this.#blocks[slot >>> BLOCK_BITS]!.sizes[slot & BLOCK_MASK]!;
+  }
+
+  nodeOf(slot: number): number {
+    return this.#blocks[slot >>> BLOCK_BITS]!.nodes[slot & BLOCK_MASK]!;
+  }
+
+  /** Records that the index has a new key in this slot. */
+  added(slot: number, key: string): void {
+    if (slot >= this.slotCount) this.slotCount = slot + 1;
+    while (slot >>> BLOCK_BITS >= this.#blocks.length) {
+      this.#blocks.push({
+        sizes: new Uint32Array(BLOCK_SLOTS),
+        nodes: new Uint16Array(BLOCK_SLOTS),
+      });
+    }
+    const block = this.#blocks[slot >>> BLOCK_BITS]!;
+    block.sizes[slot & BLOCK_MASK] = 0;
+    if (this.tree.isFull) this.#prune();
+    block.nodes[slot & BLOCK_MASK] = this.tree.findOrAdd(key);
+  }
+
+  /**
+   * Records a put. `lease` is 0n for none. The key is decoded only if it is created with a lease.
+   */
+  put(
+    slot: number,
+    valueBytes: number,
+    lease: bigint,
+    keyOf: { keyOf(slot: number): string },
+  ): void {
+    const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    const row = nodes[at]! * COLUMNS;
+    const { counters } = this.tree;
+    const sizeBytes = REVISION_BYTES + valueBytes;
+    const previousBytes = sizes[at]!;
+    sizes[at] = sizeBytes;
+    counters[row + Column.LiveBytes]! += sizeBytes - previousBytes;
+    counters[row + Column.WrittenBytes]! += sizeBytes;
+    if (previousBytes > 0) {
+      counters[row + Column.HistoryBytes]! += previousBytes;
+      counters[row + Column.HistoryRecords]!++;
+      counters[row + Column.Updates]!++;
+      return;
+    }
+    counters[row + Column.Keys]!++;
+    counters[row + Column.Creates]!++;
+    if (lease === 0n) return;
+    counters[row + Column.LeasedCreates]!++;
+    if (endsWithLease(keyOf.keyOf(slot), lease)) counters[row + Column.LockCreates]!++;
+  }
+
+  /** Records a deletion; `valueBytes` is the size of the tombstone's record. */
+  deleted(slot: number, valueBytes: number): void {
+    const row = this.nodeOf(slot) * COLUMNS;
+    const { counters } = this.tree;
+    this.#countTombstone(slot, row, valueBytes);
+    counters[row + Column.Deletes]!++;
+    counters[row + Column.WrittenBytes]! += TOMBSTONE_BYTES + valueBytes;
+  }
+
+  /** Counts a record at startup, in revision order. Call `added` before a key's first record. */
+  restored(slot: number, tombstone: boolean, valueBytes: number): void {
+    const { sizes, nodes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    const row = nodes[at]! * COLUMNS;
+    if (tombstone) {
+      this.#countTombstone(slot, row, valueBytes);
+      return;
+    }
+    const { counters } = this.tree;
+    const previousBytes = sizes[at]!;
+    sizes[at] = REVISION_BYTES + valueBytes;
+    counters[row + Column.LiveBytes]! += REVISION_BYTES + valueBytes - previousBytes;
+    if (previousBytes === 0) {
+      counters[row + Column.Keys]!++;
+    } else {
+      counters[row + Column.HistoryBytes]! += previousBytes;
+      counters[row + Column.HistoryRecords]!++;
+    }
+  }
+
+  /** Subtracts a compacted record. `slot` is -1 if the key is no longer in the index. */
+  compacted(slot: number, key: string, tombstone: boolean, valueBytes: number): void {
+    const node = slot >= 0 ? this.nodeOf(slot) : this.tree.find(key);
+    const row = node * COLUMNS;
+    const { counters } = this.tree;
+    counters[row + Column.HistoryBytes]! -=
+      (tombstone ? TOMBSTONE_BYTES : REVISION_BYTES) + valueBytes;
+    counters[row + Column.HistoryRecords]!--;
+    if (tombstone) counters[row + Column.Tombstones]!--;
+  }
+
+  /** Returns each node's totals over all records, live and history, for an index checkpoint. */
+  recordTotals(): Float64Array {
+    const { counters, idEnd } = this.tree;
+    const totals = new Float64Array(TOTALS * idEnd);
+    for (let node = 0; node < idEnd; node++) {
+      const row = node * COLUMNS;
+      const at = node * TOTALS;
+      totals[at] = counters[row + Column.LiveBytes]! + counters[row + Column.HistoryBytes]!;
+      totals[at + 1] = counters[row + Column.Keys]! + counters[row + Column.HistoryRecords]!;
+      totals[at + 2] = counters[row + Column.Tombstones]!;
+    }
+    return totals;
+  }
+
+  /** Appends a checkpointed block of sizes and nodes. Every block but the last must be full. */
+  load(sizes: Uint32Array, nodes: Uint16Array): void {
+    this.slotCount += sizes.length;
+    this.#blocks.push({
+      sizes: padArray(sizes, Uint32Array, BLOCK_SLOTS),
+      nodes: padArray(nodes, Uint16Array, BLOCK_SLOTS),
+    });
+  }
+
+  /**
+   * Finishes loading a checkpoint. `live` holds each node's live bytes and key count. `totals`
+   * dates from the start of the checkpoint and may lag the keys, so the caller must then call
+   * `replayed` for each later record that the keys already include.
+   */
+  finishLoad(tree: SavedTree, live: readonly number[], totals: readonly number[]): void {
+    this.tree.load(tree);
+    const { counters } = this.tree;
+    for (let node = 0; node < tree.names.length; node++) {
+      const row = node * COLUMNS;
+      const at = node * TOTALS;
+      const [liveBytes, keys] = [live[2 * node]!, live[2 * node + 1]!];
+      counters[row + Column.LiveBytes] = liveBytes;
+      counters[row + Column.Keys] = keys;
+      // Nodes created during the checkpoint have no totals.
+      counters[row + Column.HistoryBytes] = (totals[at] ?? 0) - liveBytes;
+      counters[row + Column.HistoryRecords] = (totals[at + 1] ?? 0) - keys;
+      counters[row + Column.Tombstones] = totals[at + 2] ?? 0;
+    }
+    for (const prefix of this.#pinnedPrefixes) this.tree.pin(prefix);
+  }
+
+  /** Counts a record that the checkpointed keys include but the checkpointed totals do not. */
+  replayed(slot: number, tombstone: boolean, valueBytes: number): void {
+    const row = this.nodeOf(slot) * COLUMNS;
+    const { counters } = this.tree;
+    counters[row + Column.HistoryBytes]! +=
+      (tombstone ? TOMBSTONE_BYTES : REVISION_BYTES) + valueBytes;
+    counters[row + Column.HistoryRecords]!++;
+    if (tombstone) counters[row + Column.Tombstones]!++;
+  }
+
+  /** Tracks these prefixes separately, replacing the previous call's prefixes. */
+  hold(prefixes: readonly string[]): void {
+    this.tree.hold(prefixes, () => this.#prune());
+  }
+
+  /** Returns the sum of a column over all prefixes. */
+  total(column: number): number {
+    const { counters, idEnd } = this.tree;
+    let sum = 0;
+    for (let at = column; at < idEnd * COLUMNS; at += COLUMNS) sum += counters[at]!;
+    return sum;
+  }
+
+  /** The size of all records, both live and history. */
+  get recordBytes(): number {
+    return this.total(Column.LiveBytes) + this.total(Column.HistoryBytes);
+  }
+
+  #countTombstone(slot: number, row: number, valueBytes: number): void {
+    const { sizes } = this.#blocks[slot >>> BLOCK_BITS]!;
+    const at = slot & BLOCK_MASK;
+    const { counters } = this.tree;
+    const previousBytes = sizes[at]!;
+    sizes[at] = 0;
+    if (previousBytes > 0) {
+      counters[row + Column.Keys]!--;
+      counters[row + Column.HistoryRecords]!++;
+    }
+    counters[row + Column.LiveBytes]! -= previousBytes;
+    counters[row + Column.HistoryBytes]! += previousBytes + TOMBSTONE_BYTES + valueBytes;
+    counters[row + Column.HistoryRecords]!++;
+    counters[row + Column.Tombstones]!++;
+  }
+
+  /** Takes a few milliseconds per million keys. It is rare, because folded nodes stay folded. */
+  #prune(): void {
+    const moved = this.tree.prune();
+    for (const { nodes } of this.#blocks) {
+      for (let i = 0; i < nodes.length; i++) nodes[i] = moved[nodes[i]!]!;
+    }
+  }
+}
+
+/**
+ * Reports whether the key is named like etcd's lock and election keys: `<prefix>/<lease in hex>`.
+ */
+function endsWithLease(key: string, lease: bigint): boolean {
+  return key.endsWith(`/${lease.toString(16)}`);
+}

@@ -1,0 +1,34 @@
+// Reads a bucket incrementally, because it may be large. For example, there may be a million
+// leases.
+
+import type { Job } from "../../base/job.ts";
+import type { BucketName } from "../../storage/schema.ts";
+import type { RecordStore } from "./record-store.ts";
+
+/** Entry bytes per step: about 0.5 ms of decoding. */
+const STEP_BYTES = 50_000;
+/** The fixed cost per entry, in bytes of the step budget. */
+const ENTRY_BYTES = 100;
+
+/** Returns the job that visits all entries of the bucket in key order. */
+export function visitEntries(
+  records: Pick<RecordStore, "forEach">,
+  bucket: BucketName,
+  visit: (key: Uint8Array, value: Uint8Array) => void,
+): Job {
+  let after: Uint8Array | undefined;
+  const step = (): boolean => {
+    let left = STEP_BYTES;
+    const visitOne = (key: Uint8Array, value: Uint8Array): false | undefined => {
+      visit(key, value);
+      left -= ENTRY_BYTES + value.length;
+      if (left > 0) return undefined;
+      // Copy the key, because it is a view into a page that may be reused before the next step.
+      after = new Uint8Array(key);
+      return false;
+    };
+    records.forEach(bucket, visitOne, after);
+    return left > 0;
+  };
+  return { step };
+}

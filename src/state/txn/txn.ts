@@ -1,0 +1,383 @@
+// Executes transactions directly from their encoded requests, in four phases:
+//
+//   plan     evaluate the compares and list the operations to execute (txn-plan.ts)
+//   check    validate every operation against the initial state; the first error aborts
+//   execute  run the operations in order, with all changes under one revision
+//   encode   build the TxnResponse, if a client is waiting for it (txn-result.ts)
+//
+// There is no rollback, so the check phase must catch every error before anything changes. Every
+// phase is incremental, so that a large transaction does not block the event loop.
+
+import { assert } from "../../base/assert.ts";
+import type { Job } from "../../base/job.ts";
+import { latin1 } from "../../base/latin1.ts";
+import { Errors } from "../../wire/errors.ts";
+import { KeyValueView, viewKeyValue } from "../../wire/key-value.ts";
+import {
+  DeleteView,
+  PutView,
+  RangeView,
+  readDelete,
+  readPut,
+  readRange,
+} from "../../wire/kv-requests.ts";
+import type { RpcError } from "../../wire/status.ts";
+import { KeyValueList } from "../mvcc/key-value-list.ts";
+import { type Mvcc, rangeEndText } from "../mvcc/mvcc.ts";
+import { openRange, RangeJob, RangeResult, rangeOne } from "../range/range.ts";
+import { OpField, TxnPlan } from "./txn-plan.ts";
+import { OpResult, TxnResult } from "./txn-result.ts";
+
+/** Reports whether a lease with this ID exists. */
+type LeaseExists = (lease: bigint) => boolean;
+
+/** Keys that a range reads per step: about 1 ms from cold pages. */
+const RANGE_KEYS = 256;
+
+const put = new PutView();
+/**
+ * A transaction skips its remaining ranges once it has read this many bytes, and its response is
+ * not sent. Without a limit, it could read the whole store 128 times, or more with nesting.
+ */
+export const MAX_TXN_READ_BYTES: number = 256 * 1024 * 1024;
+
+const rangeView = new RangeView();
+const deletion = new DeleteView();
+const oldKeyValue = new KeyValueView();
+
+export interface TxnOptions {
+  /** True if a client is waiting for the response. Otherwise ranges are skipped. */
+  readonly isAwaited: boolean;
+  /** True if all operations are ranges. They then read one revision without a write transaction. */
+  readonly isReadOnly: boolean;
+}
+
+/** Applies the TxnRequest `bytes[start … end)`. */
+export class TxnJob implements Job {
+  /** The result, or an error if nothing was executed. Valid once `step` has returned true. */
+  result: TxnResult | RpcError;
+  /** The revision at which compares are evaluated, and at which a read-only transaction reads. */
+  readonly revision: number;
+  readonly #mvcc: Mvcc;
+  readonly #leaseExists: LeaseExists;
+  readonly #bytes: Uint8Array;
+  readonly #options: TxnOptions;
+  readonly #plan: TxnPlan;
+  #phase: "plan" | "check" | "execute" = "plan";
+  /** The index of the next operation of the plan. */
+  #at = 0;
+  /** The range in progress, if it takes several steps. */
+  #range: RangeJob | null = null;
+  #delete: DeleteJob | null = null;
+  /** The size of the ranges that were read completely. */
+  #readBytes = 0;
+
+  constructor(
+    mvcc: Mvcc,
+    leaseExists: LeaseExists,
+    bytes: Uint8Array,
+    start: number,
+    end: number,
+    options: TxnOptions,
+  ) {
+    this.#mvcc = mvcc;
+    this.#leaseExists = leaseExists;
+    this.#bytes = bytes;
+    this.#options = options;
+    this.revision = mvcc.currentRevision;
+    this.#plan = new TxnPlan(mvcc, bytes, start, end, this.revision);
+    this.result = new TxnResult(false);
+  }
+
+  step(): boolean {
+    if (this.#phase === "plan") {
+      if (!this.#plan.step()) return false;
+      this.#phase = "check";
+    }
+    if (this.#phase === "check") {
+      const error = this.#check();
+      if (error === undefined) return false;
+      if (error !== null) {
+        this.result = error;
+        return true;
+      }
+      this.#begin();
+    }
+    return this.#execute();
+  }
+
+  /** The memory held by the range results so far. */
+  get heldBytes(): number {
+    return this.#readBytes + (this.#range?.heldBytes ?? 0);
+  }
+
+  /** Ends the job early. Only allowed for read-only transactions. */
+  close(): void {
+    assert(this.#options.isReadOnly, "a write transaction was closed before it finished");
+    this.#range?.close();
+  }
+
+  /** Checks operations of the plan. Returns undefined if some are not checked yet. */
+  #check(): RpcError | null | undefined {
+    const { fields } = this.#plan;
+    const end = Math.min(fields.length, this.#at + this.#mvcc.sliceKeys);
+    for (; this.#at < end; this.#at++) {
+      const error = this.#checkOp(this.#at);
+      if (error !== null) return error;
+    }
+    return end < fields.length ? undefined : null;
+  }
+
+  #checkOp(at: number): RpcError | null {
+    const { fields, starts, ends } = this.#plan;
+    const mvcc = this.#mvcc;
+    switch (fields[at]) {
+      case OpField.Range: {
+        readRange(this.#bytes, starts[at]!, ends[at]!, rangeView);
+        const { revision } = rangeView;
+        if (revision === 0) return null;
+        if (revision > this.revision) return Errors.FutureRev;
+        // Inside a transaction a negative revision counts as compacted.
+        return revision < mvcc.compactRevision ? Errors.Compacted : null;
+      }
+      case OpField.Put:
+        readPut(this.#bytes, starts[at]!, ends[at]!, put);
+        return checkPut(mvcc, this.#leaseExists, this.#bytes, put);
+      case OpField.DeleteRange:
+        // Parse it now, so that malformed bytes throw before anything is changed.
+        readDelete(this.#bytes, starts[at]!, ends[at]!, deletion);
+        return null;
+      default:
+        return null;
+    }
+  }
+
+  #begin(): void {
+    this.#phase = "execute";
+    this.#at = 0;
+    this.result = new TxnResult(this.#plan.succeeded);
+    if (!this.#options.isReadOnly) this.#mvcc.begin();
+  }
+
+  #execute(): boolean {
+    const mvcc = this.#mvcc;
+    const { fields } = this.#plan;
+    const result = this.result as TxnResult;
+    if (!this.#continueOp()) return false;
+    const end = Math.min(fields.length, this.#at + mvcc.writeSliceKeys);
+    while (this.#at < end) {
+      const op = new OpResult(fields[this.#at]!);
+      result.ops.push(op);
+      const isDone = this.#executeOp(op, this.#at++);
+      if (!isDone) return false;
+    }
+    if (end < fields.length) return false;
+    result.revision = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
+    if (!this.#options.isReadOnly) mvcc.end();
+    if (fields.length > 1) mvcc.metrics.txns.value++;
+    return true;
+  }
+
+  /** Continues the operation in progress. Returns true when it is done. */
+  #continueOp(): boolean {
+    const op = (this.result as TxnResult).ops.at(-1);
+    if (this.#range !== null) {
+      const isRead = this.#range.step();
+      if (this.heldBytes > MAX_TXN_READ_BYTES) {
+        (this.result as TxnResult).isTooLarge = true;
+        if (!isRead) this.#range.close();
+      } else if (!isRead) return false;
+      this.#readBytes = this.heldBytes;
+      this.#range = null;
+    } else if (this.#delete !== null) {
+      const isDone = this.#delete.step();
+      op!.deleted = this.#delete.deleted;
+      op!.revision = this.#mvcc.readRevision;
+      if (!isDone) return false;
+      this.#delete = null;
+    }
+    return true;
+  }
+
+  /** Executes an operation. Returns false if it needs further steps. */
+  #executeOp(op: OpResult, at: number): boolean {
+    const mvcc = this.#mvcc;
+    const bytes = this.#bytes;
+    const { isAwaited } = this.#options;
+    const { starts, ends } = this.#plan;
+    switch (op.field) {
+      case OpField.Range:
+        if ((this.result as TxnResult).isTooLarge) return true;
+        return !isAwaited || this.#read(op, starts[at]!, ends[at]!);
+      case OpField.Put:
+        readPut(bytes, starts[at]!, ends[at]!, put);
+        if (put.prevKv && isAwaited) op.previous = new KeyValueList();
+        if (isPreviousUncached(mvcc, bytes, put, isAwaited)) return this.#postpone();
+        executePut(mvcc, bytes, put, op.previous);
+        op.revision = mvcc.readRevision;
+        return true;
+      case OpField.DeleteRange:
+        readDelete(bytes, starts[at]!, ends[at]!, deletion);
+        if (deletion.prevKv && isAwaited) op.previous = new KeyValueList();
+        if (deletion.rangeEndStart !== deletion.rangeEndEnd) {
+          this.#delete = new DeleteJob(mvcc, bytes, deletion, op.previous);
+          return this.#continueOp();
+        }
+        if (isPreviousUncached(mvcc, bytes, deletion, isAwaited)) return this.#postpone();
+        op.deleted = deleteKey(mvcc, bytes, deletion, op.previous);
+        op.revision = mvcc.readRevision;
+        return true;
+      case OpField.Txn:
+        op.succeeded = starts[at] === 1;
+        op.end = ends[at]!;
+        return true;
+      default:
+        // The API rejects an empty operation. If one reaches the log anyway, it is a no-op.
+        return true;
+    }
+  }
+
+  /** Defers the current operation to the next step. */
+  #postpone(): false {
+    (this.result as TxnResult).ops.pop();
+    this.#at--;
+    return false;
+  }
+
+  #read(op: OpResult, start: number, end: number): boolean {
+    const mvcc = this.#mvcc;
+    readRange(this.#bytes, start, end, rangeView);
+    const now = this.#options.isReadOnly ? this.revision : mvcc.readRevision;
+    op.range = new RangeResult();
+    op.revision = now;
+    if (rangeView.rangeEndStart === rangeView.rangeEndEnd && !rangeView.keysOnly) {
+      const { range } = op;
+      if (mvcc.records.attempt(() => rangeOne(mvcc, this.#bytes, rangeView, range, now)))
+        return true;
+    }
+    const reader = openRange(mvcc, this.#bytes, rangeView, op.range, now);
+    this.#range = new RangeJob(reader, op.range, Math.min(RANGE_KEYS, mvcc.sliceKeys));
+    return this.#continueOp();
+  }
+}
+
+/** Reports whether a single-key write needs the key's previous record and that is not cached. */
+export function isPreviousUncached(
+  mvcc: Mvcc,
+  bytes: Uint8Array,
+  view: PutView | DeleteView,
+  isAwaited: boolean,
+): boolean {
+  const needsPrevious = view instanceof PutView && (view.ignoreValue || view.ignoreLease);
+  if (!needsPrevious && !(view.prevKv && isAwaited)) return false;
+  const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
+  return !mvcc.records.attempt(() => mvcc.findRecordOf(slot, mvcc.readRevision));
+}
+
+/** Returns the error for a put in the current state, or null if the put is valid. */
+export function checkPut(
+  mvcc: Mvcc,
+  leaseExists: LeaseExists,
+  bytes: Uint8Array,
+  view: PutView,
+): RpcError | null {
+  if (view.lease !== 0n && !leaseExists(view.lease)) return Errors.LeaseNotFound;
+  if (!view.ignoreValue && !view.ignoreLease) return null;
+  const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
+  return slot >= 0 && mvcc.index.history.isLive(slot) ? null : Errors.KeyNotFound;
+}
+
+/** Executes a put that `checkPut` has accepted. Appends the old KeyValue to `previous`. */
+export function executePut(
+  mvcc: Mvcc,
+  bytes: Uint8Array,
+  view: PutView,
+  previous: KeyValueList | null,
+): void {
+  const { keyStart, keyEnd } = view;
+  let { valueStart, valueEnd, lease } = view;
+  let valueBytes = bytes;
+  if (view.ignoreValue || view.ignoreLease || previous !== null) {
+    const slot = mvcc.index.find(bytes, keyStart, keyEnd);
+    const existed = mvcc.findRecordOf(slot, mvcc.readRevision);
+    const { foundBytes, foundStart, foundEnd } = mvcc.records;
+    if (existed && previous !== null) previous.push(foundBytes, foundStart, foundEnd);
+    // The key existed at check time, but an earlier operation in the transaction may have deleted
+    // it, leaving nothing to preserve. Members reject such requests before proposing them.
+    if (existed && (view.ignoreValue || view.ignoreLease)) {
+      viewKeyValue(foundBytes, foundStart, foundEnd, oldKeyValue);
+      if (view.ignoreValue) {
+        valueBytes = foundBytes;
+        valueStart = oldKeyValue.valueStart;
+        valueEnd = oldKeyValue.valueEnd;
+      }
+      if (view.ignoreLease) lease = oldKeyValue.lease;
+    }
+  }
+  mvcc.put(bytes, keyStart, keyEnd, valueBytes, valueStart, valueEnd, lease);
+}
+
+/**
+ * Deletes one key and appends its old KeyValue to `previous`. Returns the count deleted, 0 or 1.
+ */
+export function deleteKey(
+  mvcc: Mvcc,
+  bytes: Uint8Array,
+  view: DeleteView,
+  previous: KeyValueList | null,
+): number {
+  mvcc.metrics.deletes.value++;
+  const slot = mvcc.index.find(bytes, view.keyStart, view.keyEnd);
+  if (slot < 0) return 0;
+  if (previous !== null) mvcc.pushRecordOf(slot, previous);
+  return mvcc.deleteSlot(slot) ? 1 : 0;
+}
+
+// Incrementally deletes a range of keys within the open transaction.
+
+/** The tag of the field `prev_kvs` of DeleteRangeResponse. */
+const PREV_KVS_TAG = (3 << 3) | 2;
+/** Limits the bytes of old KeyValues that are read in one step. */
+const STEP_BYTES = 1 << 20;
+
+export class DeleteJob implements Job {
+  /** Keys deleted so far. */
+  deleted = 0;
+  readonly #mvcc: Mvcc;
+  readonly #previous: KeyValueList | null;
+  readonly #to: string | undefined;
+  readonly #slots: Uint32Array;
+  #from: string;
+
+  /** `view` must have a range end. The old KeyValues are appended to `previous`. */
+  constructor(mvcc: Mvcc, bytes: Uint8Array, view: DeleteView, previous: KeyValueList | null) {
+    this.#mvcc = mvcc;
+    this.#previous = previous;
+    this.#from = latin1(bytes, view.keyStart, view.keyEnd);
+    this.#to = rangeEndText(bytes, view.rangeEndStart, view.rangeEndEnd);
+    this.#slots = new Uint32Array(mvcc.writeSliceKeys);
+    mvcc.metrics.deletes.value++;
+  }
+
+  step(): boolean {
+    const mvcc = this.#mvcc;
+    const { index, space } = mvcc;
+    const slots = this.#slots;
+    const previous = this.#previous;
+    if (previous !== null && !previous.flushIfLarge(PREV_KVS_TAG)) return false;
+    const count = index.collectLive(this.#from, this.#to, slots, slots.length);
+    let at = 0;
+    for (let bytes = 0; at < count && bytes < STEP_BYTES; at++) {
+      const slot = slots[at]!;
+      if (previous !== null) {
+        bytes += space.sizeOf(slot);
+        if (!mvcc.records.attempt(() => mvcc.pushRecordOf(slot, previous))) break;
+      }
+      mvcc.deleteSlot(slot);
+    }
+    this.deleted += at;
+    if (at === count && count < slots.length) return true;
+    if (at > 0) this.#from = `${index.keyOf(slots[at - 1]!)}\0`;
+    return false;
+  }
+}

@@ -1,0 +1,247 @@
+// `etcdutl snapshot restore`: creates the data directory for one member of a new cluster from a
+// backup. The keys are kept, the membership is replaced, and a new WAL starts with the entries that
+// add the members. All members must be restored from the same backup with the same member list.
+//
+//   backup ─► member/snap/db ─► members replaced, revision bumped, applied index n
+//          ─► member/wal: conf changes 1 … n, committed, snapshot n
+//          ─► member/snap/1-n.snap, for etcd 3.6
+
+import { dirname } from "node:path/posix";
+import { latin1Bytes } from "../../base/latin1.ts";
+import type { Logger } from "../../base/log.ts";
+import type { Clock, Disk, Done } from "../../io/io.ts";
+import { encodeMetadata } from "../../wire/generated/messages/etcdserver.ts";
+import { ConfChangeType, EntryType, encodeConfChange } from "../../wire/generated/messages/raft.ts";
+import { Backend } from "../backend.ts";
+import { makeDirectoryDurably, memberPaths } from "../data-dir.ts";
+import { Bucket, MetaKey, revisionBytes } from "../schema.ts";
+import { RESTORED_PERMISSIONS, writeSnapshot } from "../snapshot/snapshots.ts";
+import type { DumpedMembership } from "../snapshot/v2-store.ts";
+import type { WalEntry } from "../wal/record.ts";
+import { Wal } from "../wal/wal.ts";
+import { BackupError, copyBackup } from "./backup.ts";
+
+/** Entries that a file system creates in the root of an empty volume. */
+const VOLUME_ENTRIES: ReadonlySet<string> = new Set(["lost+found"]);
+/** The first term of the new cluster's log. */
+const TERM = 1;
+/** Batch limits high enough that all edits go into one commit. */
+const BATCH = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
+
+export interface RestoredMember {
+  readonly id: bigint;
+  readonly name: string;
+  readonly peerUrls: readonly string[];
+  /** The member's record as it is written into the log and the database. */
+  readonly json: Uint8Array;
+}
+
+const BACKGROUND_SCAN_MIN_BYTES = 64 << 20;
+
+export interface RestoreOptions {
+  readonly disk: Disk;
+  readonly clock: Clock;
+  readonly log: Logger;
+  /** The backup. */
+  readonly path: string;
+  readonly dataDir: string;
+  readonly walDir: string | undefined;
+  readonly skipHashCheck: boolean;
+  readonly memberId: bigint;
+  readonly clusterId: bigint;
+  /** Sorted by ascending id. */
+  readonly members: readonly RestoredMember[];
+  /**
+   * Added to the last revision; all earlier revisions are then compacted. 0 leaves the revision
+   * unchanged.
+   */
+  readonly bumpRevision: number;
+  /** Reports the progress of the copy, which dominates the restore time. */
+  readonly onCopied?: (bytes: number, totalBytes: number) => void;
+}
+
+/**
+ * Restores a backup, and cleans up on failure.
+ * @throws BackupError, DatabaseCorruptedError, or an I/O error
+ */
+export function createRestoredDataDir(options: RestoreOptions): Promise<void> {
+  return new Promise((resolve, reject) => {
+    restoreDataDir(options, (error) => (error === null ? resolve() : reject(error)));
+  });
+}
+
+/** The callback form of `createRestoredDataDir`, for the simulator, which cannot use promises. */
+export function restoreDataDir(options: RestoreOptions, done: Done): void {
+  const { disk, dataDir, path, log } = options;
+  const paths = memberPaths(options);
+  if (!isAbsentOrEmpty(disk, dataDir)) {
+    done(new BackupError(`data-dir "${dataDir}" not empty or could not be read`));
+    return;
+  }
+  const walExists = disk.exists(paths.wal);
+  if (!isAbsentOrEmpty(disk, paths.wal)) {
+    done(new BackupError(`wal-dir "${paths.wal}" exists`));
+    return;
+  }
+  const fields = { path, "wal-dir": paths.wal, "data-dir": dataDir, "snap-dir": paths.snap };
+  log.info("restoring snapshot", fields);
+  const copy: Step = (next) => {
+    const source = disk.open(path, { mode: "read" });
+    try {
+      makeDirectoryDurably(disk, paths.snap);
+      copyBackup(disk, source, paths.database, options);
+      disk.syncDirectory(paths.snap);
+    } finally {
+      source.close();
+    }
+    next(null);
+  };
+  const edit: Step = (next) => editDatabase(options, paths.database, next);
+  const steps = [copy, edit, ...walWriteSteps(options, paths.wal, paths.snap)];
+  runInOrder(steps, (error) => {
+    if (error === null) {
+      log.info("restored snapshot", fields);
+      done(null);
+      return;
+    }
+    // Run the cleanup as a step, because after a simulated power loss it can throw too.
+    const removeAll: Step = (next) => {
+      const log = walExists ? filesIn(disk, paths.wal) : [paths.wal];
+      for (const left of [paths.member, ...log]) disk.remove(left);
+      next(null);
+    };
+    runInOrder([removeAll], (failure) => done(failure ?? error));
+  });
+}
+
+type Step = (next: Done) => void;
+
+/** Runs the steps until one fails or throws. */
+function runInOrder([first, ...rest]: readonly Step[], done: Done): void {
+  if (first === undefined) {
+    done(null);
+    return;
+  }
+  let failure: Error | null = null;
+  let isFinished = false;
+  const next: Done = (error) => {
+    if (isFinished) return;
+    isFinished = true;
+    if (error === null) runInOrder(rest, done);
+    else done(error);
+  };
+  try {
+    first(next);
+  } catch (error) {
+    failure = error as Error;
+  }
+  if (failure !== null) next(failure);
+}
+
+/** Reports whether `path` is absent or an empty directory, which may be the root of a volume. */
+function isAbsentOrEmpty(disk: Disk, path: string): boolean {
+  if (!disk.exists(path)) return true;
+  return disk.isDirectory(path) && filesIn(disk, path).length === 0;
+}
+
+function filesIn(disk: Disk, directory: string): string[] {
+  const names = disk.list(directory).filter((name) => !VOLUME_ENTRIES.has(name));
+  return names.map((name) => `${directory}/${name}`);
+}
+
+function editDatabase(options: RestoreOptions, path: string, done: Done): void {
+  const { disk, clock, log, members } = options;
+  const common = { disk, clock, log, path };
+  // Skip the freelist scan for a large file, because it would read the whole file again.
+  const batch = { ...BATCH, backgroundScanMinBytes: BACKGROUND_SCAN_MIN_BYTES };
+  const backend = Backend.open({ ...common, ...batch, onFatal: done });
+  if (options.skipHashCheck) {
+    // This is how an operator salvages a database that fails its checksum. The flag is also needed
+    // for every plain copy of `db`, so the operator may not know about the corruption.
+    const [error] = backend.problems();
+    if (error !== undefined)
+      log.warn("restoring a corrupted database without repairing it", { error });
+    backend.discardChecksum();
+  }
+  log.info("Trimming membership information from the backend...");
+  for (const bucket of [Bucket.members, Bucket.membersRemoved]) {
+    const keys: Uint8Array[] = [];
+    backend.forEach(bucket, (key) => {
+      keys.push(key.slice());
+    });
+    for (const key of keys) backend.delete(bucket, key);
+  }
+  if (options.bumpRevision > 0) bumpRevision(backend, log, options.bumpRevision);
+  for (const { id, json, peerUrls } of members) {
+    backend.put(Bucket.members, latin1Bytes(id.toString(16)), json);
+    log.info("added member", {
+      "cluster-id": options.clusterId.toString(16),
+      "local-member-id": "0",
+      "added-peer-id": id.toString(16),
+      "added-peer-peer-urls": peerUrls,
+      "added-peer-is-learner": false,
+    });
+  }
+  backend.setApplied(members.length, TERM);
+  backend.setSavedIndex(0);
+  backend.close(() => done(null));
+}
+
+/**
+ * Writes an empty record at the new revision and schedules the compaction of everything up to it.
+ */
+function bumpRevision(backend: Backend, log: Logger, amount: number): void {
+  let latest = 0;
+  backend.scanRecords(0, 0, (main) => {
+    latest = main;
+    return true;
+  });
+  const revision = latest + amount;
+  log.info("bumping latest revision", {
+    "latest-revision": latest,
+    "bump-amount": amount,
+    "new-latest-revision": revision,
+  });
+  backend.reserveRecord(revision, 0, false, 0);
+  log.info("marking revision compacted", { revision });
+  backend.put(Bucket.meta, MetaKey.scheduledCompactRev, revisionBytes(revision, 0));
+  backend.delete(Bucket.meta, MetaKey.askedCompactRev);
+}
+
+/** Returns the steps that write the WAL and the `.snap` file. */
+function walWriteSteps(options: RestoreOptions, walDir: string, snapDir: string): Step[] {
+  const { disk, clock, log, members } = options;
+  const entries = members.map(({ id, json }, at): WalEntry => {
+    const data = encodeConfChange({
+      type: ConfChangeType.ConfChangeAddNode,
+      nodeId: id,
+      context: json,
+    });
+    return { type: EntryType.EntryConfChange, term: TERM, index: at + 1, data };
+  });
+  const index = members.length;
+  const state = { term: TERM, vote: members[0]!.id, commit: index };
+  const snapshot = { index, term: TERM, confState: { voters: members.map(({ id }) => id) } };
+  const membership: DumpedMembership = {
+    members: members.map(({ id, name, peerUrls }) => {
+      return { id, name, peerUrls, isLearner: false, clientUrls: [] };
+    }),
+    removed: [],
+    version: undefined,
+  };
+  let wal: Wal;
+  return [
+    (next) => {
+      const metadata = encodeMetadata({ nodeID: options.memberId, clusterID: options.clusterId });
+      makeDirectoryDurably(disk, dirname(walDir));
+      wal = Wal.create({ disk, clock, log, directory: walDir }, metadata);
+      wal.append(entries, state, true, next);
+    },
+    (next) => writeSnapshot(disk, snapDir, snapshot, membership, next, RESTORED_PERMISSIONS),
+    (next) => wal.saveSnapshot(snapshot, next),
+    (next) => {
+      wal.close();
+      next(null);
+    },
+  ];
+}
