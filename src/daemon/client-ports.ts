@@ -175,7 +175,11 @@ export class ClientPorts {
     const page = config.enableGrpcGateway ? consoleHandler(config.console) : undefined;
     const more: HttpHandler = (request) => profiles?.(request) ?? page?.(request);
     const endpoints = clientHttpHandler({
-      ...{ clock, member, health: api.health, metrics: this.#metrics, more },
+      clock,
+      member,
+      health: api.health,
+      metrics: this.#metrics,
+      more,
       facts: processFacts(),
       hasGateway: config.enableGrpcGateway,
     });
@@ -243,7 +247,11 @@ export class ClientPorts {
     const { config, log } = loaded;
     const gateway = config.enableGrpcGateway
       ? new JsonGateway({
-          ...{ clock, log, methods, limits: this.#limits(), metrics: grpcMetrics },
+          clock,
+          log,
+          methods,
+          limits: this.#limits(),
+          metrics: grpcMetrics,
           held: this.held,
         })
       : undefined;
@@ -274,7 +282,11 @@ export class ClientPorts {
     const { loaded, clock, security } = this.#parts;
     const { tls, handshakes } = security;
     const common = {
-      ...{ tls, handshakes, clock, log: loaded.log, limits: this.#limits() },
+      tls,
+      handshakes,
+      clock,
+      log: loaded.log,
+      limits: this.#limits(),
       held: this.held,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
         security.expiry.trackClient(socket, certificate),

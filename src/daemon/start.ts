@@ -129,7 +129,10 @@ export class Running {
     this.#clock = clock;
     this.#host = host;
     this.#clients = new ClientPorts({
-      ...{ loaded, ports, clock, security },
+      loaded,
+      ports,
+      clock,
+      security,
       peerMetrics: network.metrics,
       auditFile: auditLog === "" ? undefined : new AuditFile(auditLog, clock, log),
     });

@@ -376,7 +376,9 @@ export class GrpcProxy {
     const verb = what === "request" ? "received payload" : "returned response payload";
     this.#options.log.info(`${verb} logged as grpc.${what}.content field`, {
       [`grpc.${what}.content`]: toJson(METHODS.get(path)![what], bytes),
-      ...{ "grpc.service": service, "grpc.method": method, "peer.address": call.remoteAddress },
+      "grpc.service": service,
+      "grpc.method": method,
+      "peer.address": call.remoteAddress,
     });
   }
 

@@ -6,8 +6,7 @@ import { compareUtf8 } from "../../base/utf8-order.ts";
 import type { Authentication } from "../../server/auth/authentication.ts";
 import type { Proposer } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
-import type { AuthStore } from "../../state/auth/auth-store.ts";
-import { checkName, ROOT } from "../../state/auth/auth-store.ts";
+import { type AuthStore, checkName, ROOT } from "../../state/auth/auth-store.ts";
 import { Errors } from "../../wire/errors.ts";
 import { encodePermission, PermissionType } from "../../wire/generated/messages/auth.ts";
 import {

@@ -21,14 +21,18 @@ function ask(
   mayBeRebound = false,
 ): HttpResponse {
   const handler = clientHttpHandler({
-    ...{ clock: member.clock, hasGateway: true },
+    clock: member.clock,
+    hasGateway: true,
     metrics: careMetrics(member),
     member,
     health: undefined as never,
     facts: undefined as never,
   });
   const request: HttpRequest = {
-    ...{ method, path, query: new URLSearchParams(query), header: () => undefined },
+    method,
+    path,
+    query: new URLSearchParams(query),
+    header: () => undefined,
     remoteAddress: "127.0.0.1:1",
     mayBeRebound,
   };

@@ -30,8 +30,7 @@ import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { runForCall } from "../common/run-for-call.ts";
 import { fits, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
-import type { KvBackend } from "./backend.ts";
-import { failWrite } from "./backend.ts";
+import { failWrite, type KvBackend } from "./backend.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
 
 const METHOD = Paths.KV.Txn;

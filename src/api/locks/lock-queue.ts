@@ -43,8 +43,7 @@ import {
 } from "../../wire/lock-queue.ts";
 import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import type { ServiceContext } from "../common/context.ts";
-import { isLongAgo } from "../common/context.ts";
+import { isLongAgo, type ServiceContext } from "../common/context.ts";
 import { type Awaited, runForCall } from "../common/run-for-call.ts";
 import { sendBytes } from "../common/send.ts";
 

@@ -3,8 +3,7 @@
 // help texts are ours.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
-import type { Family } from "../../base/metrics.ts";
-import { Counter, Gauge } from "../../base/metrics.ts";
+import { Counter, type Family, Gauge } from "../../base/metrics.ts";
 import type { JobQueue } from "../../io/job-queue.ts";
 import type { Backups } from "../../server/backup/backups.ts";
 import { RESOURCE_ADVICE } from "../../server/health/problems.ts";

@@ -560,7 +560,10 @@ function examineMembers(
   const index = records.get("meta", MetaKey.consistentIndex);
   try {
     const logged = loggedMembers({
-      ...{ disk, snapDirectory, entries, maxLearners: options.maxLearners },
+      disk,
+      snapDirectory,
+      entries,
+      maxLearners: options.maxLearners,
       snapshot: { index: firstIndex - 1 },
       appliedIndex: index === undefined ? 0 : readUint64(index),
     });

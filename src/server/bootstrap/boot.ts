@@ -555,8 +555,13 @@ function* restart(
     "commit-index": commit,
   });
   return {
-    ...{ memberId: nodeID, clusterId: clusterID, wal, raft, snapshotIndex: snapshot.index },
-    ...{ remotes: [], founders: [] },
+    memberId: nodeID,
+    clusterId: clusterID,
+    wal,
+    raft,
+    snapshotIndex: snapshot.index,
+    remotes: [],
+    founders: [],
     restored: restoredMark(
       world.disk,
       dataDir,

@@ -20,24 +20,34 @@ import { RecentReaders } from "./recent-readers.ts";
 
 const MB = 1 << 20;
 const full: Omit<Figures, keyof OwnFigures> = {
-  ...{ fileBytes: 81 * MB, inUseBytes: 80 * MB, quotaBytes: 100 * MB },
-  ...{ liveBytes: 7 * MB, historyBytes: 73 * MB, recordCount: 100 },
-  ...{ currentRevision: 100, compactRevision: -1, windowRevision: 100 },
-  ...{ historyRecords: 90, historyRecordsMax: Number.POSITIVE_INFINITY },
+  fileBytes: 81 * MB,
+  inUseBytes: 80 * MB,
+  quotaBytes: 100 * MB,
+  liveBytes: 7 * MB,
+  historyBytes: 73 * MB,
+  recordCount: 100,
+  currentRevision: 100,
+  compactRevision: -1,
+  windowRevision: 100,
+  historyRecords: 90,
+  historyRecordsMax: Number.POSITIVE_INFINITY,
   writtenBytesPerMs: 0,
   minuteBytes: 0,
-  ...{ watchedRevision: Number.POSITIVE_INFINITY, readRevision: Number.POSITIVE_INFINITY },
+  watchedRevision: Number.POSITIVE_INFINITY,
+  readRevision: Number.POSITIVE_INFINITY,
   fullest: () => "",
   ...{
     isLeader: true,
     isNoSpace: false,
     isNoSpaceMine: false,
   },
-  ...{ isCompacting: false, isDefragmenting: false },
+  isCompacting: false,
+  isDefragmenting: false,
 };
 
 const NOTHING: PeerNeeds = {
-  ...{ revision: Number.POSITIVE_INFINITY, watched: Number.POSITIVE_INFINITY },
+  revision: Number.POSITIVE_INFINITY,
+  watched: Number.POSITIVE_INFINITY,
   unknown: null,
 };
 const GO_MEMBER = "member f cannot tell which history its watchers need";
@@ -63,7 +73,10 @@ class Bench {
       this.lines.push(fields);
     };
     this.self = new AutoMaintenance({
-      ...{ clock: this.clock, state: this.applied.state, memberId: 1n, mode },
+      clock: this.clock,
+      state: this.applied.state,
+      memberId: 1n,
+      mode,
       log: { ...silentLogger, info: tell, warn: tell },
       autoCompaction: undefined,
       isLeader: () => true,

@@ -321,7 +321,9 @@ export class AutoMaintenance {
     this.actions.with(action, result.startsWith("failed") ? "failed" : result).add();
     this.bytesWon.add(won);
     const fields = {
-      ...{ action, reason, result },
+      action,
+      reason,
+      result,
       ...(event.revision === 0 ? {} : { revision: event.revision }),
       ...(result === "done" ? { "bytes-won": won, won: humanSize(won) } : {}),
       took: `${Math.round(tookMs)}ms`,

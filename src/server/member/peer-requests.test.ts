@@ -42,7 +42,10 @@ class Peer {
       return this.readError === undefined;
     };
     this.leaseClock = new LeaseClock({
-      ...{ clock, log: silentLogger, leases: state.leases, confirmRead },
+      clock,
+      log: silentLogger,
+      leases: state.leases,
+      confirmRead,
       electionMs: 1000,
       retryMs: 500,
       sharesCheckpoints: false,

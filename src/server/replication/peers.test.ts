@@ -44,10 +44,17 @@ class Bench {
     members.find = (id) => this.members.find((member) => member.id === id);
     members.all = () => this.members;
     this.peers = new Peers({
-      ...{ clock: this.clock, metrics: this.metrics, network, members },
+      clock: this.clock,
+      metrics: this.metrics,
+      network,
+      members,
       log: { ...silentLogger, warn: (text) => void this.warnings.push(text) },
       raft: { step: (message: Message) => void this.stepped.push(message) } as never,
-      ...{ memberId: OWN, clusterId: 7n, tickMs: 100, electionMs: 1000, ownUrls: ["http://own"] },
+      memberId: OWN,
+      clusterId: 7n,
+      tickMs: 100,
+      electionMs: 1000,
+      ownUrls: ["http://own"],
       wake: () => {},
       receiver: { stop: () => {} } as never,
       sender: { send: (message: Message) => void this.snapshots.push(message) } as never,

@@ -18,7 +18,11 @@ test("the reads of a later slice wait for the end of a half applied entry", () =
     ...{ clock, state, log: silentLogger, options: { electionMs: 1000 }, wake() {} },
     metrics: { readIndexesFailed: new Counter(), slowReadIndexes: new Counter() },
     raft: {
-      ...{ isOnlyVoterAndLeader: false, lead: 1n, commit: 5, term: 1, termAt: () => 1 },
+      isOnlyVoterAndLeader: false,
+      lead: 1n,
+      commit: 5,
+      term: 1,
+      termAt: () => 1,
       readIndex: (bytes) => (context = bytes),
     },
   });

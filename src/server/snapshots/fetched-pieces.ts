@@ -99,7 +99,8 @@ export class Offer {
     const { txid, sizeBytes, savedIndex } = database;
     this.#readable = new Map([[DATABASE_PATH, { number: txid, sizeBytes, read, prefetch }]]);
     this.source = {
-      ...{ sizeBytes, prefetch },
+      sizeBytes,
+      prefetch,
       read: (position, target) => (this.#isStopped ? 0 : read(position, target)),
       close: () => {
         this.#isClosed = true;
@@ -110,7 +111,9 @@ export class Offer {
       const file = disk.open(savedIndexPath(dataDir, savedIndex), { mode: "read" });
       this.#index = file;
       this.#readable.set(INDEX_PATH, {
-        ...{ number: savedIndex, sizeBytes: file.sizeBytes(), prefetch: file.prefetch.bind(file) },
+        number: savedIndex,
+        sizeBytes: file.sizeBytes(),
+        prefetch: file.prefetch.bind(file),
         read: (position, target) => file.read(target, position),
       });
     } catch {

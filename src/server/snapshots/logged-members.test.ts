@@ -26,8 +26,13 @@ function tamper(cluster: SmallCluster, at: number, members: readonly MemberRecor
   const { disk } = cluster.world.machine(BigInt(at));
   const { clock } = cluster.world.machine(BigInt(at)).start();
   const backend = Backend.open({
-    ...{ disk, clock, log: silentLogger, path: DATABASE },
-    ...{ batchIntervalMs: 1000, batchLimit: 1000, onFatal: assert.fail },
+    disk,
+    clock,
+    log: silentLogger,
+    path: DATABASE,
+    batchIntervalMs: 1000,
+    batchLimit: 1000,
+    onFatal: assert.fail,
   });
   for (const member of members) {
     backend.put(Bucket.members, Buffer.from(member.id.toString(16)), encodeMember(member));
