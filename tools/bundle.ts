@@ -139,6 +139,8 @@ async function bundleScripts(options: BuildOptions): Promise<Metafile> {
   const { outputFiles, metafile } = await build({
     sourcemap: "external",
     ...options,
+    // Shorter lines would compress worse and enlarge the line table.
+    lineLimit: 400,
     sourcesContent: false,
     metafile: true,
     write: false,
