@@ -90,7 +90,7 @@ export default {
     forbid("type-cycle", { path: "^(src/.+)/[^/]+$" }, { circular: true, pathNot: "^$1/[^/]+$" }),
     {
       name: "folder-cycle",
-      severity: "warn",
+      severity: "error",
       scope: "folder",
       from: { path: "^src/", pathNot: "^src/wire/generated/" },
       to: { circular: true },

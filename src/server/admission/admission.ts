@@ -67,7 +67,7 @@ export const retryElsewhere: RpcError = new RpcError(
 export const CATCH_UP_FIRST: RpcError = new RpcError(Code.Internal, "catch up first");
 
 /** The state of the member that decides whether it serves a request. */
-export interface Availability {
+interface Availability {
   readonly hasLeader: boolean;
   readonly isLearner: boolean;
   readonly isQuarantined: boolean;
