@@ -2,8 +2,8 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { test } from "node:test";
 import { gunzipSync } from "node:zlib";
-import type { HttpRequest, HttpResponse } from "../wire/rpc.ts";
-import { consoleHandler } from "./console-page.ts";
+import { consoleHandler } from "../../../src/daemon/console-page.ts";
+import type { HttpRequest, HttpResponse } from "../../../src/wire/rpc.ts";
 
 interface Asked {
   readonly mode?: "read" | "write";
