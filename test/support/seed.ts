@@ -8,6 +8,6 @@ export const SEED: number = Number(process.env["QUORATE_TEST_SEED"] ?? newSeed()
 function newSeed(): number {
   const seed = randomInt(1_000_000_000);
   process.env["QUORATE_TEST_SEED"] = `${seed}`;
-  console.log(`# QUORATE_TEST_SEED=${seed}`);
+  console.error(`# QUORATE_TEST_SEED=${seed}`);
   return seed;
 }
