@@ -1,17 +1,19 @@
-// Texts of the command line may contain bytes that are not UTF-8, as in `etcdctl get a $'\xff'`.
-// Strings cannot hold them, and Node replaces each by U+FFFD: the command would then read or write
-// another key. So each such byte becomes a character that no valid text has, a lone surrogate from
-// U+DC80 to U+DCFF, and later the same byte again.
+// Lossless conversion between strings and arbitrary bytes.
+//
+// Command-line arguments may contain invalid UTF-8, as in `etcdctl get $'\xff'`. Node.js decodes
+// each invalid byte as U+FFFD, so the command would access the wrong key. Like Python's
+// "surrogateescape" (PEP 383), we map each invalid byte to a lone surrogate in U+DC80..U+DCFF,
+// which valid text never contains, and map it back when encoding.
 
 import { readFileSync } from "node:fs";
 import { text as fromUtf8, bytes as utf8 } from "../client/rpc/bytes.ts";
 
 const REPLACED = "\ufffd";
 const FIRST_SURROGATE = 0xdc00;
-/** With the flag "u" a surrogate matches only if it is alone. */
+/** With the `u` flag, this matches only unpaired surrogates. */
 const BYTE_CHARACTERS = /([\udc80-\udcff])/u;
 
-/** Decodes bytes, of which some may not be UTF-8. */
+/** Decodes UTF-8, mapping each invalid byte to a lone surrogate. The inverse of `bytesOf`. */
 export function byteText(bytes: Uint8Array): string {
   const text = fromUtf8(bytes);
   if (!text.includes(REPLACED)) return text;
@@ -28,10 +30,10 @@ export function byteText(bytes: Uint8Array): string {
   return kept;
 }
 
-/** Returns the bytes of a text, also of those that are not UTF-8. */
+/** Encodes a string as UTF-8, mapping escape surrogates back to their original bytes. */
 export function bytesOf(text: string): Uint8Array {
   if (!BYTE_CHARACTERS.test(text)) return utf8(text);
-  // `split` also returns the separators, in every second place.
+  // The pattern has a capture group, so the surrogates end up at the odd indexes.
   const parts = text
     .split(BYTE_CHARACTERS)
     .map((part, at) =>
@@ -41,18 +43,18 @@ export function bytesOf(text: string): Uint8Array {
 }
 
 /**
- * Restores the bytes that Node has replaced in this process's arguments. Linux still has them until
- * the process gets another title.
+ * Recovers invalid UTF-8 in `process.argv` from /proc/self/cmdline. Must be called before
+ * `process.title` is set, because that overwrites the original arguments.
  */
 export function restoreArguments(): void {
   const { argv } = process;
   if (!argv.some((word) => word.includes(REPLACED))) return;
   try {
     const words = byteText(readFileSync("/proc/self/cmdline")).split("\0").slice(0, -1);
-    // The arguments are at the end, behind Node's own flags.
+    // Our arguments come last, after Node's own flags.
     process.argv = [...argv.slice(0, 2), ...words.slice(2 - argv.length)];
   } catch {
-    // Other systems do not have this file.
+    // The file exists only on Linux.
   }
 }
 

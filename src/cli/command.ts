@@ -1,11 +1,12 @@
-// A tree of commands that behaves like cobra, which etcdctl and etcdutl use: flags may stand
-// before, between and after command names; a group without a command name prints its help; usage
-// errors are followed by the usage; a misspelt command gets suggestions.
+// A command tree that is compatible with cobra, the library behind etcd's command-line tools.
 //
-//     words ──find──► command, words without its names ──load──► body ──parse──► run(context, args)
+// As in cobra, flags may appear before, between and after command names, a command group prints its
+// help when run without a subcommand, and a misspelled command gets suggestions.
 //
-// The tree only contains what lists of commands show, so that a start loads one small module. The
-// body of a command (its flags and its code) is loaded when that command is run.
+//     words ──findCommand──► path ──load──► body ──parse flags──► run(context, args)
+//
+// To keep startup fast, the tree holds only the metadata needed for command listings. A command's
+// flags and implementation (its `CommandBody`) are imported when it runs.
 
 import { type Flag, FlagSet } from "./flag-set.ts";
 
@@ -15,17 +16,16 @@ export interface CommandGroup {
 }
 
 export interface Body<Context> {
-  /** First paragraph of the help. Default: the short text. */
+  /** The description in the help output. Defaults to the command's `short` text. */
   readonly long?: string;
   readonly example?: string;
   /**
-   * Returns what is wrong with the arguments or flags. It is printed in one line, followed by the
-   * usage.
+   * Returns a one-line error if the arguments or flags are invalid. The usage is printed after it.
    */
   readonly validate?: (args: readonly string[], flags: FlagSet) => string | undefined;
-  /** The exit code after a usage error, for commands that give 1 another meaning. Default: 1. */
+  /** The exit code for usage errors, if the command gives the default of 1 another meaning. */
   readonly usageExitCode?: number;
-  /** Possible arguments, for completion. Default: files. */
+  /** Shell completion candidates for the arguments. By default, file names are completed. */
   readonly values?: readonly string[];
   /** Defines the flags. Returns the function that runs the command. */
   prepare(flags: FlagSet): (context: Context, args: string[]) => Promise<void>;
@@ -36,23 +36,23 @@ export interface Command<Context> {
   /** Shown after the name in the usage: `[options] <key>`. */
   readonly arguments?: string;
   readonly short: string;
-  /** Short text for lists of commands, if it should say more than the help. */
+  /** Replaces `short` in command listings. */
   readonly listed?: string;
   readonly long?: string;
   readonly example?: string;
   readonly aliases?: readonly string[];
   readonly group?: string;
   readonly hidden?: boolean;
-  /** For commands that etcd does not have, so that its abbreviations keep their meaning. */
+  /** Disables prefix matching, so that our commands do not make etcd's abbreviations ambiguous. */
   readonly needsFullName?: boolean;
-  /** Maximum edit distance at which this command is suggested for a misspelt word. */
+  /** Maximum edit distance at which this command is suggested for a misspelled word. */
   readonly suggestionDistance?: number;
-  /** Flags of this command and of all its subcommands. */
+  /** Flags shared by this command and all its subcommands. */
   readonly persistent?: FlagSet;
   /** Subcommands of a group. Only the root also has `groups`. */
   readonly commands?: readonly Command<Context>[];
   readonly groups?: readonly CommandGroup[];
-  /** Last line of every help text. */
+  /** The last line of every help page. Only used on the root. */
   readonly footer?: string;
   readonly withoutFlagsInUsage?: boolean;
   readonly load?: () => Promise<Body<Context>>;
@@ -65,7 +65,7 @@ export function last<Context>(path: CommandPath<Context>): Command<Context> {
   return path[path.length - 1]!;
 }
 
-/** Returns the flags that are known without loading the command. */
+/** Returns the persistent flags along `path`, which are known without loading the command. */
 export function inherited<Context>(path: CommandPath<Context>): FlagSet {
   const flags = new FlagSet();
   for (let i = path.length - 1; i >= 0; i--) {
@@ -82,7 +82,7 @@ function takesNextWord(word: string, flags: FlagSet): boolean {
     if (word.length <= 2) return false;
     flag = flags.lookup(word.slice(2));
   } else {
-    // In a group of one-letter flags, only a single letter can take the next word as its value.
+    // A combined shorthand such as `-abc` never consumes the next word.
     if (word.length !== 2) return false;
     flag = flags.lookupShort(word[1]!);
   }
@@ -102,12 +102,12 @@ export function firstName(words: readonly string[], flags: FlagSet): number {
   return -1;
 }
 
-/** Reports whether a word at the root means `help`. */
+/** Reports whether `word` resolves to the root's `help` command. */
 export function isHelp<Context>(root: Command<Context>, word: string): boolean {
   return child(childrenOf([root]), word) === helpCommand;
 }
 
-/** Finds a command. As in etcdctl, the beginning of a name is enough if only one fits. */
+/** Finds a command by name, alias or unambiguous prefix, as etcdctl does. */
 function child<Context>(
   commands: readonly Command<Context>[],
   name: string,
@@ -146,13 +146,13 @@ export function find<Context>(
   }
 }
 
-/** Returns the names of the command that `words` call: `lease grant`, or "" for the root. */
+/** Returns the full name of the selected command, such as `lease grant`, or "" for the root. */
 export function commandName<Context>(root: Command<Context>, words: readonly string[]): string {
   const [, ...commands] = find(root, words).path;
   return commands.map(({ name }) => name).join(" ");
 }
 
-/** The flags that a command's body defines, with those of its parents and `--help`. */
+/** A loaded command. `own` holds its flags and `--help`; `all` adds the inherited flags. */
 export interface PreparedCommand<Context> {
   readonly body: Body<Context>;
   readonly own: FlagSet;
@@ -189,7 +189,7 @@ export const helpCommand: Command<unknown> = {
   load: () => Promise.resolve(groupBody),
 };
 
-/** Returns the subcommands as lists show them: sorted, and with `help` at the root. */
+/** Returns the visible subcommands sorted by name, including `help` at the root. */
 export function listed<Context>(path: CommandPath<Context>): Command<Context>[] {
   const visible = (last(path).commands ?? []).filter((command) => command.hidden !== true);
   const all: Command<Context>[] = path.length === 1 ? [...visible, helpCommand] : [...visible];

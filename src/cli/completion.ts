@@ -1,5 +1,5 @@
-// The `completion` command: prints a script for the shell. That script runs the program itself
-// (`__complete`) to get candidates.
+// The `completion` command, which prints a shell completion script. The script gets its candidates
+// by invoking the binary's hidden `__complete` command.
 
 import type { Body } from "./command.ts";
 import { quote } from "./go-text.ts";

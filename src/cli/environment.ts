@@ -1,6 +1,5 @@
-// Reads flags from the environment: `ETCDCTL_WRITE_OUT` is `--write-out`. Setting both the variable
-// and the flag is an error, because a script could not know which one wins. An unknown variable is
-// only a warning.
+// Sets flags from environment variables: `ETCDCTL_WRITE_OUT` sets `--write-out`. As in etcdctl,
+// setting both the variable and the flag is an error, and an unknown variable is only a warning.
 
 import type { Flag, FlagSet } from "./flag-set.ts";
 import { ParseError } from "./go-text.ts";

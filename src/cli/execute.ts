@@ -1,4 +1,4 @@
-// Runs the command that a command line names, and prints usage errors.
+// Dispatches a command line, and implements cobra's help output, suggestions and shell completion.
 
 import { maxOf } from "../base/lists.ts";
 import {
@@ -25,12 +25,12 @@ interface Streams {
 /** Maximum edit distance for suggested commands. */
 const SUGGESTION_DISTANCE_MAX = 2;
 
-/** Hidden command that lists completions, for the scripts of `completion`. */
+/** The hidden command that the shell completion scripts call to get candidates. */
 const COMPLETE = "__complete";
 
 /**
- * Runs the command that `words` name. Returns 0, or 1 after a usage error. Errors thrown by the
- * command are passed on. `context` is called after the flags are parsed.
+ * Runs the command selected by `words`. Returns 0, or the exit code of a usage error. Errors thrown
+ * by the command propagate to the caller. `context` is called after the flags are parsed.
  */
 export async function execute<Context>(
   root: Command<Context>,
@@ -77,7 +77,7 @@ async function run<Context>(
   return 0;
 }
 
-/** Handles a word that is not a command of the root: `help`, or a mistake. */
+/** Handles `help`, `__complete` and unknown top-level commands. */
 async function other<Context>(
   root: Command<Context>,
   rest: readonly string[],
@@ -118,9 +118,7 @@ async function help<Context>(
   return 0;
 }
 
-/**
- * Returns how many letters must be inserted, deleted or replaced to turn one word into the other.
- */
+/** Returns the Levenshtein distance between two words. */
 export function editDistance(from: string, to: string): number {
   let row = Array.from({ length: to.length + 1 }, (_, i) => i);
   for (let i = 1; i <= from.length; i++) {
@@ -147,8 +145,8 @@ function unknownCommand<Context>(root: Command<Context>, name: string): string {
   return `${line}\n\nDid you mean this?\n${similar.map((one) => `\t${one.name}\n`).join("")}`;
 }
 
-// Completes a partial command line for the shell scripts of `completion`. Prints one candidate per
-// line, followed by a tab and its description; then `:4`, or `:0` if files are candidates too.
+// Shell completion, using cobra's protocol: one "candidate<TAB>description" per line, followed by a
+// directive. `:4` disables file name completion and `:0` allows it.
 
 const NO_FILES = ":4\n";
 const FILES = ":0\n";
@@ -196,21 +194,19 @@ function commandLines<Context>(path: CommandPath<Context>, typed: string): strin
     .join("");
 }
 
-// Formats help and usage texts like cobra.
+// Help and usage output, in cobra's layout.
 
 /** Minimum width of the name column, so that short lists line up. */
 const NAME_WIDTH_MIN = 11;
 
-/**
- * Returns the name of a flag's value: a word in backquotes in its usage, or the name of its type.
- */
+/** Returns the placeholder for a flag's value: a backquoted word in its usage, or else its type. */
 function valueName(flag: Flag<unknown>): { name: string; usage: string } {
   const match = /`([^`]*)`/.exec(flag.usage);
   if (match === null) return { name: flag.typeName, usage: flag.usage };
   return { name: match[1]!, usage: flag.usage.replace(match[0], match[1]!) };
 }
 
-/** Formats one line per flag, with the usages aligned. Also the output of `etcdctl options`. */
+/** Formats one line per flag, with the descriptions aligned. */
 export function flagTable(flags: readonly Flag<unknown>[]): string {
   const rows = flags.map((flag) => {
     const { name, usage } = valueName(flag);
@@ -239,7 +235,7 @@ function commandLists<Context>(path: CommandPath<Context>): string {
   }
   let text = "";
   for (const [i, group] of groups.entries()) {
-    // Commands without a group (help) are listed in the last one.
+    // Ungrouped commands, such as `help`, are listed in the last group.
     const members = commands.filter((one) =>
       one.group === undefined ? i === groups.length - 1 : one.group === group.id,
     );
@@ -248,7 +244,7 @@ function commandLists<Context>(path: CommandPath<Context>): string {
   return text;
 }
 
-/** Returns the text from "Usage:" on, ending with a newline. */
+/** Returns the help page from the "Usage:" heading onward, with a trailing newline. */
 export function usageText<Context>(
   path: CommandPath<Context>,
   prepared: PreparedCommand<Context>,

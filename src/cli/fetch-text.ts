@@ -1,11 +1,11 @@
-// Sends a simple GET over HTTP/1.1 to an endpoint, with the client's TLS options.
+// A minimal HTTP GET that uses the client's TLS options.
 
 import type { IncomingMessage } from "node:http";
 import { type ClientTls, contextOf } from "../net/grpc/client-tls.ts";
 
 const TIMEOUT_MS = 5_000;
 
-/** Returns the body of a 200 response, or undefined. */
+/** Returns the response body, or undefined after a network error, a timeout or a non-200 status. */
 export async function fetchText(
   endpoint: string,
   path: string,

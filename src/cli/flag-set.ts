@@ -1,6 +1,8 @@
-// Parses flags in the POSIX style of pflag, which etcdctl and etcdutl use: `--name=value`, `--name
-// value`, `-n value`, `-nvalue`, `-abc`, and `--` to end them. Flags and arguments may be mixed.
-// The error texts are pflag's, because scripts see them.
+// A flag parser that is compatible with pflag, the library used by etcdctl and etcdutl.
+//
+// It accepts `--name=value`, `--name value`, `-n value`, `-nvalue` and `-abc`. Flags and positional
+// arguments may be interleaved, and `--` ends flag parsing. Error messages match pflag's exactly,
+// because scripts depend on them.
 
 import { formatDuration } from "../base/duration-text.ts";
 import { pushAll } from "../base/lists.ts";
@@ -25,7 +27,7 @@ interface FlagOptions {
   readonly hidden?: boolean;
 }
 
-/** A flag and its value. Commands keep the object that the definition returned. */
+/** A flag definition and its current value, which `FlagSet.parse` updates in place. */
 export interface Flag<Value> {
   readonly name: string;
   readonly short: string;
@@ -33,9 +35,9 @@ export interface Flag<Value> {
   readonly hidden: boolean;
   /** Type shown after the name in the help; "" for a boolean. */
   readonly typeName: string;
-  /** Default shown after the usage; "" if it is the zero value. */
+  /** The default value shown in the help; "" if it is the type's zero value. */
   readonly defaultText: string;
-  /** Value of the flag without an argument ("true" for booleans); "" if it needs one. */
+  /** The value implied by a bare flag ("true" for booleans); "" if an argument is required. */
   readonly implied: string;
   value: Value;
   /** True if set on the command line or by the environment. */
@@ -121,7 +123,7 @@ const durations: Kind<number> = {
 export class FlagSet {
   readonly #flags = new Map<string, Flag<unknown>>();
   readonly #shorts = new Map<string, Flag<unknown>>();
-  /** Arguments that are not flags. */
+  /** The positional arguments. */
   args: string[] = [];
   /** How many of `args` came before `--`, or -1 without `--`. */
   argsBeforeDash = -1;
@@ -182,7 +184,7 @@ export class FlagSet {
     return this.#define(durations, name, value, usage, options);
   }
 
-  /** Adds a flag of another set. Commands share the flags of their parents this way. */
+  /** Adds a flag from another set, unless its name is taken. Both sets then share its value. */
   add(flag: Flag<unknown>): void {
     if (this.#flags.has(flag.name)) return;
     this.#flags.set(flag.name, flag);

@@ -30,8 +30,7 @@ test("quote keeps printable characters and escapes the rest", () => {
     ['tab\there "quote" back\\slash', '"tab\\there \\"quote\\" back\\\\slash"'],
     ["\u0007\b\n\v\f\r\u0000\u007f", '"\\a\\b\\n\\v\\f\\r\\x00\\x7f"'],
     ["zażółć 😀", '"zażółć 😀"'],
-    // Go does not consider a no-break space or a zero-width joiner printable, but a combining mark
-    // is.
+    // In Go, combining marks are printable, but no-break spaces and zero-width joiners are not.
     ["\u00a0\u200d\u0301", '"\\u00a0\\u200d\u0301"'],
     ["\u{e0001}", '"\\U000e0001"'],
     [Uint8Array.of(0, 1, 0xff, 0xfe), '"\\x00\\x01\\xff\\xfe"'],

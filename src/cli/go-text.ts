@@ -1,11 +1,11 @@
-// Reads and writes values like Go's standard library: quoted strings, numbers, booleans and
-// durations. etcd's command lines, error messages and output formats contain them, and scripts
-// compare them byte by byte.
+// Parses and formats strings, numbers, booleans and durations exactly as Go's `strconv` and `time`
+// packages do. These formats appear in etcd's flags, error messages and output, which must stay
+// byte-compatible.
 
 import { codeOfEscapeLetter, namedEscape } from "../base/go-strings.ts";
 import { bytesOf, sequenceLength } from "./byte-text.ts";
 
-/** Thrown by the parsers below. `message` is the text of Go's error. */
+/** Thrown by the parsers below. `message` matches the corresponding Go error. */
 export class ParseError extends Error {
   override name = "ParseError";
 }
@@ -15,8 +15,8 @@ const BACKSLASH = 92;
 let printable: RegExp | undefined;
 
 /**
- * Reports whether Go considers a character printable: letters, marks, numbers, punctuation, symbols
- * and the ASCII space. V8 needs milliseconds for the expression, so it is made at the first use.
+ * Implements Go's `unicode.IsPrint`: letters, marks, numbers, punctuation, symbols and the ASCII
+ * space. The regular expression is built lazily because V8 takes milliseconds to compile it.
  */
 function isPrintable(character: string): boolean {
   printable ??= /^[\p{L}\p{M}\p{N}\p{P}\p{S} ]$/u;
@@ -85,7 +85,7 @@ export function unquote(text: string): Uint8Array | undefined {
 const escapes =
   /\\x(?<hex>[0-9a-fA-F]{2})|\\(?<octal>[0-3][0-7]{2})|\\u(?<short>[0-9a-fA-F]{4})|\\U(?<long>[0-9a-fA-F]{8})|\\(?<simple>[abtnvfr"\\])|(?<plain>[^\\"]+)/g;
 
-/** Appends the bytes one by one: a text may have more than a function may have arguments. */
+/** Appends in a loop, because spreading a long string could exceed the argument limit. */
 function append(out: number[], text: string): void {
   for (const byte of bytesOf(text)) out.push(byte);
 }
@@ -106,7 +106,7 @@ function appendPiece(out: number[], match: RegExpExecArray): boolean {
   return true;
 }
 
-// ---------------------------------------------------------------- numbers
+// Numbers.
 
 const digitsOf: Readonly<Record<number, RegExp>> = {
   2: /^[01]+$/,
@@ -174,7 +174,7 @@ export function parseBool(text: string): boolean {
   throw numberError("ParseBool", text, "invalid syntax");
 }
 
-// ---------------------------------------------------------------- durations
+// Durations.
 
 const unitNs: Readonly<Record<string, number>> = {
   ns: 1,
@@ -187,7 +187,7 @@ const unitNs: Readonly<Record<string, number>> = {
   h: 3600e9,
 };
 
-/** Go's largest duration. Larger ones are an "invalid duration". */
+/** Go's durations are int64 nanoseconds. Anything larger is an "invalid duration". */
 const DURATION_NS_MAX = 2 ** 63;
 
 /** Returns nanoseconds. @throws ParseError `time: invalid duration "abc"` */

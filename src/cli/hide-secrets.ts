@@ -1,23 +1,22 @@
-// Removes passwords from command lines that are shown in logs, at /debug/vars and in the process
-// list.
+// Redacts passwords from command lines before they appear in logs, /debug/vars or the process list.
 
 /** Flags whose value is a password, and `--user`, whose value may contain one after a colon. */
 const PASSWORD = /^(--?[\w-]*password)(=.*)?$/s;
 const USER = /^(--?(?:[\w-]*-)?user=)?([^:]*):.+$/s;
-/** A word that is no flag, as in `etcdctl user add NAME:PASSWORD`. */
+/** A positional credential, as in `etcdctl user add NAME:PASSWORD`. */
 const NEW_USER = /^([^-:][^:]*):.+$/s;
 /** The password in a URL, as in `https://NAME:PASSWORD@host`. */
 const IN_URL = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
-/** Replaces passwords in the words of a command line by `***`. */
+/** Returns a copy of the command line with every password replaced by `***`. */
 export function hideSecrets(words: readonly string[]): string[] {
   const shown = hidePasswords(words);
   return shown.map((word) => (word.includes("@") ? word.replace(IN_URL, "$1:***@") : word));
 }
 
 /**
- * Returns `NAME=***` for a variable of the environment that is no flag of ours: it may well be a
- * password, such as the `ETCD_ROOT_PASSWORD` of a container image.
+ * Formats an unrecognized environment variable as `NAME=***`. Its value is redacted because it may
+ * be a password, such as the `ETCD_ROOT_PASSWORD` that some container images use.
  */
 export function hideValue(name: string, value: string | undefined): string {
   const isPublic = value === undefined || value === "" || name === "ETCDCTL_API";

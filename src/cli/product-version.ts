@@ -1,9 +1,9 @@
-// Prints `--version`. The first line is the version of etcd whose interfaces we implement, because
-// programs parse it. Our own version follows on a separate line.
+// The output of `etcd --version`. Scripts parse the first line, so it reports the etcd version that
+// we implement. Quorate's own version is on the last line.
 
 import { ETCD_VERSION, PRODUCT_VERSION } from "../base/etcd-version.ts";
 
-/** Go's names of processor architectures, which people compare. */
+/** Maps `process.arch` to Go's GOARCH names. */
 const architectures: Readonly<Record<string, string>> = {
   x64: "amd64",
   ia32: "386",

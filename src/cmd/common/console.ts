@@ -1,17 +1,17 @@
-// The three standard streams of a command. They are synchronous and avoid loading Node's stream
-// classes.
+// Standard input, output and error for commands. Output is synchronous, and we use file descriptors
+// directly because loading Node's stream classes would slow down startup.
 
 import { writeSync } from "node:fs";
 import { bytesOf, byteText } from "../../cli/byte-text.ts";
 
 /**
- * Output of a command. Text has its control characters escaped, because it may quote user agents,
- * certificate names or key prefixes that another client chose. Bytes are written unchanged.
+ * A chunk of command output. Control characters in strings are escaped, because strings may include
+ * user agents, certificate names or key prefixes chosen by another client. Bytes are written as is.
  */
 export type Piece = string | Uint8Array;
 
-// Our own terminal controls. They are lone surrogates, which decoding UTF-8 never yields, so no
-// text from a server can contain them.
+// Placeholders for the control characters that we emit on purpose. They are lone surrogates, which
+// UTF-8 decoding never produces, so text from a server cannot contain them.
 export const ESCAPE = "\udc1b";
 export const CARRIAGE_RETURN = "\udc0d";
 
@@ -30,9 +30,7 @@ function escapeControls(text: string): string {
 export interface Console {
   out(output: Piece | readonly Piece[]): void;
   err(text: string): void;
-  /**
-   * Returns the next line with its newline. At the end of the input it returns the rest, then "".
-   */
+  /** Returns the next line, including its newline. At EOF, returns any remaining text, then "". */
   readLine(): Promise<string>;
   /** Returns the rest of standard input. */
   readAll(): Promise<Uint8Array>;
@@ -47,7 +45,7 @@ const RETRY_MS = 2;
 /** How many bytes to read from standard input at a time. */
 const READ_BYTES = 64 << 10;
 
-/** Exit code if the reader of our output has exited: the same as after SIGPIPE. */
+/** The exit code for a broken pipe: 128 + SIGPIPE. */
 const BROKEN_PIPE_EXIT = 141;
 
 function pause(): void {
@@ -73,7 +71,7 @@ export function toBytes(output: Piece | readonly Piece[]): Uint8Array {
   return Buffer.concat(output.map(toBytes));
 }
 
-/** Standard input as a stream of chunks. Reading does not block the event loop. */
+/** Buffered, non-blocking access to standard input. */
 class Input {
   #left: Uint8Array = new Uint8Array(0);
   #ended = false;
@@ -108,7 +106,7 @@ class Input {
   }
 }
 
-/** Reads on the thread pool, so that signals and calls are handled meanwhile. */
+/** Reads on the thread pool, so that signals and RPCs are still handled while we wait. */
 async function readChunk(): Promise<Uint8Array> {
   const { read } = await import("node:fs");
   const target = new Uint8Array(READ_BYTES);
@@ -126,10 +124,7 @@ async function readChunk(): Promise<Uint8Array> {
   }
 }
 
-/**
- * Reports whether a descriptor is a terminal. Loads node:tty, with its streams and sockets, only
- * when a command needs it.
- */
+/** Loads node:tty lazily, because it pulls in Node's stream and socket modules. */
 function isTerminal(descriptor: number): boolean {
   return process.getBuiltinModule("node:tty").isatty(descriptor);
 }

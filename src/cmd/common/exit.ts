@@ -1,4 +1,4 @@
-// Ends a command early. The exit codes are part of the interface: scripts test them.
+// etcdctl's exit codes. Scripts test them, so they must match etcd's.
 
 export const ExitCode = {
   Success: 0,
@@ -12,11 +12,10 @@ export const ExitCode = {
 } as const;
 export type ExitCode = (typeof ExitCode)[keyof typeof ExitCode];
 
-/** Ends the program and prints `Error: <text>` to standard error, unless `text` is undefined. */
+/** Thrown to exit with `code`. `Error: <text>` is printed to standard error if `text` is set. */
 export class Exit extends Error {
   override name = "Exit";
   readonly code: number;
-  /** undefined prints nothing. */
   readonly text: string | undefined;
 
   constructor(code: number, text?: string, options?: ErrorOptions) {

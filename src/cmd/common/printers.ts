@@ -1,6 +1,7 @@
-// The printable result of a command, with one function per output format. A missing format is an
-// error ("table not supported as output format"), which is reported after the command has taken
-// effect, as in etcd.
+// Output formats for `--write-out`.
+//
+// A command's result is a `View`, which has one render function per supported format. As in etcd,
+// an unsupported format is reported only after the command has taken effect.
 
 import { goJson } from "../../base/go-strings.ts";
 import { maxOf } from "../../base/lists.ts";
@@ -28,11 +29,11 @@ const formats: readonly string[] = ["simple", "json", "table", "fields", "protob
 
 export interface Style {
   readonly format: Format;
-  /** Print bytes and ids in hexadecimal. */
+  /** Print bytes and IDs in hexadecimal. */
   readonly hex: boolean;
 }
 
-/** @throws Exit when there is no such format */
+/** @throws Exit if the format is unknown */
 export function parseFormat(text: string): Format {
   if (!formats.includes(text)) throw new Exit(ExitCode.BadFeature, "unsupported output format");
   return text as Format;
@@ -52,7 +53,7 @@ export function messageView<M>(
   };
 }
 
-/** Renders a result. @throws Exit when it does not support the format */
+/** Renders a result. @throws Exit if the view does not support the format */
 export function render(view: View, style: Style): readonly Piece[] {
   const show = view[style.format];
   if (show === undefined) {
@@ -119,9 +120,9 @@ export function keyValueFields(kv: KeyValue, style: Style, prefix = ""): string 
   );
 }
 
-// Formats messages like Go's encoding/json does with the structs that protoc generates: field names
-// as in the .proto file, zero values omitted, numbers (including 64-bit ones) and enums as numbers,
-// bytes as base64. The JSON of the gateway is different.
+// The "json" format. It matches Go's encoding/json on protoc-generated structs: .proto field names,
+// zero values omitted, 64-bit integers and enums as numbers, and bytes as base64. This differs from
+// the gateway's proto3 JSON mapping.
 
 export function base64(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
@@ -162,13 +163,13 @@ export function messageJson(
       : valueJson(field, value, hexFields);
     const member = `${goJson(field.name)}:${text}`;
     if (field.oneof === undefined) members.push(member);
-    // In Go a oneof is an interface: a separate field that contains the member.
+    // Go represents a oneof as a wrapper field that contains the selected member.
     else members.push(`"${field.oneof[0]!.toUpperCase()}${field.oneof.slice(1)}":{${member}}`);
   }
   return `{${members.join(",")}}`;
 }
 
-// Draws tables with box-drawing characters: heads are centred, cells are aligned to the right.
+// The "table" format: box-drawing characters, centered headers and right-aligned cells.
 //
 //   ┌──────────┬───────┐
 //   │   NAME   │ VALUE │
@@ -233,15 +234,14 @@ export function alignedTable(
   return lines.map((line) => `${line.map(pad).join("  ").trimEnd()}\n`).join("");
 }
 
-/** Returns the views of output with tables: aligned columns by default, boxes with `-w table`. */
+/** Returns a view for tabular output: aligned columns by default, or boxes with `-w table`. */
 export function tableView(
   pieces: (table: typeof drawTable) => readonly Piece[],
 ): Required<Pick<View, "simple" | "table">> {
   return { simple: () => pieces(alignedTable), table: () => pieces(drawTable) };
 }
 
-// Shows changes of users and roles: one sentence in the simple format, else the response itself.
-
+/** Returns the view of a mutation: `sentence` in the simple format, otherwise the response. */
 export function changeView<M extends { header: ResponseHeader | undefined }>(
   message: M,
   descriptor: MessageDescriptor,

@@ -1,14 +1,14 @@
-// Shows the progress of a long command, and how long the rest will take, in one line on standard
-// error. Only on a terminal, so that it never ends up in logs or scripts.
+// A progress bar with an ETA on standard error. It is drawn only on a terminal, so it never ends up
+// in logs or script output.
 
 import { durationText } from "../../base/duration-text.ts";
 import { CARRIAGE_RETURN, type Console } from "./console.ts";
 
-/** Shortest interval between redraws: more often would not be visible. */
+/** Minimum interval between redraws. */
 const REDRAW_MS = 100;
 
 const BAR_COLUMNS = 40;
-/** After this time the speed is known well enough to tell what is left. */
+/** The ETA is hidden until the rate has been measured for this long. */
 const MEASURED_MS = 2000;
 
 export class ProgressLine {
@@ -16,7 +16,7 @@ export class ProgressLine {
   readonly #nowMs: () => number;
   readonly #isShown: boolean;
   #drawnMs = Number.NEGATIVE_INFINITY;
-  /** When it began, and with what. */
+  /** The first update, which is the baseline for the rate. */
   #first: { readonly atMs: number; readonly done: number } | undefined;
   #width = 0;
 

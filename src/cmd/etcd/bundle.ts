@@ -1,5 +1,4 @@
-// The server as one file of the package, so that the program and the embedded server share their
-// code.
+// The entry point of the server bundle, which the `etcd` binary and the embedded server share.
 
 export { hideSecrets } from "../../cli/hide-secrets.ts";
 export { startEtcd } from "../../embed/start-etcd.ts";

@@ -1,4 +1,4 @@
-// The program `etcd`: loads the configuration, starts the member and handles signals.
+// The `etcd` binary: loads the configuration, starts the member and handles signals.
 
 import { CorruptionError } from "../../base/corruption-error.ts";
 import { keepHeapGrowth } from "../../daemon/heap-growth.ts";
@@ -44,13 +44,13 @@ async function run(signals: StopSignals): Promise<void> {
   // Node would print warnings as plain text between the JSON lines of the log.
   process.removeAllListeners("warning");
   process.on("warning", ({ name, message }) => {
-    // An operator can do nothing about the functions that we use.
+    // Warnings about experimental APIs are not actionable for an operator.
     if (name !== "ExperimentalWarning") log.warn("warning of Node.js", { name, message });
   });
   keepHeapGrowth();
   const host = {
     ...processHost(surroundings.disk, signals, log),
-    // --force-new-cluster must not be repeated: members may have been added since.
+    // Never repeat --force-new-cluster, because members may have been added since startup.
     restart: () =>
       void launch({
         ...loaded,
@@ -60,7 +60,7 @@ async function run(signals: StopSignals): Promise<void> {
   };
   async function launch(settings: Loaded): Promise<void> {
     try {
-      // Imported on demand: --version, --help and invalid flags do not need it.
+      // Imported lazily to keep --version, --help and flag errors fast.
       const { start } = await import("../../daemon/start.ts");
       await start(settings, host);
     } catch (error) {

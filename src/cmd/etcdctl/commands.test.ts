@@ -30,7 +30,7 @@ import {
 } from "../../wire/generated/messages/rpc-maintenance.ts";
 import { rootCommand } from "./root.ts";
 
-/** The commands of etcd's own etcdctl. */
+/** The commands in upstream etcdctl. */
 const OF_ETCD: Readonly<Record<string, string>> = {
   etcdctl:
     "alarm auth check compaction completion defrag del downgrade elect endpoint get lease lock " +

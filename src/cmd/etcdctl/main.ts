@@ -1,4 +1,4 @@
-// The program `etcdctl`, with all commands.
+// The `etcdctl` binary.
 
 import { restoreArguments } from "../../cli/byte-text.ts";
 import { commandName } from "../../cli/command.ts";
@@ -29,7 +29,7 @@ async function open(options: ClientOptions): Promise<CallEngine> {
   return dial(options);
 }
 
-/** Runs the command line of this process and ends the process. */
+/** Runs this process's command line, then exits. */
 async function runInProcess(root: CtlRoot): Promise<void> {
   const interrupts = new Interrupts();
   const world: CtlWorld = {

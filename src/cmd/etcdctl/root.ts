@@ -1,5 +1,4 @@
-// The tree of all commands. tree.ts has their names, one-line descriptions, and the modules that
-// implement them.
+// Assembles etcdctl's root command from the definitions in tree.ts.
 
 import type { Command, CommandGroup } from "../../cli/command.ts";
 import type { CtlSession } from "./session/ctl-session.ts";
@@ -42,7 +41,7 @@ const groups: readonly CommandGroup[] = [
   { id: "util", title: "Utility commands" },
 ];
 
-/** Returns the tree for one command line. Suggestions for a misspelt command have this order. */
+/** Returns a fresh command tree. Its order is the order of "Did you mean" suggestions. */
 export function rootCommand(): CtlRoot {
   const globals = defineGlobals();
   const commands = [

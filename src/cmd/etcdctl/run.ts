@@ -1,4 +1,4 @@
-// Runs one command line of etcdctl in the given world. Loads only the module of that command.
+// Runs one etcdctl command line and maps errors to exit codes.
 
 import { execute } from "../../cli/execute.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
@@ -17,8 +17,8 @@ export async function runEtcdctl(
     return await execute(root, words, console, (path, flags) => {
       const alsoKnown = path.at(-1)?.name === "watch" ? watchVariables : [];
       session = new CtlSession(world, globals, flags, { alsoKnown });
-      // The command is called next. This runs when the command first awaits something. Not
-      // `queueMicrotask`, which loads Node's asynchronous resources.
+      // The command runs next, so this fires at its first `await`. We avoid `queueMicrotask`
+      // because it loads Node's async_hooks.
       Promise.resolve().then(world.begun);
       return session;
     });

@@ -1,4 +1,4 @@
-// The commands that scripts call most.
+// etcdctl's commands: their names, one-line descriptions and lazily imported implementations.
 
 import type { Command } from "../../cli/command.ts";
 import { FlagSet } from "../../cli/flag-set.ts";
@@ -17,7 +17,7 @@ export const kv: readonly Command<CtlSession>[] = [
     arguments: "[options] [prefix]",
     short: "Lists one level of keys, like a directory",
     group: "kv",
-    // Suggestions for misspelt commands stay those of etcd.
+    // Keep the suggestions for misspelled commands the same as etcd's.
     ...{ suggestionDistance: 1, needsFullName: true },
     load: async () => (await import("./commands/kv.ts")).lsCommand,
   },
@@ -59,7 +59,7 @@ export const version: Command<CtlSession> = {
   load: async () => (await import("./commands/util.ts")).versionCommand,
 };
 
-// Commands that watch keys or hold leases, locks and elections.
+// Watches, leases, locks and elections.
 
 export const watch: Command<CtlSession> = {
   name: "watch",
@@ -123,7 +123,7 @@ export const elect: Command<CtlSession> = {
   load: async () => (await import("./commands/lock.ts")).electCommand,
 };
 
-// Commands that look after the members of a cluster.
+// Cluster maintenance.
 
 export const alarm: Command<CtlSession> = {
   name: "alarm",
@@ -175,7 +175,7 @@ const endpointCommands: Command<CtlSession> = {
   ],
 };
 
-/** Returns a new `endpoint`, because flags store the values of one command line. */
+/** Returns a fresh `endpoint` command, because its flags hold the values of one command line. */
 export function endpoint(): Command<CtlSession> {
   const flags = new FlagSet();
   flags.boolean("cluster", false, "use all members of the cluster instead of the endpoints");
@@ -285,7 +285,7 @@ export const downgrade: Command<CtlSession> = {
   ],
 };
 
-// Commands for users, roles and authentication.
+// Authentication, users and roles.
 
 export const auth: Command<CtlSession> = {
   name: "auth",
@@ -412,7 +412,7 @@ export const role: Command<CtlSession> = {
   ],
 };
 
-// Commands for everything else.
+// Utilities.
 
 export const makeMirror: Command<CtlSession> = {
   name: "make-mirror",
@@ -459,7 +459,7 @@ export const options: Command<CtlSession> = {
   load: async () => (await import("./commands/util.ts")).body,
 };
 
-// The maintenance commands, which etcd does not have.
+// Quorate's own commands.
 
 const quota: readonly Command<CtlSession>[] = [
   {
@@ -501,10 +501,7 @@ const throttle: readonly Command<CtlSession>[] = [
   },
 ];
 
-/**
- * Only suggest our commands for near matches, so that etcd's suggestions for misspelt commands stay
- * the same.
- */
+/** Keeps our commands from changing etcd's abbreviations and "Did you mean" suggestions. */
 const ours = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
 export const quorateCommands: readonly Command<CtlSession>[] = [

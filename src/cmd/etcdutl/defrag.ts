@@ -4,7 +4,9 @@ import { memberPaths } from "../../storage/data-dir.ts";
 import { Exit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
 
-/** Defragments a database file. Also used by the older command `etcdctl defrag --data-dir`. */
+/**
+ * Defragments a stopped member's database. Also backs the deprecated `etcdctl defrag --data-dir`.
+ */
 async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   const path = memberPaths({ dataDir, walDir: undefined }).database;
   const describe = (reason: string): string =>

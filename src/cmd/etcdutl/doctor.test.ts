@@ -167,7 +167,7 @@ test("doctor reports missing files", async () => {
   assert.equal((await doctor(disk, "/nowhere")).code, 1);
 });
 
-/** Returns why a member does not start on this directory, which stays as it is. */
+/** Returns the error with which startup fails, if any. The directory is not modified. */
 function refusalOf(disk: SimDisk): string | undefined {
   const draft = new MemoryDisk();
   draft.draft(disk, "/data");
@@ -196,7 +196,7 @@ test("doctor finds every flipped bit that keeps a member from starting, and both
     .flatMap((name) => disk.list(`/data/member/${name}`).map((file) => `${name}/${file}`))
     .map((name) => `/data/member/${name}`)
     .filter((path) => disk.open(path, { mode: "read" }).sizeBytes() > 0);
-  // Few bits of a database are in its small buckets, such as that of the members.
+  // Random bit flips rarely hit small buckets, so target the member records explicitly.
   const database = disk.open(DATABASE, { mode: "read" });
   const content = Buffer.alloc(database.sizeBytes());
   database.read(content, 0);

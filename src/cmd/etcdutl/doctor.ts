@@ -1,3 +1,10 @@
+// `etcdutl doctor`: an offline, read-only integrity check of a data directory or snapshot, like
+// fsck.
+//
+// It checks the WAL, the .snap files and the database individually and against each other. It then
+// runs the real startup code on an in-memory overlay of the directory, so that it also catches any
+// problem that would prevent the member from starting but has no dedicated check.
+
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { FileError } from "../../base/file-error.ts";
 import { humanSize } from "../../base/human-size.ts";
@@ -44,7 +51,7 @@ import type { UtlSession } from "./utl-session.ts";
 
 const DIRECTORIES_MAX = 10;
 
-/** The member's flags are unknown; these make no difference to whether it can start. */
+/** We do not know the member's flags, but none of these affect whether it can start. */
 const TRIAL_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
   initialCluster: new Map(),
@@ -136,7 +143,7 @@ async function examineFile(
     }
   } catch (error) {
     if (error instanceof FileError || error instanceof Exit) throw error;
-    // Pages have no checksums, so a changed byte can appear as any fault in any record.
+    // Pages may have no checksums, so corruption can surface as any kind of decoding error.
     report.damaged(
       path,
       error instanceof UnusableDataError ? error.problem : (error as Error).message,
@@ -145,7 +152,7 @@ async function examineFile(
   }
 }
 
-/** Opens the directory as a member does when it starts, but keeps all changes in memory. */
+/** Runs the member's startup code on the directory, keeping all writes in memory. */
 function tryStart(
   { world }: UtlSession,
   { dataDir, walDir }: DataDirOptions,
@@ -226,11 +233,10 @@ member must be stopped. The exit code is 1 if there is a fault.`,
   },
 };
 
-// Examines a database file without changing it: pages, records one by one, the index that a member
-// would build from them, and where the bytes are. Sizes are counted record by record in plain maps,
-// independently of the statistics that a running member keeps, and the two are compared.
+// Database checks. Sizes are computed by a simple scan that is independent of the incremental
+// accounting a running member uses, so that the two can be cross-checked.
 
-/** Report a file if more than this share of it is free space, or history. */
+/** A warning is reported if free pages or history exceed these fractions. */
 const FREE_SHARE_NOTED = 0.4;
 const HISTORY_SHARE_NOTED = 0.5;
 const PREFIX_LEVELS = 3;
@@ -327,7 +333,7 @@ function noteSizes(path: string, look: DatabaseLook, report: Report): void {
   }
 }
 
-/** Compares the index and its statistics, as a member would build them, with the scan. */
+/** Cross-checks the key index and its size accounting against the scan. */
 function compareWithAccount(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
   const { keys, liveBytes, historyBytes } = scan.result();
   const { index, space } = mvcc;
@@ -423,7 +429,7 @@ class RecordScan {
     this.#lastSub = sub;
   }
 
-  /** Yields the total and the directories of the key, down to a few levels. */
+  /** Yields the root and each parent prefix of the key, up to PREFIX_LEVELS deep. */
   *#directoriesOf(key: string): Iterable<DirectorySize> {
     let end = 0;
     for (let level = 0; level <= PREFIX_LEVELS; level++) {
@@ -441,8 +447,7 @@ class RecordScan {
   }
 }
 
-// Examines the write-ahead log and the .snap files of a data directory without a lock, and checks
-// that they match the database.
+// WAL and .snap file checks. These files are read without taking a lock.
 
 const PUT_BACK = "put back the one that belongs to it";
 
@@ -496,7 +501,7 @@ function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLoo
   }
 }
 
-/** Checks that the log covers the index up to which the database has applied entries. */
+/** Checks that the database's applied index lies within the WAL. */
 function compareLogAndDatabase(
   log: LogLook,
   database: { readonly appliedIndex: number; readonly path: string },
@@ -537,8 +542,8 @@ function examineSnapFiles(
   report.ok(`${names.length} raft snapshots`);
 }
 
-// Compares the members in the database with those according to the log, as a member does when it
-// starts on data of another program.
+// Membership check. It compares the database's member list with the one derived from the WAL, as a
+// member does when it starts on data written by etcd.
 
 const ADVICE =
   "start the member with Quorate, which corrects it from the log; do not start etcd 3.6 or later " +
@@ -575,12 +580,12 @@ function examineMembers(
     }
     if (corrections.length === 0) report.ok("members: the database and the log agree");
   } catch (error) {
-    // Reported with the file.
+    // A corrupted .snap file has already been reported.
     if (!(error instanceof SnapError)) throw error;
   }
 }
 
-// Collects the findings of an examination: what is wrong, where, and what to do.
+// The report.
 
 interface Found {
   readonly level: "bad" | "note";
@@ -593,7 +598,7 @@ class Report {
   readonly found: Found[] = [];
   /** Checks that passed. */
   readonly good: string[] = [];
-  /** What to do about damaged data; it depends on the cluster. */
+  /** The default advice for corruption, which depends on the size of the cluster. */
   readonly #remedy: string;
 
   constructor(remedy: string) {
@@ -608,7 +613,7 @@ class Report {
     this.found.push({ level: "bad", where, what, advice });
   }
 
-  /** Reports damaged data. `instead` is a better way out than the general one. */
+  /** Reports corruption. `instead` is a more specific fix to suggest before the default advice. */
   damaged(where: string, what: string, instead?: string): void {
     this.bad(where, what, instead === undefined ? this.#remedy : `${instead}; or, ${this.#remedy}`);
   }

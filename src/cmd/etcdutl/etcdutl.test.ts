@@ -214,7 +214,7 @@ describe("etcdutl", () => {
       const entry = { type: 0 as const, term: 1, index, data };
       return new Promise((resolve) => wal.append([entry], state, true, resolve));
     };
-    // What etcd 3.5 wrote about the cluster's version is no InternalRaftRequest.
+    // etcd 3.5 logs the cluster version as a v2 request, not as an InternalRaftRequest.
     await append(1, Buffer.from("\x08\x07\x12\x03PUT\x1a\x0a/0/version\x22\x053.5.0"));
     assert.equal(await migrate("--target-version", "3.6"), 0, bench.err);
     assert.equal(await migrate("--target-version", "3.7"), 0, bench.err);

@@ -1,5 +1,5 @@
-// Computes the checksum of `etcdctl endpoint hashkv` from a file, which is only read. An unfinished
-// compaction counts as finished, as on a server.
+// `etcdutl hashkv` computes the same hash as `etcdctl endpoint hashkv`, but offline and without
+// modifying the file. As on a server, an interrupted compaction is treated as complete.
 
 import type { Body } from "../../cli/command.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
@@ -51,10 +51,7 @@ function hashView({ hash, revision, compactRevision }: KeyValueHash): View {
   };
 }
 
-/**
- * Opens the file. If it is not a database, the program ends with the same error as when opening for
- * changes.
- */
+/** Opens the database read-only. An invalid file fails with the same error as in `openToWrite`. */
 async function open(session: UtlSession, path: string): Promise<Store> {
   try {
     return await session.openToRead(path);

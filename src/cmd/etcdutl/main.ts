@@ -1,4 +1,4 @@
-// The program `etcdutl`: works on data files, without a server.
+// The `etcdutl` binary, which operates directly on data files.
 
 import { commandName } from "../../cli/command.ts";
 import { hideSecrets } from "../../cli/hide-secrets.ts";

@@ -1,6 +1,6 @@
-// Prepares the data of a stopped member for another minor version of etcd. The storage version is a
-// field of the database that does not exist before 3.6. Downgrading is only possible while the log
-// contains no entries that the older version cannot read.
+// `etcdutl migrate` prepares a stopped member's data for another minor version of etcd by rewriting
+// the storage version, a database field that was added in 3.6. A downgrade is possible only if the
+// WAL contains no entries that the older version cannot read.
 
 import type { Body } from "../../cli/command.ts";
 import { ParseError, parseInt64 } from "../../cli/go-text.ts";
@@ -50,7 +50,7 @@ function parseTarget(text: string): StorageVersion {
   return target;
 }
 
-/** Returns the version from the field that etcd 3.6 introduced, or infers it from fields of 3.5. */
+/** Returns the stored version, or infers 3.5 from the presence of the term field. */
 function detect(version: Uint8Array | undefined, term: Uint8Array | undefined): StorageVersion {
   if (version === undefined) {
     if (term === undefined) {
@@ -62,7 +62,7 @@ function detect(version: Uint8Array | undefined, term: Uint8Array | undefined): 
   return { major: major ?? 0, minor: minor ?? 0 };
 }
 
-/** Returns the oldest version that can read all entries of the log. */
+/** Returns the oldest version that can read every WAL entry. */
 function versionOfLog(session: UtlSession, dataDir: string): StorageVersion {
   const { disk } = session.world;
   const directory = memberPaths({ dataDir, walDir: undefined }).wal;

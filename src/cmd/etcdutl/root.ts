@@ -1,4 +1,4 @@
-// The tree of commands: names, one-line descriptions, and the module that implements each command.
+// etcdutl's command tree and its dispatcher.
 
 import { ETCD_API_VERSION, ETCD_VERSION } from "../../base/etcd-version.ts";
 import type { Body, Command } from "../../cli/command.ts";
@@ -93,9 +93,7 @@ export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals 
   return { root, globals };
 }
 
-// Runs one command line of etcdutl in the given world. Loads only the module of that command.
-
-/** An error about the command line, up to the usage that follows it. */
+/** Matches a usage error, up to the usage text that follows it. */
 const USAGE_ERROR = /^Error: [\s\S]*?(?=^Run '|^Usage:)/m;
 
 /** Returns the exit code. */

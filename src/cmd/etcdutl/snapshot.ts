@@ -20,7 +20,7 @@ import { drawTable, field, type View } from "../common/printers.ts";
 import { ProgressLine } from "../common/progress-line.ts";
 import type { UtlSession } from "./utl-session.ts";
 
-/** Default of a flag without effect, which is only accepted so that scripts keep working. */
+/** The default of --initial-memory-map-size, which is accepted for compatibility but ignored. */
 const MEMORY_MAP_BYTES = 10n * 1024n ** 3n;
 const PEER_URL = "http://localhost:2380";
 
@@ -108,9 +108,9 @@ async function restore(
 }
 
 /**
- * Returns how much to raise the revision. Only the flags decide, as in etcd: all members of the new
- * cluster need the same revisions, and some may be restored by etcd's program or from a copy of the
- * file with another name. @throws Exit
+ * Returns the revision bump. As in etcd, it depends only on the flags, because all members must end
+ * up at the same revision even if some are restored by etcd's own tool or from a renamed copy.
+ * @throws Exit
  */
 function bumpOf({ bumpRevision, markCompacted }: RestoreFlags): number {
   const bump = Number(bumpRevision.value);
@@ -120,7 +120,7 @@ function bumpOf({ bumpRevision, markCompacted }: RestoreFlags): number {
   return bump;
 }
 
-/** Parses the members of the new cluster. @throws Exit when this member is not one of them */
+/** Parses the new cluster's members. @throws Exit if this member is not among them */
 async function parseMembers(
   flags: RestoreFlags,
   resolve: Resolve,
@@ -142,7 +142,7 @@ function toMember(name: string, id: bigint, peerUrls: string[]): RestoredMember 
   return { id, name, peerUrls, json };
 }
 
-/** Serves `etcdutl snapshot restore`, and the older `etcdctl snapshot restore`. */
+/** `etcdutl snapshot restore`. Also backs the deprecated `etcdctl snapshot restore`. */
 export const restoreCommand: Body<UtlSession> = {
   prepare(flags) {
     const defined = defineRestoreFlags(flags);
@@ -174,7 +174,7 @@ function statusView(status: BackupStatus): View {
   };
 }
 
-/** Reads the status of a backup. Also used by the older command `etcdctl snapshot status`. */
+/** Reads a snapshot's status. Also backs the deprecated `etcdctl snapshot status`. */
 async function readStatus(session: UtlSession, path: string): Promise<BackupStatus> {
   session.checkIsFile(path);
   session.checkExists(path);

@@ -1,4 +1,4 @@
-// What a command of etcdutl works with: the console, the global flags, files and a clock.
+// The context of one etcdutl command: its console, global flags, disk and clock.
 
 import { statSync } from "node:fs";
 import { goJson } from "../../base/go-strings.ts";
@@ -24,13 +24,13 @@ export interface UtlGlobals {
   readonly writeOut: Flag<string>;
 }
 
-/** How often to retry a locked file. Each attempt may start a program. */
+/** The polling interval for a locked file. Each attempt may spawn a process. */
 const RETRY_MS = 100;
-/** Exit code if a database cannot be opened. Same as after a panic in Go. */
-export const PANIC_EXIT = 2;
 /**
- * Limits for a backend that is opened for a few changes: large enough that they share one commit.
+ * The exit code if a database cannot be opened. etcdutl panics in that case, which exits with 2.
  */
+export const PANIC_EXIT = 2;
+/** Batch limits high enough that all of a command's changes go into one commit. */
 const BATCH = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
 
 export class UtlSession {
@@ -48,7 +48,7 @@ export class UtlSession {
     this.world.console.out(text);
   }
 
-  /** @throws Exit when there is no such format */
+  /** @throws Exit if the output format is unknown */
   checkFormat(): void {
     parseFormat(this.#globals.writeOut.value);
   }
@@ -59,20 +59,22 @@ export class UtlSession {
     this.world.console.out(render(view, { format, hex: false }));
   }
 
-  /** @throws Exit with etcd's text when there is no such file */
+  /** @throws Exit with etcd's error message if the path does not exist */
   checkExists(path: string, describe: (reason: string) => string = (reason) => reason): void {
     if (this.world.disk.exists(path)) return;
     throw new Exit(1, describe(`stat ${path}: ${this.#isBelowFile(path)}`));
   }
 
-  /** @throws Exit when a backup is no file: restoring reads it in any order, a pipe has only one */
+  /**
+   * @throws Exit if the path is a pipe or device, because reading a snapshot needs random access
+   */
   checkIsFile(path: string): void {
     const found = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
     if (path !== "-" && (found === undefined || found.isFile() || found.isDirectory())) return;
     throw new Exit(1, `${path} is no file: save the backup first (cat > backup.db), then name it`);
   }
 
-  /** Opens a database for reading. Other readers may have it open as well. */
+  /** Opens a database read-only, under a shared lock. */
   async openToRead(path: string): Promise<Store> {
     const file = this.world.disk.open(path, { mode: "read" });
     try {
@@ -84,7 +86,7 @@ export class UtlSession {
     }
   }
 
-  /** Opens a database for changes. @throws Exit when that is not possible */
+  /** Opens a database for writing. @throws Exit if it stays locked or is corrupted */
   async openToWrite(path: string): Promise<Backend> {
     const { disk, clock } = this.world;
     const common = { disk, clock, path, log: this.log };
@@ -130,7 +132,7 @@ export class UtlSession {
   }
 }
 
-/** Ends the program after a failed write: nothing more can be saved. */
+/** Aborts the command after a failed write. */
 function fail(error: Error): never {
   throw error;
 }

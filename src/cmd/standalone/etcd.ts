@@ -1,5 +1,5 @@
-// The entry of the released server. It is also etcdutl if that is its first word: the trial of a
-// backup must not depend on another file.
+// The entry point of the standalone server binary. It acts as etcdutl if its first argument is
+// "etcdutl", so that the test restore of a backup does not depend on a second binary.
 
 import { readFileSync } from "node:fs";
 import { isatty } from "node:tty";
@@ -9,7 +9,7 @@ const ETCDUTL = "etcdutl";
 
 async function start(): Promise<void> {
   prepareRuntime();
-  // See bin/load.cjs. The thread pool starts with its first task.
+  // See bin/load.cjs. This must be set before the first task starts the thread pool.
   process.env["UV_THREADPOOL_SIZE"] ??= "8";
   const isWord = process.argv[2] === ETCDUTL;
   if (isWord) process.argv.splice(2, 1);
@@ -27,13 +27,13 @@ async function start(): Promise<void> {
 }
 
 /**
- * Reports whether nohup(1) seems to have started this program: from a terminal, with its output
- * elsewhere. Node resets the signal that nohup ignores.
+ * Guesses whether we were started by nohup(1): we have a controlling terminal, but our output is
+ * redirected. Node.js resets nohup's ignored SIGHUP, so we have to ignore it again.
  */
 function isNohup(): boolean {
   if (isatty(1) || isatty(2)) return false;
   try {
-    // Behind the name in parentheses: state, parent, group, session, terminal.
+    // The fields after the command name are state, ppid, pgrp, session and tty_nr. See proc(5).
     const [, , , , terminal] = readFileSync("/proc/self/stat", "latin1").split(") ")[1]!.split(" ");
     return terminal !== "0";
   } catch {

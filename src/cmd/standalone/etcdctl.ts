@@ -1,4 +1,4 @@
-// The entry of the released etcdctl. Under the name etcdutl it is that program.
+// The entry point of the standalone client binary. It acts as etcdutl when invoked by that name.
 
 import { basename } from "node:path";
 import { restoreArguments } from "../../cli/byte-text.ts";
@@ -6,7 +6,7 @@ import { crash, prepareRuntime, setTitle } from "./runtime.ts";
 
 async function start(): Promise<void> {
   prepareRuntime();
-  // Names such as etcdutl-3.7 count, too.
+  // Also matches versioned names such as etcdutl-3.7.
   const name = basename(process.argv0).includes("etcdutl") ? "etcdutl" : "etcdctl";
   if (name === "etcdctl") restoreArguments();
   const { hideSecrets, main } =

@@ -1,29 +1,26 @@
-// What bin/load.cjs does for programs that run on an installed Node, for those that contain their
-// runtime (tools/release.ts).
+// Process setup for the standalone binaries, which embed their runtime. bin/load.cjs is the
+// equivalent for an installed Node.js.
 
 import { writeFileSync } from "node:fs";
 import { mapStackTrace } from "../../base/source-lines.ts";
 
-/** Go programs ignore these signals; the default of some is to end the process. */
+/** Go binaries ignore these signals, some of which would terminate us by default. */
 const IGNORED = "USR1 USR2 ALRM VTALRM PROF XCPU IO PWR".split(" ");
 
 export function prepareRuntime(): void {
   for (const name of IGNORED) process.on(`SIG${name}` as NodeJS.Signals, () => {});
-  // These variables are meant for other programs of the user. Ours have flags for it.
+  // Ignore a setting meant for the user's other Node.js applications. Only our flags control TLS.
   delete process.env["NODE_TLS_REJECT_UNAUTHORIZED"];
 }
 
-/**
- * Sets the process title, which every user of the machine can read, so `words` must not contain
- * passwords.
- */
+/** Sets the process title. It is visible to all local users, so `words` must be redacted. */
 export function setTitle(program: string, words: readonly string[]): void {
   process.title = [program, ...words].join(" ");
   try {
-    // Linux also has a short name, which now is the beginning of the title.
+    // Setting the title also overwrites Linux's short command name, so restore that.
     writeFileSync("/proc/self/comm", program);
   } catch {
-    // Other systems have only the title.
+    // The file exists only on Linux.
   }
 }
 

@@ -1,4 +1,4 @@
-// Enables and disables authentication.
+// `etcdctl auth`.
 
 import { latin1 } from "../../../base/latin1.ts";
 import type { Body } from "../../../cli/command.ts";
@@ -77,8 +77,8 @@ export const authStatus: Body<CtlSession> = {
   },
 };
 
-// `etcdctl auth can USER METHOD [KEY]` reports whether a user may make a call, and why. It reads
-// the user and its roles and applies the server's rules itself, so it also works with Go's etcd.
+// `etcdctl auth can USER METHOD [KEY]` explains whether a user may call a method. It fetches the
+// user's roles and evaluates the server's rules on the client, so it also works against etcd.
 
 /** Maps etcdctl's command names to methods where they differ. */
 const COMMANDS: Readonly<Record<string, string>> = {

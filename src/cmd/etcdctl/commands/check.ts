@@ -29,12 +29,12 @@ const DURATION_SECONDS = 60;
 const KEY_BYTES = 256;
 const VALUE_BYTES = 1024;
 
-/** Limits that a healthy cluster meets: nine tenths of the requested load, and these latencies. */
+/** The thresholds for passing: 90% of the target throughput, and these latencies. */
 const THROUGHPUT_SHARE_MIN = 0.9;
 const SLOWEST_SECONDS_MAX = 0.5;
 const STDDEV_SECONDS_MAX = 0.1;
 
-/** Spreads the puts evenly: the n-th is granted at its time after the start. */
+/** Paces the puts at the target rate. The returned function resolves when the next put is due. */
 function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promise<boolean> {
   const { nowMs, sleep } = session.world;
   const progress = new ProgressLine(session.console, nowMs);
@@ -50,7 +50,7 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
     const waitMs = dueMs - nowMs();
     if (waitMs > 0) await sleep(waitMs);
     const passedSeconds = Math.floor((nowMs() - startMs) / 1000);
-    // A cluster that cannot keep up is measured for the same time as one that can.
+    // Stop on time even if the cluster has not kept up.
     if (passedSeconds >= DURATION_SECONDS) granted = total;
     progress.update(passedSeconds, DURATION_SECONDS, `${granted} of ${total} puts`);
     return true;
@@ -201,12 +201,12 @@ The member is the one behind the first endpoint.`,
   },
 };
 
-// Generates a load of puts for `check`, with many workers and one set of statistics.
+// The load generator that both checks use.
 
-/** With more connections, we would measure this program rather than the cluster. */
+/** With more connections, the client would become the bottleneck. */
 const CONNECTIONS_MAX = 50;
 
-/** Length of the random part of a key: enough that keys do not repeat. */
+/** The length of a key's random part, long enough to make collisions negligible. */
 const RANDOM_KEY_BYTES = 9;
 
 const LONG_NAMES: Readonly<Record<string, string>> = {
@@ -220,11 +220,11 @@ interface LoadFlags {
   readonly prefix: Flag<string>;
   readonly compact: Flag<boolean>;
   readonly defrag: Flag<boolean>;
-  /** Returns the load that `--load` names. @throws Exit */
+  /** Returns the workload selected by `--load`. @throws Exit */
   choose<Load>(loads: Readonly<Record<string, Load>>): Load;
 }
 
-/** Defines the flags that both checks have. */
+/** Defines the flags that both checks share. */
 function defineLoadFlags(flags: FlagSet, check: string): LoadFlags {
   const name = flags.string("load", "s", "s(mall), m(edium), l(arge) or xl (xLarge)");
   const usage = "prefix of the keys that the check writes";
@@ -294,7 +294,7 @@ async function openCallers(
   return Promise.all(opening);
 }
 
-/** Refuses to run if the prefix already contains keys. @throws Exit */
+/** @throws Exit if the prefix already contains keys */
 async function refuseUsedPrefix(
   session: CtlSession,
   kv: Kv,
@@ -315,10 +315,7 @@ interface Put {
   readonly valueBytes: number;
 }
 
-/**
- * Runs `workers` loops of puts. `next` resolves with true to allow the next put, or false to end a
- * loop.
- */
+/** Runs `workers` concurrent loops. Each awaits `next` before a put, and stops if that is false. */
 async function runLoad(
   session: CtlSession,
   callers: readonly CallEngine[],
@@ -349,7 +346,7 @@ async function runLoad(
   return recorder.finish((nowMs() - startMs) / 1000);
 }
 
-/** Deletes the keys of the load. The flags can also compact and defragment the store. */
+/** Deletes the generated keys, then optionally compacts and defragments. */
 async function cleanUp(
   session: CtlSession,
   caller: CallEngine,

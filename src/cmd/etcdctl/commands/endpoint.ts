@@ -1,4 +1,4 @@
-// Commands that query each endpoint separately, or with `--cluster` each member.
+// `etcdctl endpoint`, which queries each endpoint separately, or each member with `--cluster`.
 
 import { formatDuration } from "../../../base/duration-text.ts";
 import { goJson } from "../../../base/go-strings.ts";

@@ -18,7 +18,7 @@ import {
 } from "../../../wire/generated/messages/rpc-kv.ts";
 import { encodeRangeStreamResponse } from "../../../wire/generated/messages/rpc-txn.ts";
 
-// Larger than a double can represent: ids must be printed exactly.
+// Too large for a double, to check that IDs are printed exactly.
 const header = {
   clusterId: 17_237_436_991_929_493_444n,
   memberId: 9_372_538_179_322_589_801n,

@@ -7,7 +7,7 @@ import {
   encodeRangeResponse,
 } from "../../../wire/generated/messages/rpc-kv.ts";
 
-/** Answers ranges of these keys, like a server. */
+/** Fakes a server that stores these keys. */
 function store(keys: readonly string[]): Responder {
   const sorted = [...keys].sort();
   return ({ message }) => {

@@ -92,7 +92,7 @@ interface GetFlags {
   request(args: readonly string[]): RangeRequestInit;
 }
 
-/** Defines the flags of `get`, which are also valid for requests in a transaction. */
+/** Defines the flags of `get`, which `txn` also accepts. */
 export function getFlags(flags: FlagSet): GetFlags {
   const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
   const order = flags.string("order", "", "order of the keys: ASCEND or DESCEND");
@@ -198,10 +198,7 @@ export const getCommand: Body<CtlSession> = {
   },
 };
 
-/**
- * Defines the flags of `put`. The returned function builds a request from the arguments. @throws
- * Exit
- */
+/** Defines the flags of `put`. The returned function builds the request, or throws Exit. */
 export function putRequest(
   flags: FlagSet,
 ): (readValue: () => Promise<Uint8Array>, args: readonly string[]) => Promise<PutRequestInit> {
@@ -286,13 +283,10 @@ $ cat file | put <key>`,
   },
 };
 
-/** How long to wait before a range of keys is deleted, so that the user can still abort. */
+/** The delay before a range delete, during which the user can still abort. */
 const ABORT_WINDOW_MS = 2000;
 
-/**
- * Defines the flags of `del`. The returned function builds a request from the arguments. @throws
- * Exit
- */
+/** Defines the flags of `del`. The returned function builds the request, or throws Exit. */
 export function deleteRequest(
   flags: FlagSet,
 ): (world: CtlWorld, args: readonly string[]) => Promise<DeleteRangeRequestInit> {
@@ -365,7 +359,7 @@ export const compactionCommand: Body<CtlSession> = {
       if (args.length !== 1) throw badArguments("compaction command needs 1 argument");
       const revision = parseRevision(args[0]!);
       const kv = new Kv(await session.caller());
-      // No timeout with --physical: removing the revisions from disk may take long.
+      // No timeout with --physical, because removing the revisions from disk can take a long time.
       const options = physical.value ? {} : session.callOptions;
       await kv.compact({ revision, physical: physical.value }, options);
       session.print(`compacted revision ${revision}\n`);
@@ -373,17 +367,17 @@ export const compactionCommand: Body<CtlSession> = {
   },
 };
 
-// `etcdctl ls /registry/` lists one level of keys, like a directory. The server knows no
-// directories, so this reads the keys behind the prefix page by page. When a page ends inside a
-// directory, the next begins behind it: a directory costs one page, however many keys it has.
+// `etcdctl ls` lists one level of keys, like a directory. The keyspace is flat, so this is a skip
+// scan: when a page ends inside a directory, the next page starts after that directory. A directory
+// therefore costs at most one page, regardless of how many keys it contains.
 
 const SLASH = 0x2f;
 const ZERO = Uint8Array.of(0);
-/** Keys in a page while directories are large: one key would do, the others are wasted. */
+/** The page size while skipping large directories, where all keys but the first are wasted. */
 const PAGE_KEYS_MIN = 16;
-/** Keys in a page when there is nothing to skip. */
+/** The page size doubles up to this limit while there is little to skip. */
 const PAGE_KEYS_MAX = 4096;
-/** Reading this many keys takes the server longer than another request. */
+/** A skip pays off above this many keys, which take longer to read than an extra request. */
 const SKIPPED_KEYS = 256;
 
 type Read = (range: {
@@ -392,13 +386,15 @@ type Read = (range: {
   readonly limit: number;
 }) => Promise<RangeResponse>;
 
-/** Returns the keys one level below `prefix`, and its directories as keys that end with a slash. */
+/**
+ * Returns the direct children of `prefix`. Directories are returned as keys that end in a slash.
+ */
 async function list(read: Read, prefix: string): Promise<RangeResponse> {
   const found = newRangeResponse();
   const range = keyRange([prefix], { prefix: true, fromKey: false });
   let { key } = range;
   let limit = PAGE_KEYS_MIN;
-  /** Keys behind the last page, skipped ones included. */
+  /** The number of keys after the last page, including any that will be skipped. */
   let left = 0;
   for (;;) {
     const page = await read({ key, rangeEnd: range.rangeEnd, limit });
@@ -425,7 +421,7 @@ async function list(read: Read, prefix: string): Promise<RangeResponse> {
 
 /** Returns the key up to the next slash, or undefined if there is none. */
 function directoryOf(key: Uint8Array, prefixLength: number): Uint8Array | undefined {
-  // At the top level, the slash that most keys begin with is part of the first name.
+  // At the top level, a leading slash is part of the first name.
   const from = prefixLength === 0 && key[0] === SLASH ? 1 : prefixLength;
   const slash = key.indexOf(SLASH, from);
   return slash < 0 ? undefined : key.subarray(0, slash + 1);
@@ -452,7 +448,7 @@ with a slash. It is quick however many keys there are.`,
       const read: Read = (range) => kv.range({ ...range, ...common }, session.callOptions);
       const isPrefix = name === "" || name.endsWith("/");
       const listed = await list(read, isPrefix ? name : `${name}/`);
-      // Like a file, a key without others below it lists itself.
+      // Like `ls` on a file, a key without children lists itself.
       const isKey = !isPrefix && listed.count === 0;
       const found = isKey
         ? await read({ key: bytesOf(name), rangeEnd: undefined, limit: 0 })

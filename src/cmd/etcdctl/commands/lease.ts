@@ -1,4 +1,4 @@
-// Grants, revokes, renews and lists leases.
+// `etcdctl lease`.
 
 import { goJson } from "../../../base/go-strings.ts";
 import type { Body } from "../../../cli/command.ts";
@@ -52,10 +52,7 @@ function headerEntries(header: ResponseHeader | undefined): (readonly [string, b
   return entries.filter(([, value]) => value !== 0 && value !== 0n);
 }
 
-/**
- * Returns the header's fields without nesting, because leases are printed like the structs of Go's
- * client.
- */
+/** Formats the header as top-level JSON members, because Go's lease responses embed the header. */
 function headerMembers(header: ResponseHeader | undefined): string {
   return headerEntries(header)
     .map(([name, value]) => `"${name}":${value},`)
@@ -70,7 +67,7 @@ function headerText(header: ResponseHeader | undefined): string {
     .join("  ");
 }
 
-/** As protobuf, etcdctl prints only the header of these responses. */
+/** With `-w protobuf`, etcdctl prints only the header of these responses. */
 function headerProtobuf(header: ResponseHeader | undefined): Required<Pick<View, "protobuf">> {
   return { protobuf: () => (header === undefined ? [] : [encodeResponseHeader(header)]) };
 }
@@ -210,8 +207,8 @@ export const leaseList: Body<CtlSession> = {
 };
 
 /**
- * Returns the error for revoke with protobuf output. etcdctl cannot encode this response and prints
- * a memory dump with a random address; we always print the first address of Go's heap.
+ * Reproduces etcdctl's error for `lease revoke -w protobuf`, which it cannot encode. Its message
+ * includes a pointer, for which we print the base address of Go's heap.
  */
 function noProtobuf({ header }: LeaseRevokeResponse): Exit {
   const picture = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;

@@ -50,7 +50,7 @@ The program finds the lock in ETCD_LOCK_KEY and ETCD_LOCK_REV; its exit code is 
   },
 };
 
-/** Prints each new leader and each of its proposals until a signal arrives. */
+/** Prints every change of the leader or its proposal until interrupted. */
 async function observe(session: CtlSession, name: string): Promise<void> {
   const controller = new AbortController();
   const { signal } = controller;
@@ -89,7 +89,7 @@ export const electCommand: Body<CtlSession> = {
   },
 };
 
-// Shared code of `lock` and `elect`: both wait in a queue and leave it on a signal.
+// Shared by `lock` and `elect`, which both queue for ownership of a name and resign on a signal.
 
 interface OwnTurn {
   readonly candidate: Candidate;
@@ -107,10 +107,7 @@ function sessionTtl(session: CtlSession, seconds: bigint): number {
   return SESSION_TTL_SECONDS;
 }
 
-/**
- * Returns a client. No cleanup is needed yet if a signal arrives. @throws Exit when a signal comes
- * first
- */
+/** Connects to the cluster. @throws Exit if interrupted first, when there is nothing to clean up */
 async function connect(session: CtlSession, interrupted: Promise<void>): Promise<CallEngine> {
   const canceled = interrupted.then(() => {
     throw new Exit(ExitCode.Error, CONTEXT_CANCELED.message);
@@ -118,7 +115,7 @@ async function connect(session: CtlSession, interrupted: Promise<void>): Promise
   return Promise.race([session.caller(), canceled]);
 }
 
-/** Connects and waits in the queue. @throws Exit when a signal comes first */
+/** Connects and blocks until we own the lock or win the election. @throws Exit if interrupted */
 async function takeTurn(
   session: CtlSession,
   options: { name: string; value: Uint8Array; ttlSeconds: number },
@@ -141,10 +138,7 @@ async function takeTurn(
   }
 }
 
-/**
- * Prints the key that holds the turn and keeps it until a signal arrives. @throws Exit when it is
- * lost
- */
+/** Prints the owner's key and holds it until interrupted. @throws Exit if the session expires */
 async function holdTurn(session: CtlSession, turn: OwnTurn): Promise<void> {
   const { caller } = turn.lease;
   session.show(

@@ -1,4 +1,4 @@
-// Lists and disarms alarms.
+// `etcdctl alarm`, `defrag`, `move-leader` and `downgrade`.
 
 import { formatDuration } from "../../../base/duration-text.ts";
 import { pushAll } from "../../../base/lists.ts";
@@ -123,10 +123,7 @@ function target(args: readonly string[]): bigint {
   }
 }
 
-/**
- * Returns the leader if one of the endpoints is the leader. Only the leader can transfer
- * leadership.
- */
+/** Returns the endpoint that is the leader, if any. Only the leader can transfer leadership. */
 async function findLeader(
   session: CtlSession,
   endpoints: readonly string[],
@@ -159,7 +156,7 @@ export const moveLeaderCommand: Body<CtlSession> = {
   },
 };
 
-// The three downgrade commands send one request with three actions.
+// The downgrade subcommands differ only in the action that they request.
 
 /** @throws Exit */
 function targetVersion(args: readonly string[]): string {

@@ -1,9 +1,9 @@
-// Copies a range of keys to another cluster and keeps the copy up to date.
+// `etcdctl make-mirror` replicates a key range to another cluster in two phases:
 //
-//   range at revision R, page by page ─► puts            the existing keys
-//   watch from R + 1 ─► one transaction per revision ─► puts and deletions      later changes
+//   initial sync   paginated range at revision R ─► one put per key
+//   updates        watch from R + 1              ─► one transaction per revision
 //
-// A transaction that exceeds the limit of the destination is split, and is then no longer atomic.
+// A revision with more than --max-txn-ops changes is split, so it is not applied atomically.
 
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { Body } from "../../../cli/command.ts";
@@ -83,10 +83,7 @@ async function destinationOptions(
   };
 }
 
-/**
- * Reports whether the mirror starts at a later revision. Nothing precedes revision 1, so with it
- * everything is copied.
- */
+/** Reports whether --rev skips the initial sync. As nothing precedes revision 1, that does not. */
 function startsLater(flags: MirrorFlags): boolean {
   return flags.rev.value > 1n;
 }
@@ -141,7 +138,7 @@ class Mirror {
     }
   }
 
-  /** Copies all changes from `startRevision` on. @throws Exit when the watch ends */
+  /** Replicates all changes starting at `startRevision`. @throws Exit when the watch ends */
   async follow(startRevision: number): Promise<never> {
     const watcher = new Watcher(this.#source, { ...this.#range, startRevision });
     for (let next = await watcher.next(); next !== undefined; next = await watcher.next()) {
@@ -177,7 +174,7 @@ class Mirror {
   }
 }
 
-/** Prints how much was copied until the mirror ends. */
+/** Periodically prints the number of keys copied, until the mirror stops. */
 async function report(session: CtlSession, mirror: Mirror): Promise<void> {
   for (;;) {
     await session.world.sleep(REPORT_MS);

@@ -1,4 +1,4 @@
-// Lists, adds, updates, promotes and removes members.
+// `etcdctl member`.
 
 import type { Body } from "../../../cli/command.ts";
 import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
@@ -33,7 +33,7 @@ import {
 } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 
-/** Parses the only argument, a member id. @throws Exit */
+/** Parses a hexadecimal member ID, which must be the only argument. @throws Exit */
 function memberIdArgument(args: readonly string[]): bigint {
   if (args.length !== 1) throw badArguments("member ID is not provided");
   try {
@@ -60,7 +60,7 @@ function urlProblem(text: string): string | undefined {
   return match[2] === "" ? undefined : `URL must not contain a path: ${text}`;
 }
 
-/** Parses a list of peer URLs. @throws Exit for the first one on which a member could not listen */
+/** Parses a comma-separated list of peer URLs. @throws Exit if any is invalid */
 function peerUrls(list: string): string[] {
   const urls = list.split(",");
   for (const url of urls) {
@@ -72,10 +72,7 @@ function peerUrls(list: string): string[] {
 
 const idFields: HexFields = new Set(["cluster_id", "member_id", "ID"]);
 
-/**
- * Shows a list of members. `text` is the simple format. With `--hex`, ids in JSON are hexadecimal
- * strings.
- */
+/** `text` is the output in the simple format. With `--hex`, IDs in JSON are hexadecimal strings. */
 function membersView<M>(
   message: M,
   descriptor: MessageDescriptor,

@@ -1,5 +1,5 @@
-// Commands on files that moved from etcdctl to etcdutl. Manuals and scripts still use the old
-// names.
+// Deprecated aliases for the offline commands that moved from etcdctl to etcdutl. Many guides and
+// scripts still use the old names.
 
 import type { Body } from "../../../cli/command.ts";
 import { NodeClock } from "../../../io/node-clock.ts";
@@ -21,7 +21,7 @@ export async function runAsEtcdutl(
   if (code !== 0) throw new Exit(code);
 }
 
-/** Wraps a command of etcdutl with all its flags. `Other` is etcdutl's session type. */
+/** Exposes an etcdutl command and its flags through etcdctl. `Other` is etcdutl's session type. */
 export function olderSpelling<Other>(
   command: readonly string[],
   body: Body<Other>,

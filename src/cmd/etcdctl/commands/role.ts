@@ -1,4 +1,4 @@
-// Manages roles and their permissions.
+// `etcdctl role`.
 
 import { bytesOf } from "../../../cli/byte-text.ts";
 import type { Body } from "../../../cli/command.ts";
@@ -175,7 +175,7 @@ export const roleRevokePermission: Body<CtlSession> = {
         ),
         simple: () => [
           `Permission of ${what} `,
-          // The key as it was given: the range of an empty one begins with a zero byte.
+          // Print the key as typed, because an empty key was replaced by a zero byte.
           ...rangePieces({ ...keys, key: bytesOf(args[1]!) }),
           ` is revoked from role ${role}\n`,
         ],

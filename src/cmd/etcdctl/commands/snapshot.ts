@@ -1,6 +1,6 @@
-// `snapshot save` streams the database of one member into `<file>.part` and renames it to `<file>`
-// when it is complete and synced. A backup file that exists is therefore complete. Standard output
-// ("-"), a pipe or a device gets the bytes as they come.
+// `etcdctl snapshot save` streams a member's database to `<file>.part`, then verifies, fsyncs and
+// renames it. A backup file that exists under its final name is therefore complete. Standard output
+// ("-"), pipes and devices are written to directly.
 
 import { createHash } from "node:crypto";
 import {
@@ -29,16 +29,16 @@ import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { ProgressLine } from "../../common/progress-line.ts";
 import { type CtlSession, logLine } from "../session/ctl-session.ts";
 
-/** The stream ends with a SHA-256 hash of the database, which is not part of it. */
+/** The stream ends with the SHA-256 hash of the preceding bytes. */
 const HASH_BYTES = 32;
 
 /**
- * A temporary file that nobody has written to for this long was left by a save that was killed. A
- * younger one may belong to another save, so it stays, and this save takes another name.
+ * A temporary file that has not been modified for this long is assumed to be left over from a
+ * killed save. A newer one may belong to a concurrent save, so we leave it and pick another name.
  */
 const ABANDONED_MS = 3_600_000;
 
-/** As the name of a file, it means standard output. */
+/** The file name that means standard output. */
 const STDOUT = "-";
 
 /** How long to wait before writing to a full pipe again. */
@@ -59,10 +59,7 @@ function info(session: CtlSession, message: string, fields: Record<string, strin
   session.console.err(logLine("info", "", "etcdctl/snapshot-save.ts", message, fields));
 }
 
-/**
- * Where the snapshot goes. A temporary file gets the name `path` in the end; the others are written
- * directly.
- */
+/** The output. `part` is the temporary file, or undefined if `path` is written directly. */
 interface Target {
   readonly path: string;
   readonly part: string | undefined;
@@ -109,13 +106,13 @@ async function receive(
   return { sizeBytes, version, isFile: part !== undefined };
 }
 
-/** Writes on the thread pool: a pipe may be full for long, and the connection needs its pings. */
+/** Writes on the thread pool, because blocking on a full pipe would stall the keepalive pings. */
 async function writeWhole(path: string, descriptor: number, bytes: Uint8Array): Promise<void> {
   for (let at = 0; at < bytes.length; ) {
     at += await new Promise<number>((resolve, reject) => {
       write(descriptor, bytes, at, (error, count) => {
         if (error === null) resolve(count);
-        // The pipe is full, and its creator does not want to wait.
+        // The pipe is full and in non-blocking mode.
         else if (error.code === "EAGAIN") setTimeout(resolve, FULL_PIPE_MS, 0);
         else reject(new Error(fileErrorText("write", path, error)));
       });
@@ -123,7 +120,7 @@ async function writeWhole(path: string, descriptor: number, bytes: Uint8Array): 
   }
 }
 
-/** Opens the target. A named pipe opens when somebody reads it. */
+/** Opens the output. For a named pipe, this waits until it has a reader. */
 async function openTarget(session: CtlSession, path: string): Promise<Target> {
   if (path === STDOUT) {
     if (session.console.isOutputTerminal) {
@@ -172,9 +169,7 @@ function removeQuietly(path: string): void {
   }
 }
 
-/**
- * Describes the error: a timeout or lost connection in words, an error of the server with its code.
- */
+/** Formats context errors as plain text, and server errors with their status code. */
 function receiveErrorText(error: unknown): string {
   if (!(error instanceof RpcError)) return errorText(error);
   return error.message.startsWith("context ") ? error.message : statusText(error);
@@ -254,21 +249,21 @@ export const snapshotSave: Body<CtlSession> = {
       );
     }
     const { version, isFile } = await save(session, endpoints[0]!, path);
-    // Standard output may have the snapshot itself, also by the name /dev/stdout.
+    // Print nothing, because the snapshot itself may be on standard output, even as /dev/stdout.
     if (!isFile) return;
     session.print(`Snapshot saved at ${path}\n`);
     if (version !== "") session.print(`Server version ${version}\n`);
   },
 };
 
-/** `etcdctl snapshot restore`, the older name of `etcdutl snapshot restore`. */
+/** The deprecated alias for `etcdutl snapshot restore`. */
 export async function snapshotRestore(): Promise<Body<CtlSession>> {
   const { restoreCommand: body } = await import("../../etcdutl/snapshot.ts");
   const { olderSpelling } = await import("./older-spelling.ts");
   return olderSpelling(["snapshot", "restore"], body);
 }
 
-/** `etcdctl snapshot status`, the older name of `etcdutl snapshot status`. */
+/** The deprecated alias for `etcdutl snapshot status`. */
 export async function snapshotStatus(): Promise<Body<CtlSession>> {
   const { statusCommand: body } = await import("../../etcdutl/snapshot.ts");
   const { olderSpelling } = await import("./older-spelling.ts");

@@ -117,13 +117,13 @@ A condition compares the value, version, create or mod revision of a key by =, !
       if (args.length > 0) throw badArguments("txn command does not accept argument");
       const request = await readTxn(session.world, interactive.value);
       const kv = new Kv(await session.caller());
-      // No timeout: the user may have typed the input at length.
+      // No timeout, because the user may have spent a long time typing the input.
       session.show(txnView(await kv.txn(request)));
     };
   },
 };
 
-// Parses the input of `etcdctl txn`: three blocks of lines, each ended by an empty line.
+// The input of `etcdctl txn` is three blocks of lines, each terminated by an empty line.
 //
 //   value("key1") = "11"        compares:  target("key") operator "value"
 //   mod("key1") > "0"
@@ -138,7 +138,7 @@ function invalid(text: string): Exit {
   return new Exit(ExitCode.InvalidInput, text);
 }
 
-/** Some invalid compares pass etcdctl's checks and make it panic. We exit the same way. */
+/** Some invalid comparisons pass etcdctl's validation and make it panic. We mimic that exit. */
 function panic(world: CtlWorld, text: string): Exit {
   world.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);
   return new Exit(2);
@@ -309,7 +309,7 @@ async function usageOf(name: string, operation: Operation): Promise<string> {
         }),
     },
   ] as const;
-  // The usage of a root command has no list of flags, so the command is placed below one.
+  // A root command's usage omits its flags, so give the command a parent.
   const below = [{ name: "txn", short: "" }, path[0]] as const;
   return usageText(below, await prepare(below));
 }

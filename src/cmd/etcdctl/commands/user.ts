@@ -1,4 +1,4 @@
-// Manages users, their passwords and their roles.
+// `etcdctl user`.
 
 import type { Body } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";

@@ -32,7 +32,7 @@ import {
 import type { CtlSession } from "../session/ctl-session.ts";
 import { splitWords } from "./txn.ts";
 
-/** Runs the program for each event, which is passed in environment variables. @throws Exit */
+/** Runs the user's command once per event, passing the event in the environment. @throws Exit */
 async function runFor(
   session: CtlSession,
   response: WatchResponse,
@@ -58,7 +58,7 @@ function cancelText(response: WatchResponse): string {
   return response.cancelReason === "" ? Errors.FutureRev.message : response.cancelReason;
 }
 
-/** Prints events until the server ends the watch. @throws Exit */
+/** Prints events until the server cancels the watch. @throws Exit */
 async function follow(
   session: CtlSession,
   watcher: Watcher,
@@ -82,8 +82,8 @@ interface Line {
 }
 
 /**
- * Parses a line of `watch -i`. Prints the error and returns undefined if it is invalid. @throws
- * Exit
+ * Parses a line of `watch -i`. For an invalid line, prints the error and returns undefined.
+ * @throws Exit for an invalid flag
  */
 function parseLine(session: CtlSession, line: string): Line | undefined {
   const { environment } = session.world;
@@ -168,7 +168,7 @@ const WATCH_RANGE_END = "ETCDCTL_WATCH_RANGE_END";
 
 interface WatchArguments {
   readonly create: WatchCreate;
-  /** The program to run for each event. Empty for none. */
+  /** The command to run for each event. Empty if there is none. */
   readonly program: readonly string[];
 }
 
@@ -228,7 +228,7 @@ function watchArguments(
   };
 }
 
-// Formats the responses of a watch.
+// Output formats.
 
 /** Returns "PUT" or "DELETE". */
 function eventType(event: Event): string {
@@ -279,7 +279,7 @@ function watchView(response: WatchResponse): View {
   };
 }
 
-// Runs a program that the user named. Errors have the texts of Go's os/exec.
+// Running the user's command. Error messages match Go's os/exec.
 
 interface ProgramResult {
   /** The exit code, or 1 if the program could not be started. */
@@ -294,8 +294,8 @@ const startErrors: Readonly<Record<string, string>> = {
 };
 
 /**
- * Resolves when the program has exited. Its standard input is empty; it shares our standard output
- * and error. This process keeps running meanwhile, so that the lease of a lock is renewed.
+ * Runs a command and resolves when it exits. It gets an empty standard input and inherits our
+ * output streams. The event loop keeps running meanwhile, so a lock's lease is still renewed.
  */
 export function runProgram(
   words: readonly string[],

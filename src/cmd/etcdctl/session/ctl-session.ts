@@ -1,6 +1,7 @@
-// What a command works with: the console, the global flags and, on request, a client. The
-// environment and the client flags are only checked when a command requests a client, so that
-// `version` or a wrong number of arguments never fail because of a missing certificate.
+// The context of one etcdctl command: its console, global flags and clients.
+//
+// Environment variables and connection flags are validated lazily, when the command first needs a
+// client. That way a missing certificate cannot break `version` or mask a usage error.
 
 import { FileError } from "../../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../../base/log.ts";
@@ -23,7 +24,7 @@ import type { CtlGlobals } from "./globals.ts";
 /** Prefix of the environment variables for flags. */
 const ENVIRONMENT_PREFIX = "ETCDCTL";
 
-/** Name of the client in its log lines. Clients for a single endpoint have another name. */
+/** The logger name of the main client. Per-endpoint clients may pass another name. */
 const CLIENT_NAME = "etcd-client";
 
 export interface CtlWorld {
@@ -33,12 +34,11 @@ export interface CtlWorld {
   readonly open: (options: ClientOptions) => Promise<CallEngine>;
   readonly sleep: (ms: number) => Promise<void>;
   /**
-   * Resolves when the user (SIGINT) or the system (SIGTERM) wants the program to end. A command
-   * that handles this must call it before it awaits anything else; other commands are killed by the
-   * signal.
+   * Resolves on SIGINT or SIGTERM. A command that wants to clean up must call this before its first
+   * `await`. Otherwise the signal kills the process.
    */
   readonly interrupted: () => Promise<void>;
-  /** Called when the command has begun to run. */
+  /** Called once the command has reached its first `await`. */
   readonly begun: () => void;
   readonly nowMs: () => number;
 }
@@ -70,12 +70,12 @@ export class CtlSession {
     return this.world.console;
   }
 
-  /** Options for calls that should be short. */
+  /** Call options that apply --command-timeout to the whole call. */
   get callOptions(): CallOptions {
     return { timeoutMs: this.globals.commandTimeoutNs.value / 1e6 };
   }
 
-  /** Options for calls without a time limit. Only connecting has a timeout. */
+  /** Call options for long-running calls, where --command-timeout applies only to connecting. */
   get patientOptions(): CallOptions {
     return { connectTimeoutMs: this.callOptions.timeoutMs };
   }
@@ -91,7 +91,7 @@ export class CtlSession {
     return this.openCaller(config, CLIENT_NAME);
   }
 
-  /** Returns a client for one endpoint; `own` replaces options of the flags. @throws Exit */
+  /** Returns a client for one endpoint. `overrides` take precedence over the flags. @throws Exit */
   async callerOf(endpoint: string, own: Partial<ClientOptions> = {}): Promise<CallEngine> {
     const config = await this.config();
     return this.openCaller({ ...config, ...own, endpoints: [endpoint] }, CLIENT_NAME);
@@ -109,7 +109,7 @@ export class CtlSession {
     try {
       const logFailure = failureLogger(log, config.endpoints);
       const onFailure = (failure: Failure): void => {
-        // Go etcd does not have our services. That is no trouble, and the commands tell about it.
+        // etcd servers lack the admin API. That is expected, and the commands report it themselves.
         const isOurs = failure.method.startsWith("/quoratepb.");
         if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
@@ -124,8 +124,8 @@ export class CtlSession {
   }
 
   /**
-   * Ends the session before the process ends. That closes the connections as well, and faster, so
-   * they are only closed here if the log of `--debug` shows it.
+   * Called before the process exits. Exiting closes the connections faster than we can, so they are
+   * closed explicitly only with `--debug`, whose log shows the shutdown.
    */
   end(): void {
     if (!this.globals.debug.value) return;
@@ -188,7 +188,7 @@ export class CtlSession {
   }
 }
 
-// Builds the client's options from the global flags: endpoints, TLS files, user and password.
+// Client options, derived from the global flags.
 
 const NS_PER_MS = 1e6;
 
@@ -218,8 +218,9 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
 }
 
 /**
- * Returns the name that server certificates must have instead of the endpoint's host. Whoever can
- * forge SRV records chooses the hosts, so secure discovery verifies the domain, as in etcd.
+ * Returns the name to verify in server certificates, or undefined to verify the endpoint's host.
+ * Secure discovery verifies the domain, as in etcd, because an attacker who can forge SRV records
+ * controls the host names.
  */
 export function serverNameOf({ discoverySrv, insecureDiscovery }: CtlGlobals): string | undefined {
   return discoverySrv.value === "" || insecureDiscovery.value ? undefined : discoverySrv.value;
@@ -264,7 +265,7 @@ interface TlsFlags {
   readonly serverName: string | undefined;
 }
 
-/** Returns undefined for plain connections, unless an endpoint says https. @throws Exit */
+/** Returns undefined if no flag enables TLS. An https:// endpoint still uses it. @throws Exit */
 export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined> {
   const cert = fileFlag(flags.cert);
   const key = fileFlag(flags.key);
@@ -319,8 +320,7 @@ export async function userAndPassword(
   return { username: user, password: await askPassword(console, prompt) };
 }
 
-// Writes log lines to standard error in the format of zap's production encoder, as etcd's client
-// does.
+// Logging to standard error in the format of zap's production encoder, as etcd's client does.
 
 function valueText(value: unknown): string {
   if (typeof value === "bigint") return String(value);
@@ -332,7 +332,7 @@ function timestamp(wallMs: number): string {
   return new Date(wallMs).toISOString().replace("Z", "000Z");
 }
 
-/** Formats a log line. `caller` is the part of this program that logs. */
+/** Formats a JSON log line. `caller` identifies the source module. */
 export function logLine(
   level: Level,
   name: string,
@@ -367,6 +367,3 @@ function stderrLogger(
     named: (name) => stderrLogger(err, { ...options, name }),
   };
 }
-
-// Finds endpoints through DNS: SRV records `_etcd-client-ssl._tcp.<domain>` (https) and
-// `_etcd-client._tcp.<domain>` (http). One of the two is enough.

@@ -1,5 +1,4 @@
-// Flags that every etcdctl command accepts. `etcdctl options` lists them; the help of a command
-// does not.
+// The global etcdctl flags. They are listed by `etcdctl options` but hidden from per-command help.
 
 import { type Flag, FlagSet } from "../../../cli/flag-set.ts";
 

@@ -1,16 +1,13 @@
-// Handles SIGINT and SIGTERM for the command line programs. The handlers are installed before
-// anything else (first those of bin/load.cjs, then these), so that an early signal does not
-// kill a command that needs to clean up, such as `lock`.
+// SIGINT and SIGTERM handling for etcdctl and etcdutl.
 //
-//   start ── a signal is held ──► the command begins ──► it called `wait`: `wait` resolves
-//                                                        it did not: the signal ends the program
+// Commands such as `lock` must clean up before they exit, but we do not know which command will run
+// until it is loaded. The handlers are therefore installed first, replacing those from
+// bin/load.cjs, and an early signal is deferred until the command has started. If the command has
+// called `wait` by then, the promise resolves. Otherwise the signal kills the process.
 
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
-/**
- * Exit code when the signal cannot kill us because we are process 1 of a container. Same as Go
- * programs.
- */
+/** The exit code if we are PID 1, which cannot kill itself with a signal. Matches Go's runtime. */
 const UNKILLABLE_EXIT = 2;
 
 export class Interrupts {
@@ -22,12 +19,12 @@ export class Interrupts {
   constructor() {
     this.#first = new Promise((resolve) => {
       for (const signal of SIGNALS) {
-        // Add before removing: without a handler for a moment, the signal would end the process.
+        // Add ours before removing the old handlers, so that the default action never applies.
         const early = process.listeners(signal);
         process.on(signal, () => {
           const isSecond = this.#received !== undefined;
           this.#received = signal;
-          // A user who repeats the signal does not want to wait for the cleanup.
+          // A second signal skips the cleanup.
           if (isSecond || (this.#hasBegun && !this.#isAwaited)) endBy(signal);
           else resolve();
         });
@@ -42,16 +39,14 @@ export class Interrupts {
     return this.#first;
   };
 
-  /**
-   * Called when the command has begun. If it has not called `wait` by now, signals end the program.
-   */
+  /** Marks the command as started. Unless it has called `wait`, signals now kill the process. */
   readonly begin = (): void => {
     this.#hasBegun = true;
     if (this.#received !== undefined && !this.#isAwaited) endBy(this.#received);
   };
 }
 
-/** Ends this process with the signal itself, so that the parent process sees why it ended. */
+/** Re-raises the signal with its default action, so that the parent sees the real cause. */
 function endBy(signal: NodeJS.Signals): void {
   process.removeAllListeners(signal);
   if (process.pid === 1) process.exit(UNKILLABLE_EXIT);

@@ -1,5 +1,5 @@
-// Prompts for a password on standard output and reads a line. `stty` turns off the terminal's echo,
-// as in other programs without a terminal library. On a pipe stty fails, which is harmless.
+// Password prompts. Terminal echo is disabled by running `stty`, which fails harmlessly when
+// standard input is a pipe.
 
 import { spawnSync } from "node:child_process";
 import type { Console } from "../../common/console.ts";
@@ -15,7 +15,7 @@ function restoreAndEnd(): void {
   process.exit(1);
 }
 
-/** Returns the typed text without spaces around it, as etcdctl does. */
+/** Prompts for a password and trims surrounding whitespace, as etcdctl does. */
 export async function askPassword(console: Console, prompt: string): Promise<string> {
   console.out(prompt);
   echo(false);
@@ -29,9 +29,10 @@ export async function askPassword(console: Console, prompt: string): Promise<str
   }
 }
 
-// Reads a new password: typed twice, or one line of standard input.
-
-/** Returns the password. @throws Exit when it is empty or the two inputs differ */
+/**
+ * Reads a new password: twice if interactive, otherwise as one line of standard input.
+ * @throws Exit if an interactive password is empty or the two entries differ
+ */
 export async function newPassword(
   session: CtlSession,
   name: string,

@@ -1,5 +1,4 @@
-// Tests of the maintenance commands: their output, their requests, and servers that are not
-// Quorate.
+// Tests of the admin commands: their requests, their output, and failover past etcd servers.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -26,10 +26,7 @@ const DU_HEADS = [
   "largest",
   "prefix",
 ];
-/**
- * Counts only levels where the tree branches. A prefix whose only content is another prefix is no
- * level.
- */
+/** The default depth. It counts only levels at which the tree branches. */
 const LEVELS_DEFAULT = 2n;
 
 function held(row: PrefixUsage): number {
@@ -60,9 +57,8 @@ function sortTree(rows: readonly PrefixUsage[]): PrefixUsage[] {
 }
 
 /**
- * Returns the first `levels` levels of a sorted tree below its root. Prefixes that contain nothing
- * but one other prefix are left out: `/` and `/registry/` say nothing that `/registry/pods/` does
- * not.
+ * Returns the first `levels` levels of a sorted tree, with path compression: a prefix whose only
+ * content is one other prefix is omitted, because both rows would show the same totals.
  */
 export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUsage[] {
   const folded: PrefixUsage[] = [];
@@ -93,7 +89,7 @@ function duCells(row: PrefixUsage): string[] {
     String(row.keys + row.historyRecords),
     String(row.tombstones),
     humanSize(row.largestBytes),
-    // The tree is drawn by indentation. Cells are trimmed, so the indentation needs a visible mark.
+    // Table cells are trimmed, so the indentation needs a visible character.
     `${"· ".repeat(row.depth)}${name}${row.truncated ? " …" : ""}`,
   ];
 }

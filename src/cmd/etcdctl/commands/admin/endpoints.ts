@@ -1,8 +1,8 @@
-// Connections to individual endpoints, for the commands whose answer depends on the member.
+// Per-endpoint connections, for commands whose response depends on the member.
 //
-// The regular client balances over all endpoints and retries until its deadline, which hides who
-// answered and reports every connection error as "context deadline exceeded". These commands need
-// the opposite: one member per connection, and the real error as soon as it occurs.
+// The regular client balances over all endpoints and retries until its deadline, which hides which
+// member responded and reports every connection error as "context deadline exceeded". These
+// commands need the opposite: one member per connection, and the real error as soon as it occurs.
 
 import { Admin } from "../../../../client/rpc/admin.ts";
 import type { ClientOptions } from "../../../../client/rpc/dial.ts";
@@ -24,7 +24,7 @@ export class EndpointClient {
   #failure: ConnectionError | undefined;
   readonly #pending = new Set<(error: ConnectionError) => void>();
 
-  /** Connects on the first call. `options` override those from the command line. */
+  /** Connects on the first call. `options` override the command-line flags. */
   constructor(session: CtlSession, endpoint: string, options: Partial<ClientOptions> = {}) {
     this.endpoint = endpoint;
     const onState: ClientOptions["onState"] = (_, state, reason) => {
@@ -64,7 +64,7 @@ export async function endpointClients(session: CtlSession): Promise<EndpointClie
   return endpoints.map((endpoint) => new EndpointClient(session, endpoint));
 }
 
-/** How long an endpoint may stay silent before the next one is tried as well. */
+/** Hedged requests: the next endpoint is tried as well if there is no response within this time. */
 const HEDGE_AFTER_MS = 1000;
 
 type Request<Response> = (admin: Admin) => Promise<Response>;
@@ -154,7 +154,7 @@ export function failureText(error: unknown): string {
 }
 
 /**
- * Returns the error to exit with. A rejection by a running member says more than a dead endpoint.
+ * Returns the error to exit with, preferring a running member's rejection to a connection error.
  */
 function allFailed(errors: ReadonlyMap<EndpointClient, unknown>): unknown {
   const unavailable = [Code.Unimplemented, Code.Unavailable, Code.DeadlineExceeded, undefined];

@@ -12,10 +12,7 @@ import { Code, RpcError } from "../../../../wire/status.ts";
 
 const header = { clusterId: 1n, memberId: 1n, revision: 5, raftTerm: 2 };
 
-/**
- * Fakes two members. With `isOtherGo` the second one is Go's etcd, which does not have this
- * service.
- */
+/** Fakes two members. With `isOtherEtcd`, the second runs etcd and so lacks the admin API. */
 function cluster(isOtherGo = false): FakeSetup {
   let asked = 0;
   const responses: Record<string, () => Uint8Array> = {

@@ -1,5 +1,5 @@
-// Sets quotas of prefixes. A quota is stored as a key, so setting one is a put. The command
-// validates it before the put, and afterwards warns of members that do not enforce quotas.
+// `etcdctl quota set|list|remove`. A quota is stored as an ordinary key, so `set` validates it on
+// the client, puts the key, and then warns about any members that do not enforce quotas.
 
 import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";

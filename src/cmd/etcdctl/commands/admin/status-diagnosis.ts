@@ -1,8 +1,8 @@
 // Merges the health reports of several endpoints into one. This module is pure.
 //
-// The report of the best-connected member is the basis. Comparing it with the others reveals what
-// no single member can know: a split brain, a member that is partitioned rather than down, a broken
-// link between two followers, and whether quorum is lost everywhere or only here.
+// We start from the best-connected member's report. Comparing it with the others reveals what no
+// single member can know: a split brain, a member that is partitioned rather than down, a broken
+// link between two followers, and whether quorum is lost everywhere or only on one side.
 
 import { listOf } from "../../../../base/english.ts";
 import {
@@ -51,7 +51,7 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   if (!hasQuorum(best))
     merged.problems = best.problems.map((one) => refineNoQuorum(one, reports, failed));
   for (const other of others) compareWith(merged, other);
-  // A member whose endpoint gave any answer, even an error, is running and must not be replaced.
+  // A member that returned any response, even an error, is running and must not be replaced.
   const running = failed
     .filter(({ failure }) => failure.kind !== "connection")
     .map(({ endpoint }) => memberAt(best, endpoint)?.id);
@@ -143,8 +143,8 @@ function includes(a: HealthReport, b: HealthReport): boolean {
 }
 
 /**
- * Returns two reports of quorums that can both commit. Different leaders alone only indicate an
- * election between the two reports, because quorums of one membership always overlap.
+ * Returns two reports from disjoint quorums that can both commit. Different leaders alone may just
+ * mean that an election happened between the reports, because quorums of one membership overlap.
  */
 function findRivals(reports: readonly HealthReport[]): [HealthReport, HealthReport] | undefined {
   const serving = reports.filter(hasQuorum);
@@ -195,7 +195,7 @@ function differentClusters(reports: readonly HealthReport[]): Problem {
 
 // Comparing the members of one cluster.
 
-/** Updates `merged` with what the report of another member adds to it. */
+/** Merges another member's observations into `merged`. */
 function compareWith(merged: HealthReport, other: HealthReport): void {
   const memberId = other.reporterId;
   if (!includes(merged, other)) {
@@ -321,18 +321,18 @@ function refineNoQuorum(
   };
 }
 
-// Endpoints that gave no report.
+// Endpoints that returned no report.
 
 /** Returns the failures that the report does not already account for. */
 function unexplainedFailures(
   report: HealthReport,
   failed: readonly FailedEndpoint[],
 ): FailedEndpoint[] {
-  // A report that was obtained without a login has no URLs, so any endpoint may be such a member's.
+  // An unauthenticated report has no URLs, so a failed endpoint could be any unreachable member.
   const isRedacted = report.members.every(({ peerUrls }) => peerUrls.length === 0);
   const hasUnreachable = report.members.some(({ reachable }) => !reachable);
   return failed.filter(({ endpoint, failure }) => {
-    // A Go member, or a learner that cannot process logins, is covered by the report.
+    // The report already covers etcd members, and learners, which cannot authenticate clients.
     if (failure.kind !== "connection") return failure.kind === "tls";
     return isRedacted ? !hasUnreachable : memberAt(report, endpoint)?.reachable !== false;
   });

@@ -1,5 +1,5 @@
-// Formats a health report for a terminal. The first line stands alone, for monitoring systems that
-// show only that line.
+// Formats a health report for a terminal. The first line is a self-contained summary, because some
+// monitoring systems show only that line.
 
 import { spanText } from "../../../../base/duration-text.ts";
 import { countOf, numberText, percentOf } from "../../../../base/english.ts";
@@ -61,12 +61,12 @@ function memberTable(members: readonly MemberHealth[]): string {
   return alignedTable(["name", "role", "status", "version", "db size", "raft lag"], rows);
 }
 
-/** Errors are chains of causes, of which the last is usually the most telling. */
+/** Returns the last cause in an error chain, which is usually the most specific. */
 function shortError(error: string): string {
   return error.includes("tls: ") ? "TLS error" : error.replace(/^.*: /, "");
 }
 
-/** Shows what each endpoint said, unless they all agree. */
+/** Shows each endpoint's result, unless they all agree. */
 function endpointTable(endpoints: readonly EndpointStatus[]): string {
   const rows = endpoints.map(({ endpoint, member, leader, hasQuorum, error }) => [
     endpoint,

@@ -18,7 +18,7 @@ interface TlsFiles {
 }
 
 export interface TlsExplanation {
-  /** As `Problem.summary`. */
+  /** Formatted like `Problem.summary`. */
   readonly summary: string;
   readonly advice: string;
 }

@@ -18,14 +18,14 @@ function failing(code: Code): FakeSetup {
   };
 }
 
-/** A member that has a quorum of `memberIds`, all of which it reaches. */
+/** Returns the report of a member that can reach all of `memberIds`. */
 function reporting(clusterId: bigint, reporterId: bigint, leaderId: bigint, memberIds: bigint[]) {
   const members = memberIds.map((id) => ({ id, name: `n${id}`, reachable: true }));
   const header = { clusterId };
   return encodeHealthReport({ header, reporterId, leaderId, members, faultTolerance: 1 });
 }
 
-/** Runs status on two endpoints, each of which gives its reports in order and repeats the last. */
+/** Runs status on two endpoints. Each returns its reports in order, then repeats the last. */
 function compare(first: Uint8Array[], second: Uint8Array[]) {
   return run(["status", "--endpoints=a:1,b:1"], {
     byEndpoint: (endpoint) => {

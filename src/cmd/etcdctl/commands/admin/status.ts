@@ -22,7 +22,7 @@ import {
 } from "./status-diagnosis.ts";
 import { statusScreen } from "./status-screen.ts";
 
-/** The exit codes of Nagios plugins. */
+/** These follow the Nagios plugin convention. */
 const EXIT_CODES: Readonly<Record<string, number>> = { HEALTHY: 0, DEGRADED: 1, CRITICAL: 2 };
 const EXIT_UNKNOWN = 3;
 
@@ -40,7 +40,7 @@ async function query(session: CtlSession, endpoint: string): Promise<EndpointRes
     }).call((admin) => admin.status(session.callOptions));
   try {
     const report = await request({}).catch((error: unknown) => {
-      // A login needs a leader, so a member that has none reports without a login.
+      // Authentication needs a leader, so a leaderless member serves its report without it.
       if (!(error instanceof Exit) || AUTH_CODES.includes(codeOf(error))) throw error;
       return request({ username: "" });
     });
@@ -70,7 +70,7 @@ async function classify(
   return { kind: "connection", message };
 }
 
-/** Returns a client URL for each member that none of the endpoints belongs to. */
+/** Returns a client URL for each member that has not been queried yet. */
 function remainingEndpoints(results: readonly EndpointResult[]): string[] {
   const reports = results.flatMap(({ report }) => report ?? []);
   const urls = reports
@@ -90,7 +90,7 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
   return diagnose([...given, ...(discover ? await queryAll(remainingEndpoints(given)) : [])]);
 }
 
-/** Longer than a member caches its probes. */
+/** Longer than a member caches its probe results. */
 const RECHECK_AFTER_MS = 1200;
 
 export const statusCommand: Body<CtlSession> = {

@@ -20,7 +20,7 @@ import { keyText, rateText } from "./maintenance.ts";
 import { CLIENT_HEADS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
 
 const ROWS_MAX = 12;
-/** More than are shown, because a client with few writes in total may be the busiest now. */
+/** Larger than the number of rows, because the busiest client now may have a low total. */
 const SAMPLED_WRITERS = 100;
 const PREFIX_HEADS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
 const WRITER_HEADS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADS];
@@ -89,7 +89,7 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
 }
 
 function writerRates(before: Sample, after: Sample, seconds: number) {
-  // A member that is missing from one sample, or has restarted in between, has no difference.
+  // Skip members that are missing from a sample or restarted in between, as they have no delta.
   const members = [...after.writers]
     .filter(
       ([client, { uptimeMs }]) =>
