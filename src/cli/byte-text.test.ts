@@ -3,7 +3,7 @@ import { test } from "node:test";
 import fc from "fast-check";
 import { bytesOf, byteText } from "./byte-text.ts";
 
-test("a text of any bytes turns into the same bytes again", () => {
+test("arbitrary bytes survive a round trip through a string", () => {
   fc.assert(
     fc.property(fc.uint8Array(), (bytes) => {
       assert.deepEqual([...bytesOf(byteText(bytes))], [...bytes]);
@@ -11,7 +11,7 @@ test("a text of any bytes turns into the same bytes again", () => {
   );
 });
 
-test("valid UTF-8 is ordinary text, also next to other bytes", () => {
+test("valid UTF-8 decodes normally, even next to invalid bytes", () => {
   const valid = "aé\ufffd💀";
   assert.equal(byteText(Buffer.from(valid)), valid);
   assert.deepEqual(Buffer.from(bytesOf(valid)), Buffer.from(valid));

@@ -22,7 +22,7 @@ function leaf(name: string, more: Partial<Body<Call[]>> = {}): () => Promise<Bod
   return async () => ({
     prepare(flags) {
       const limit = flags.integer("limit", 0n, "at most `count` keys");
-      const prefix = flags.boolean("prefix", false, "all keys that begin with <key>");
+      const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
       return async (calls, args) => {
         calls.push({ name, args, flags: { limit: limit.value, prefix: prefix.value } });
       };
@@ -105,7 +105,7 @@ test("a command is found between flags", async () => {
   }
 });
 
-test("the beginning of a name runs a command if no other name begins with it", async () => {
+test("an unambiguous prefix of a name runs the command", async () => {
   assert.equal((await run("g", "k")).calls[0]?.name, "get");
   assert.equal((await run("end", "stat")).calls[0]?.name, "status");
   assert.equal((await run("compac", "5")).calls[0]?.name, "compaction");
@@ -138,7 +138,7 @@ test("unknown commands get suggestions", async () => {
   assert.doesNotMatch((await run("nosuch")).err, /Did you mean/);
 });
 
-test("a group without a command, or with an unknown one, prints its help", async () => {
+test("a group prints its help if the subcommand is missing or unknown", async () => {
   for (const words of [["endpoint"], ["endpoint", "nosuch"], ["endpoint", "--help"]]) {
     const { code, out, err } = await run(...words);
     assert.equal(code, 0);
@@ -181,7 +181,7 @@ That is all.
   assert.deepEqual((await run("get", "-h")).calls, []);
 });
 
-test("flags of a group are global flags of its commands", async () => {
+test("a group's flags are listed as global flags of its subcommands", async () => {
   const { out } = await run("endpoint", "status", "--help");
   assert.match(out, /\nGlobal Flags:\n {6}--cluster {3}all members\n/);
 });
@@ -253,7 +253,7 @@ test("commands, flags and values are completed", async () => {
   assert.equal(await complete(tree(), ["get", ""]), ":0\n");
 });
 
-test("completion scripts call the program", () => {
+test("completion scripts invoke the binary", () => {
   for (const shell of ["bash", "zsh", "fish", "powershell"] as const) {
     const script = completionScript(shell, "tool");
     assert.ok(script.includes(`# ${shell} completion for tool   `));

@@ -27,7 +27,7 @@ __${program}_complete()
 {
     local line directive=0 typed=\${COMP_LINE:0:COMP_POINT}
     local -a words
-    # Bash's own words break at ':' and '=', which endpoints and flags contain.
+    # Avoid COMP_WORDS, which splits endpoints and flags at ':' and '='.
     read -ra words <<< "$typed"
     [[ $typed == *[[:space:]] ]] && words+=("")
     __${program}_debug "complete \${words[*]}"
@@ -137,14 +137,14 @@ export function completionBody<Context>(
   print: (context: Context, text: string) => void,
 ): Body<Context> {
   return {
-    long: `Prints a script that completes the commands and flags of ${program}.
+    long: `Generates a shell completion script for ${program}.
 
 Bash:        source <(${program} completion bash)
 Zsh:         source <(${program} completion zsh)
 fish:        ${program} completion fish | source
 PowerShell:  ${program} completion powershell | Out-String | Invoke-Expression
 
-To have it in each new shell, put that line into the start-up file of the shell.`,
+To load it in every session, add that line to your shell's startup file.`,
     values: shells,
     validate: (args) => validate(program, args),
     prepare: () => async (context, args) => {

@@ -22,7 +22,7 @@ test("a variable sets its flag; variables without the prefix are ignored", () =>
   assert.equal(set.lookup("write-out")?.value, "json");
 });
 
-test("a variable and its flag are a conflict, even when equal", () => {
+test("setting both a variable and its flag is a conflict, even with equal values", () => {
   const set = define(["--write-out=json"]);
   const report = applyEnvironment("ETCDCTL", set, { ETCDCTL_WRITE_OUT: "json" });
   assert.deepEqual(report.conflicts, ["ETCDCTL_WRITE_OUT"]);

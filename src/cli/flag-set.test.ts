@@ -102,7 +102,7 @@ test("lists can be empty and can have empty elements", () => {
   }
 });
 
-test("errors have pflag's texts", () => {
+test("error messages match pflag's", () => {
   const cases: [string[], string][] = [
     [["--nosuch"], "unknown flag: --nosuch"],
     [["--nosuch=1"], "unknown flag: --nosuch"],

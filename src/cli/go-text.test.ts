@@ -54,7 +54,7 @@ test("unquote reverses quote", () => {
   );
 });
 
-test("unquote accepts Go's other forms and refuses malformed ones", () => {
+test("unquote accepts Go's other forms and rejects malformed ones", () => {
   const textOf = (literal: string): string | undefined => {
     const bytes = unquote(literal);
     return bytes === undefined ? undefined : Buffer.from(bytes).toString();
@@ -67,7 +67,7 @@ test("unquote accepts Go's other forms and refuses malformed ones", () => {
   }
 });
 
-test("numbers have Go's limits, prefixes and error texts", () => {
+test("numbers follow Go's limits, base prefixes and error messages", () => {
   assert.equal(parseInt64("-9223372036854775808"), -(2n ** 63n));
   assert.equal(parseInt64("+7"), 7n);
   assert.equal(parseInt64("7FFF", 16), 0x7fffn);

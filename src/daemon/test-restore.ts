@@ -18,7 +18,7 @@ const MAX_OUTPUT_BYTES = 64 << 20;
 
 /** The part of `etcdutl doctor -w json` that is used here. */
 interface DoctorReport {
-  readonly found: readonly { readonly level: string; readonly what: string }[];
+  readonly findings: readonly { readonly severity: string; readonly message: string }[];
   readonly database: { readonly content: ContentSummary };
 }
 
@@ -35,7 +35,7 @@ async function restoreAndCheck(path: string): Promise<ContentSummary> {
     const report = stdout === "" ? undefined : (JSON.parse(stdout) as DoctorReport);
     if (report !== undefined && failure === undefined) return report.database.content;
     // Only the finding is reported, because doctor's advice is about the temporary directory.
-    const finding = report?.found.find(({ level }) => level === "bad")?.what;
+    const finding = report?.findings.find(({ severity }) => severity === "error")?.message;
     throw new Error(`doctor: ${finding?.slice(0, MAX_ERROR_CHARS) ?? failure}`);
   } finally {
     await rm(dataDir, { recursive: true, force: true });

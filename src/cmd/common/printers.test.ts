@@ -23,7 +23,7 @@ import {
 const decimal: Style = { format: "fields", hex: false };
 const hexadecimal: Style = { format: "fields", hex: true };
 
-test("a table has centred heads and right-aligned cells", () => {
+test("a table has centered headers and right-aligned cells", () => {
   assert.equal(
     drawTable(
       ["endpoint", "health", "error"],

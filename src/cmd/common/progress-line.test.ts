@@ -35,7 +35,7 @@ test("on a terminal, progress is redrawn at intervals and erased at the end", ()
   assert.match(text(), /\r +\r$/);
 });
 
-test("after two seconds the time left is shown", () => {
+test("the ETA is shown after two seconds", () => {
   const { console, text } = terminal(true);
   let nowMs = 0;
   const progress = new ProgressLine(console, () => nowMs);

@@ -45,7 +45,7 @@ async function run(signals: StopSignals): Promise<void> {
   process.removeAllListeners("warning");
   process.on("warning", ({ name, message }) => {
     // Warnings about experimental APIs are not actionable for an operator.
-    if (name !== "ExperimentalWarning") log.warn("warning of Node.js", { name, message });
+    if (name !== "ExperimentalWarning") log.warn("Node.js warning", { name, message });
   });
   keepHeapGrowth();
   const host = {

@@ -47,7 +47,7 @@ const OF_ETCD: Readonly<Record<string, string>> = {
   user: "add delete get grant-role list passwd revoke-role",
 };
 
-test("a command of our own does not change what an abbreviation of etcd's means", () => {
+test("Quorate's commands do not make etcd's abbreviations ambiguous", () => {
   const { root } = rootCommand();
   const groups = [root, ...root.commands!.filter(({ name }) => Object.hasOwn(OF_ETCD, name))];
   for (const { name: group, commands = [] } of groups) {
@@ -196,7 +196,7 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
   );
 });
 
-test("member: invalid arguments are refused", async () => {
+test("member: invalid arguments are rejected", async () => {
   const cases: [string[], number, string][] = [
     [["add"], 128, "member name not provided"],
     [["add", "x"], 128, "member peer urls not provided"],
@@ -392,7 +392,7 @@ test("global flags become the options of the client", async () => {
   assert.equal(plain.options[0]?.tls, undefined);
 });
 
-test("a typed password loses the spaces around it, and an empty one means no user", async () => {
+test("a typed password is trimmed, and an empty password skips authentication", async () => {
   const typed = await run(["--user=root", "get", "k"], { stdin: " pass word \r\n" });
   assert.equal(typed.options[0]?.password, "pass word");
   const nothing = await run(["--user=root", "get", "k"], { stdin: "\n" });
@@ -403,7 +403,7 @@ test("a typed password loses the spaces around it, and an empty one means no use
   );
 });
 
-test("abbreviations mean what they mean in etcdctl, whatever commands we add", async () => {
+test("abbreviations resolve to the same commands as in upstream etcdctl", async () => {
   for (const [word, path] of [
     ["mem", "/etcdserverpb.Cluster/MemberList"],
     ["r", "/etcdserverpb.Auth/RoleList"],
@@ -416,7 +416,7 @@ test("abbreviations mean what they mean in etcdctl, whatever commands we add", a
   }
 });
 
-test("a client that cannot be created ends the program with exit code 2", async () => {
+test("a failure to create the client exits with code 2", async () => {
   const none = await run(["--endpoints=", "get", "k"]);
   assert.deepEqual([none.code, none.err], [2, "Error: etcdclient: no available endpoints\n"]);
   const refused = await run(["--user=root:bad", "get", "k"], {

@@ -46,13 +46,13 @@ export function rootCommand(): CtlRoot {
   const globals = defineGlobals();
   const commands = [
     ...kv,
-    ...[alarm, defrag, endpoint(), moveLeader, watch, version, lease, member, snapshot],
+    alarm, defrag, endpoint(), moveLeader, watch, version, lease, member, snapshot,
     ...quorateCommands,
-    ...[makeMirror, lock, elect, auth, user, role, check, completion, downgrade, options],
+    makeMirror, lock, elect, auth, user, role, check, completion, downgrade, options,
   ];
   const root: Command<CtlSession> = {
     name: "etcdctl",
-    short: "The command line client of etcd.",
+    short: "A command-line client for Quorate and etcd.",
     footer:
       'Use "etcdctl options" for a list of global command-line options ' +
       "(applies to all commands).",

@@ -18,7 +18,8 @@ export const kv: readonly Command<CtlSession>[] = [
     short: "Lists one level of keys, like a directory",
     group: "kv",
     // Keep the suggestions for misspelled commands the same as etcd's.
-    ...{ suggestionDistance: 1, needsFullName: true },
+    suggestionDistance: 1,
+    needsFullName: true,
     load: async () => (await import("./commands/kv.ts")).lsCommand,
   },
   {
@@ -38,14 +39,14 @@ export const kv: readonly Command<CtlSession>[] = [
   {
     name: "txn",
     arguments: "[options]",
-    short: "Makes several requests as one transaction",
+    short: "Runs several requests in one transaction",
     group: "kv",
     load: async () => (await import("./commands/txn.ts")).body,
   },
   {
     name: "compaction",
     arguments: "[options] <revision>",
-    short: "Deletes the history of all keys before a revision",
+    short: "Compacts the key history up to a revision",
     group: "kv",
     aliases: ["compact"],
     load: async () => (await import("./commands/kv.ts")).compactionCommand,
@@ -71,14 +72,14 @@ export const watch: Command<CtlSession> = {
 
 export const lease: Command<CtlSession> = {
   name: "lease",
-  short: "Leases",
-  listed: "Leases; see `etcdctl lease --help`",
+  short: "Manages leases",
+  listed: "Manages leases; see `etcdctl lease --help`",
   group: "kv",
   commands: [
     {
       name: "grant",
       arguments: "<ttl>",
-      short: "Creates a lease",
+      short: "Grants a lease",
       load: async () => (await import("./commands/lease.ts")).leaseGrant,
     },
     {
@@ -95,13 +96,13 @@ export const lease: Command<CtlSession> = {
     {
       name: "revoke",
       arguments: "<leaseID>",
-      short: "Ends a lease and deletes its keys",
+      short: "Revokes a lease and deletes its keys",
       load: async () => (await import("./commands/lease.ts")).leaseRevoke,
     },
     {
       name: "timetolive",
       arguments: "<leaseID> [options]",
-      short: "Shows the remaining time of a lease, and its keys",
+      short: "Shows a lease's remaining TTL and attached keys",
       load: async () => (await import("./commands/lease.ts")).leaseTimeToLive,
     },
   ],
@@ -118,7 +119,7 @@ export const lock: Command<CtlSession> = {
 export const elect: Command<CtlSession> = {
   name: "elect",
   arguments: "<election-name> [proposal]",
-  short: "Watches or takes part in an election",
+  short: "Observes or campaigns in a leader election",
   group: "concurrency",
   load: async () => (await import("./commands/lock.ts")).electCommand,
 };
@@ -127,8 +128,8 @@ export const elect: Command<CtlSession> = {
 
 export const alarm: Command<CtlSession> = {
   name: "alarm",
-  short: "Alarms",
-  listed: "Alarms; see `etcdctl alarm --help`",
+  short: "Lists and disarms alarms",
+  listed: "Lists and disarms alarms; see `etcdctl alarm --help`",
   group: "cluster",
   commands: [
     {
@@ -146,20 +147,20 @@ export const alarm: Command<CtlSession> = {
 
 export const defrag: Command<CtlSession> = {
   name: "defrag",
-  short: "Returns unused space of the members' databases to the disk",
+  short: "Defragments the members' databases",
   group: "cluster",
   load: async () => (await import("./commands/maintenance.ts")).defragCommand,
 };
 
 const endpointCommands: Command<CtlSession> = {
   name: "endpoint",
-  short: "Health and status of the endpoints",
-  listed: "Health and status of the endpoints; see `etcdctl endpoint --help`",
+  short: "Queries individual endpoints",
+  listed: "Queries individual endpoints; see `etcdctl endpoint --help`",
   group: "cluster",
   commands: [
     {
       name: "hashkv",
-      short: "Prints the checksum of each endpoint's key history",
+      short: "Prints the hash of each endpoint's key history",
       load: async () => (await import("./commands/endpoint.ts")).endpointHashKv,
     },
     {
@@ -169,7 +170,7 @@ const endpointCommands: Command<CtlSession> = {
     },
     {
       name: "status",
-      short: "Prints the state of each endpoint's member",
+      short: "Prints the status of each endpoint",
       load: async () => (await import("./commands/endpoint.ts")).endpointStatus,
     },
   ],
@@ -178,22 +179,22 @@ const endpointCommands: Command<CtlSession> = {
 /** Returns a fresh `endpoint` command, because its flags hold the values of one command line. */
 export function endpoint(): Command<CtlSession> {
   const flags = new FlagSet();
-  flags.boolean("cluster", false, "use all members of the cluster instead of the endpoints");
+  flags.boolean("cluster", false, "use all members in the member list instead of --endpoints");
   return { ...endpointCommands, persistent: flags };
 }
 
 export const moveLeader: Command<CtlSession> = {
   name: "move-leader",
   arguments: "<transferee-member-id>",
-  short: "Hands leadership to another member",
+  short: "Transfers leadership to another member",
   group: "cluster",
   load: async () => (await import("./commands/maintenance.ts")).moveLeaderCommand,
 };
 
 export const member: Command<CtlSession> = {
   name: "member",
-  short: "Members of the cluster",
-  listed: "Members of the cluster; see `etcdctl member --help`",
+  short: "Manages cluster membership",
+  listed: "Manages cluster membership; see `etcdctl member --help`",
   group: "cluster",
   commands: [
     {
@@ -210,7 +211,7 @@ export const member: Command<CtlSession> = {
     {
       name: "promote",
       arguments: "<memberID>",
-      short: "Turns a learner into a voting member",
+      short: "Promotes a learner to a voting member",
       load: async () => (await import("./commands/member.ts")).memberPromote,
     },
     {
@@ -222,7 +223,7 @@ export const member: Command<CtlSession> = {
     {
       name: "update",
       arguments: "<memberID> [options]",
-      short: "Changes the peer URLs of a member",
+      short: "Updates a member's peer URLs",
       load: async () => (await import("./commands/member.ts")).memberUpdate,
     },
   ],
@@ -230,20 +231,20 @@ export const member: Command<CtlSession> = {
 
 export const snapshot: Command<CtlSession> = {
   name: "snapshot",
-  short: "Backups of a member",
-  listed: "Backups of a member; see `etcdctl snapshot --help`",
+  short: "Manages snapshots",
+  listed: "Manages snapshots; see `etcdctl snapshot --help`",
   group: "cluster",
   commands: [
     {
       name: "save",
       arguments: "<filename>",
-      short: "Saves the database of a member to a file",
+      short: "Saves a snapshot of a member's database to a file",
       load: async () => (await import("./commands/snapshot.ts")).snapshotSave,
     },
     {
       name: "restore",
       arguments: "<filename> [options]",
-      short: "Older spelling of `etcdutl snapshot restore`",
+      short: "Deprecated alias for `etcdutl snapshot restore`",
       hidden: true,
       needsFullName: true,
       load: async () => (await import("./commands/snapshot.ts")).snapshotRestore(),
@@ -251,7 +252,7 @@ export const snapshot: Command<CtlSession> = {
     {
       name: "status",
       arguments: "<filename>",
-      short: "Older spelling of `etcdutl snapshot status`",
+      short: "Deprecated alias for `etcdutl snapshot status`",
       hidden: true,
       needsFullName: true,
       load: async () => (await import("./commands/snapshot.ts")).snapshotStatus(),
@@ -261,19 +262,19 @@ export const snapshot: Command<CtlSession> = {
 
 export const downgrade: Command<CtlSession> = {
   name: "downgrade",
-  short: "Downgrade of the cluster",
-  listed: "Downgrade of the cluster; see `etcdctl downgrade --help`",
+  short: "Manages cluster downgrades",
+  listed: "Manages cluster downgrades; see `etcdctl downgrade --help`",
   group: "cluster",
   commands: [
     {
       name: "cancel",
-      short: "Cancels a downgrade that has begun",
+      short: "Cancels a downgrade in progress",
       load: async () => (await import("./commands/maintenance.ts")).downgradeCancel,
     },
     {
       name: "enable",
       arguments: "<TARGET_VERSION>",
-      short: "Begins a downgrade",
+      short: "Starts a downgrade",
       load: async () => (await import("./commands/maintenance.ts")).downgradeEnable,
     },
     {
@@ -289,30 +290,30 @@ export const downgrade: Command<CtlSession> = {
 
 export const auth: Command<CtlSession> = {
   name: "auth",
-  short: "Authentication of the cluster",
-  listed: "Authentication of the cluster; see `etcdctl auth --help`",
+  short: "Manages authentication",
+  listed: "Manages authentication; see `etcdctl auth --help`",
   group: "auth",
   commands: [
     {
       name: "can",
       needsFullName: true,
       arguments: "<user name> <method> [key] [endkey]",
-      short: "Tells whether a user may do something, and why",
+      short: "Checks whether a user is allowed to call a method",
       load: async () => (await import("./commands/auth.ts")).authCan,
     },
     {
       name: "disable",
-      short: "Turns authentication off",
+      short: "Disables authentication",
       load: async () => (await import("./commands/auth.ts")).authDisable,
     },
     {
       name: "enable",
-      short: "Turns authentication on",
+      short: "Enables authentication",
       load: async () => (await import("./commands/auth.ts")).authEnable,
     },
     {
       name: "status",
-      short: "Tells whether authentication is on",
+      short: "Shows whether authentication is enabled",
       load: async () => (await import("./commands/auth.ts")).authStatus,
     },
   ],
@@ -320,8 +321,8 @@ export const auth: Command<CtlSession> = {
 
 export const user: Command<CtlSession> = {
   name: "user",
-  short: "Users",
-  listed: "Users; see `etcdctl user --help`",
+  short: "Manages users",
+  listed: "Manages users; see `etcdctl user --help`",
   group: "auth",
   commands: [
     {
@@ -339,13 +340,13 @@ export const user: Command<CtlSession> = {
     {
       name: "get",
       arguments: "<user name> [options]",
-      short: "Shows the roles of a user",
+      short: "Shows a user's roles",
       load: async () => (await import("./commands/user.ts")).userGet,
     },
     {
       name: "grant-role",
       arguments: "<user name> <role name>",
-      short: "Gives a user a role",
+      short: "Grants a role to a user",
       load: async () => (await import("./commands/user.ts")).userGrantRole,
     },
     {
@@ -356,13 +357,13 @@ export const user: Command<CtlSession> = {
     {
       name: "passwd",
       arguments: "<user name> [options]",
-      short: "Changes the password of a user",
+      short: "Changes a user's password",
       load: async () => (await import("./commands/user.ts")).userPasswd,
     },
     {
       name: "revoke-role",
       arguments: "<user name> <role name>",
-      short: "Takes a role from a user",
+      short: "Revokes a role from a user",
       load: async () => (await import("./commands/user.ts")).userRevokeRole,
     },
   ],
@@ -370,8 +371,8 @@ export const user: Command<CtlSession> = {
 
 export const role: Command<CtlSession> = {
   name: "role",
-  short: "Roles and their permissions",
-  listed: "Roles and their permissions; see `etcdctl role --help`",
+  short: "Manages roles and permissions",
+  listed: "Manages roles and permissions; see `etcdctl role --help`",
   group: "auth",
   commands: [
     {
@@ -389,13 +390,13 @@ export const role: Command<CtlSession> = {
     {
       name: "get",
       arguments: "<role name>",
-      short: "Shows the permissions of a role",
+      short: "Shows a role's permissions",
       load: async () => (await import("./commands/role.ts")).roleGet,
     },
     {
       name: "grant-permission",
       arguments: "[options] <role name> <permission type> <key> [endkey]",
-      short: "Lets a role read or write keys",
+      short: "Grants a role permission to read or write keys",
       load: async () => (await import("./commands/role.ts")).roleGrantPermission,
     },
     {
@@ -406,7 +407,7 @@ export const role: Command<CtlSession> = {
     {
       name: "revoke-permission",
       arguments: "<role name> <key> [endkey]",
-      short: "Takes a permission from a role",
+      short: "Revokes a permission from a role",
       load: async () => (await import("./commands/role.ts")).roleRevokePermission,
     },
   ],
@@ -424,20 +425,20 @@ export const makeMirror: Command<CtlSession> = {
 
 export const check: Command<CtlSession> = {
   name: "check",
-  short: "Performance of the cluster under a load",
-  listed: "Performance of the cluster under a load; see `etcdctl check --help`",
+  short: "Runs performance checks",
+  listed: "Runs performance checks; see `etcdctl check --help`",
   group: "util",
   commands: [
     {
       name: "datascale",
       arguments: "[options]",
-      short: "Measures the memory that a load takes",
+      short: "Measures a member's memory usage under a workload",
       load: async () => (await import("./commands/check.ts")).checkDatascaleCommand,
     },
     {
       name: "perf",
       arguments: "[options]",
-      short: "Measures throughput and latency under a load",
+      short: "Measures throughput and latency under a workload",
       load: async () => (await import("./commands/check.ts")).checkPerfCommand,
     },
   ],
@@ -446,7 +447,7 @@ export const check: Command<CtlSession> = {
 export const completion: Command<CtlSession> = {
   name: "completion",
   arguments: "[bash|zsh|fish|powershell]",
-  short: "Prints a script that completes commands in a shell",
+  short: "Generates a shell completion script",
   group: "util",
   withoutFlagsInUsage: true,
   load: async () => (await import("./commands/util.ts")).completionCommand,
@@ -454,7 +455,7 @@ export const completion: Command<CtlSession> = {
 
 export const options: Command<CtlSession> = {
   name: "options",
-  short: "Lists the flags of all commands",
+  short: "Lists the global flags",
   group: "util",
   load: async () => (await import("./commands/util.ts")).body,
 };
@@ -464,19 +465,19 @@ export const options: Command<CtlSession> = {
 const quota: readonly Command<CtlSession>[] = [
   {
     name: "list",
-    short: "Shows the quotas of prefixes and how much of them is used",
+    short: "Lists the prefix quotas and their usage",
     load: async () => (await import("./commands/admin/quota.ts")).quotaList,
   },
   {
     name: "set",
     arguments: "<prefix> <bytes[:keys]>",
-    short: "Limits the size or the number of keys below a prefix",
+    short: "Limits the total size or number of keys under a prefix",
     load: async () => (await import("./commands/admin/quota.ts")).quotaSet,
   },
   {
     name: "remove",
     arguments: "<prefix>",
-    short: "Removes the quota of a prefix",
+    short: "Removes a prefix quota",
     load: async () => (await import("./commands/admin/quota.ts")).quotaRemove,
   },
 ];
@@ -521,46 +522,46 @@ export const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "du",
     arguments: "[prefix]",
-    short: "Shows the size of each prefix, and why it grows",
+    short: "Shows storage usage by prefix",
     ...ours,
     load: async () => (await import("./commands/admin/du.ts")).duCommand,
   },
   {
     name: "top",
     arguments: "[prefix]",
-    short: "Shows live which prefixes and clients change the store most",
+    short: "Shows live write rates by prefix and client",
     ...ours,
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
   {
     name: "writers",
-    short: "Shows which clients write most",
+    short: "Lists the clients with the most writes",
     ...ours,
     load: async () => (await import("./commands/admin/writers.ts")).writersCommand,
   },
   {
     name: "forecast",
-    short: "Predicts when the database reaches its quota",
+    short: "Projects when the database will reach its quota",
     ...ours,
     load: async () => (await import("./commands/admin/maintenance.ts")).forecastCommand,
   },
   {
     name: "quota",
-    short: "Quotas of prefixes",
-    listed: "Quotas of prefixes; see `etcdctl quota --help`",
+    short: "Manages prefix quotas",
+    listed: "Manages prefix quotas; see `etcdctl quota --help`",
     ...ours,
     commands: quota,
   },
   {
     name: "throttle",
-    short: "Write rate limits for clients",
-    listed: "Write rate limits for clients; see `etcdctl throttle --help`",
+    short: "Manages client write throttles",
+    listed: "Manages client write throttles; see `etcdctl throttle --help`",
     ...ours,
     commands: throttle,
   },
   {
     name: "auto-maintenance",
-    short: "Shows what auto-maintenance has done, and why",
+    short: "Lists recent auto-maintenance actions",
     ...ours,
     load: async () => (await import("./commands/admin/maintenance.ts")).autoMaintenanceCommand,
   },

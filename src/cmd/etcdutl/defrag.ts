@@ -25,7 +25,7 @@ async function defragment(session: UtlSession, dataDir: string): Promise<void> {
 export const body: Body<UtlSession> = {
   validate: requireFlags("data-dir"),
   prepare(flags) {
-    const dataDir = flags.string("data-dir", "", "the data directory; no etcd may be using it");
+    const dataDir = flags.string("data-dir", "", "data directory of a stopped member");
     return async (session) => defragment(session, dataDir.value);
   },
 };

@@ -53,27 +53,27 @@ test("doctor reports the contents and sizes of a healthy directory", async () =>
   assert.equal(code, 0, out);
   assert.match(out, /revision 311, compacted 0; 31 keys, 310 records, 0 tombstones/);
   assert.match(out, / 30 keys +300 revisions {2}\/registry\/pods\//);
-  assert.match(out, /ok {3}log: entries/);
-  assert.match(out, /ok {3}index: the database has applied (\d+), 0 entries behind the log/);
+  assert.match(out, /OK {4}WAL: entries/);
+  assert.match(out, /OK {4}applied index: (\d+), 0 entries behind the WAL/);
   assert.match(out, /\/data: healthy\n$/);
   const json = JSON.parse((await doctor(disk, "/data", "-w", "json")).out);
   assert.equal(json.healthy, true);
   assert.equal(json.database.keys, 31);
 });
 
-test("doctor examines a single snapshot file", async () => {
+test("doctor checks a single snapshot file", async () => {
   const { code, out } = await doctor(stoppedMember(), DATABASE);
   assert.equal(code, 0, out);
   assert.match(out, /31 keys/);
 });
 
-test("doctor finds a changed byte in the log and reports its position", async () => {
+test("doctor finds a changed byte in the WAL and reports its position", async () => {
   const disk = stoppedMember();
   const segment = segmentOf(disk);
   disk.flipBit(segment, 8 * 5000);
   const { code, out } = await doctor(disk, "/data");
   assert.equal(code, 1);
-  assert.ok(out.includes(`BAD  ${segment}`), out);
+  assert.ok(out.includes(`ERROR ${segment}`), out);
   assert.match(out, /\/data: FAILED: 1 error\n$/);
 });
 
@@ -84,10 +84,10 @@ test("doctor finds a changed byte in a database page", async () => {
   for (let page = 2; page < pages; page++) disk.flipBit(DATABASE, 8 * (4096 * page + 11) + 6);
   const { code, out } = await doctor(disk, "/data");
   assert.equal(code, 1);
-  assert.ok(out.includes(`BAD  ${DATABASE}`), out);
+  assert.ok(out.includes(`ERROR ${DATABASE}`), out);
 });
 
-test("doctor reports a log and a database that do not match", async () => {
+test("doctor reports a WAL and a database that do not match", async () => {
   const disk = stoppedMember();
   const other = new SmallCluster(2, 1);
   const member = other.start(1);
@@ -107,7 +107,7 @@ test("doctor reports a log and a database that do not match", async () => {
   });
   const { code, out } = await doctor(young, "/data");
   assert.equal(code, 1);
-  assert.match(out, /the log is older than the database/);
+  assert.match(out, /the WAL is older than the database/);
 });
 
 test("doctor accepts a member that was restored with --bump-revision", async () => {
@@ -162,13 +162,13 @@ test("doctor reports missing files", async () => {
   disk.remove(DATABASE);
   const { code, out } = await doctor(disk, "/data");
   assert.equal(code, 1);
-  assert.match(out, /there is no database/);
-  assert.match((await doctor(disk, "/data/member")).out, /it is no data directory/);
+  assert.match(out, /the database file is missing/);
+  assert.match((await doctor(disk, "/data/member")).out, /not a data directory/);
   assert.equal((await doctor(disk, "/nowhere")).code, 1);
 });
 
 /** Returns the error with which startup fails, if any. The directory is not modified. */
-function refusalOf(disk: SimDisk): string | undefined {
+function startupError(disk: SimDisk): string | undefined {
   const draft = new MemoryDisk();
   draft.draft(disk, "/data");
   const onFatal = (error: Error): never => {
@@ -183,7 +183,7 @@ function refusalOf(disk: SimDisk): string | undefined {
   }
 }
 
-test("doctor finds every flipped bit that keeps a member from starting, and both say how to go on", async () => {
+test("doctor finds every flipped bit that prevents startup, and both suggest a fix", async () => {
   const cluster = SmallCluster.started(1, 3, { snapshotCount: 100, snapshotCatchupEntries: 20 });
   cluster.grant(cluster.leader!, 7n, 1000);
   for (let at = 0; at < 200; at++) cluster.put(cluster.leader!, `key${at % 20}`, `${at}`);
@@ -202,26 +202,26 @@ test("doctor finds every flipped bit that keeps a member from starting, and both
   database.read(content, 0);
   const members: number[] = [];
   for (let at = 0; (at = content.indexOf('{"id"', at + 1)) > 0; ) members.push(at);
-  let refusedCount = 0;
+  let failureCount = 0;
   for (let round = 0; round < 80; round++) {
-    const isOfMember = round % 2 === 0;
-    const path = isOfMember ? DATABASE : random.pick(files);
+    const targetsMember = round % 2 === 0;
+    const path = targetsMember ? DATABASE : random.pick(files);
     const size = disk.open(path, { mode: "read" }).sizeBytes();
-    const bit = isOfMember
+    const bit = targetsMember
       ? 8 * random.pick(members) + random.below(800)
       : random.below(8 * Math.min(size, 40_000));
     disk.flipBit(path, bit);
-    const refusal = refusalOf(disk);
+    const startupFailure = startupError(disk);
     const { code, out } = await doctor(disk, "/data");
     disk.flipBit(path, bit);
-    if (refusal === undefined) continue;
-    refusedCount++;
-    const what = `bit ${bit} of ${path}: ${refusal}`;
+    if (startupFailure === undefined) continue;
+    failureCount++;
+    const what = `bit ${bit} of ${path}: ${startupFailure}`;
     assert.equal(code, 1, what);
-    assert.doesNotMatch(refusal, /add NAME/, what);
+    assert.doesNotMatch(startupFailure, /add NAME/, what);
     if (path.endsWith(".snap")) continue;
-    assert.ok(refusal.includes(`etcdctl member remove ${id.toString(16)}`), what);
+    assert.ok(startupFailure.includes(`etcdctl member remove ${id.toString(16)}`), what);
     assert.match(out, /etcdctl member remove/, what);
   }
-  assert.ok(refusedCount > 5, `${refusedCount}`);
+  assert.ok(failureCount > 5, `${failureCount}`);
 });

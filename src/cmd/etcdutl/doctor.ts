@@ -49,10 +49,10 @@ import { Exit } from "../common/exit.ts";
 import type { View } from "../common/printers.ts";
 import type { UtlSession } from "./utl-session.ts";
 
-const DIRECTORIES_MAX = 10;
+const MAX_PREFIX_ROWS = 10;
 
 /** We do not know the member's flags, but none of these affect whether it can start. */
-const TRIAL_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
+const DRY_RUN_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   name: "default",
   initialCluster: new Map(),
   initialClusterToken: "",
@@ -69,82 +69,82 @@ const TRIAL_OPTIONS: Omit<BootOptions, keyof DataDirOptions> = {
   maxLearners: Number.POSITIVE_INFINITY,
 };
 
-interface Examination {
+interface CheckResult {
   readonly path: string;
   readonly report: Report;
-  readonly database: DatabaseLook | undefined;
+  readonly database: DatabaseStats | undefined;
 }
 
 function directoryLine({ prefix, keys, liveBytes, historyBytes, records }: DirectorySize): string {
-  const held = humanSize(liveBytes + historyBytes).padStart(9);
+  const total = humanSize(liveBytes + historyBytes).padStart(9);
   const live = humanSize(liveBytes).padStart(9);
   const name = prefix === "" ? "(all)" : prefix;
-  return `${held} ${live} live ${String(keys).padStart(8)} keys ${String(records).padStart(9)} revisions  ${name}\n`;
+  return `${total} ${live} live ${String(keys).padStart(8)} keys ${String(records).padStart(9)} revisions  ${name}\n`;
 }
 
-function foundLine({ level, where, what, advice }: Found): string {
-  return `${level === "bad" ? "BAD " : "note"} ${where}\n     ${what}\n     → ${advice}\n`;
+function findingLine({ severity, path, message, advice }: Finding): string {
+  return `${severity.toUpperCase().padEnd(5)} ${path}\n      ${message}\n      → ${advice}\n`;
 }
 
-function databaseText(look: DatabaseLook): string {
-  const { sizeBytes, freeBytes, compactRevision, records, tombstones } = look;
-  const revision = look.content?.revision ?? look.revision;
-  const keys = look.content?.keyCount ?? look.keys;
+function databaseText(stats: DatabaseStats): string {
+  const { sizeBytes, freeBytes, compactRevision, records, tombstones } = stats;
+  const revision = stats.content?.revision ?? stats.revision;
+  const keys = stats.content?.keyCount ?? stats.keys;
   return (
     `database: ${humanSize(sizeBytes)}, ${humanSize(freeBytes)} free; revision ${revision}, ` +
     `compacted ${compactRevision}; ${keys} keys, ${records} records, ${tombstones} tombstones; ` +
-    `${humanSize(look.liveBytes)} live, ${humanSize(look.historyBytes)} history\n`
+    `${humanSize(stats.liveBytes)} live, ${humanSize(stats.historyBytes)} history\n`
   );
 }
 
-function view({ path, report, database }: Examination): View {
-  const directories = database?.directories.slice(0, DIRECTORIES_MAX) ?? [];
-  const errors = report.found.filter(({ level }) => level === "bad").length;
-  const verdict =
+function view({ path, report, database }: CheckResult): View {
+  const directories = database?.directories.slice(0, MAX_PREFIX_ROWS) ?? [];
+  const errors = report.findings.filter(({ severity }) => severity === "error").length;
+  const status =
     errors === 0 ? "healthy" : `FAILED: ${errors} ${errors === 1 ? "error" : "errors"}`;
   return {
     simple: () => [
       ...(database === undefined ? [] : [databaseText(database)]),
       ...directories.map(directoryLine),
-      ...report.good.map((text) => `ok   ${text}\n`),
-      ...report.found.map(foundLine),
-      `${path}: ${verdict}\n`,
+      ...report.passed.map((text) => `OK    ${text}\n`),
+      ...report.findings.map(findingLine),
+      `${path}: ${status}\n`,
     ],
     json: () => [`${jsonText(path, report, database)}\n`],
   };
 }
 
-function jsonText(path: string, report: Report, database: DatabaseLook | undefined): string {
-  const { found, good, isBad } = report;
-  const directories = database?.directories.slice(0, DIRECTORIES_MAX);
-  const look = database === undefined ? null : { ...database, directories };
-  return JSON.stringify({ path, healthy: !isBad, found, good, database: look });
+function jsonText(path: string, report: Report, database: DatabaseStats | undefined): string {
+  const { findings, passed, hasErrors } = report;
+  const directories = database?.directories.slice(0, MAX_PREFIX_ROWS);
+  const stats = database === undefined ? null : { ...database, directories };
+  return JSON.stringify({ path, healthy: !hasErrors, findings, passed, database: stats });
 }
 
-async function examineFile(
+async function checkDatabaseFile(
   session: UtlSession,
   path: string,
   report: Report,
-): Promise<DatabaseLook | undefined> {
+): Promise<DatabaseStats | undefined> {
   if (!session.world.disk.exists(path)) {
-    report.damaged(path, "there is no database", "put it back");
+    report.corrupted(path, "the database file is missing", "restore the missing file");
     return undefined;
   }
   try {
     const store = await session.openToRead(path);
     try {
-      const look = examineDatabase(store, path, report);
-      if (!report.found.some(({ level, where }) => level === "bad" && where === path)) {
-        report.ok(`pages, records and index of ${path}`);
+      const stats = checkDatabase(store, path, report);
+      if (!report.findings.some((finding) => finding.severity === "error" && finding.path === path)) {
+        report.ok(`database: pages, records and key index of ${path}`);
       }
-      return look;
+      return stats;
     } finally {
       store.retire();
     }
   } catch (error) {
     if (error instanceof FileError || error instanceof Exit) throw error;
     // Pages may have no checksums, so corruption can surface as any kind of decoding error.
-    report.damaged(
+    report.corrupted(
       path,
       error instanceof UnusableDataError ? error.problem : (error as Error).message,
     );
@@ -153,7 +153,7 @@ async function examineFile(
 }
 
 /** Runs the member's startup code on the directory, keeping all writes in memory. */
-function tryStart(
+function dryRunStartup(
   { world }: UtlSession,
   { dataDir, walDir }: DataDirOptions,
   report: Report,
@@ -164,7 +164,7 @@ function tryStart(
   const parts = {
     world: { clock: world.clock, disk, random: new NodeRandom() },
     log: silentLogger,
-    options: { ...TRIAL_OPTIONS, dataDir, walDir },
+    options: { ...DRY_RUN_OPTIONS, dataDir, walDir },
     onFatal(error: Error): void {
       throw error;
     },
@@ -173,52 +173,53 @@ function tryStart(
     Job.finish(boot(parts));
     report.ok("dry-run start");
   } catch (error) {
-    if (error instanceof V2DataError) report.bad(dataDir, error.problem, error.advice);
+    if (error instanceof V2DataError) report.error(dataDir, error.problem, error.advice);
     else
-      report.damaged(
+      report.corrupted(
         dataDir,
         error instanceof UnusableDataError ? error.problem : (error as Error).message,
       );
   }
 }
 
-async function examine(
+async function runChecks(
   session: UtlSession,
   path: string,
   walDir: string | undefined,
-): Promise<Examination> {
+): Promise<CheckResult> {
   const { disk } = session.world;
   if (!disk.isDirectory(path)) {
     const report = new Report("use another backup");
-    return { path, report, database: await examineFile(session, path, report) };
+    return { path, report, database: await checkDatabaseFile(session, path, report) };
   }
   const options = { dataDir: path, walDir };
   const report = new Report(adviceFor(disk, options));
   const { database: databasePath, member, snap } = memberPaths(options);
   if (!disk.exists(member)) {
-    report.bad(path, "it is no data directory: there is no member/ in it", "give another path");
+    report.error(path, "not a data directory: member/ is missing", "pass the member's --data-dir");
     return { path, report, database: undefined };
   }
-  const log = examineLog(disk, options, report);
-  const database = await examineFile(session, databasePath, report);
+  const log = checkWal(disk, options, report);
+  const database = await checkDatabaseFile(session, databasePath, report);
   if (log !== undefined && database !== undefined) {
     const received = `${snap}/${databaseName(log.firstIndex - 1)}`;
     if (database.appliedIndex < log.firstIndex - 1 && disk.exists(received)) {
       const text = "the member stopped while it was installing this snapshot from the leader";
-      report.note(received, text, "nothing: the next startup completes the installation");
-    } else compareLogAndDatabase(log, { ...database, path: databasePath }, report);
+      report.note(received, text, "no action needed; the installation completes at the next startup");
+    } else checkAppliedIndex(log, { ...database, path: databasePath }, report);
     const store = await session.openToRead(databasePath);
-    examineMembers(disk, path, log, store, report);
+    checkMembers(disk, path, log, store, report);
     store.retire();
   }
-  if (log !== undefined && !report.isBad) tryStart(session, options, report);
+  if (log !== undefined && !report.hasErrors) dryRunStartup(session, options, report);
   return { path, report, database };
 }
 
 export const body: Body<UtlSession> = {
-  long: `Checks a data directory or a snapshot: the log, snapshots, pages, every record, the index made
-from them, sizes and history. Prints each fault, its place and what to do. It changes nothing, and the
-member must be stopped. The exit code is 1 if there is a fault.`,
+  long: `Checks a data directory or snapshot for corruption: the WAL, Raft snapshots, database pages,
+records and key index. Prints a size summary, and each problem with a suggested fix.
+
+The member must be stopped. No files are modified. Exits with 1 if any errors are found.`,
   validate: (args) => (args.length === 1 ? undefined : `accepts 1 arg(s), received ${args.length}`),
   prepare(flags) {
     const walDir = flags.string("wal-dir", "", "the member's --wal-dir, if it has one");
@@ -226,9 +227,9 @@ member must be stopped. The exit code is 1 if there is a fault.`,
       session.checkFormat();
       const path = args[0]!;
       session.checkExists(path);
-      const examination = await examine(session, path, walDir.value || undefined);
-      session.show(view(examination));
-      if (examination.report.isBad) throw new Exit(1);
+      const result = await runChecks(session, path, walDir.value || undefined);
+      session.show(view(result));
+      if (result.report.hasErrors) throw new Exit(1);
     };
   },
 };
@@ -236,9 +237,9 @@ member must be stopped. The exit code is 1 if there is a fault.`,
 // Database checks. Sizes are computed by a simple scan that is independent of the incremental
 // accounting a running member uses, so that the two can be cross-checked.
 
-/** A warning is reported if free pages or history exceed these fractions. */
-const FREE_SHARE_NOTED = 0.4;
-const HISTORY_SHARE_NOTED = 0.5;
+/** A note is reported if free pages or history exceed these fractions. */
+const FREE_RATIO_THRESHOLD = 0.4;
+const HISTORY_RATIO_THRESHOLD = 0.5;
 const PREFIX_LEVELS = 3;
 
 interface DirectorySize {
@@ -249,7 +250,7 @@ interface DirectorySize {
   records: number;
 }
 
-interface DatabaseLook {
+interface DatabaseStats {
   readonly sizeBytes: number;
   readonly freeBytes: number;
   readonly appliedIndex: number;
@@ -269,10 +270,10 @@ interface DatabaseLook {
   readonly mostWritten: { readonly key: string; readonly records: number } | undefined;
 }
 
-function examineDatabase(store: Store, path: string, report: Report): DatabaseLook {
+function checkDatabase(store: Store, path: string, report: Report): DatabaseStats {
   const problems = store.problems();
   for (const problem of problems) {
-    report.damaged(path, `page check: ${problem}`);
+    report.corrupted(path, `page check: ${problem}`);
   }
   const meta = store.db.view.bucket(Bucket.meta);
   const number = (key: Uint8Array): number => readUint64(meta?.get(key) ?? new Uint8Array(8));
@@ -281,7 +282,7 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
   if (problems.length === 0) {
     new FileRecords(store).scanRecords(1, 0, scan.visit);
     const { mvcc } = loadFile(store, drawHashKey(new NodeRandom()));
-    compareWithAccount(mvcc, path, scan, report);
+    checkAccounting(mvcc, path, scan, report);
     content = summarize(mvcc);
   }
   const finished = meta?.get(MetaKey.finishedCompactRev);
@@ -291,18 +292,18 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
     const revision = readRevision(scheduled).main;
     report.note(
       path,
-      `a compaction at revision ${revision} is not finished`,
-      "it goes on at start",
+      `the compaction at revision ${revision} was interrupted`,
+      "no action needed; it resumes at the next startup",
     );
   }
   new FileRecords(store).forEach(Bucket.alarm, (key) => {
     const { memberID, alarm } = decodeAlarmMember(key);
     const name = alarm === 1 ? "NOSPACE" : "CORRUPT";
     const advice = alarm === 1 ? "etcdctl reclaim" : "etcdctl runbook corrupted-member";
-    report.note(path, `alarm ${name} of member ${memberID.toString(16)}`, advice);
+    report.note(path, `member ${memberID.toString(16)} has an active ${name} alarm`, advice);
   });
   const { sizeBytes, freeBytes } = store.db;
-  const look = {
+  const stats = {
     sizeBytes,
     freeBytes,
     compactRevision,
@@ -311,30 +312,30 @@ function examineDatabase(store: Store, path: string, report: Report): DatabaseLo
     term: number(MetaKey.term),
     ...scan.result(),
   };
-  noteSizes(path, look, report);
-  return look;
+  noteSizes(path, stats, report);
+  return stats;
 }
 
-function noteSizes(path: string, look: DatabaseLook, report: Report): void {
-  const { sizeBytes, freeBytes, liveBytes, historyBytes, mostWritten } = look;
-  if (freeBytes > FREE_SHARE_NOTED * sizeBytes && freeBytes > 1 << 20) {
-    const share = Math.round((100 * freeBytes) / sizeBytes);
-    report.note(path, `${share} % of the file are free pages`, "etcdutl defrag, or etcdctl defrag");
+function noteSizes(path: string, stats: DatabaseStats, report: Report): void {
+  const { sizeBytes, freeBytes, liveBytes, historyBytes, mostWritten } = stats;
+  if (freeBytes > FREE_RATIO_THRESHOLD * sizeBytes && freeBytes > 1 << 20) {
+    const percent = Math.round((100 * freeBytes) / sizeBytes);
+    report.note(path, `${percent}% of the file is free pages`, "run etcdutl defrag or etcdctl defrag");
   }
-  const held = liveBytes + historyBytes;
-  if (historyBytes > HISTORY_SHARE_NOTED * held && historyBytes > 1 << 20) {
-    const share = Math.round((100 * historyBytes) / held);
-    const most = mostWritten === undefined ? "" : `; most written: ${mostWritten.key}`;
+  const total = liveBytes + historyBytes;
+  if (historyBytes > HISTORY_RATIO_THRESHOLD * total && historyBytes > 1 << 20) {
+    const percent = Math.round((100 * historyBytes) / total);
+    const most = mostWritten === undefined ? "" : `; most-written key: ${mostWritten.key}`;
     report.note(
       path,
-      `${share} % of the records are history${most}`,
-      "compact: etcdctl compaction",
+      `${percent}% of the data is history${most}`,
+      "run etcdctl compaction",
     );
   }
 }
 
 /** Cross-checks the key index and its size accounting against the scan. */
-function compareWithAccount(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
+function checkAccounting(mvcc: Mvcc, path: string, scan: RecordScan, report: Report): void {
   const { keys, liveBytes, historyBytes } = scan.result();
   const { index, space } = mvcc;
   const pairs = [
@@ -344,8 +345,8 @@ function compareWithAccount(mvcc: Mvcc, path: string, scan: RecordScan, report: 
   ] as const;
   for (const [what, accounted, counted] of pairs) {
     if (accounted === counted) continue;
-    const text = `${what}: the index has ${accounted}, a count of the records ${counted}`;
-    report.bad(path, text, "report it as a bug, with the file");
+    const text = `${what}: the index reports ${accounted}, but the scan found ${counted}`;
+    report.error(path, text, "this is a bug; please report it and keep the file");
   }
 }
 
@@ -403,7 +404,7 @@ class RecordScan {
       if (mostWritten === undefined || records > mostWritten.records)
         mostWritten = { key, records };
     }
-    const held = (one: DirectorySize): number => one.liveBytes + one.historyBytes;
+    const total = (one: DirectorySize): number => one.liveBytes + one.historyBytes;
     return {
       revision: this.#lastMain,
       keys: all?.keys ?? 0,
@@ -411,7 +412,7 @@ class RecordScan {
       tombstones: this.#tombstones,
       liveBytes: all?.liveBytes ?? 0,
       historyBytes: all?.historyBytes ?? 0,
-      directories: [...this.#directories.values()].sort((a, b) => held(b) - held(a)),
+      directories: [...this.#directories.values()].sort((a, b) => total(b) - total(a)),
       mostWritten,
     };
   }
@@ -420,10 +421,10 @@ class RecordScan {
     const report = this.#report;
     const at = `revision ${main}.${sub}`;
     const isOrdered = main > this.#lastMain || (main === this.#lastMain && sub > this.#lastSub);
-    if (!isOrdered && this.#records > 0) report.damaged(this.#path, `${at} is out of order`);
+    if (!isOrdered && this.#records > 0) report.corrupted(this.#path, `${at} is out of order`);
     if (!lacksRevision && this.#view.modRevision !== main) {
-      const text = `${at} of key ${key} says it is of revision ${this.#view.modRevision}`;
-      report.damaged(this.#path, text);
+      const text = `${at} of key ${key} has mod revision ${this.#view.modRevision}`;
+      report.corrupted(this.#path, text);
     }
     this.#lastMain = main;
     this.#lastSub = sub;
@@ -449,9 +450,9 @@ class RecordScan {
 
 // WAL and .snap file checks. These files are read without taking a lock.
 
-const PUT_BACK = "put back the one that belongs to it";
+const MISMATCH_ADVICE = "restore the matching WAL or database file";
 
-interface LogLook {
+interface WalSummary {
   readonly firstIndex: number;
   readonly lastIndex: number;
   readonly commit: number;
@@ -460,22 +461,22 @@ interface LogLook {
   readonly entries: readonly WalEntry[];
 }
 
-function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLook | undefined {
+function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSummary | undefined {
   const { wal } = memberPaths(options);
   if (!disk.exists(wal)) {
-    report.damaged(
+    report.corrupted(
       wal,
-      "there is no write-ahead log",
-      "if the member has a --wal-dir, pass it to doctor too; otherwise put it back",
+      "the WAL is missing",
+      "if the member has a --wal-dir, pass it to doctor too; otherwise restore the missing files",
     );
     return undefined;
   }
   try {
     const recorded = validSnapshots(disk, wal);
-    examineSnapFiles(disk, options.dataDir, recorded, report);
+    checkSnapFiles(disk, options.dataDir, recorded, report);
     const from = recorded.at(-1);
     if (from === undefined) {
-      report.damaged(wal, "it holds no valid snapshot record, not even that of its beginning");
+      report.corrupted(wal, "the WAL has no valid snapshot record, not even the initial one");
       return undefined;
     }
     const readOptions = { appliedIndex: Infinity, includeSmall: true };
@@ -484,43 +485,43 @@ function examineLog(disk: Disk, options: DataDirOptions, report: Report): LogLoo
     const commit = contents.hardState?.commit ?? 0;
     const term = contents.hardState?.term ?? 0;
     if (tail.torn) {
-      const text = `a write at byte ${tail.offset} did not come to its end`;
-      report.note(wal, text, "nothing: it was not acknowledged and is cut off at the next start");
+      const text = `torn write at offset ${tail.offset}`;
+      report.note(wal, text, "no action needed; it was never acknowledged and is truncated at startup");
     }
     if (commit > lastIndex) {
-      const text = `entries up to ${commit} are committed, but it ends with ${lastIndex}`;
-      report.damaged(wal, text);
+      const text = `entries up to ${commit} are committed, but the WAL ends at ${lastIndex}`;
+      report.corrupted(wal, text);
     }
-    report.ok(`log: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
+    report.ok(`WAL: entries ${from.index + 1} to ${lastIndex}, term ${term}, commit ${commit}`);
     const entries = [...contents.omitted, ...contents.entries];
     return { firstIndex: from.index + 1, lastIndex, commit, term, isTorn: tail.torn, entries };
   } catch (error) {
     if (!(error instanceof WalError)) throw error;
-    report.damaged(error.path, error.problem);
+    report.corrupted(error.path, error.problem);
     return undefined;
   }
 }
 
 /** Checks that the database's applied index lies within the WAL. */
-function compareLogAndDatabase(
-  log: LogLook,
+function checkAppliedIndex(
+  log: WalSummary,
   database: { readonly appliedIndex: number; readonly path: string },
   report: Report,
 ): void {
   const { appliedIndex, path } = database;
   if (appliedIndex > log.lastIndex) {
-    const text = `it has applied entry ${appliedIndex}, but the log ends with ${log.lastIndex}`;
-    report.damaged(path, `${text}: the log is older than the database`, PUT_BACK);
+    const text = `the applied index is ${appliedIndex}, but the WAL ends at ${log.lastIndex}`;
+    report.corrupted(path, `${text}: the WAL is older than the database`, MISMATCH_ADVICE);
   } else if (appliedIndex < log.firstIndex - 1) {
-    const text = `it has applied entry ${appliedIndex}, but the log begins with ${log.firstIndex}`;
-    report.damaged(path, `${text}: the database is older than the log`, PUT_BACK);
+    const text = `the applied index is ${appliedIndex}, but the WAL starts at ${log.firstIndex}`;
+    report.corrupted(path, `${text}: the database is older than the WAL`, MISMATCH_ADVICE);
   } else {
     const left = log.lastIndex - appliedIndex;
-    report.ok(`index: the database has applied ${appliedIndex}, ${left} entries behind the log`);
+    report.ok(`applied index: ${appliedIndex}, ${left} entries behind the WAL`);
   }
 }
 
-function examineSnapFiles(
+function checkSnapFiles(
   disk: Disk,
   dataDir: string,
   recorded: readonly WalSnapshot[],
@@ -535,24 +536,24 @@ function examineSnapFiles(
     } catch (error) {
       if (!(error instanceof SnapError)) throw error;
       const isNeeded = name === names[0] && recorded.length > 1;
-      if (isNeeded) report.damaged(path, error.message);
-      else report.bad(path, error.message, "remove it: the log does not need it");
+      if (isNeeded) report.corrupted(path, error.message);
+      else report.error(path, error.message, "delete the file; the WAL does not depend on it");
     }
   }
-  report.ok(`${names.length} raft snapshots`);
+  report.ok(`Raft snapshots: ${names.length}`);
 }
 
 // Membership check. It compares the database's member list with the one derived from the WAL, as a
 // member does when it starts on data written by etcd.
 
-const ADVICE =
-  "start the member with Quorate, which corrects it from the log; do not start etcd 3.6 or later " +
-  "on it, where a learner or a removed member can cost the cluster its majority";
+const MEMBERSHIP_ADVICE =
+  "start the member with Quorate, which repairs it from the WAL; do not start etcd 3.6 or later " +
+  "on this data, because a stale learner or removed member could cause quorum loss";
 
-function examineMembers(
+function checkMembers(
   disk: Disk,
   dataDir: string,
-  { firstIndex, entries }: LogLook,
+  { firstIndex, entries }: WalSummary,
   store: Store,
   report: Report,
 ): void {
@@ -575,10 +576,10 @@ function examineMembers(
     if (logged === undefined) return;
     const corrections = members.corrections(logged);
     for (const { id, description: what } of corrections) {
-      const text = `member ${idText(id)} is wrong here: according to the log it ${what}`;
-      report.bad(database, text, ADVICE);
+      const text = `member ${idText(id)} is out of date in the database: according to the WAL, it ${what}`;
+      report.error(database, text, MEMBERSHIP_ADVICE);
     }
-    if (corrections.length === 0) report.ok("members: the database and the log agree");
+    if (corrections.length === 0) report.ok("members: the database and the WAL agree");
   } catch (error) {
     // A corrupted .snap file has already been reported.
     if (!(error instanceof SnapError)) throw error;
@@ -587,42 +588,42 @@ function examineMembers(
 
 // The report.
 
-interface Found {
-  readonly level: "bad" | "note";
-  readonly where: string;
-  readonly what: string;
+interface Finding {
+  readonly severity: "error" | "note";
+  readonly path: string;
+  readonly message: string;
   readonly advice: string;
 }
 
 class Report {
-  readonly found: Found[] = [];
+  readonly findings: Finding[] = [];
   /** Checks that passed. */
-  readonly good: string[] = [];
+  readonly passed: string[] = [];
   /** The default advice for corruption, which depends on the size of the cluster. */
-  readonly #remedy: string;
+  readonly #defaultAdvice: string;
 
-  constructor(remedy: string) {
-    this.#remedy = remedy;
+  constructor(defaultAdvice: string) {
+    this.#defaultAdvice = defaultAdvice;
   }
 
-  get isBad(): boolean {
-    return this.found.some(({ level }) => level === "bad");
+  get hasErrors(): boolean {
+    return this.findings.some(({ severity }) => severity === "error");
   }
 
-  bad(where: string, what: string, advice: string): void {
-    this.found.push({ level: "bad", where, what, advice });
+  error(path: string, message: string, advice: string): void {
+    this.findings.push({ severity: "error", path, message, advice });
   }
 
   /** Reports corruption. `instead` is a more specific fix to suggest before the default advice. */
-  damaged(where: string, what: string, instead?: string): void {
-    this.bad(where, what, instead === undefined ? this.#remedy : `${instead}; or, ${this.#remedy}`);
+  corrupted(path: string, message: string, instead?: string): void {
+    this.error(path, message, instead === undefined ? this.#defaultAdvice : `${instead}; or, ${this.#defaultAdvice}`);
   }
 
-  note(where: string, what: string, advice: string): void {
-    this.found.push({ level: "note", where, what, advice });
+  note(path: string, message: string, advice: string): void {
+    this.findings.push({ severity: "note", path, message, advice });
   }
 
-  ok(what: string): void {
-    this.good.push(what);
+  ok(check: string): void {
+    this.passed.push(check);
   }
 }

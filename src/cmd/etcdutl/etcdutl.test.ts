@@ -150,7 +150,7 @@ describe("etcdutl", () => {
     assert.match(bench.err, /couldn't find local name "zz" in the initial cluster/);
   });
 
-  it("restores the same revisions whatever the name of the backup", async () => {
+  it("restores the same revisions regardless of the file name", async () => {
     const bench = new Bench();
     await bench.fill();
     const names = ["snapshot.db", "cdf818194e3a8c32-8e9e05c52164694d-20261128T031500Z-r3.db"];
@@ -179,7 +179,7 @@ describe("etcdutl", () => {
     await new Promise<void>((resolve) => backend.close(resolve));
   });
 
-  it("migrates the storage version, but not below what the log needs", async () => {
+  it("migrates the storage version, but not below the version that the WAL requires", async () => {
     const bench = new Bench();
     await bench.fill();
     const { clock, disk } = bench;

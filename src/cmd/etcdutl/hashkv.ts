@@ -64,7 +64,7 @@ async function open(session: UtlSession, path: string): Promise<Store> {
 export const body: Body<UtlSession> = {
   validate: (args) => (args.length === 1 ? undefined : `accepts 1 arg(s), received ${args.length}`),
   prepare(flags) {
-    const rev = flags.integer("rev", 0n, "up to this revision (default: the latest)");
+    const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session, [path]) => {
       session.checkFormat();
       session.checkExists(path!);

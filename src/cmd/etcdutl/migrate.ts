@@ -153,16 +153,16 @@ function findProblem(
 export const body: Body<UtlSession> = {
   validate: requireFlags("data-dir", "target-version"),
   prepare(flags) {
-    const dataDir = flags.string("data-dir", "", "the data directory of a stopped member");
+    const dataDir = flags.string("data-dir", "", "data directory of a stopped member");
     const version = flags.string(
       "target-version",
       "",
-      'version of etcd to prepare for, as "X.Y", at least 3.5',
+      'target etcd version as "X.Y" (3.5 or later)',
     );
     const force = flags.boolean(
       "force",
       false,
-      "migrate even if the data may need the newer version",
+      "migrate even if the data may require a newer version",
     );
     return async (session) => {
       const target = parseTarget(version.value);

@@ -14,13 +14,13 @@ const snapshot: readonly Command<UtlSession>[] = [
   {
     name: "restore",
     arguments: "<filename> --data-dir {output dir} [options]",
-    short: "Creates a member's data directory from a backup",
+    short: "Restores a snapshot into a new data directory",
     load: async () => (await import("./snapshot.ts")).restoreCommand,
   },
   {
     name: "status",
     arguments: "<filename>",
-    short: "Checks a backup and shows its content",
+    short: "Verifies a snapshot and prints a summary",
     load: async () => (await import("./snapshot.ts")).statusCommand,
   },
 ];
@@ -29,36 +29,36 @@ const commands: readonly Command<UtlSession>[] = [
   {
     name: "completion",
     arguments: "[bash|zsh|fish|powershell]",
-    short: "Prints a script that completes commands in a shell",
+    short: "Generates a shell completion script",
     withoutFlagsInUsage: true,
     load: async () => completionCommand,
   },
   {
     name: "defrag",
-    short: "Returns unused space of a stopped member's database to the disk",
+    short: "Defragments a stopped member's database",
     load: async () => (await import("./defrag.ts")).body,
   },
   {
     name: "doctor",
     needsFullName: true,
     arguments: "<data directory or filename>",
-    short: "Finds faults in the data of a stopped member, and says what to do",
+    short: "Checks a data directory or snapshot for corruption",
     load: async () => (await import("./doctor.ts")).body,
   },
   {
     name: "hashkv",
     arguments: "<filename>",
-    short: "Prints the checksum of the key history in a file",
+    short: "Prints the hash of the key history in a database file",
     load: async () => (await import("./hashkv.ts")).body,
   },
   {
     name: "migrate",
-    short: "Prepares the data of a stopped member for another version of etcd",
+    short: "Migrates a stopped member's data to another storage version",
     load: async () => (await import("./migrate.ts")).body,
   },
   {
     name: "snapshot",
-    short: "Backups of a member",
+    short: "Manages snapshots",
     commands: snapshot,
   },
   {
@@ -75,7 +75,7 @@ export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals 
     timeoutNs: flags.durationNs(
       "timeout",
       10 * SECOND_NS,
-      "how long to wait for the lock of the database, 0 for ever",
+      "time to wait for the database's file lock (0 waits forever)",
     ),
     writeOut: flags.string(
       "write-out",
@@ -86,7 +86,7 @@ export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals 
   };
   const root: Command<UtlSession> = {
     name: "etcdutl",
-    short: "Works on the files of etcd, without a server.",
+    short: "An offline utility for Quorate and etcd data files.",
     persistent: flags,
     commands,
   };

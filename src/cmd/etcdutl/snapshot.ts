@@ -38,33 +38,33 @@ interface RestoreFlags {
 
 function defineRestoreFlags(flags: FlagSet): RestoreFlags {
   const defined: RestoreFlags = {
-    dataDir: flags.string("data-dir", "", "the data directory to make (<name>.etcd if not given)"),
-    walDir: flags.string("wal-dir", "", "where the log goes, if not into the data directory"),
-    name: flags.string("name", "default", "the name of this member"),
+    dataDir: flags.string("data-dir", "", "data directory to create (default <name>.etcd)"),
+    walDir: flags.string("wal-dir", "", "WAL directory (default: in the data directory)"),
+    name: flags.string("name", "default", "name of this member"),
     cluster: flags.string("initial-cluster", `default=${PEER_URL}`, "members of the new cluster"),
     token: flags.string("initial-cluster-token", "etcd-cluster", "token of the new cluster"),
     peerUrls: flags.string(
       "initial-advertise-peer-urls",
       PEER_URL,
-      "peer URLs of this member, as the other members know them",
+      "peer URLs to advertise to the other members",
     ),
     skipHashCheck: flags.boolean(
       "skip-hash-check",
       false,
-      "do not check the backup against its hash (a file copied from a data directory has none)",
+      "skip the integrity check (required for a file copied from a data directory)",
     ),
     markCompacted: flags.boolean(
       "mark-compacted",
       false,
-      "compact everything up to the raised revision (with --bump-revision, and only then)",
+      "mark the bumped revision as compacted (must be used with --bump-revision)",
     ),
     bumpRevision: flags.unsigned(
       "bump-revision",
       0n,
-      "how much to raise the last revision (the same for each member)",
+      "amount to add to the latest revision (use the same value on every member)",
     ),
   };
-  flags.unsigned("initial-memory-map-size", MEMORY_MAP_BYTES, "has no meaning; for compatibility");
+  flags.unsigned("initial-memory-map-size", MEMORY_MAP_BYTES, "ignored; accepted for etcd compatibility");
   return defined;
 }
 
@@ -187,8 +187,7 @@ async function readStatus(session: UtlSession, path: string): Promise<BackupStat
 }
 
 export const statusCommand: Body<UtlSession> = {
-  long: `Checks a backup and shows its content: a hash of the whole file, the revision, the number of keys,
-the size and the storage version.`,
+  long: `Verifies a snapshot and prints its hash, revision, key count, size and storage version.`,
   prepare: () => async (session, args) => {
     const [path] = args;
     if (path === undefined || args.length > 1) {

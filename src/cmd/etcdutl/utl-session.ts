@@ -71,7 +71,7 @@ export class UtlSession {
   checkIsFile(path: string): void {
     const found = path === "-" ? undefined : statSync(path, { throwIfNoEntry: false });
     if (path !== "-" && (found === undefined || found.isFile() || found.isDirectory())) return;
-    throw new Exit(1, `${path} is no file: save the backup first (cat > backup.db), then name it`);
+    throw new Exit(1, `${path} is not a regular file; save the snapshot to a file first`);
   }
 
   /** Opens a database read-only, under a shared lock. */

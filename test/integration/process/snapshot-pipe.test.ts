@@ -71,7 +71,7 @@ test("a backup in a pipe cannot be restored, and the error says why", async () =
   for (const command of ["status", "restore"]) {
     const { code, err } = await shell(`echo x | $utl snapshot ${command} /dev/stdin`);
     assert.equal(code, 1);
-    assert.match(err, /\/dev\/stdin is no file: save the backup first/);
+    assert.match(err, /\/dev\/stdin is not a regular file; save the snapshot/);
   }
 });
 

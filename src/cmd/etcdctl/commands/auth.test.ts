@@ -14,7 +14,7 @@ import {
 
 const { READ, WRITE, READWRITE } = PermissionType;
 const permission = (permType: PermissionType, key: string, rangeEnd = "") => ({
-  ...{ permType, key: bytes(key), rangeEnd: bytes(rangeEnd) },
+   permType, key: bytes(key), rangeEnd: bytes(rangeEnd),
 });
 const ROLES: Readonly<Record<string, ReturnType<typeof permission>[]>> = {
   app: [permission(READWRITE, "a", "b"), permission(READ, "b", "c")],
@@ -41,19 +41,19 @@ test("auth can prints which role allows a request, or what is missing", async ()
   const responses = {
     "ann put a1": "0 yes: the role app may write [a, b)",
     "ann get b": "0 yes: the role app may read [b, c)",
-    "ann get a d": "0 yes: several roles of ann together may read it",
-    "ann del b": "1 no: ann has the roles app, more, which may not write b",
+    "ann get a d": "0 yes: the roles of ann combined may read the range",
+    "ann del b": "1 no: ann has the roles app, more and may not write b",
     "ann watch a --from-key":
-      "1 no: ann has the roles app, more, which may not read [a, <open ended>",
+      "1 no: ann has the roles app, more and may not read [a, <open ended>",
     "ann put x": "0 yes: the role more may write x",
-    "ann defrag": "1 no: it needs the role root",
-    "ann member-list": "0 yes: every user may",
-    "ann KV/Txn": "0 yes: every user may",
+    "ann defrag": "1 no: the method requires the role root",
+    "ann member-list": "0 yes: any authenticated user may call the method",
+    "ann KV/Txn": "0 yes: any authenticated user may call the method",
     "op member-add": "0 yes: op has the role root",
-    "new get a": "1 no: new has no role, which may not read a",
-    "new auth-status": "0 yes: nobody needs a right for it",
+    "new get a": "1 no: new has no roles and may not read a",
+    "new auth-status": "0 yes: the method requires no permissions",
     "bo get a": "1 Error: etcdserver: user name not found",
-    "ann fly a": "128 Error: there is no method fly",
+    "ann fly a": "128 Error: unknown method fly",
     "ann put": "128 Error: put needs a key",
   };
   for (const [words, response] of Object.entries(responses))

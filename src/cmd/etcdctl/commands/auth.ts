@@ -45,7 +45,7 @@ async function makeRoot(auth: Auth, session: CtlSession): Promise<void> {
 }
 
 export const authEnable: Body<CtlSession> = {
-  long: `Turns authentication on. A user called root must exist; it is given the role root.`,
+  long: `Enables authentication. The user "root" must exist, and is granted the root role if necessary.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) {
       throw badArguments("auth enable command does not accept any arguments");
@@ -115,7 +115,7 @@ function methodOf(text: string): string {
     return wanted === plain(name) || wanted === plain(full) || wanted === plain(path);
   });
   const path = COMMANDS[wanted] ?? found;
-  if (path === undefined) throw badArguments(`there is no method ${text}`);
+  if (path === undefined) throw badArguments(`unknown method ${text}`);
   return path;
 }
 
@@ -132,12 +132,12 @@ async function judge(
   const yes = (...reason: Piece[]): Verdict => ({ isAllowed: true, reason });
   const no = (...reason: Piece[]): Verdict => ({ isAllowed: false, reason });
   if (!(await auth.authStatus(options)).enabled) return yes("authentication is not enabled");
-  if (right === "anyone") return yes("nobody needs a right for it");
+  if (right === "anyone") return yes("the method requires no permissions");
   const { roles } = await auth.userGet({ name }, options);
   if (roles.includes(ROOT)) return yes(`${name} has the role ${ROOT}`);
-  if (right === "admin") return no(`it needs the role ${ROOT}`);
+  if (right === "admin") return no(`the method requires the role ${ROOT}`);
   const access = ACCESS[path];
-  if (access === undefined || range === undefined) return yes("every user may");
+  if (access === undefined || range === undefined) return yes("any authenticated user may call the method");
   const permissions: { readonly role: string; readonly permission: Permission }[] = [];
   for (const role of roles) {
     const { perm } = await auth.roleGet({ role }, options);
@@ -150,15 +150,15 @@ async function judge(
   const all = new PermissionTree();
   for (const { permission } of fitting) addPermission(all, permission);
   if (!covers(all, range)) {
-    const having = roles.length === 0 ? "has no role" : `has the roles ${roles.join(", ")}`;
-    return no(`${name} ${having}, which may not ${access} `, ...rangePieces(range));
+    const having = roles.length === 0 ? "has no roles" : `has the roles ${roles.join(", ")}`;
+    return no(`${name} ${having} and may not ${access} `, ...rangePieces(range));
   }
   const one = fitting.find(({ permission }) => {
     const alone = new PermissionTree();
     addPermission(alone, permission);
     return covers(alone, range);
   });
-  if (one === undefined) return yes(`several roles of ${name} together may ${access} it`);
+  if (one === undefined) return yes(`the roles of ${name} combined may ${access} the range`);
   return yes(`the role ${one.role} may ${access} `, ...rangePieces(one.permission));
 }
 
@@ -172,8 +172,8 @@ function covers(ranges: PermissionTree, { key, rangeEnd }: PermissionRange): boo
 }
 
 export const authCan: Body<CtlSession> = {
-  long: `Tells whether a user may call a method, and why; the exit code is 1 if not. METHOD is the name of a
-command or of an RPC: get, put, del, watch, defrag, member-add, KV/Txn.`,
+  long: `Checks whether a user is allowed to call a method, and explains why. Exits with 1 if not. The
+method is a command or RPC name, such as get, put, del, watch, defrag, member-add or KV/Txn.`,
   prepare: (flags) => {
     const rangeOf = permissionRange(flags);
     return async (session, args) => {

@@ -84,7 +84,7 @@ function report(session: CtlSession, result: Statistics, load: Workload): boolea
 }
 
 export const checkPerfCommand: Body<CtlSession> = {
-  long: `Puts keys at the rate of a load for a minute and tells whether the cluster keeps up.`,
+  long: `Writes at the workload's target rate for one minute and reports whether the cluster keeps up.`,
   prepare(flags) {
     const { prefix, compact, defrag, choose } = defineLoadFlags(flags, "check-perf");
     return async (session) => {
@@ -165,9 +165,8 @@ function counter(session: CtlSession, pairs: number): () => Promise<boolean> {
 }
 
 export const checkDatascaleCommand: Body<CtlSession> = {
-  long: `Writes the key-value pairs of a load and prints how much the memory of a member grew.
-
-The member is the one behind the first endpoint.`,
+  long: `Writes the workload's key-value pairs through the first endpoint, and reports how much that
+member's memory usage grew.`,
   prepare(flags) {
     const { prefix, compact, defrag, choose } = defineLoadFlags(flags, "check-datascale");
     return async (session) => {
@@ -226,12 +225,12 @@ interface LoadFlags {
 
 /** Defines the flags that both checks share. */
 function defineLoadFlags(flags: FlagSet, check: string): LoadFlags {
-  const name = flags.string("load", "s", "s(mall), m(edium), l(arge) or xl (xLarge)");
+  const name = flags.string("load", "s", "workload: s(mall), m(edium), l(arge) or xl (xLarge)");
   const usage = "prefix of the keys that the check writes";
   return {
     prefix: flags.string("prefix", `/etcdctl-${check}/`, usage),
-    compact: flags.boolean("auto-compact", false, "compact the history afterwards"),
-    defrag: flags.boolean("auto-defrag", false, "defragment the members afterwards"),
+    compact: flags.boolean("auto-compact", false, "compact the history after the check"),
+    defrag: flags.boolean("auto-defrag", false, "defragment the members after the check"),
     choose: (loads) => {
       const load = loads[LONG_NAMES[name.value] ?? name.value];
       if (load !== undefined) return load;

@@ -82,7 +82,7 @@ function hashView(all: readonly EndpointHash[]): View {
 
 export const endpointHashKv: Body<CtlSession> = {
   prepare(flags) {
-    const rev = flags.integer("rev", 0n, "up to this revision (default: the latest)");
+    const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session) => {
       const endpoints = await endpointsOf(session, { cluster: session.isSet("cluster") });
       const all: EndpointHash[] = [];
@@ -269,9 +269,9 @@ function statusView(all: readonly EndpointStatus[]): View {
 }
 
 export const endpointStatus: Body<CtlSession> = {
-  long: `Prints the state of the member behind each endpoint.
+  long: `Prints the status of each endpoint.
 
-The simple format has one line per endpoint: endpoint, member id, version, storage version,
+The simple format has one line per endpoint: endpoint, member ID, version, storage version,
 database size, size in use, percentage not in use, quota, is leader, is learner, raft term, raft
 index, raft applied index, errors, downgrade target version, downgrade enabled.`,
   prepare: () => async (session) => {

@@ -133,7 +133,7 @@ test("get: the flags set the fields of the request", async () => {
   }
 });
 
-test("get: invalid arguments are refused with etcdctl's exit codes", async () => {
+test("get: invalid arguments are rejected with etcdctl's exit codes", async () => {
   const cases: [string[], number, string][] = [
     [["get"], 128, "get command needs one argument as key and an optional argument as range_end"],
     [
@@ -191,7 +191,7 @@ test("put reads the value from an argument or from standard input", async () => 
   assert.equal(text(decodePutRequest(dashes.calls[0]!.message).key), "-k");
 });
 
-test("put: invalid arguments are refused", async () => {
+test("put: invalid arguments are rejected", async () => {
   const missing = "put command needs 1 argument and input from stdin or 2 arguments";
   const cases: [string[], string][] = [
     [["put"], missing],
@@ -234,7 +234,7 @@ test("del waits before it deletes a range, unless a flag disables that", async (
   assert.equal(text(decodeDeleteRangeRequest(quick.calls[0]!.message).rangeEnd), "c");
 });
 
-test("a server error is printed and ends the program with exit code 1", async () => {
+test("a server error is printed and exits with code 1", async () => {
   const answer = (): Uint8Array => {
     throw Errors.FutureRev;
   };

@@ -63,7 +63,7 @@ test("ls prints the other formats like get", async () => {
   assert.equal((await run(["ls", "a", "b"], { answer })).code, 128);
 });
 
-test("ls skips what is in directories, and reads much at once where there is nothing to skip", async () => {
+test("ls skips directory contents, and uses larger pages when there is nothing to skip", async () => {
   const many = (count: number, name: (at: number) => string): string[] =>
     Array.from({ length: count }, (_, at) => name(at));
   const few = await run(["ls", "/r/"], {

@@ -95,24 +95,24 @@ interface GetFlags {
 /** Defines the flags of `get`, which `txn` also accepts. */
 export function getFlags(flags: FlagSet): GetFlags {
   const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
-  const order = flags.string("order", "", "order of the keys: ASCEND or DESCEND");
+  const order = flags.string("order", "", "sort order: ASCEND or DESCEND");
   const sortBy = flags.string(
     "sort-by",
     "",
-    "what to sort by: CREATE, KEY, MODIFY, VALUE or VERSION",
+    "sort field: CREATE, KEY, MODIFY, VALUE or VERSION",
   );
-  const limit = flags.integer("limit", 0n, "at most this many keys");
-  const prefix = flags.boolean("prefix", false, "all keys that begin with <key>");
-  const fromKey = flags.boolean("from-key", false, "all keys from <key> on");
-  const rev = flags.integer("rev", 0n, "as of this revision");
+  const limit = flags.integer("limit", 0n, "maximum number of keys to return");
+  const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
+  const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
+  const rev = flags.integer("rev", 0n, "revision to read at");
   const keysOnly = flags.boolean("keys-only", false, "print keys without values");
   const countOnly = flags.boolean("count-only", false, "print only the number of keys");
   const printValueOnly = flags.boolean("print-value-only", false, "print values without keys");
-  const minModRev = flags.integer("min-mod-rev", 0n, "changed last at this revision or later");
-  const maxModRev = flags.integer("max-mod-rev", 0n, "changed last at this revision or earlier");
-  const minCreateRev = flags.integer("min-create-rev", 0n, "created at this revision or later");
-  const maxCreateRev = flags.integer("max-create-rev", 0n, "created at this revision or earlier");
-  const stream = flags.boolean("stream", false, "receive the response in pieces");
+  const minModRev = flags.integer("min-mod-rev", 0n, "minimum mod revision of returned keys");
+  const maxModRev = flags.integer("max-mod-rev", 0n, "maximum mod revision of returned keys");
+  const minCreateRev = flags.integer("min-create-rev", 0n, "minimum create revision of returned keys");
+  const maxCreateRev = flags.integer("max-create-rev", 0n, "maximum create revision of returned keys");
+  const stream = flags.boolean("stream", false, "stream the response in chunks");
   return {
     countOnly,
     printValueOnly,
@@ -202,10 +202,10 @@ export const getCommand: Body<CtlSession> = {
 export function putRequest(
   flags: FlagSet,
 ): (readValue: () => Promise<Uint8Array>, args: readonly string[]) => Promise<PutRequestInit> {
-  const lease = flags.string("lease", "0", "id (hexadecimal) of the lease to attach the key to");
-  const prevKv = flags.boolean("prev-kv", false, "also print what the key was before");
-  const ignoreValue = flags.boolean("ignore-value", false, "keep the value of the key");
-  const ignoreLease = flags.boolean("ignore-lease", false, "keep the lease of the key");
+  const lease = flags.string("lease", "0", "ID of the lease to attach, in hexadecimal");
+  const prevKv = flags.boolean("prev-kv", false, "also print the previous key-value pair");
+  const ignoreValue = flags.boolean("ignore-value", false, "keep the key's current value");
+  const ignoreLease = flags.boolean("ignore-lease", false, "keep the key's current lease");
   return async (readValue, args) => {
     const key = args[0];
     if (key === undefined) throw tooFewArguments();
@@ -265,12 +265,12 @@ function putView(response: PutResponse): View {
 export const putCommand: Body<CtlSession> = {
   long: `Puts a key.
 
-A <value> that begins with '-' would be taken for a flag; end the flags with '--' before it:
+A <value> that starts with '-' is parsed as a flag. Put '--' before it to prevent that:
 
 $ put <key> -- <value>
 $ put -- <key> <value>
 
-Without <value>, and without '--ignore-value', the value is read from standard input:
+If <value> is omitted and --ignore-value is not set, the value is read from standard input:
 
 $ cat file | put <key>`,
   prepare(flags) {
@@ -290,10 +290,10 @@ const ABORT_WINDOW_MS = 2000;
 export function deleteRequest(
   flags: FlagSet,
 ): (world: CtlWorld, args: readonly string[]) => Promise<DeleteRangeRequestInit> {
-  const prefix = flags.boolean("prefix", false, "all keys that begin with <key>");
-  const prevKv = flags.boolean("prev-kv", false, "also print what was deleted");
-  const fromKey = flags.boolean("from-key", false, "all keys from <key> on");
-  const range = flags.boolean("range", false, "delete a range without a delay");
+  const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
+  const prevKv = flags.boolean("prev-kv", false, "also print the deleted key-value pairs");
+  const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
+  const range = flags.boolean("range", false, "delete a range without the 2-second delay");
   return async (world, args) => {
     if (args.length === 0 || args.length > 2) {
       throw badArguments(
@@ -354,7 +354,7 @@ function parseRevision(text: string): number {
 
 export const compactionCommand: Body<CtlSession> = {
   prepare(flags) {
-    const physical = flags.boolean("physical", false, "wait until the old revisions are gone");
+    const physical = flags.boolean("physical", false, "wait until the old revisions are removed from disk");
     return async (session, args) => {
       if (args.length !== 1) throw badArguments("compaction command needs 1 argument");
       const revision = parseRevision(args[0]!);
@@ -432,13 +432,13 @@ function isSame(a: Uint8Array | undefined, b: Uint8Array): boolean {
 }
 
 export const lsCommand: Body<CtlSession> = {
-  long: `Lists one level of keys, like a directory: what is below a further slash appears as one line that ends
-with a slash. It is quick however many keys there are.`,
+  long: `Lists one level of keys, like a directory. Keys nested more deeply are collapsed into a single
+line that ends with a slash, so the command is fast even on a large keyspace.`,
   example: `  etcdctl ls
   etcdctl ls /registry/`,
   prepare(flags) {
     const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
-    const rev = flags.integer("rev", 0n, "as of this revision");
+    const rev = flags.integer("rev", 0n, "revision to read at");
     return async (session, args) => {
       const [name = ""] = args;
       if (args.length > 1) throw badArguments("ls command takes one prefix");

@@ -153,7 +153,7 @@ async function keepAlive(session: CtlSession, caller: CallEngine, id: bigint): P
 
 export const leaseKeepAlive: Body<CtlSession> = {
   prepare(flags) {
-    const once = flags.boolean("once", false, "renew the lease a single time");
+    const once = flags.boolean("once", false, "renew the lease once and exit");
     return async (session, args) => {
       if (args.length !== 1) {
         throw badArguments("lease keep-alive command needs lease ID as argument");
@@ -275,7 +275,7 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
 
 export const leaseTimeToLive: Body<CtlSession> = {
   prepare(flags) {
-    const keys = flags.boolean("keys", false, "also list the keys of the lease");
+    const keys = flags.boolean("keys", false, "also list the attached keys");
     return async (session, args) => {
       if (args.length !== 1) {
         throw badArguments("lease timetolive command needs lease ID as argument");

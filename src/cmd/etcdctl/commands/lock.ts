@@ -31,11 +31,13 @@ async function runLocked(
 }
 
 export const lockCommand: Body<CtlSession> = {
-  long: `Waits for the lock of that name and holds it until the end of a program, or until SIGINT.
+  long: `Acquires a named lock and holds it until the given command exits or, without a command, until
+etcdctl is interrupted.
 
-The program finds the lock in ETCD_LOCK_KEY and ETCD_LOCK_REV; its exit code is the one of etcdctl.`,
+The command receives the lock's key and revision in ETCD_LOCK_KEY and ETCD_LOCK_REV. etcdctl exits
+with the command's exit code.`,
   prepare(flags) {
-    const ttl = flags.integer("ttl", TTL_SECONDS, "seconds after which a dead holder loses it");
+    const ttl = flags.integer("ttl", TTL_SECONDS, "TTL of the lock's session in seconds");
     return async (session, args) => {
       const [name, ...program] = args;
       if (name === undefined) {
@@ -63,9 +65,10 @@ async function observe(session: CtlSession, name: string): Promise<void> {
 }
 
 export const electCommand: Body<CtlSession> = {
-  long: `Takes part in an election with a proposal, and leads until SIGINT. With -l it only shows who leads.`,
+  long: `Campaigns in an election with the given proposal and, once elected, stays the leader until
+interrupted. With -l, only prints the leader as it changes.`,
   prepare(flags) {
-    const listen = flags.boolean("listen", false, "watch for changes of the leader", {
+    const listen = flags.boolean("listen", false, "observe leader changes without campaigning", {
       short: "l",
     });
     return async (session, args) => {

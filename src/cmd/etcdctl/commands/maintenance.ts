@@ -76,16 +76,16 @@ export const alarmList: Body<CtlSession> = {
 };
 
 export const defragCommand: Body<CtlSession> = {
-  long: `Returns unused space of the database files to the file system, one member after the other.
+  long: `Defragments each endpoint's database in turn, which returns free space to the file system.
 
-A member does not serve while its database is rewritten.`,
+Quorate members keep serving requests during defragmentation. etcd members block until it is done.`,
   prepare(flags) {
     const cluster = flags.boolean(
       "cluster",
       false,
-      "use all members of the cluster instead of the endpoints",
+      "use all members in the member list instead of --endpoints",
     );
-    const dataDir = flags.string("data-dir", "", "files of a stopped member", { hidden: true });
+    const dataDir = flags.string("data-dir", "", "data directory of a stopped member", { hidden: true });
     return async (session) => {
       if (dataDir.value !== "") {
         const { runAsEtcdutl } = await import("./older-spelling.ts");

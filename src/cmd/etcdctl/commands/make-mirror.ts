@@ -41,17 +41,17 @@ interface MirrorFlags {
 
 function mirrorFlags(set: FlagSet): MirrorFlags {
   return {
-    prefix: set.string("prefix", "", "the keys that begin with this"),
-    destPrefix: set.string("dest-prefix", "", "what they begin with at the destination"),
-    noDestPrefix: set.boolean("no-dest-prefix", false, "take the prefix off at the destination"),
-    rev: set.integer("rev", 0n, "begin with the changes at this revision, without what is there"),
-    operationsMax: set.unsigned("max-txn-ops", 128n, "largest transaction at the destination"),
-    cert: set.string("dest-cert", "", "the client's certificate there (file)"),
-    key: set.string("dest-key", "", "the key of that certificate (file)"),
-    cacert: set.string("dest-cacert", "", "who signs the certificates there (file)"),
-    insecureTransport: set.boolean("dest-insecure-transport", true, "connect there without TLS"),
-    user: set.string("dest-user", "", "name[:password] there"),
-    password: set.string("dest-password", "", "the password of --dest-user"),
+    prefix: set.string("prefix", "", "prefix of the keys to mirror"),
+    destPrefix: set.string("dest-prefix", "", "replace --prefix with this at the destination"),
+    noDestPrefix: set.boolean("no-dest-prefix", false, "strip --prefix at the destination"),
+    rev: set.integer("rev", 0n, "skip the initial sync and start at this revision"),
+    operationsMax: set.unsigned("max-txn-ops", 128n, "maximum operations per destination transaction"),
+    cert: set.string("dest-cert", "", "client certificate file for the destination"),
+    key: set.string("dest-key", "", "private key file for --dest-cert"),
+    cacert: set.string("dest-cacert", "", "CA bundle for verifying the destination"),
+    insecureTransport: set.boolean("dest-insecure-transport", true, "connect to the destination without TLS"),
+    user: set.string("dest-user", "", "username[:password] for the destination"),
+    password: set.string("dest-password", "", "password for --dest-user"),
   };
 }
 
@@ -156,7 +156,7 @@ class Mirror {
         at = end;
       }
     }
-    throw new Exit(ExitCode.Error, "the watch has ended");
+    throw new Exit(ExitCode.Error, "the watch was closed by the server");
   }
 
   async #apply(events: readonly Event[]): Promise<void> {
@@ -184,9 +184,9 @@ async function report(session: CtlSession, mirror: Mirror): Promise<void> {
 }
 
 export const body: Body<CtlSession> = {
-  long: `Copies keys to another cluster and follows their changes until it is stopped.
+  long: `Copies keys to another cluster, then replicates their changes until it is interrupted.
 
-The destination is an endpoint, or a comma-separated list of endpoints of one cluster.
+The destination is an endpoint, or a comma-separated list of endpoints in the same cluster.
 The number of keys copied so far is printed every 30 seconds.`,
   prepare(set) {
     const flags = mirrorFlags(set);

@@ -107,8 +107,8 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
 
 export const memberAdd: Body<CtlSession> = {
   prepare(flags) {
-    const urls = flags.string("peer-urls", "", "URLs of the new member, separated by commas");
-    const learner = flags.boolean("learner", false, "add it as a learner, which has no vote");
+    const urls = flags.string("peer-urls", "", "comma-separated peer URLs of the new member");
+    const learner = flags.boolean("learner", false, "add the member as a non-voting learner");
     return async (session, args) => {
       const [name, extra] = args;
       if (name === undefined) throw badArguments("member name not provided");
@@ -172,7 +172,7 @@ const LINEARIZABLE = "l";
 export const memberList: Body<CtlSession> = {
   long: `Lists the members of the cluster.
 
-The simple format has one line per member: id, status, name, peer addresses, client addresses,
+The simple format has one line per member: ID, status, name, peer addresses, client addresses,
 is learner.`,
   prepare(flags) {
     const level = flags.string("consistency", LINEARIZABLE, "linearizable (l) or serializable (s)");
@@ -217,7 +217,7 @@ export const memberRemove: Body<CtlSession> = {
 
 export const memberUpdate: Body<CtlSession> = {
   prepare(flags) {
-    const urls = flags.string("peer-urls", "", "new URLs of the member, separated by commas");
+    const urls = flags.string("peer-urls", "", "comma-separated list of new peer URLs");
     return async (session, args) => {
       const id = memberIdArgument(args);
       if (urls.value === "") throw badArguments("member peer urls not provided");

@@ -84,7 +84,7 @@ test("--rev skips existing keys, and --max-txn-ops splits transactions", async (
   assert.deepEqual(keysPut(all), ["src/1", "src/2"]);
 });
 
-test("make-mirror: invalid arguments are refused", async () => {
+test("make-mirror: invalid arguments are rejected", async () => {
   const none = await run(["make-mirror"]);
   assert.deepEqual(
     [none.code, none.err],

@@ -37,8 +37,8 @@ import type { CtlSession } from "../session/ctl-session.ts";
  * Defines `--prefix` and `--from-key`. The returned function parses `<key> [endkey]`. @throws Exit
  */
 export function permissionRange(flags: FlagSet): (words: readonly string[]) => PermissionRange {
-  const prefix = flags.boolean("prefix", false, "all keys that begin with <key>");
-  const fromKey = flags.boolean("from-key", false, "all keys from <key> on");
+  const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
+  const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
   return (words) => {
     if (prefix.value && fromKey.value) {
       throw badArguments("--from-key and --prefix flags are mutually exclusive");

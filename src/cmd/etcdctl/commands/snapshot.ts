@@ -100,7 +100,7 @@ async function receive(
     progress.end();
   }
   if (Buffer.compare(hash.digest(), tail) !== 0) {
-    throw interrupted("the snapshot arrived damaged: its SHA-256 does not match");
+    throw interrupted("the received snapshot is corrupted: SHA-256 checksum mismatch");
   }
   info(session, "completed snapshot read; closing", {});
   return { sizeBytes, version, isFile: part !== undefined };
@@ -125,7 +125,7 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
   if (path === STDOUT) {
     if (session.console.isOutputTerminal) {
       throw badArguments(
-        "a snapshot is no text for a terminal: redirect it to a file or a program",
+        "refusing to write a binary snapshot to a terminal; redirect it to a file or a pipe",
       );
     }
     return { path, part: undefined, descriptor: 1 };
@@ -225,16 +225,16 @@ function rename(from: string, to: string): void {
 }
 
 export const snapshotSave: Body<CtlSession> = {
-  example: `  # save the database of the member at the default endpoint
+  example: `  # save a snapshot from the default endpoint
   etcdctl snapshot save backup.db
 
-  # of another member, over TLS
+  # save a snapshot from another member over TLS
   etcdctl --endpoints=https://10.0.0.1:2379 --cacert=ca.crt snapshot save backup.db
 
-  # with the time in the name
+  # include a timestamp in the file name
   etcdctl snapshot save backup_$(date +%Y%m%d_%H%M%S).db
 
-  # to another program, without a file here
+  # stream the snapshot to another command
   etcdctl snapshot save - | gzip > backup.db.gz`,
   prepare: () => async (session, args) => {
     const [path] = args;

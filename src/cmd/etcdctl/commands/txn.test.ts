@@ -111,7 +111,7 @@ test("compares are accepted in all spellings", async () => {
   }
 });
 
-test("an invalid compare is refused with the part that was parsed", async () => {
+test("an invalid compare is rejected with the part that was parsed", async () => {
   const cases: [string, string][] = [
     ["nonsense", "malformed comparison: nonsense"],
     ['value("k")="v"', 'malformed comparison: value("k")="v"; got value("k")  ""'],
@@ -130,7 +130,7 @@ test("an invalid compare is refused with the part that was parsed", async () => 
   }
 });
 
-test("an invalid operator ends the program like etcdctl's panic", async () => {
+test("an invalid operator exits like etcdctl's panic", async () => {
   const equal = await txn('value("k") == "v"\n\n\n\n');
   assert.deepEqual([equal.code, equal.calls.length], [2, 0]);
   assert.match(equal.err, /^panic: Unknown result op\n\ngoroutine 1 \[running\]:\n/);
@@ -139,7 +139,7 @@ test("an invalid operator ends the program like etcdctl's panic", async () => {
   assert.match(lease.err, /^panic: bad value\n/);
 });
 
-test("invalid requests in a transaction are refused", async () => {
+test("invalid requests in a transaction are rejected", async () => {
   const cases: [string, number, string][] = [
     ["put", 3, "invalid txn compare request: put"],
     ["DEL x", 3, "invalid txn request: DEL x"],
@@ -179,7 +179,7 @@ test("any value in double quotes is parsed back unchanged", () => {
   );
 });
 
-test("operations may contain bytes that are not UTF-8, escaped or as they are", async () => {
+test("operations may contain invalid UTF-8, escaped or raw", async () => {
   const { success } = await requestOf('\nput "\\xff" a\udcfeb\n\n\n');
   const { key, value } = success[0]!.requestPut!;
   assert.deepEqual([[...key], [...value]], [[0xff], [0x61, 0xfe, 0x62]]);

@@ -90,12 +90,12 @@ function txnView(response: TxnResponse): View {
 }
 
 export const body: Body<CtlSession> = {
-  long: `Reads conditions and requests from standard input and makes them as one transaction.
+  long: `Reads comparisons and requests from standard input and runs them as one transaction.
 
-The input has three blocks, each ended by an empty line:
-1) conditions,
-2) requests to make if all conditions hold,
-3) requests to make otherwise.
+The input has three blocks, each terminated by an empty line:
+1) comparisons,
+2) requests to run if all comparisons succeed,
+3) requests to run otherwise.
 
 $ etcdctl txn -i
 compares:
@@ -108,9 +108,9 @@ failure requests (get, put, del):
 put key1 "created-key1"
 put key2 "some extra key"
 
-A condition compares the value, version, create or mod revision of a key by =, !=, < or >.`,
+A comparison tests a key's value, version, create revision or mod revision with =, !=, < or >.`,
   prepare(flags) {
-    const interactive = flags.boolean("interactive", false, "prompt for the blocks", {
+    const interactive = flags.boolean("interactive", false, "prompt for each block of input", {
       short: "i",
     });
     return async (session, args) => {

@@ -32,12 +32,12 @@ type UserRequest = AuthUserAddRequestInit & { readonly name: string };
 function userRequest(
   flags: FlagSet,
 ): (session: CtlSession, argument: string) => Promise<UserRequest> {
-  const interactive = flags.boolean("interactive", true, "ask for the password twice");
-  const password = flags.string("new-user-password", "", "the password");
+  const interactive = flags.boolean("interactive", true, "prompt for the password");
+  const password = flags.string("new-user-password", "", "password for the new user");
   const noPassword = flags.boolean(
     "no-password",
     false,
-    "create a user without a password, who needs a certificate",
+    "create a user that authenticates only by client certificate",
   );
   return async (session, argument) => {
     if (noPassword.value) return { name: argument, options: { noPassword: true } };
@@ -103,7 +103,7 @@ function userView(name: string, response: AuthUserGetResponse): View {
 
 export const userGet: Body<CtlSession> = {
   prepare(flags) {
-    const detail = flags.boolean("detail", false, "also show the permissions of the roles");
+    const detail = flags.boolean("detail", false, "also show each role's permissions");
     return async (session, args) => {
       const [name] = args;
       if (name === undefined || args.length > 1) {
@@ -159,7 +159,7 @@ export const userList: Body<CtlSession> = {
 
 export const userPasswd: Body<CtlSession> = {
   prepare(flags) {
-    const interactive = flags.boolean("interactive", true, "ask for the password twice");
+    const interactive = flags.boolean("interactive", true, "prompt for the password");
     return async (session, args) => {
       const [name] = args;
       if (name === undefined || args.length > 1) {

@@ -104,7 +104,7 @@ test("the key may come from the environment", async () => {
   assert.doesNotMatch(ran.err, /unrecognized/);
 });
 
-test("watch: invalid arguments are refused", async () => {
+test("watch: invalid arguments are rejected", async () => {
   const cases: [string[], Record<string, string>, string][] = [
     [["watch"], {}, "bad number of arguments"],
     [["watch", "--", "w1", "echo"], {}, "bad number of arguments"],

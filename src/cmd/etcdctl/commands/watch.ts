@@ -136,12 +136,12 @@ async function watchInteractively(session: CtlSession, caller: CallEngine): Prom
 }
 
 export const body: Body<CtlSession> = {
-  long: `Prints the changes of a key, of a range of keys or of all keys with a prefix as they happen.
+  long: `Prints changes to a key, a range or a prefix as they happen.
 
-After '--' follows a program that is run for each change; it finds the change in the variables
+A command given after '--' is run for each event. It receives the event in the environment variables
 ETCD_WATCH_REVISION, ETCD_WATCH_EVENT_TYPE, ETCD_WATCH_KEY and ETCD_WATCH_VALUE.
 
-With -i, lines such as 'watch foo --prefix' and 'progress' are read from standard input.`,
+With -i, requests such as 'watch foo --prefix' and 'progress' are read from standard input.`,
   prepare(flags) {
     const interactive = flags.boolean("interactive", false, "read requests from standard input", {
       short: "i",
@@ -203,9 +203,9 @@ function keysAndProgram(
 function watchArguments(
   flags: FlagSet,
 ): (words: Words, environment: WatchEnvironment) => WatchArguments {
-  const rev = flags.integer("rev", 0n, "from this revision on");
-  const prefix = flags.boolean("prefix", false, "all keys that begin with the key");
-  const prevKv = flags.boolean("prev-kv", false, "also print what the key was before");
+  const rev = flags.integer("rev", 0n, "revision to start watching at");
+  const prefix = flags.boolean("prefix", false, "match all keys with the given prefix");
+  const prevKv = flags.boolean("prev-kv", false, "also print the previous key-value pair");
   const progress = flags.boolean("progress-notify", false, "also receive progress notifications");
   return (words, environment) => {
     const { keys, program } = keysAndProgram(words, environment);

@@ -34,62 +34,62 @@ export function defineGlobals(): CtlGlobals {
   const set = new FlagSet();
   return {
     flags: set,
-    endpoints: set.strings("endpoints", ["127.0.0.1:2379"], "members to connect to", hidden),
-    debug: set.boolean("debug", false, "print a log of the client", hidden),
+    endpoints: set.strings("endpoints", ["127.0.0.1:2379"], "endpoints to connect to", hidden),
+    debug: set.boolean("debug", false, "enable client debug logging", hidden),
     writeOut: set.string(
       "write-out",
       "simple",
       "output format: fields, json, protobuf, simple, table",
       { hidden: true, short: "w" },
     ),
-    hex: set.boolean("hex", false, "print bytes and ids as hexadecimal numbers", hidden),
-    dialTimeoutNs: set.durationNs("dial-timeout", 2 * SECOND_NS, "timeout for connecting", hidden),
+    hex: set.boolean("hex", false, "print bytes and IDs in hexadecimal", hidden),
+    dialTimeoutNs: set.durationNs("dial-timeout", 2 * SECOND_NS, "timeout for establishing a connection", hidden),
     commandTimeoutNs: set.durationNs(
       "command-timeout",
       5 * SECOND_NS,
-      "timeout for short commands, after connecting",
+      "timeout for short-running commands, excluding the dial timeout",
       hidden,
     ),
     keepaliveTimeNs: set.durationNs(
       "keepalive-time",
       2 * SECOND_NS,
-      "time between two pings while a call is in progress",
+      "interval between keepalive pings during a call",
       hidden,
     ),
     keepaliveTimeoutNs: set.durationNs(
       "keepalive-timeout",
       6 * SECOND_NS,
-      "timeout for pings",
+      "timeout for keepalive pings",
       hidden,
     ),
     requestBytesMax: set.integer(
       "max-request-bytes",
       0n,
-      "maximum size of a request in bytes (0: 2 MiB)",
+      "maximum request size in bytes (0 means 2 MiB)",
       hidden,
     ),
     receiveBytesMax: set.integer(
       "max-recv-bytes",
       0n,
-      "maximum size of a response in bytes (0: no limit)",
+      "maximum response size in bytes (0 means unlimited)",
       hidden,
     ),
     insecureTransport: set.boolean(
       "insecure-transport",
       true,
-      "connect without TLS unless an endpoint or a certificate asks for it",
+      "connect without TLS unless an https endpoint or a certificate is given",
       hidden,
     ),
     insecureDiscovery: set.boolean(
       "insecure-discovery",
       true,
-      "accept SRV records of endpoints without TLS",
+      "accept SRV records that point to endpoints without TLS",
       hidden,
     ),
     insecureSkipTlsVerify: set.boolean(
       "insecure-skip-tls-verify",
       false,
-      "do not check the server's certificate (for tests only)",
+      "skip verification of the server certificate (for testing only)",
       hidden,
     ),
     ...defineIdentity(set),
@@ -103,30 +103,30 @@ function defineIdentity(
   "cert" | "key" | "cacert" | "jwtToken" | "user" | "password" | "discoverySrv" | "discoverySrvName"
 > {
   return {
-    cert: set.string("cert", "", "the client's certificate (file)", hidden),
-    key: set.string("key", "", "the key of the client's certificate (file)", hidden),
+    cert: set.string("cert", "", "client certificate file", hidden),
+    key: set.string("key", "", "private key file for --cert", hidden),
     cacert: set.string(
       "cacert",
       "",
-      "authorities to trust for the servers' certificates (file)",
+      "CA bundle for verifying server certificates",
       hidden,
     ),
     jwtToken: set.string("auth-jwt-token", "", "JWT for authentication", hidden),
     user: set.string(
       "user",
       "",
-      "name[:password]; without a password, etcdctl prompts for it",
+      "username[:password] (prompts if the password is omitted)",
       hidden,
     ),
-    password: set.string("password", "", "the password of --user, if not part of it", hidden),
-    discoverySrv: set.string("discovery-srv", "", "domain whose SRV records name the endpoints", {
+    password: set.string("password", "", "password for --user", hidden),
+    discoverySrv: set.string("discovery-srv", "", "domain to query for the endpoints' SRV records", {
       hidden: true,
       short: "d",
     }),
     discoverySrvName: set.string(
       "discovery-srv-name",
       "",
-      "service name in the SRV records",
+      "service name for the SRV query",
       hidden,
     ),
   };

@@ -100,19 +100,18 @@ const usage = byMethod({
       autoMaintenance: "on",
       actions: [
         {
-          ...{ unixMs: 1_700_000_000_000, action: "compact", revision: 40, result: "done" },
-          ...{
+           unixMs: 1_700_000_000_000, action: "compact", revision: 40, result: "done",
+          
             reason: "50 % of the quota is in use",
             bytesBefore: 9000,
             bytesAfter: 1000,
             durationMs: 12,
-          },
         },
       ],
     }),
 });
 
-test("du lists larger children first, then the file and an explanation", async () => {
+test("du lists the largest children first, then the database size and findings", async () => {
   const { out, code } = await run(["du"], usage);
   assert.equal(code, 0);
   assert.equal(
@@ -292,7 +291,7 @@ test("top shows the changes between two samples", async () => {
   assert.match(out, /polled-lock/);
 });
 
-test("a server that is not Quorate gets another error than one that is down", async () => {
+test("an etcd server and an unreachable server produce different errors", async () => {
   for (const command of READ_COMMANDS) {
     const ran = await run(command.split(" "), byMethod({}));
     assert.equal(ran.code, 4, command);

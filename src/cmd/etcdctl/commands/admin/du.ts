@@ -119,14 +119,14 @@ function usageView(response: UsageResponse, levels?: number): View {
 }
 
 export const duCommand: Body<CtlSession> = {
-  long: `Shows the keys, history, revisions, tombstones and largest value below a prefix, with sums for
-each level, like du. A prefix ends with a slash; without a prefix all keys count. Without --depth, only
-the first two levels at which the tree branches are shown; json and protobuf show all.
+  long: `Shows storage usage under a prefix as a tree, like du(1): live data, history, keys, revisions,
+tombstones and the largest value. The prefix must end with a slash, and defaults to all keys.
 
-Sizes are those of the records; the pages of the database need some more. Below the tree, the server
-lists known patterns of use that make a store grow.`,
+By default, the first two levels at which the tree branches are shown. JSON and protobuf output
+include all levels. Sizes exclude page overhead. Any detected anti-patterns that make the database
+grow are listed after the tree.`,
   prepare(flags) {
-    const depth = flags.unsigned("depth", LEVELS_DEFAULT, "levels below the prefix; 0 for all");
+    const depth = flags.unsigned("depth", LEVELS_DEFAULT, "number of levels to show; 0 shows all");
     return async (session, args) => {
       if (args.length > 1) throw badArguments("du command accepts at most one argument, a prefix");
       const request = {

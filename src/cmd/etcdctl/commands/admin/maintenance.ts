@@ -80,9 +80,9 @@ function actionsView(response: MaintenanceLogResponse): View {
 }
 
 export const autoMaintenanceCommand: Body<CtlSession> = {
-  long: `Lists the automatic maintenance that a member has performed, and why. BEFORE and AFTER are the
-bytes in use for a compaction, and the file size otherwise. Each member has its own list; this shows
-that of the first endpoint that responds.`,
+  long: `Lists a member's recent auto-maintenance actions and their reasons. BEFORE and AFTER are the
+bytes in use for a compaction, and the file size otherwise. Each member keeps its own log; this
+command shows the log of the first endpoint that responds.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("auto-maintenance command accepts no arguments");
     session.show(
@@ -132,9 +132,10 @@ function forecastView(response: ForecastResponse): View {
 }
 
 export const forecastCommand: Body<CtlSession> = {
-  long: `Projects when the database reaches its quota if it keeps growing as in the last hour. The row
-"in use" assumes that nothing is compacted. The row "live" assumes that all history is: when live data
-reaches the quota, only deleting keys or raising the quota helps.`,
+  long: `Projects when the database will reach its quota, based on its growth over the last hour.
+
+The "in use" row assumes that nothing is compacted. The "live" row assumes that all history is
+compacted. Once live data reaches the quota, you must delete keys or raise the quota.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("forecast command accepts no arguments");
     session.show(

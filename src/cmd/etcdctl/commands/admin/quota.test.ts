@@ -13,7 +13,7 @@ import { Code, RpcError } from "../../../../wire/status.ts";
 const header = { clusterId: 1n, memberId: 1n, revision: 5, raftTerm: 2 };
 
 /** Fakes two members. With `isOtherEtcd`, the second runs etcd and so lacks the admin API. */
-function cluster(isOtherGo = false): FakeSetup {
+function cluster(isOtherEtcd = false): FakeSetup {
   let asked = 0;
   const responses: Record<string, () => Uint8Array> = {
     Usage: () => encodeUsageResponse({ prefixes: [{ keys: 3, liveBytes: 500 }] }),
@@ -29,7 +29,7 @@ function cluster(isOtherGo = false): FakeSetup {
         ],
       }),
     Quotas: () => {
-      if (isOtherGo && asked++ === 1) throw new RpcError(Code.Unimplemented, "unknown service");
+      if (isOtherEtcd && asked++ === 1) throw new RpcError(Code.Unimplemented, "unknown service");
       return encodeQuotasResponse({
         header,
         quotas: [
@@ -44,7 +44,7 @@ function cluster(isOtherGo = false): FakeSetup {
 
 const isPut = ({ path }: { path: string }): boolean => path === "/etcdserverpb.KV/Put";
 
-test("quota list shows quotas and why some are not in force", async () => {
+test("quota list shows the quotas, and why some are not enforced", async () => {
   const { out } = await run(["quota", "list"], cluster());
   assert.equal(
     out,
@@ -77,7 +77,7 @@ test("quota set asks before it sets a quota that is already exceeded", async () 
   }
 });
 
-test("quota set refuses an invalid quota without sending a request", async () => {
+test("quota set rejects an invalid quota without sending a request", async () => {
   for (const words of [["/a/", "much"], ["/a", "1K"], ["/a/"], ["/a/", "1", "2"]]) {
     const ran = await run(["quota", "set", ...words], cluster());
     assert.equal(ran.code, 128, words.join(" "));

@@ -57,8 +57,7 @@ function quotasView(response: QuotasResponse): View {
 }
 
 export const quotaList: Body<CtlSession> = {
-  long: `Shows the quotas of prefixes and how much of them is used. Only the newest record of each key
-counts, not the history.`,
+  long: `Lists the prefix quotas and their usage. Only the latest revision of each key counts.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("quota list command accepts no arguments");
     session.show(
@@ -68,7 +67,7 @@ counts, not the history.`,
 };
 
 export const quotaRemove: Body<CtlSession> = {
-  long: "Removes the quota of a prefix; what lies below it stays.",
+  long: "Removes a prefix quota. The keys under the prefix are not affected.",
   prepare: () => async (session, args) => {
     const [prefix] = args;
     if (prefix === undefined || args.length > 1) {
@@ -111,11 +110,12 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
 }
 
 export const quotaSet: Body<CtlSession> = {
-  long: `Limits the keys below a prefix, for all members: their number, the bytes of their newest
-records, or both. A put that would exceed the quota fails with an error that names the prefix.
-Existing keys stay, and the history does not count.
+  long: `Limits the total size of the keys under a prefix, their number, or both. The quota applies to
+the whole cluster. A put that would exceed it fails with an error that names the prefix. Existing
+keys are not deleted, and history does not count toward the quota.
 
-The quota is the key "${QUOTA_KEYS}<prefix>": roles, backups and mirrors see it as such.`,
+The quota is stored in the key "${QUOTA_KEYS}<prefix>", which is subject to permissions and
+is included in backups and mirrors like any other key.`,
   example: `  etcdctl quota set /events/ 200M:50000
   etcdctl quota set /jobs/ :1000`,
   prepare(flags) {

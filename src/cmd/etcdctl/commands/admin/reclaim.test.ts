@@ -63,7 +63,7 @@ test("reclaim --dry-run shows the plan and changes nothing", async () => {
   assert.equal(JSON.parse(json.out).plan.length, 5);
 });
 
-test("reclaim needs a yes that was typed on a terminal", async () => {
+test("reclaim requires confirmation from a terminal", async () => {
   const answer = (stdin: string, isInputTerminal: boolean): Promise<Ran> =>
     run(["reclaim", "--snapshot="], { ...cluster(), stdin, isInputTerminal });
   for (const ran of [

@@ -155,7 +155,7 @@ class Reclaim {
     const followers = members.filter(({ role }) => role === "follower");
     const revision = currentRevision - this.#options.keepRevisions;
     if (revision > 0) {
-      const loss = path === "" ? "are lost, because no snapshot is saved" : "leave the cluster";
+      const loss = path === "" ? "will be lost, because no snapshot is saved" : "will remain only in the snapshot";
       steps.push({
         description:
           `Compact all history before revision ${revision} (current: ${currentRevision}). ` +

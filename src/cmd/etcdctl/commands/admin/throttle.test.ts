@@ -16,7 +16,7 @@ const cluster: FakeSetup = {
     path.includes("/Throttle") ? encodeThrottleResponse({ throttles }) : new Uint8Array(0),
 };
 
-test("throttle add expires after one hour unless told otherwise", async () => {
+test("a throttle expires after one hour by default", async () => {
   const requestOf = async (...words: string[]) => {
     const { calls } = await run(["throttle", "add", ...words], cluster);
     return decodeThrottleAddRequest(

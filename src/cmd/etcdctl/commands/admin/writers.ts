@@ -65,7 +65,7 @@ export function sumWriters(responses: Iterable<WritersResponse>, limit: number):
   }
   const busiest = [...writers.values()].sort((a, b) => writesOf(b) - writesOf(a));
   return {
-    // Leases are replicated, so those of the first response are those of the cluster.
+    // Leases are replicated, so the first response already covers the whole cluster.
     ...all[0]!,
     uptimeMs: maxOf(all.map(({ uptimeMs }) => uptimeMs)),
     writes: all.reduce((sum, { writes }) => sum + writes, 0),
