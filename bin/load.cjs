@@ -68,20 +68,20 @@ function startServer(source, cache) {
   if (isCold) setFlagsFromString("--lazy");
   if (isCold) writeCache(cache, [], script);
   if (script.cachedDataRejected) fs.rmSync(cache.path, { force: true });
-  const { hideSecrets, main } = run(script, cache.bundle);
-  setTitle("etcd", hideSecrets(process.argv.slice(2)));
+  const { redactSecrets, main } = run(script, cache.bundle);
+  setTitle("etcd", redactSecrets(process.argv.slice(2)));
   main();
 }
 
 /** Starts etcdctl or etcdutl. */
 function startCommand(binary, source, cache) {
   const script = compile(source, cache);
-  const { commandOf, hideSecrets, main, restoreArguments } = run(script, cache.bundle);
+  const { commandOf, redactSecrets, main, restoreArguments } = run(script, cache.bundle);
   // Only etcdctl needs this, because its keys and values may be arbitrary bytes.
   restoreArguments?.();
   const args = process.argv.slice(2);
   const command = commandOf(args);
-  setTitle(binary, hideSecrets(args));
+  setTitle(binary, redactSecrets(args));
   const names = script.cachedDataRejected === false ? cache.names : [];
   if (!names.includes(command)) {
     process.once("exit", (code) => {

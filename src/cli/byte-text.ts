@@ -8,36 +8,36 @@
 import { readFileSync } from "node:fs";
 import { text as fromUtf8, bytes as utf8 } from "../client/rpc/bytes.ts";
 
-const REPLACED = "\ufffd";
-const FIRST_SURROGATE = 0xdc00;
+const REPLACEMENT_CHARACTER = "\ufffd";
+const SURROGATE_BASE = 0xdc00;
 /** With the `u` flag, this matches only unpaired surrogates. */
-const BYTE_CHARACTERS = /([\udc80-\udcff])/u;
+const ESCAPED_BYTE = /([\udc80-\udcff])/u;
 
 /** Decodes UTF-8, mapping each invalid byte to a lone surrogate. The inverse of `bytesOf`. */
 export function byteText(bytes: Uint8Array): string {
   const text = fromUtf8(bytes);
-  if (!text.includes(REPLACED)) return text;
-  let kept = "";
+  if (!text.includes(REPLACEMENT_CHARACTER)) return text;
+  let decoded = "";
   for (let at = 0; at < bytes.length; ) {
     const length = sequenceLength(bytes, at);
     const end = at + Math.max(length, 1);
-    kept +=
+    decoded +=
       length === 0
-        ? String.fromCharCode(FIRST_SURROGATE + bytes[at]!)
+        ? String.fromCharCode(SURROGATE_BASE + bytes[at]!)
         : Buffer.from(bytes.subarray(at, end)).toString();
     at = end;
   }
-  return kept;
+  return decoded;
 }
 
 /** Encodes a string as UTF-8, mapping escape surrogates back to their original bytes. */
 export function bytesOf(text: string): Uint8Array {
-  if (!BYTE_CHARACTERS.test(text)) return utf8(text);
+  if (!ESCAPED_BYTE.test(text)) return utf8(text);
   // The pattern has a capture group, so the surrogates end up at the odd indexes.
   const parts = text
-    .split(BYTE_CHARACTERS)
+    .split(ESCAPED_BYTE)
     .map((part, at) =>
-      at % 2 === 0 ? utf8(part) : Uint8Array.of(part.charCodeAt(0) - FIRST_SURROGATE),
+      at % 2 === 0 ? utf8(part) : Uint8Array.of(part.charCodeAt(0) - SURROGATE_BASE),
     );
   return Buffer.concat(parts);
 }
@@ -48,7 +48,7 @@ export function bytesOf(text: string): Uint8Array {
  */
 export function restoreArguments(): void {
   const { argv } = process;
-  if (!argv.some((word) => word.includes(REPLACED))) return;
+  if (!argv.some((word) => word.includes(REPLACEMENT_CHARACTER))) return;
   try {
     const words = byteText(readFileSync("/proc/self/cmdline")).split("\0").slice(0, -1);
     // Our arguments come last, after Node's own flags.

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import type { Body, Command } from "./command.ts";
+import type { Command, CommandBody } from "./command.ts";
 import { completionBody, completionScript } from "./completion.ts";
 import { complete, editDistance, execute } from "./execute.ts";
 import { FlagSet } from "./flag-set.ts";
@@ -18,7 +18,10 @@ interface Outcome {
   calls: Call[];
 }
 
-function leaf(name: string, more: Partial<Body<Call[]>> = {}): () => Promise<Body<Call[]>> {
+function leaf(
+  name: string,
+  more: Partial<CommandBody<Call[]>> = {},
+): () => Promise<CommandBody<Call[]>> {
   return async () => ({
     prepare(flags) {
       const limit = flags.integer("limit", 0n, "at most `count` keys");
@@ -72,7 +75,7 @@ function tree(): Command<Call[]> {
         arguments: "[bash]",
         short: "Script",
         group: "more",
-        withoutFlagsInUsage: true,
+        omitFlagsInUsage: true,
         load: async () => completionBody("tool", () => {}),
       },
     ],

@@ -15,7 +15,7 @@ export interface CommandGroup {
   readonly title: string;
 }
 
-export interface Body<Context> {
+export interface CommandBody<Context> {
   /** The description in the help output. Defaults to the command's `short` text. */
   readonly long?: string;
   readonly example?: string;
@@ -54,19 +54,19 @@ export interface Command<Context> {
   readonly groups?: readonly CommandGroup[];
   /** The last line of every help page. Only used on the root. */
   readonly footer?: string;
-  readonly withoutFlagsInUsage?: boolean;
-  readonly load?: () => Promise<Body<Context>>;
+  readonly omitFlagsInUsage?: boolean;
+  readonly load?: () => Promise<CommandBody<Context>>;
 }
 
 /** A command with its parents, root first. */
 export type CommandPath<Context> = readonly [Command<Context>, ...Command<Context>[]];
 
-export function last<Context>(path: CommandPath<Context>): Command<Context> {
+export function leafOf<Context>(path: CommandPath<Context>): Command<Context> {
   return path[path.length - 1]!;
 }
 
 /** Returns the persistent flags along `path`, which are known without loading the command. */
-export function inherited<Context>(path: CommandPath<Context>): FlagSet {
+export function inheritedFlags<Context>(path: CommandPath<Context>): FlagSet {
   const flags = new FlagSet();
   for (let i = path.length - 1; i >= 0; i--) {
     const persistent = path[i]!.persistent;
@@ -91,7 +91,7 @@ function takesNextWord(word: string, flags: FlagSet): boolean {
 }
 
 /** Returns the index of the first word that is neither a flag nor a flag's value, or -1. */
-export function firstName(words: readonly string[], flags: FlagSet): number {
+export function firstPositional(words: readonly string[], flags: FlagSet): number {
   for (let i = 0; i < words.length; i++) {
     const word = words[i]!;
     if (word === "--") return -1;
@@ -104,24 +104,25 @@ export function firstName(words: readonly string[], flags: FlagSet): number {
 
 /** Reports whether `word` resolves to the root's `help` command. */
 export function isHelp<Context>(root: Command<Context>, word: string): boolean {
-  return child(childrenOf([root]), word) === helpCommand;
+  return findChild(childrenOf([root]), word) === helpCommand;
 }
 
 /** Finds a command by name, alias or unambiguous prefix, as etcdctl does. */
-function child<Context>(
+function findChild<Context>(
   commands: readonly Command<Context>[],
   name: string,
 ): Command<Context> | undefined {
-  const exact = commands.find((one) => namesOf(one).includes(name));
+  const exact = commands.find((command) => namesOf(command).includes(name));
   if (exact !== undefined) return exact;
-  const begun = commands.filter(
-    (one) => one.needsFullName !== true && namesOf(one).some((full) => full.startsWith(name)),
+  const matches = commands.filter(
+    (command) =>
+      command.needsFullName !== true && namesOf(command).some((full) => full.startsWith(name)),
   );
-  return begun.length === 1 ? begun[0] : undefined;
+  return matches.length === 1 ? matches[0] : undefined;
 }
 
 function childrenOf<Context>(path: CommandPath<Context>): Command<Context>[] {
-  const { commands = [] } = last(path);
+  const { commands = [] } = leafOf(path);
   return path.length === 1 ? [...commands, helpCommand] : [...commands];
 }
 
@@ -129,17 +130,17 @@ function namesOf<Context>({ name, aliases = [] }: Command<Context>): readonly st
   return [name, ...aliases];
 }
 
-export function find<Context>(
+export function findCommand<Context>(
   root: Command<Context>,
   words: readonly string[],
 ): { path: CommandPath<Context>; rest: readonly string[] } {
   let path: CommandPath<Context> = [root];
   let rest = words;
   for (;;) {
-    const flags = inherited(path);
+    const flags = inheritedFlags(path);
     flags.boolean("help", false, "", { short: "h" });
-    const at = firstName(rest, flags);
-    const next = at < 0 ? undefined : child(childrenOf(path), rest[at]!);
+    const at = firstPositional(rest, flags);
+    const next = at < 0 ? undefined : findChild(childrenOf(path), rest[at]!);
     if (next === undefined || next === helpCommand) return { path, rest };
     path = [...path, next];
     rest = [...rest.slice(0, at), ...rest.slice(at + 1)];
@@ -148,29 +149,29 @@ export function find<Context>(
 
 /** Returns the full name of the selected command, such as `lease grant`, or "" for the root. */
 export function commandName<Context>(root: Command<Context>, words: readonly string[]): string {
-  const [, ...commands] = find(root, words).path;
+  const [, ...commands] = findCommand(root, words).path;
   return commands.map(({ name }) => name).join(" ");
 }
 
 /** A loaded command. `own` holds its flags and `--help`; `all` adds the inherited flags. */
 export interface PreparedCommand<Context> {
-  readonly body: Body<Context>;
+  readonly body: CommandBody<Context>;
   readonly own: FlagSet;
   readonly all: FlagSet;
   readonly run: (context: Context, args: string[]) => Promise<void>;
 }
 
-const groupBody: Body<unknown> = {
+const groupBody: CommandBody<unknown> = {
   prepare: () => () => Promise.resolve(),
 };
 
 export async function prepare<Context>(
   path: CommandPath<Context>,
 ): Promise<PreparedCommand<Context>> {
-  const command = last(path);
+  const command = leafOf(path);
   const body = command.load === undefined ? groupBody : await command.load();
   const own = new FlagSet();
-  const parents = inherited(path);
+  const parents = inheritedFlags(path);
   const run = body.prepare(own);
   if (command.persistent !== undefined && path.length > 1) own.addAll(command.persistent);
   own.boolean("help", false, `help for ${command.name}`, { short: "h" });
@@ -190,8 +191,8 @@ export const helpCommand: Command<unknown> = {
 };
 
 /** Returns the visible subcommands sorted by name, including `help` at the root. */
-export function listed<Context>(path: CommandPath<Context>): Command<Context>[] {
-  const visible = (last(path).commands ?? []).filter((command) => command.hidden !== true);
+export function visibleCommands<Context>(path: CommandPath<Context>): Command<Context>[] {
+  const visible = (leafOf(path).commands ?? []).filter((command) => command.hidden !== true);
   const all: Command<Context>[] = path.length === 1 ? [...visible, helpCommand] : [...visible];
   return all.sort((a, b) => (a.name < b.name ? -1 : 1));
 }

@@ -1,7 +1,7 @@
 // The `completion` command, which prints a shell completion script. The script gets its candidates
 // by invoking the binary's hidden `__complete` command.
 
-import type { Body } from "./command.ts";
+import type { CommandBody } from "./command.ts";
 import { quote } from "./go-text.ts";
 
 type Shell = "bash" | "zsh" | "fish" | "powershell";
@@ -135,7 +135,7 @@ function validate(program: string, args: readonly string[]): string | undefined 
 export function completionBody<Context>(
   program: string,
   print: (context: Context, text: string) => void,
-): Body<Context> {
+): CommandBody<Context> {
   return {
     long: `Generates a shell completion script for ${program}.
 

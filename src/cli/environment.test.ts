@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { applyEnvironment, variableOf } from "./environment.ts";
+import { applyEnvironment, envNameOf } from "./environment.ts";
 import { FlagSet } from "./flag-set.ts";
 
 function define(words: string[] = []): FlagSet {
@@ -12,7 +12,7 @@ function define(words: string[] = []): FlagSet {
 }
 
 test("a variable has the prefix and the flag's name in upper case", () => {
-  assert.equal(variableOf("ETCDCTL", "command-timeout"), "ETCDCTL_COMMAND_TIMEOUT");
+  assert.equal(envNameOf("ETCDCTL", "command-timeout"), "ETCDCTL_COMMAND_TIMEOUT");
 });
 
 test("a variable sets its flag; variables without the prefix are ignored", () => {

@@ -3,9 +3,9 @@
 
 import type { Flag, FlagSet } from "./flag-set.ts";
 import { ParseError } from "./go-text.ts";
-import { hideValue } from "./hide-secrets.ts";
+import { redactVariable } from "./redact.ts";
 
-export function variableOf(prefix: string, flagName: string): string {
+export function envNameOf(prefix: string, flagName: string): string {
   return `${prefix}_${flagName.toUpperCase().replaceAll("-", "_")}`;
 }
 
@@ -21,10 +21,10 @@ export function applyEnvironment(
   prefix: string,
   flags: FlagSet,
   environment: Readonly<Record<string, string | undefined>>,
-  alsoKnown: readonly string[] = [],
+  extraVariables: readonly string[] = [],
 ): EnvironmentReport {
   const byVariable = new Map<string, Flag<unknown>>();
-  for (const flag of flags.sorted()) byVariable.set(variableOf(prefix, flag.name), flag);
+  for (const flag of flags.sorted()) byVariable.set(envNameOf(prefix, flag.name), flag);
   const conflicts: string[] = [];
   const unknown: string[] = [];
   for (const [name, value] of Object.entries(environment)) {
@@ -32,13 +32,13 @@ export function applyEnvironment(
     const flag = byVariable.get(name);
     if (flag?.changed === true) conflicts.push(name);
     else if (flag === undefined || value === "") {
-      if (!alsoKnown.includes(name)) unknown.push(hideValue(name, value));
-    } else setQuietly(flag, value);
+      if (!extraVariables.includes(name)) unknown.push(redactVariable(name, value));
+    } else setIgnoringErrors(flag, value);
   }
   return { conflicts, unknown };
 }
 
-function setQuietly(flag: Flag<unknown>, value: string): void {
+function setIgnoringErrors(flag: Flag<unknown>, value: string): void {
   try {
     flag.set(value);
   } catch (error) {

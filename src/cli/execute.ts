@@ -4,15 +4,15 @@ import { maxOf } from "../base/lists.ts";
 import {
   type Command,
   type CommandPath,
-  find,
-  firstName,
+  findCommand,
+  firstPositional,
   helpCommand,
-  inherited,
+  inheritedFlags,
   isHelp,
-  last,
-  listed,
+  leafOf,
   type PreparedCommand,
   prepare,
+  visibleCommands,
 } from "./command.ts";
 import { type Flag, FlagError, type FlagSet } from "./flag-set.ts";
 import { quote } from "./go-text.ts";
@@ -23,7 +23,7 @@ interface Streams {
 }
 
 /** Maximum edit distance for suggested commands. */
-const SUGGESTION_DISTANCE_MAX = 2;
+const MAX_SUGGESTION_DISTANCE = 2;
 
 /** The hidden command that the shell completion scripts call to get candidates. */
 const COMPLETE = "__complete";
@@ -38,12 +38,12 @@ export async function execute<Context>(
   streams: Streams,
   context: (path: CommandPath<Context>, flags: FlagSet) => Context,
 ): Promise<number> {
-  const { path, rest } = find(root, words);
+  const { path, rest } = findCommand(root, words);
   if (path.length === 1) {
-    const flags = inherited(path);
+    const flags = inheritedFlags(path);
     flags.boolean("help", false, "", { short: "h" });
-    const at = firstName(rest, flags);
-    if (at >= 0) return other(root, rest, at, streams);
+    const at = firstPositional(rest, flags);
+    if (at >= 0) return runBuiltin(root, rest, at, streams);
   }
   return run(path, rest, streams, context);
 }
@@ -63,7 +63,7 @@ async function run<Context>(
     if (!(error instanceof FlagError)) throw error;
     problem = error.message;
   }
-  const runnable = last(path).load !== undefined;
+  const runnable = leafOf(path).load !== undefined;
   if (problem === undefined && (all.lookup("help")?.value === true || !runnable)) {
     streams.out(helpText(path, prepared));
     return 0;
@@ -78,7 +78,7 @@ async function run<Context>(
 }
 
 /** Handles `help`, `__complete` and unknown top-level commands. */
-async function other<Context>(
+async function runBuiltin<Context>(
   root: Command<Context>,
   rest: readonly string[],
   at: number,
@@ -101,13 +101,13 @@ async function help<Context>(
   words: readonly string[],
   streams: Streams,
 ): Promise<number> {
-  const asked = words.includes("-h") || words.includes("--help");
-  if (asked || words[0] === "help") {
+  const hasHelpFlag = words.includes("-h") || words.includes("--help");
+  if (hasHelpFlag || words[0] === "help") {
     const path: CommandPath<Context> = [root, helpCommand];
     streams.out(helpText(path, await prepare(path)));
     return 0;
   }
-  const found = find(root, words);
+  const found = findCommand(root, words);
   if (found.path.length === 1 && words.length > 0) {
     const topic = words.map((word) => `\`${word}\``).join(" ");
     const usage = usageText(found.path, await prepare(found.path));
@@ -137,12 +137,12 @@ function unknownCommand<Context>(root: Command<Context>, name: string): string {
   const similar = (root.commands ?? []).filter((command) => {
     if (command.hidden === true) return false;
     const candidate = command.name.toLowerCase();
-    const { suggestionDistance = SUGGESTION_DISTANCE_MAX } = command;
+    const { suggestionDistance = MAX_SUGGESTION_DISTANCE } = command;
     return candidate.startsWith(typed) || editDistance(typed, candidate) <= suggestionDistance;
   });
   const line = `unknown command ${quote(name)} for ${quote(root.name)}`;
   if (similar.length === 0) return line;
-  return `${line}\n\nDid you mean this?\n${similar.map((one) => `\t${one.name}\n`).join("")}`;
+  return `${line}\n\nDid you mean this?\n${similar.map((entry) => `\t${entry.name}\n`).join("")}`;
 }
 
 // Shell completion, using cobra's protocol: one "candidate<TAB>description" per line, followed by a
@@ -166,7 +166,7 @@ function flagLines(flags: readonly Flag<unknown>[], typed: string): string {
 /** Reports whether the word before the cursor is a flag that still needs its value. */
 function awaitsValue(word: string | undefined, flags: readonly Flag<unknown>[]): boolean {
   if (word === undefined || !word.startsWith("-") || word.includes("=")) return false;
-  const flag = flags.find((one) => word === `--${one.name}` || word === `-${one.short}`);
+  const flag = flags.find((entry) => word === `--${entry.name}` || word === `-${entry.short}`);
   return flag !== undefined && flag.implied === "";
 }
 
@@ -176,7 +176,7 @@ export async function complete<Context>(
 ): Promise<string> {
   const typed = words.at(-1) ?? "";
   const before = words.slice(0, -1);
-  const { path, rest } = find(root, before);
+  const { path, rest } = findCommand(root, before);
   const { all, body } = await prepare<Context>(path);
   const flags = all.sorted();
   if (awaitsValue(rest.at(-1), flags)) return FILES;
@@ -188,7 +188,7 @@ export async function complete<Context>(
 }
 
 function commandLines<Context>(path: CommandPath<Context>, typed: string): string {
-  return listed(path)
+  return visibleCommands(path)
     .filter((command) => command.name.startsWith(typed))
     .map((command) => line(command.name, command.short))
     .join("");
@@ -197,7 +197,7 @@ function commandLines<Context>(path: CommandPath<Context>, typed: string): strin
 // Help and usage output, in cobra's layout.
 
 /** Minimum width of the name column, so that short lists line up. */
-const NAME_WIDTH_MIN = 11;
+const MIN_NAME_WIDTH = 11;
 
 /** Returns the placeholder for a flag's value: a backquoted word in its usage, or else its type. */
 function valueName(flag: Flag<unknown>): { name: string; usage: string } {
@@ -219,15 +219,17 @@ export function flagTable(flags: readonly Flag<unknown>[]): string {
 }
 
 function commandTable<Context>(commands: readonly Command<Context>[], width: number): string {
-  return commands.map((one) => `  ${one.name.padEnd(width)} ${one.listed ?? one.short}\n`).join("");
+  return commands
+    .map((entry) => `  ${entry.name.padEnd(width)} ${entry.listed ?? entry.short}\n`)
+    .join("");
 }
 
 function commandLists<Context>(path: CommandPath<Context>): string {
-  const commands = listed(path);
+  const commands = visibleCommands(path);
   if (commands.length === 0 || path[path.length - 1]!.commands === undefined) return "";
   const width = maxOf(
-    commands.map((one) => one.name.length),
-    NAME_WIDTH_MIN,
+    commands.map((entry) => entry.name.length),
+    MIN_NAME_WIDTH,
   );
   const groups = path[0].groups;
   if (path.length > 1 || groups === undefined) {
@@ -236,8 +238,8 @@ function commandLists<Context>(path: CommandPath<Context>): string {
   let text = "";
   for (const [i, group] of groups.entries()) {
     // Ungrouped commands, such as `help`, are listed in the last group.
-    const members = commands.filter((one) =>
-      one.group === undefined ? i === groups.length - 1 : one.group === group.id,
+    const members = commands.filter((entry) =>
+      entry.group === undefined ? i === groups.length - 1 : entry.group === group.id,
     );
     text += `\n${group.title}\n${commandTable(members, width)}`;
   }
@@ -250,11 +252,11 @@ export function usageText<Context>(
   prepared: PreparedCommand<Context>,
 ): string {
   const command = path[path.length - 1]!;
-  const name = path.map((one) => one.name).join(" ");
+  const name = path.map((entry) => entry.name).join(" ");
   let text = "Usage:\n";
   if (command.load !== undefined) {
     const words = command.arguments === undefined ? "" : ` ${command.arguments}`;
-    text += `  ${name}${words}${command.withoutFlagsInUsage === true ? "" : " [flags]"}\n`;
+    text += `  ${name}${words}${command.omitFlagsInUsage === true ? "" : " [flags]"}\n`;
   }
   if (command.commands !== undefined) text += `  ${name} [command]\n`;
   const example = prepared.body.example ?? command.example;

@@ -48,7 +48,7 @@ export interface Flag<Value> {
   text(): string;
 }
 
-interface Kind<Value> {
+interface FlagType<Value> {
   readonly typeName: string;
   readonly implied: string;
   readonly zero: (value: Value) => boolean;
@@ -57,7 +57,7 @@ interface Kind<Value> {
   readonly showDefault: (value: Value) => string;
 }
 
-const booleans: Kind<boolean> = {
+const booleans: FlagType<boolean> = {
   typeName: "",
   implied: "true",
   zero: (value) => !value,
@@ -66,7 +66,7 @@ const booleans: Kind<boolean> = {
   showDefault: String,
 };
 
-const strings: Kind<string> = {
+const strings: FlagType<string> = {
   typeName: "string",
   implied: "",
   zero: (value) => value === "",
@@ -89,7 +89,7 @@ function splitList(text: string): string[] {
   }
 }
 
-const lists: Kind<readonly string[]> = {
+const lists: FlagType<readonly string[]> = {
   typeName: "strings",
   implied: "",
   zero: (value) => value.length === 0,
@@ -99,7 +99,7 @@ const lists: Kind<readonly string[]> = {
   showDefault: (value) => `[${value.join(",")}]`,
 };
 
-const integers: Kind<bigint> = {
+const integers: FlagType<bigint> = {
   typeName: "int",
   implied: "",
   zero: (value) => value === 0n,
@@ -108,10 +108,14 @@ const integers: Kind<bigint> = {
   showDefault: String,
 };
 
-const unsigned: Kind<bigint> = { ...integers, typeName: "uint", parse: (t) => parseUint64(t, 0) };
+const unsigned: FlagType<bigint> = {
+  ...integers,
+  typeName: "uint",
+  parse: (t) => parseUint64(t, 0),
+};
 
 /** Durations in nanoseconds. */
-const durations: Kind<number> = {
+const durations: FlagType<number> = {
   typeName: "duration",
   implied: "",
   zero: (value) => value === 0,
@@ -129,7 +133,7 @@ export class FlagSet {
   argsBeforeDash = -1;
 
   #define<Value>(
-    kind: Kind<Value>,
+    kind: FlagType<Value>,
     name: string,
     value: Value,
     usage: string,

@@ -77,7 +77,7 @@ export function unquote(text: string): Uint8Array | undefined {
   for (const match of body.matchAll(escapes)) {
     if (match.index !== at) return undefined;
     at += match[0].length;
-    if (!appendPiece(out, match)) return undefined;
+    if (!appendToken(out, match)) return undefined;
   }
   return at === body.length ? Uint8Array.from(out) : undefined;
 }
@@ -90,7 +90,7 @@ function append(out: number[], text: string): void {
   for (const byte of bytesOf(text)) out.push(byte);
 }
 
-function appendPiece(out: number[], match: RegExpExecArray): boolean {
+function appendToken(out: number[], match: RegExpExecArray): boolean {
   const { hex, octal, simple, short, long, plain } = match.groups ?? {};
   const byte = hex ?? octal;
   const point = short ?? long;
@@ -141,8 +141,8 @@ function magnitude(text: string, base: number): bigint | undefined {
   return BigInt(prefixOf[radix]! + digits);
 }
 
-function numberError(func: string, text: string, why: string): ParseError {
-  return new ParseError(`strconv.${func}: parsing ${quote(text)}: ${why}`);
+function numberError(func: string, text: string, reason: string): ParseError {
+  return new ParseError(`strconv.${func}: parsing ${quote(text)}: ${reason}`);
 }
 
 /** @throws ParseError `strconv.ParseInt: parsing "x": invalid syntax` */
@@ -188,7 +188,7 @@ const unitNs: Readonly<Record<string, number>> = {
 };
 
 /** Go's durations are int64 nanoseconds. Anything larger is an "invalid duration". */
-const DURATION_NS_MAX = 2 ** 63;
+const MAX_DURATION_NS = 2 ** 63;
 
 /** Returns nanoseconds. @throws ParseError `time: invalid duration "abc"` */
 export function parseDuration(text: string): number {
@@ -211,7 +211,7 @@ export function parseDuration(text: string): number {
     }
     rest = rest.slice(unit.length);
     total += Number(number) * scale;
-    if (total >= DURATION_NS_MAX) throw new ParseError(`time: invalid duration ${quote(text)}`);
+    if (total >= MAX_DURATION_NS) throw new ParseError(`time: invalid duration ${quote(text)}`);
   }
   total = Math.trunc(total);
   return negative ? -total : total;

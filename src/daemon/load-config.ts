@@ -12,8 +12,8 @@ import { networkInterfaces } from "node:os";
 import { FileError } from "../base/file-error.ts";
 import type { Logger } from "../base/log.ts";
 import { ParseError, parseDuration, quote } from "../cli/go-text.ts";
-import { hideSecrets } from "../cli/hide-secrets.ts";
 import { versionText } from "../cli/product-version.ts";
+import { redactSecrets } from "../cli/redact.ts";
 import type { Disk } from "../io/io.ts";
 import { NodeDisk } from "../io/node-disk.ts";
 import { SystemClock } from "../io/system-clock.ts";
@@ -121,7 +121,7 @@ export async function loadConfig(surroundings: Surroundings): Promise<Loaded> {
   } catch (error) {
     fault = faultOf(error, surroundings);
   }
-  log.info("Running: ", { args: ["etcd", ...hideSecrets(surroundings.args)] });
+  log.info("Running: ", { args: ["etcd", ...redactSecrets(surroundings.args)] });
   if (fault !== undefined || config === undefined) return refuse(fault ?? "", log);
   config = withDefaultNames(config, log);
   const memberInitialized = isMemberInitialized(config, surroundings.disk);

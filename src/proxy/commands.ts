@@ -1,7 +1,7 @@
 // The commands `etcd gateway start` and `etcd grpc-proxy start`, with etcd's flags.
 
 import { join } from "node:path";
-import type { Body, Command } from "../cli/command.ts";
+import type { Command, CommandBody } from "../cli/command.ts";
 import { execute } from "../cli/execute.ts";
 import type { FlagSet } from "../cli/flag-set.ts";
 import { checkTls } from "../daemon/config/check-config.ts";
@@ -45,7 +45,7 @@ function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
   };
 }
 
-const gatewayStart: Body<ProxyWorld> = {
+const gatewayStart: CommandBody<ProxyWorld> = {
   long: "Forwards TCP connections to the members of a cluster, without looking into them.",
   prepare(flags) {
     const findMembers = memberFlags(flags);
@@ -262,7 +262,7 @@ function milliseconds(flag: { readonly value: number }): number {
   return flag.value / 1e6;
 }
 
-const grpcProxyStart: Body<ProxyWorld> = {
+const grpcProxyStart: CommandBody<ProxyWorld> = {
   long: `Serves etcd's gRPC API on behalf of a cluster: clients share its connections to the members.
 With --namespace they see only the keys below a prefix, and do not know it.`,
   prepare(flags) {
@@ -302,8 +302,8 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
   },
 };
 
-function group(name: string, short: string, start: Body<ProxyWorld>): Command<ProxyWorld> {
-  const load = (): Promise<Body<ProxyWorld>> => Promise.resolve(start);
+function group(name: string, short: string, start: CommandBody<ProxyWorld>): Command<ProxyWorld> {
+  const load = (): Promise<CommandBody<ProxyWorld>> => Promise.resolve(start);
   return { name, short, commands: [{ name: "start", short: `Starts the ${name}`, load }] };
 }
 

@@ -2,10 +2,10 @@
 
 import { bytesOf, byteText } from "../../src/cli/byte-text.ts";
 import { type ClientOptions, dial } from "../../src/client/rpc/dial.ts";
-import { type Console, type Piece, toBytes } from "../../src/cmd/common/console.ts";
+import { type Console, type OutputChunk, toBytes } from "../../src/cmd/common/console.ts";
 import { rootCommand } from "../../src/cmd/etcdctl/root.ts";
 import { runEtcdctl } from "../../src/cmd/etcdctl/run.ts";
-import type { CtlWorld } from "../../src/cmd/etcdctl/session/ctl-session.ts";
+import type { CtlDeps } from "../../src/cmd/etcdctl/session/ctl-session.ts";
 import { NodeRandom } from "../../src/io/node-random.ts";
 import {
   type FakeCall,
@@ -56,7 +56,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
     connections.push(connection);
     return connection;
   };
-  const world: CtlWorld = {
+  const world: CtlDeps = {
     console,
     environment: setup.environment ?? {},
     open: async (given) => {
@@ -69,7 +69,7 @@ export async function run(words: readonly string[], setup: FakeSetup = {}): Prom
       await new Promise(setImmediate);
     },
     interrupted: setup.interrupted ?? (() => new Promise(() => {})),
-    begun: () => {},
+    onStarted: () => {},
     nowMs: () => clock.monotonicMs(),
   };
   const code = await runEtcdctl(rootCommand(), words, world);
@@ -111,7 +111,7 @@ export class MemoryConsole implements Console {
     return Buffer.concat(this.#parts);
   }
 
-  out(output: Piece | readonly Piece[]): void {
+  out(output: OutputChunk | readonly OutputChunk[]): void {
     // A copy, because the program may use the memory again.
     this.#parts.push(Buffer.from(toBytes(output)));
   }

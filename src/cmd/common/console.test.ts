@@ -3,13 +3,13 @@ import { test } from "node:test";
 import { run } from "../../../test/support/fake-world.ts";
 import { encodeWritersResponse } from "../../wire/generated/messages/quorate.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { CARRIAGE_RETURN, ESCAPE, type Piece, toBytes } from "./console.ts";
+import { CARRIAGE_RETURN, ESCAPE, type OutputChunk, toBytes } from "./console.ts";
 
 /** Sets the clipboard (OSC 52) and erases the line, with both C0 and C1 introducers. */
 const HOSTILE = "\x1b]52;c;ZQ==\x07\r\x9b2K\x7f";
 const ESCAPED = "\\u001b]52;c;ZQ==\\u0007\\u000d\\u009b2K\\u007f";
 
-const written = (piece: Piece): string => Buffer.from(toBytes(piece)).toString();
+const written = (piece: OutputChunk): string => Buffer.from(toBytes(piece)).toString();
 
 test("text is escaped, while bytes and our own controls are written as they are", () => {
   assert.equal(written(`é😀\t\n${HOSTILE}`), `é😀\t\n${ESCAPED}`);

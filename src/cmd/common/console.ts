@@ -8,7 +8,7 @@ import { bytesOf, byteText } from "../../cli/byte-text.ts";
  * A chunk of command output. Control characters in strings are escaped, because strings may include
  * user agents, certificate names or key prefixes chosen by another client. Bytes are written as is.
  */
-export type Piece = string | Uint8Array;
+export type OutputChunk = string | Uint8Array;
 
 // Placeholders for the control characters that we emit on purpose. They are lone surrogates, which
 // UTF-8 decoding never produces, so text from a server cannot contain them.
@@ -28,7 +28,7 @@ function escapeControls(text: string): string {
 }
 
 export interface Console {
-  out(output: Piece | readonly Piece[]): void;
+  out(output: OutputChunk | readonly OutputChunk[]): void;
   err(text: string): void;
   /** Returns the next line, including its newline. At EOF, returns any remaining text, then "". */
   readLine(): Promise<string>;
@@ -46,7 +46,7 @@ const RETRY_MS = 2;
 const READ_BYTES = 64 << 10;
 
 /** The exit code for a broken pipe: 128 + SIGPIPE. */
-const BROKEN_PIPE_EXIT = 141;
+const BROKEN_PIPE_EXIT_CODE = 141;
 
 function pause(): void {
   Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, RETRY_MS);
@@ -58,14 +58,14 @@ function writeAll(descriptor: number, bytes: Uint8Array): void {
       at += writeSync(descriptor, bytes, at);
     } catch (error) {
       const { code } = error as NodeJS.ErrnoException;
-      if (code === "EPIPE") process.exit(BROKEN_PIPE_EXIT);
+      if (code === "EPIPE") process.exit(BROKEN_PIPE_EXIT_CODE);
       if (code !== "EAGAIN") throw error;
       pause();
     }
   }
 }
 
-export function toBytes(output: Piece | readonly Piece[]): Uint8Array {
+export function toBytes(output: OutputChunk | readonly OutputChunk[]): Uint8Array {
   if (typeof output === "string") return bytesOf(escapeControls(output));
   if (output instanceof Uint8Array) return output;
   return Buffer.concat(output.map(toBytes));
@@ -73,35 +73,35 @@ export function toBytes(output: Piece | readonly Piece[]): Uint8Array {
 
 /** Buffered, non-blocking access to standard input. */
 class Input {
-  #left: Uint8Array = new Uint8Array(0);
+  #buffer: Uint8Array = new Uint8Array(0);
   #ended = false;
 
-  async #more(): Promise<boolean> {
+  async #fill(): Promise<boolean> {
     if (this.#ended) return false;
     const chunk = await readChunk();
     if (chunk.length === 0) {
       this.#ended = true;
       return false;
     }
-    this.#left = this.#left.length === 0 ? chunk : Buffer.concat([this.#left, chunk]);
+    this.#buffer = this.#buffer.length === 0 ? chunk : Buffer.concat([this.#buffer, chunk]);
     return true;
   }
 
   async line(): Promise<string> {
     for (;;) {
-      const end = this.#left.indexOf(10);
-      if (end >= 0 || !(await this.#more())) {
-        const line = end < 0 ? this.#left : this.#left.subarray(0, end + 1);
-        this.#left = this.#left.subarray(line.length);
+      const end = this.#buffer.indexOf(10);
+      if (end >= 0 || !(await this.#fill())) {
+        const line = end < 0 ? this.#buffer : this.#buffer.subarray(0, end + 1);
+        this.#buffer = this.#buffer.subarray(line.length);
         return byteText(line);
       }
     }
   }
 
   async rest(): Promise<Uint8Array> {
-    while (await this.#more());
-    const all = this.#left;
-    this.#left = new Uint8Array(0);
+    while (await this.#fill());
+    const all = this.#buffer;
+    this.#buffer = new Uint8Array(0);
     return all;
   }
 }

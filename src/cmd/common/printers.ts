@@ -20,7 +20,7 @@ import {
   encodeAuthRoleGetResponse,
 } from "../../wire/generated/messages/rpc-auth.ts";
 import type { FieldDescriptor, MessageDescriptor } from "../../wire/protobuf/descriptor.ts";
-import type { Piece } from "./console.ts";
+import type { OutputChunk } from "./console.ts";
 import { Exit, ExitCode } from "./exit.ts";
 
 type Format = "simple" | "json" | "table" | "fields" | "protobuf";
@@ -39,7 +39,7 @@ export function parseFormat(text: string): Format {
   return text as Format;
 }
 
-export type View = { readonly [F in Format]?: (style: Style) => readonly Piece[] };
+export type View = { readonly [F in Format]?: (style: Style) => readonly OutputChunk[] };
 
 /** Returns the views that can be derived from the message type alone: JSON and protobuf. */
 export function messageView<M>(
@@ -54,7 +54,7 @@ export function messageView<M>(
 }
 
 /** Renders a result. @throws Exit if the view does not support the format */
-export function render(view: View, style: Style): readonly Piece[] {
+export function render(view: View, style: Style): readonly OutputChunk[] {
   const show = view[style.format];
   if (show === undefined) {
     throw new Exit(ExitCode.BadFeature, `${style.format} not supported as output format`);
@@ -65,14 +65,14 @@ export function render(view: View, style: Style): readonly Piece[] {
 // The "simple" format: plain lines for people and shell scripts.
 
 /** Returns the raw bytes, or with --hex escapes such as `\x66\x6f`. */
-export function plain(bytes: Uint8Array, style: Style): Piece {
+export function plain(bytes: Uint8Array, style: Style): OutputChunk {
   if (!style.hex) return bytes;
   let text = "";
   for (const byte of bytes) text += `\\x${byte.toString(16).padStart(2, "0")}`;
   return text;
 }
 
-export function keyValueLines(kv: KeyValue, style: Style): Piece[] {
+export function keyValueLines(kv: KeyValue, style: Style): OutputChunk[] {
   return [plain(kv.key, style), "\n", plain(kv.value, style), "\n"];
 }
 
@@ -159,7 +159,7 @@ export function messageJson(
     const value = values[field.property];
     if (isZero(value)) continue;
     const text = Array.isArray(value)
-      ? `[${value.map((one) => valueJson(field, one, hexFields)).join(",")}]`
+      ? `[${value.map((item) => valueJson(field, item, hexFields)).join(",")}]`
       : valueJson(field, value, hexFields);
     const member = `${goJson(field.name)}:${text}`;
     if (field.oneof === undefined) members.push(member);
@@ -194,14 +194,17 @@ function alignRight(text: string, width: number): string {
   return " ".repeat(width - displayWidth(text)) + text;
 }
 
-function centre(text: string, width: number): string {
+function center(text: string, width: number): string {
   const space = width - displayWidth(text);
   const left = Math.floor(space / 2);
   return " ".repeat(left) + text + " ".repeat(space - left);
 }
 
-export function drawTable(heads: readonly string[], rows: readonly (readonly string[])[]): string {
-  const titles = heads.map((head) => head.toUpperCase());
+export function drawTable(
+  headers: readonly string[],
+  rows: readonly (readonly string[])[],
+): string {
+  const titles = headers.map((header) => header.toUpperCase());
   const cells = rows.map((row) => row.map((cell) => cell.trim()));
   const widths = titles.map((title, i) =>
     maxOf(
@@ -213,7 +216,7 @@ export function drawTable(heads: readonly string[], rows: readonly (readonly str
     `${left}${widths.map((width) => "─".repeat(width + 2)).join(middle)}${right}\n`;
   const line = (row: readonly string[], place: (text: string, width: number) => string): string =>
     `│${row.map((cell, i) => ` ${place(cell, widths[i]!)} `).join("│")}│\n`;
-  let text = rule("┌", "┬", "┐") + line(titles, centre);
+  let text = rule("┌", "┬", "┐") + line(titles, center);
   if (cells.length > 0) text += rule("├", "┼", "┤");
   for (const row of cells) text += line(row, alignRight);
   return text + rule("└", "┴", "┘");
@@ -224,11 +227,11 @@ export function drawTable(heads: readonly string[], rows: readonly (readonly str
  * default output of the commands that etcd does not have.
  */
 export function alignedTable(
-  heads: readonly string[],
+  headers: readonly string[],
   rows: readonly (readonly string[])[],
 ): string {
-  const lines = [heads.map((head) => head.toUpperCase()), ...rows];
-  const widths = heads.map((_, i) => maxOf(lines.map((line) => displayWidth(line[i]!))));
+  const lines = [headers.map((header) => header.toUpperCase()), ...rows];
+  const widths = headers.map((_, i) => maxOf(lines.map((line) => displayWidth(line[i]!))));
   const pad = (cell: string, i: number): string =>
     cell + " ".repeat(widths[i]! - displayWidth(cell));
   return lines.map((line) => `${line.map(pad).join("  ").trimEnd()}\n`).join("");
@@ -236,9 +239,9 @@ export function alignedTable(
 
 /** Returns a view for tabular output: aligned columns by default, or boxes with `-w table`. */
 export function tableView(
-  pieces: (table: typeof drawTable) => readonly Piece[],
+  output: (table: typeof drawTable) => readonly OutputChunk[],
 ): Required<Pick<View, "simple" | "table">> {
-  return { simple: () => pieces(alignedTable), table: () => pieces(drawTable) };
+  return { simple: () => output(alignedTable), table: () => output(drawTable) };
 }
 
 /** Returns the view of a mutation: `sentence` in the simple format, otherwise the response. */
@@ -265,22 +268,22 @@ function isOpen(rangeEnd: Uint8Array): boolean {
 }
 
 /** Formats a range as `key`, `[key, end)` or `[key, <open ended>`. */
-export function rangePieces({ key, rangeEnd }: PermissionRange): Piece[] {
+export function rangeChunks({ key, rangeEnd }: PermissionRange): OutputChunk[] {
   if (rangeEnd.length === 0) return [key];
   if (isOpen(rangeEnd)) return ["[", key, ", <open ended>"];
   return ["[", key, ", ", rangeEnd, ")"];
 }
 
-function permissionLine(permission: Permission): Piece[] {
+function permissionLine(permission: Permission): OutputChunk[] {
   const { key, rangeEnd } = permission;
   const isPrefix =
     rangeEnd.length > 0 && !isOpen(rangeEnd) && Buffer.compare(prefixEnd(key), rangeEnd) === 0;
-  return ["\t", ...rangePieces(permission), ...(isPrefix ? [" (prefix ", key, ")"] : []), "\n"];
+  return ["\t", ...rangeChunks(permission), ...(isPrefix ? [" (prefix ", key, ")"] : []), "\n"];
 }
 
 export function roleView(role: string, response: AuthRoleGetResponse): View {
   const { header, perm } = response;
-  const linesOf = (type: PermissionType): Piece[] =>
+  const linesOf = (type: PermissionType): OutputChunk[] =>
     perm
       .filter(({ permType }) => permType === type || permType === PermissionType.READWRITE)
       .flatMap(permissionLine);

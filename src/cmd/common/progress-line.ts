@@ -9,7 +9,7 @@ const REDRAW_MS = 100;
 
 const BAR_COLUMNS = 40;
 /** The ETA is hidden until the rate has been measured for this long. */
-const MEASURED_MS = 2000;
+const MIN_ETA_SAMPLE_MS = 2000;
 
 export class ProgressLine {
   readonly #console: Console;
@@ -32,21 +32,21 @@ export class ProgressLine {
     this.#first ??= { atMs: nowMs, done };
     if (!this.#isShown || nowMs - this.#drawnMs < REDRAW_MS) return;
     this.#drawnMs = nowMs;
-    const share = total > 0 ? Math.min(1, done / total) : 0;
-    const filled = Math.round(share * BAR_COLUMNS);
+    const ratio = total > 0 ? Math.min(1, done / total) : 0;
+    const filled = Math.round(ratio * BAR_COLUMNS);
     const bar = "#".repeat(filled) + "-".repeat(BAR_COLUMNS - filled);
-    const left = this.#leftText(nowMs, done, total);
-    const line = `[${bar}] ${(share * 100).toFixed(0).padStart(3)}% ${text}${left}`;
+    const left = this.#etaText(nowMs, done, total);
+    const line = `[${bar}] ${(ratio * 100).toFixed(0).padStart(3)}% ${text}${left}`;
     this.#console.err(`${CARRIAGE_RETURN}${line.padEnd(this.#width)}`);
     this.#width = line.length;
   }
 
-  #leftText(nowMs: number, done: number, total: number): string {
+  #etaText(nowMs: number, done: number, total: number): string {
     const { atMs, done: before } = this.#first!;
-    const tookMs = nowMs - atMs;
-    if (tookMs < MEASURED_MS || done <= before || done >= total) return "";
-    const leftMs = (tookMs * (total - done)) / (done - before);
-    return `, ${durationText(1000 * Math.ceil(leftMs / 1000))} left`;
+    const elapsedMs = nowMs - atMs;
+    if (elapsedMs < MIN_ETA_SAMPLE_MS || done <= before || done >= total) return "";
+    const remainingMs = (elapsedMs * (total - done)) / (done - before);
+    return `, ${durationText(1000 * Math.ceil(remainingMs / 1000))} left`;
   }
 
   /** Erases the line. */

@@ -2,14 +2,14 @@
 
 import { restoreArguments } from "../../cli/byte-text.ts";
 import { commandName } from "../../cli/command.ts";
-import { hideSecrets } from "../../cli/hide-secrets.ts";
+import { redactSecrets } from "../../cli/redact.ts";
 import type { CallEngine } from "../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../client/rpc/dial.ts";
 import { monotonicMs } from "../../io/system-clock.ts";
 import { processConsole } from "../common/console.ts";
 import { type CtlRoot, rootCommand } from "./root.ts";
 import { runEtcdctl } from "./run.ts";
-import type { CtlWorld } from "./session/ctl-session.ts";
+import type { CtlDeps } from "./session/ctl-session.ts";
 import { Interrupts } from "./session/interrupts.ts";
 
 const tree = rootCommand();
@@ -22,7 +22,7 @@ export function main(): Promise<void> {
   return runInProcess(tree);
 }
 
-export { hideSecrets, restoreArguments };
+export { redactSecrets, restoreArguments };
 
 async function open(options: ClientOptions): Promise<CallEngine> {
   const { dial } = await import("../../client/rpc/dial.ts");
@@ -32,14 +32,14 @@ async function open(options: ClientOptions): Promise<CallEngine> {
 /** Runs this process's command line, then exits. */
 async function runInProcess(root: CtlRoot): Promise<void> {
   const interrupts = new Interrupts();
-  const world: CtlWorld = {
+  const deps: CtlDeps = {
     console: processConsole(),
     environment: process.env,
     open,
     sleep: (ms) => new Promise((resolve) => setTimeout(resolve, ms)),
     interrupted: interrupts.wait,
-    begun: interrupts.begin,
+    onStarted: interrupts.markStarted,
     nowMs: monotonicMs,
   };
-  process.exit(await runEtcdctl(root, process.argv.slice(2), world));
+  process.exit(await runEtcdctl(root, process.argv.slice(2), deps));
 }

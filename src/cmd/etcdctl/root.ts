@@ -46,9 +46,26 @@ export function rootCommand(): CtlRoot {
   const globals = defineGlobals();
   const commands = [
     ...kv,
-    alarm, defrag, endpoint(), moveLeader, watch, version, lease, member, snapshot,
+    alarm,
+    defrag,
+    endpoint(),
+    moveLeader,
+    watch,
+    version,
+    lease,
+    member,
+    snapshot,
     ...quorateCommands,
-    makeMirror, lock, elect, auth, user, role, check, completion, downgrade, options,
+    makeMirror,
+    lock,
+    elect,
+    auth,
+    user,
+    role,
+    check,
+    completion,
+    downgrade,
+    options,
   ];
   const root: Command<CtlSession> = {
     name: "etcdctl",

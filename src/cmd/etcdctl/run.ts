@@ -3,27 +3,27 @@
 import { execute } from "../../cli/execute.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
 import type { CtlRoot } from "./root.ts";
-import { CtlSession, type CtlWorld } from "./session/ctl-session.ts";
+import { type CtlDeps, CtlSession } from "./session/ctl-session.ts";
 
 /** Returns the exit code. */
 export async function runEtcdctl(
   { root, globals }: CtlRoot,
   words: readonly string[],
-  world: CtlWorld,
+  deps: CtlDeps,
 ): Promise<number> {
-  const { console } = world;
+  const { console } = deps;
   let session: CtlSession | undefined;
   try {
     return await execute(root, words, console, (path, flags) => {
-      const alsoKnown = path.at(-1)?.name === "watch" ? watchVariables : [];
-      session = new CtlSession(world, globals, flags, { alsoKnown });
+      const extraVariables = path.at(-1)?.name === "watch" ? watchVariables : [];
+      session = new CtlSession(deps, globals, flags, { extraVariables });
       // The command runs next, so this fires at its first `await`. We avoid `queueMicrotask`
       // because it loads Node's async_hooks.
-      Promise.resolve().then(world.begun);
+      Promise.resolve().then(deps.onStarted);
       return session;
     });
   } catch (error) {
-    return await explain(error, world);
+    return await reportError(error, deps);
   } finally {
     session?.end();
   }
@@ -31,14 +31,14 @@ export async function runEtcdctl(
 
 const watchVariables = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-async function explain(error: unknown, world: CtlWorld): Promise<number> {
+async function reportError(error: unknown, deps: CtlDeps): Promise<number> {
   if (error instanceof Exit) {
-    if (error.text !== undefined) world.console.err(`Error: ${error.text}\n`);
+    if (error.text !== undefined) deps.console.err(`Error: ${error.text}\n`);
     return error.code;
   }
   const { RpcError } = await import("../../wire/status.ts");
   if (!(error instanceof RpcError)) throw error;
   const { errorText } = await import("../../client/rpc/error-text.ts");
-  world.console.err(`Error: ${errorText(error)}\n`);
+  deps.console.err(`Error: ${errorText(error)}\n`);
   return ExitCode.Error;
 }

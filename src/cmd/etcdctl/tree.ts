@@ -41,7 +41,7 @@ export const kv: readonly Command<CtlSession>[] = [
     arguments: "[options]",
     short: "Runs several requests in one transaction",
     group: "kv",
-    load: async () => (await import("./commands/txn.ts")).body,
+    load: async () => (await import("./commands/txn.ts")).txnCommand,
   },
   {
     name: "compaction",
@@ -67,7 +67,7 @@ export const watch: Command<CtlSession> = {
   arguments: "[options] [key or prefix] [range_end] [--] [exec-command arg1 arg2 ...]",
   short: "Watches keys or prefixes for changes",
   group: "kv",
-  load: async () => (await import("./commands/watch.ts")).body,
+  load: async () => (await import("./commands/watch.ts")).watchCommand,
 };
 
 export const lease: Command<CtlSession> = {
@@ -420,7 +420,7 @@ export const makeMirror: Command<CtlSession> = {
   arguments: "[options] <destination>",
   short: "Mirrors keys to another cluster",
   group: "util",
-  load: async () => (await import("./commands/make-mirror.ts")).body,
+  load: async () => (await import("./commands/make-mirror.ts")).makeMirrorCommand,
 };
 
 export const check: Command<CtlSession> = {
@@ -449,7 +449,7 @@ export const completion: Command<CtlSession> = {
   arguments: "[bash|zsh|fish|powershell]",
   short: "Generates a shell completion script",
   group: "util",
-  withoutFlagsInUsage: true,
+  omitFlagsInUsage: true,
   load: async () => (await import("./commands/util.ts")).completionCommand,
 };
 
@@ -457,7 +457,7 @@ export const options: Command<CtlSession> = {
   name: "options",
   short: "Lists the global flags",
   group: "util",
-  load: async () => (await import("./commands/util.ts")).body,
+  load: async () => (await import("./commands/util.ts")).optionsCommand,
 };
 
 // Quorate's own commands.
@@ -503,72 +503,72 @@ const throttle: readonly Command<CtlSession>[] = [
 ];
 
 /** Keeps our commands from changing etcd's abbreviations and "Did you mean" suggestions. */
-const ours = { group: "quorate", suggestionDistance: 1, needsFullName: true };
+const quorateCommand = { group: "quorate", suggestionDistance: 1, needsFullName: true };
 
 export const quorateCommands: readonly Command<CtlSession>[] = [
   {
     name: "status",
     short: "Checks the health of the cluster and suggests fixes",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/status.ts")).statusCommand,
   },
   {
     name: "runbook",
     arguments: "[name]",
     short: "Prints a runbook, or lists all runbooks",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/runbook.ts")).runbookCommand,
   },
   {
     name: "du",
     arguments: "[prefix]",
     short: "Shows storage usage by prefix",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/du.ts")).duCommand,
   },
   {
     name: "top",
     arguments: "[prefix]",
     short: "Shows live write rates by prefix and client",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/top.ts")).topCommand,
   },
   {
     name: "writers",
     short: "Lists the clients with the most writes",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/writers.ts")).writersCommand,
   },
   {
     name: "forecast",
     short: "Projects when the database will reach its quota",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/maintenance.ts")).forecastCommand,
   },
   {
     name: "quota",
     short: "Manages prefix quotas",
     listed: "Manages prefix quotas; see `etcdctl quota --help`",
-    ...ours,
+    ...quorateCommand,
     commands: quota,
   },
   {
     name: "throttle",
     short: "Manages client write throttles",
     listed: "Manages client write throttles; see `etcdctl throttle --help`",
-    ...ours,
+    ...quorateCommand,
     commands: throttle,
   },
   {
     name: "auto-maintenance",
     short: "Lists recent auto-maintenance actions",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/maintenance.ts")).autoMaintenanceCommand,
   },
   {
     name: "reclaim",
     short: "Frees space after a NOSPACE alarm by discarding history",
-    ...ours,
+    ...quorateCommand,
     load: async () => (await import("./commands/admin/reclaim.ts")).reclaimCommand,
   },
 ];

@@ -1,5 +1,5 @@
 import { Job } from "../../base/job.ts";
-import type { Body } from "../../cli/command.ts";
+import type { CommandBody } from "../../cli/command.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
 import { Exit } from "../common/exit.ts";
 import { requireFlags, type UtlSession } from "./utl-session.ts";
@@ -22,7 +22,7 @@ async function defragment(session: UtlSession, dataDir: string): Promise<void> {
   }
 }
 
-export const body: Body<UtlSession> = {
+export const defragCommand: CommandBody<UtlSession> = {
   validate: requireFlags("data-dir"),
   prepare(flags) {
     const dataDir = flags.string("data-dir", "", "data directory of a stopped member");

@@ -12,7 +12,7 @@ import { Job } from "../../base/job.ts";
 import { latin1 } from "../../base/latin1.ts";
 import { silentLogger } from "../../base/log.ts";
 import { UnusableDataError } from "../../base/unusable-data-error.ts";
-import type { Body } from "../../cli/command.ts";
+import type { CommandBody } from "../../cli/command.ts";
 import type { Disk } from "../../io/io.ts";
 import { MemoryDisk } from "../../io/memory-disk.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
@@ -126,7 +126,7 @@ async function checkDatabaseFile(
   path: string,
   report: Report,
 ): Promise<DatabaseStats | undefined> {
-  if (!session.world.disk.exists(path)) {
+  if (!session.deps.disk.exists(path)) {
     report.corrupted(path, "the database file is missing", "restore the missing file");
     return undefined;
   }
@@ -134,7 +134,9 @@ async function checkDatabaseFile(
     const store = await session.openToRead(path);
     try {
       const stats = checkDatabase(store, path, report);
-      if (!report.findings.some((finding) => finding.severity === "error" && finding.path === path)) {
+      if (
+        !report.findings.some((finding) => finding.severity === "error" && finding.path === path)
+      ) {
         report.ok(`database: pages, records and key index of ${path}`);
       }
       return stats;
@@ -154,15 +156,15 @@ async function checkDatabaseFile(
 
 /** Runs the member's startup code on the directory, keeping all writes in memory. */
 function dryRunStartup(
-  { world }: UtlSession,
+  { deps }: UtlSession,
   { dataDir, walDir }: DataDirOptions,
   report: Report,
 ): void {
   const disk = new MemoryDisk();
-  disk.draft(world.disk, dataDir);
-  if (walDir !== undefined) disk.draft(world.disk, walDir);
+  disk.draft(deps.disk, dataDir);
+  if (walDir !== undefined) disk.draft(deps.disk, walDir);
   const parts = {
-    world: { clock: world.clock, disk, random: new NodeRandom() },
+    world: { clock: deps.clock, disk, random: new NodeRandom() },
     log: silentLogger,
     options: { ...DRY_RUN_OPTIONS, dataDir, walDir },
     onFatal(error: Error): void {
@@ -187,7 +189,7 @@ async function runChecks(
   path: string,
   walDir: string | undefined,
 ): Promise<CheckResult> {
-  const { disk } = session.world;
+  const { disk } = session.deps;
   if (!disk.isDirectory(path)) {
     const report = new Report("use another backup");
     return { path, report, database: await checkDatabaseFile(session, path, report) };
@@ -205,7 +207,11 @@ async function runChecks(
     const received = `${snap}/${databaseName(log.firstIndex - 1)}`;
     if (database.appliedIndex < log.firstIndex - 1 && disk.exists(received)) {
       const text = "the member stopped while it was installing this snapshot from the leader";
-      report.note(received, text, "no action needed; the installation completes at the next startup");
+      report.note(
+        received,
+        text,
+        "no action needed; the installation completes at the next startup",
+      );
     } else checkAppliedIndex(log, { ...database, path: databasePath }, report);
     const store = await session.openToRead(databasePath);
     checkMembers(disk, path, log, store, report);
@@ -215,7 +221,7 @@ async function runChecks(
   return { path, report, database };
 }
 
-export const body: Body<UtlSession> = {
+export const doctorCommand: CommandBody<UtlSession> = {
   long: `Checks a data directory or snapshot for corruption: the WAL, Raft snapshots, database pages,
 records and key index. Prints a size summary, and each problem with a suggested fix.
 
@@ -320,17 +326,17 @@ function noteSizes(path: string, stats: DatabaseStats, report: Report): void {
   const { sizeBytes, freeBytes, liveBytes, historyBytes, mostWritten } = stats;
   if (freeBytes > FREE_RATIO_THRESHOLD * sizeBytes && freeBytes > 1 << 20) {
     const percent = Math.round((100 * freeBytes) / sizeBytes);
-    report.note(path, `${percent}% of the file is free pages`, "run etcdutl defrag or etcdctl defrag");
+    report.note(
+      path,
+      `${percent}% of the file is free pages`,
+      "run etcdutl defrag or etcdctl defrag",
+    );
   }
   const total = liveBytes + historyBytes;
   if (historyBytes > HISTORY_RATIO_THRESHOLD * total && historyBytes > 1 << 20) {
     const percent = Math.round((100 * historyBytes) / total);
     const most = mostWritten === undefined ? "" : `; most-written key: ${mostWritten.key}`;
-    report.note(
-      path,
-      `${percent}% of the data is history${most}`,
-      "run etcdctl compaction",
-    );
+    report.note(path, `${percent}% of the data is history${most}`, "run etcdctl compaction");
   }
 }
 
@@ -404,7 +410,7 @@ class RecordScan {
       if (mostWritten === undefined || records > mostWritten.records)
         mostWritten = { key, records };
     }
-    const total = (one: DirectorySize): number => one.liveBytes + one.historyBytes;
+    const total = (entry: DirectorySize): number => entry.liveBytes + entry.historyBytes;
     return {
       revision: this.#lastMain,
       keys: all?.keys ?? 0,
@@ -486,7 +492,11 @@ function checkWal(disk: Disk, options: DataDirOptions, report: Report): WalSumma
     const term = contents.hardState?.term ?? 0;
     if (tail.torn) {
       const text = `torn write at offset ${tail.offset}`;
-      report.note(wal, text, "no action needed; it was never acknowledged and is truncated at startup");
+      report.note(
+        wal,
+        text,
+        "no action needed; it was never acknowledged and is truncated at startup",
+      );
     }
     if (commit > lastIndex) {
       const text = `entries up to ${commit} are committed, but the WAL ends at ${lastIndex}`;
@@ -616,7 +626,11 @@ class Report {
 
   /** Reports corruption. `instead` is a more specific fix to suggest before the default advice. */
   corrupted(path: string, message: string, instead?: string): void {
-    this.error(path, message, instead === undefined ? this.#defaultAdvice : `${instead}; or, ${this.#defaultAdvice}`);
+    this.error(
+      path,
+      message,
+      instead === undefined ? this.#defaultAdvice : `${instead}; or, ${this.#defaultAdvice}`,
+    );
   }
 
   note(path: string, message: string, advice: string): void {

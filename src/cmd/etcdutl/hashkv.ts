@@ -1,7 +1,7 @@
 // `etcdutl hashkv` computes the same hash as `etcdctl endpoint hashkv`, but offline and without
 // modifying the file. As on a server, an interrupted compaction is treated as complete.
 
-import type { Body } from "../../cli/command.ts";
+import type { CommandBody } from "../../cli/command.ts";
 import { drawHashKey, NodeRandom } from "../../io/node-random.ts";
 import { Compaction } from "../../state/mvcc/compaction.ts";
 import { loadFile } from "../../state/mvcc/content-summary.ts";
@@ -17,7 +17,7 @@ import { Errors } from "../../wire/errors.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { Exit } from "../common/exit.ts";
 import { drawTable, field, type View } from "../common/printers.ts";
-import { PANIC_EXIT, type UtlSession } from "./utl-session.ts";
+import { PANIC_EXIT_CODE, type UtlSession } from "./utl-session.ts";
 
 const STEP = 10_000;
 const COMPACTION_BATCH = 1000;
@@ -57,11 +57,11 @@ async function open(session: UtlSession, path: string): Promise<Store> {
     return await session.openToRead(path);
   } catch (error) {
     if (!(error instanceof BackupError || error instanceof DatabaseCorruptedError)) throw error;
-    throw new Exit(PANIC_EXIT, `failed to open database: ${error.message}`);
+    throw new Exit(PANIC_EXIT_CODE, `failed to open database: ${error.message}`);
   }
 }
 
-export const body: Body<UtlSession> = {
+export const hashKvCommand: CommandBody<UtlSession> = {
   validate: (args) => (args.length === 1 ? undefined : `accepts 1 arg(s), received ${args.length}`),
   prepare(flags) {
     const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");

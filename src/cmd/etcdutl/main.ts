@@ -1,7 +1,7 @@
 // The `etcdutl` binary, which operates directly on data files.
 
 import { commandName } from "../../cli/command.ts";
-import { hideSecrets } from "../../cli/hide-secrets.ts";
+import { redactSecrets } from "../../cli/redact.ts";
 import { NodeClock } from "../../io/node-clock.ts";
 import { NodeDisk } from "../../io/node-disk.ts";
 import { processConsole } from "../common/console.ts";
@@ -13,9 +13,9 @@ export function commandOf(words: readonly string[]): string {
 }
 
 export async function main(): Promise<void> {
-  new Interrupts().begin();
-  const world = { console: processConsole(), disk: new NodeDisk(), clock: new NodeClock() };
-  process.exit(await runEtcdutl(process.argv.slice(2), world));
+  new Interrupts().markStarted();
+  const deps = { console: processConsole(), disk: new NodeDisk(), clock: new NodeClock() };
+  process.exit(await runEtcdutl(process.argv.slice(2), deps));
 }
 
-export { hideSecrets };
+export { redactSecrets };

@@ -2,7 +2,7 @@
 // the storage version, a database field that was added in 3.6. A downgrade is possible only if the
 // WAL contains no entries that the older version cannot read.
 
-import type { Body } from "../../cli/command.ts";
+import type { CommandBody } from "../../cli/command.ts";
 import { ParseError, parseInt64 } from "../../cli/go-text.ts";
 import type { Backend } from "../../storage/backend.ts";
 import { memberPaths } from "../../storage/data-dir.ts";
@@ -63,8 +63,8 @@ function detect(version: Uint8Array | undefined, term: Uint8Array | undefined): 
 }
 
 /** Returns the oldest version that can read every WAL entry. */
-function versionOfLog(session: UtlSession, dataDir: string): StorageVersion {
-  const { disk } = session.world;
+function minVersionForWal(session: UtlSession, dataDir: string): StorageVersion {
+  const { disk } = session.deps;
   const directory = memberPaths({ dataDir, walDir: undefined }).wal;
   const snapshot = validSnapshots(disk, directory).at(-1);
   if (snapshot === undefined) throw new Exit(1, `no valid snapshot is recorded in ${directory}`);
@@ -106,13 +106,13 @@ async function migrate(
   }
 }
 
-function isWritten({ major, minor }: StorageVersion): boolean {
+function hasVersionField({ major, minor }: StorageVersion): boolean {
   return major > 3 || minor >= FIRST_WRITTEN_MINOR;
 }
 
 function setStorageVersion(backend: Backend, target: StorageVersion): void {
   const text = new TextEncoder().encode(storageVersionText(target));
-  if (isWritten(target)) backend.put(Bucket.meta, MetaKey.storageVersion, text);
+  if (hasVersionField(target)) backend.put(Bucket.meta, MetaKey.storageVersion, text);
   else backend.delete(Bucket.meta, MetaKey.storageVersion);
 }
 
@@ -128,7 +128,7 @@ function reportSteps({ log }: UtlSession, current: StorageVersion, target: Stora
 
 function reportForce({ log }: UtlSession, problem: string, target: StorageVersion): void {
   log.info("normal migrate failed, trying with force", { error: problem });
-  if (isWritten(target)) {
+  if (hasVersionField(target)) {
     log.warn("forcefully set storage version", { "storage-version": short(target) });
   } else log.warn("forcefully cleared storage version");
 }
@@ -139,10 +139,10 @@ function findProblem(
   current: StorageVersion,
   target: StorageVersion,
 ): string | undefined {
-  const unplanned = storageVersionProblem(current, target);
-  if (unplanned !== undefined) return `cannot create migration plan: ${unplanned}`;
+  const planError = storageVersionProblem(current, target);
+  if (planError !== undefined) return `cannot create migration plan: ${planError}`;
   if (target.minor > current.minor) return undefined;
-  const needed = versionOfLog(session, dataDir);
+  const needed = minVersionForWal(session, dataDir);
   if (needed.minor <= target.minor) return undefined;
   return (
     "cannot downgrade storage, WAL contains newer entries, as the target version " +
@@ -150,7 +150,7 @@ function findProblem(
   );
 }
 
-export const body: Body<UtlSession> = {
+export const migrateCommand: CommandBody<UtlSession> = {
   validate: requireFlags("data-dir", "target-version"),
   prepare(flags) {
     const dataDir = flags.string("data-dir", "", "data directory of a stopped member");

@@ -1,12 +1,12 @@
 // etcdutl's command tree and its dispatcher.
 
 import { ETCD_API_VERSION, ETCD_VERSION } from "../../base/etcd-version.ts";
-import type { Body, Command } from "../../cli/command.ts";
+import type { Command, CommandBody } from "../../cli/command.ts";
 import { completionBody } from "../../cli/completion.ts";
 import { execute } from "../../cli/execute.ts";
 import { FlagSet } from "../../cli/flag-set.ts";
 import { Exit, ExitCode } from "../common/exit.ts";
-import { type UtlGlobals, UtlSession, type UtlWorld } from "./utl-session.ts";
+import { type UtlDeps, type UtlGlobals, UtlSession } from "./utl-session.ts";
 
 const SECOND_NS = 1e9;
 
@@ -30,31 +30,31 @@ const commands: readonly Command<UtlSession>[] = [
     name: "completion",
     arguments: "[bash|zsh|fish|powershell]",
     short: "Generates a shell completion script",
-    withoutFlagsInUsage: true,
+    omitFlagsInUsage: true,
     load: async () => completionCommand,
   },
   {
     name: "defrag",
     short: "Defragments a stopped member's database",
-    load: async () => (await import("./defrag.ts")).body,
+    load: async () => (await import("./defrag.ts")).defragCommand,
   },
   {
     name: "doctor",
     needsFullName: true,
     arguments: "<data directory or filename>",
     short: "Checks a data directory or snapshot for corruption",
-    load: async () => (await import("./doctor.ts")).body,
+    load: async () => (await import("./doctor.ts")).doctorCommand,
   },
   {
     name: "hashkv",
     arguments: "<filename>",
     short: "Prints the hash of the key history in a database file",
-    load: async () => (await import("./hashkv.ts")).body,
+    load: async () => (await import("./hashkv.ts")).hashKvCommand,
   },
   {
     name: "migrate",
     short: "Migrates a stopped member's data to another storage version",
-    load: async () => (await import("./migrate.ts")).body,
+    load: async () => (await import("./migrate.ts")).migrateCommand,
   },
   {
     name: "snapshot",
@@ -97,16 +97,16 @@ export function rootCommand(): { root: Command<UtlSession>; globals: UtlGlobals 
 const USAGE_ERROR = /^Error: [\s\S]*?(?=^Run '|^Usage:)/m;
 
 /** Returns the exit code. */
-export async function runEtcdutl(words: readonly string[], world: UtlWorld): Promise<number> {
+export async function runEtcdutl(words: readonly string[], deps: UtlDeps): Promise<number> {
   const { root, globals } = rootCommand();
-  const { console } = world;
+  const { console } = deps;
   const streams = {
     out: (text: string) => console.out(text),
     // etcdutl repeats such an error after the usage.
     err: (text: string) => console.err(text + (USAGE_ERROR.exec(text)?.[0] ?? "")),
   };
   try {
-    return await execute(root, words, streams, () => new UtlSession(world, globals));
+    return await execute(root, words, streams, () => new UtlSession(deps, globals));
   } catch (error) {
     const exit = error instanceof Exit ? error : new Exit(ExitCode.Error, (error as Error).message);
     if (exit.text !== undefined) console.err(`Error: ${exit.text}\n`);
@@ -114,11 +114,11 @@ export async function runEtcdutl(words: readonly string[], world: UtlWorld): Pro
   }
 }
 
-const completionCommand: Body<UtlSession> = completionBody("etcdutl", (session, text) => {
+const completionCommand: CommandBody<UtlSession> = completionBody("etcdutl", (session, text) => {
   session.print(text);
 });
 
-const versionCommand: Body<UtlSession> = {
+const versionCommand: CommandBody<UtlSession> = {
   prepare: () => async (session) => {
     session.print(`etcdutl version: ${ETCD_VERSION}\nAPI version: ${ETCD_API_VERSION}\n`);
   },

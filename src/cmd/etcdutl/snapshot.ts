@@ -1,6 +1,6 @@
 import { humanSize } from "../../base/human-size.ts";
 import type { EtcdUrl } from "../../base/urls.ts";
-import type { Body } from "../../cli/command.ts";
+import type { CommandBody } from "../../cli/command.ts";
 import type { Flag, FlagSet } from "../../cli/flag-set.ts";
 import { ParseError } from "../../cli/go-text.ts";
 import {
@@ -64,7 +64,11 @@ function defineRestoreFlags(flags: FlagSet): RestoreFlags {
       "amount to add to the latest revision (use the same value on every member)",
     ),
   };
-  flags.unsigned("initial-memory-map-size", MEMORY_MAP_BYTES, "ignored; accepted for etcd compatibility");
+  flags.unsigned(
+    "initial-memory-map-size",
+    MEMORY_MAP_BYTES,
+    "ignored; accepted for etcd compatibility",
+  );
   return defined;
 }
 
@@ -78,23 +82,25 @@ async function restore(
     throw badArguments("snapshot restore requires exactly one argument");
   }
   session.checkIsFile(path);
-  const bumpRevision = bumpOf(flags);
+  const bumpRevision = revisionBump(flags);
   const name = flags.name.value;
-  const resolve = withRetries(lookupHost, session.log, session.world.clock);
+  const resolve = withRetries(lookupHost, session.log, session.deps.clock);
   const { cluster, own } = await parseMembers(flags, resolve);
   const token = flags.token.value;
-  const ids = new Map([...cluster].map(([one, urls]) => [one, memberIdOf(urlTexts(urls), token)]));
+  const ids = new Map(
+    [...cluster].map(([member, urls]) => [member, memberIdOf(urlTexts(urls), token)]),
+  );
   const members = [...cluster]
-    .map(([one, urls]) => toMember(one, ids.get(one)!, urlTexts(urls)))
+    .map(([member, urls]) => toMember(member, ids.get(member)!, urlTexts(urls)))
     .sort((left, right) => (left.id < right.id ? -1 : 1));
-  const progress = new ProgressLine(session.world.console, () => session.world.clock.monotonicMs());
+  const progress = new ProgressLine(session.deps.console, () => session.deps.clock.monotonicMs());
   await createRestoredDataDir({
     onCopied(bytes, totalBytes) {
       progress.update(bytes, totalBytes, `${humanSize(bytes)} of ${humanSize(totalBytes)}`);
       if (bytes === totalBytes) progress.end();
     },
-    disk: session.world.disk,
-    clock: session.world.clock,
+    disk: session.deps.disk,
+    clock: session.deps.clock,
     log: session.log,
     path,
     dataDir: flags.dataDir.value === "" ? `${name}.etcd` : flags.dataDir.value,
@@ -112,7 +118,7 @@ async function restore(
  * up at the same revision even if some are restored by etcd's own tool or from a renamed copy.
  * @throws Exit
  */
-function bumpOf({ bumpRevision, markCompacted }: RestoreFlags): number {
+function revisionBump({ bumpRevision, markCompacted }: RestoreFlags): number {
   const bump = Number(bumpRevision.value);
   if (bump > 0 !== markCompacted.value) {
     throw badArguments("--mark-compacted required if --revision-bump > 0");
@@ -143,14 +149,14 @@ function toMember(name: string, id: bigint, peerUrls: string[]): RestoredMember 
 }
 
 /** `etcdutl snapshot restore`. Also backs the deprecated `etcdctl snapshot restore`. */
-export const restoreCommand: Body<UtlSession> = {
+export const restoreCommand: CommandBody<UtlSession> = {
   prepare(flags) {
     const defined = defineRestoreFlags(flags);
     return (session, args) => restore(session, defined, args);
   },
 };
 
-const HEADS = ["hash", "revision", "total keys", "total size", "version"];
+const HEADERS = ["hash", "revision", "total keys", "total size", "version"];
 
 function statusView(status: BackupStatus): View {
   const { hash, revision, totalKey, totalSizeBytes, version } = status;
@@ -163,7 +169,7 @@ function statusView(status: BackupStatus): View {
       `{"hash":${hash},"revision":${revision},"totalKey":${totalKey},` +
         `"totalSize":${totalSizeBytes},"version":${JSON.stringify(version)}}\n`,
     ],
-    table: () => [drawTable(HEADS, [cells])],
+    table: () => [drawTable(HEADERS, [cells])],
     fields: () => [
       field("Hash", hash),
       field("Revision", revision),
@@ -186,7 +192,7 @@ async function readStatus(session: UtlSession, path: string): Promise<BackupStat
   }
 }
 
-export const statusCommand: Body<UtlSession> = {
+export const statusCommand: CommandBody<UtlSession> = {
   long: `Verifies a snapshot and prints its hash, revision, key count, size and storage version.`,
   prepare: () => async (session, args) => {
     const [path] = args;

@@ -12,7 +12,7 @@ import type { Console } from "../common/console.ts";
 import { Exit } from "../common/exit.ts";
 import { parseFormat, render, type View } from "../common/printers.ts";
 
-export interface UtlWorld {
+export interface UtlDeps {
   readonly console: Console;
   readonly disk: Disk;
   readonly clock: Clock;
@@ -29,23 +29,23 @@ const RETRY_MS = 100;
 /**
  * The exit code if a database cannot be opened. etcdutl panics in that case, which exits with 2.
  */
-export const PANIC_EXIT = 2;
+export const PANIC_EXIT_CODE = 2;
 /** Batch limits high enough that all of a command's changes go into one commit. */
 const BATCH = { batchIntervalMs: 60_000, batchLimit: 1_000_000 };
 
 export class UtlSession {
-  readonly world: UtlWorld;
+  readonly deps: UtlDeps;
   readonly log: Logger;
   readonly #globals: UtlGlobals;
 
-  constructor(world: UtlWorld, globals: UtlGlobals) {
-    this.world = world;
-    this.log = consoleLogger((text) => world.console.err(text));
+  constructor(deps: UtlDeps, globals: UtlGlobals) {
+    this.deps = deps;
+    this.log = consoleLogger((text) => deps.console.err(text));
     this.#globals = globals;
   }
 
   print(text: string): void {
-    this.world.console.out(text);
+    this.deps.console.out(text);
   }
 
   /** @throws Exit if the output format is unknown */
@@ -56,13 +56,13 @@ export class UtlSession {
   /** Prints a result. @throws Exit when it does not support the requested format */
   show(view: View): void {
     const format = parseFormat(this.#globals.writeOut.value);
-    this.world.console.out(render(view, { format, hex: false }));
+    this.deps.console.out(render(view, { format, hex: false }));
   }
 
   /** @throws Exit with etcd's error message if the path does not exist */
   checkExists(path: string, describe: (reason: string) => string = (reason) => reason): void {
-    if (this.world.disk.exists(path)) return;
-    throw new Exit(1, describe(`stat ${path}: ${this.#isBelowFile(path)}`));
+    if (this.deps.disk.exists(path)) return;
+    throw new Exit(1, describe(`stat ${path}: ${this.#statErrorText(path)}`));
   }
 
   /**
@@ -76,9 +76,9 @@ export class UtlSession {
 
   /** Opens a database read-only, under a shared lock. */
   async openToRead(path: string): Promise<Store> {
-    const file = this.world.disk.open(path, { mode: "read" });
+    const file = this.deps.disk.open(path, { mode: "read" });
     try {
-      await this.#untilUnlocked(path, () => file.tryLock("shared"));
+      await this.#waitForLock(path, () => file.tryLock("shared"));
       return openDatabase(file);
     } catch (error) {
       file.close();
@@ -88,11 +88,11 @@ export class UtlSession {
 
   /** Opens a database for writing. @throws Exit if it stays locked or is corrupted */
   async openToWrite(path: string): Promise<Backend> {
-    const { disk, clock } = this.world;
+    const { disk, clock } = this.deps;
     const common = { disk, clock, path, log: this.log };
     let backend: Backend | undefined;
     try {
-      await this.#untilUnlocked(path, () => {
+      await this.#waitForLock(path, () => {
         try {
           backend = Backend.open({ ...common, ...BATCH, onFatal: fail });
           return true;
@@ -104,25 +104,25 @@ export class UtlSession {
       return backend!;
     } catch (error) {
       if (!(error instanceof DatabaseCorruptedError)) throw error;
-      throw new Exit(PANIC_EXIT, `failed to open database: ${error.message}`);
+      throw new Exit(PANIC_EXIT_CODE, `failed to open database: ${error.message}`);
     }
   }
 
-  async #untilUnlocked(path: string, attempt: () => boolean): Promise<void> {
-    const { clock } = this.world;
+  async #waitForLock(path: string, attempt: () => boolean): Promise<void> {
+    const { clock } = this.deps;
     const limitMs = this.#globals.timeoutNs.value / 1e6;
-    const beganMs = clock.monotonicMs();
+    const startMs = clock.monotonicMs();
     while (!attempt()) {
-      if (limitMs > 0 && clock.monotonicMs() - beganMs >= limitMs) {
+      if (limitMs > 0 && clock.monotonicMs() - startMs >= limitMs) {
         const what = `cannot lock ${path}: another process has it open`;
-        throw new Exit(PANIC_EXIT, `failed to open database: timeout: ${what}`);
+        throw new Exit(PANIC_EXIT_CODE, `failed to open database: timeout: ${what}`);
       }
       await new Promise<void>((resolve) => void clock.after(RETRY_MS, resolve));
     }
   }
 
-  #isBelowFile(path: string): string {
-    const { disk } = this.world;
+  #statErrorText(path: string): string {
+    const { disk } = this.deps;
     for (let end = path.lastIndexOf("/"); end > 0; end = path.lastIndexOf("/", end - 1)) {
       const parent = path.slice(0, end);
       if (!disk.exists(parent)) continue;

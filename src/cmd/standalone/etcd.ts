@@ -11,18 +11,18 @@ async function start(): Promise<void> {
   prepareRuntime();
   // See bin/load.cjs. This must be set before the first task starts the thread pool.
   process.env["UV_THREADPOOL_SIZE"] ??= "8";
-  const isWord = process.argv[2] === ETCDUTL;
-  if (isWord) process.argv.splice(2, 1);
+  const isEtcdutl = process.argv[2] === ETCDUTL;
+  if (isEtcdutl) process.argv.splice(2, 1);
   const words = process.argv.slice(2);
-  if (isWord) {
-    const { hideSecrets, main } = await import("../etcdutl/main.ts");
-    setTitle(ETCDUTL, hideSecrets(words));
+  if (isEtcdutl) {
+    const { redactSecrets, main } = await import("../etcdutl/main.ts");
+    setTitle(ETCDUTL, redactSecrets(words));
     process.on("uncaughtException", crash);
     return main();
   }
   if (isNohup()) process.on("SIGHUP", () => {});
-  const { hideSecrets, main } = await import("../etcd/bundle.ts");
-  setTitle("etcd", hideSecrets(words));
+  const { redactSecrets, main } = await import("../etcd/bundle.ts");
+  setTitle("etcd", redactSecrets(words));
   return main();
 }
 

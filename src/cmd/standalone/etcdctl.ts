@@ -9,9 +9,9 @@ async function start(): Promise<void> {
   // Also matches versioned names such as etcdutl-3.7.
   const name = basename(process.argv0).includes("etcdutl") ? "etcdutl" : "etcdctl";
   if (name === "etcdctl") restoreArguments();
-  const { hideSecrets, main } =
+  const { redactSecrets, main } =
     name === "etcdctl" ? await import("../etcdctl/main.ts") : await import("../etcdutl/main.ts");
-  setTitle(name, hideSecrets(process.argv.slice(2)));
+  setTitle(name, redactSecrets(process.argv.slice(2)));
   return main();
 }
 

@@ -5,10 +5,10 @@ import { writeFileSync } from "node:fs";
 import { mapStackTrace } from "../../base/source-lines.ts";
 
 /** Go binaries ignore these signals, some of which would terminate us by default. */
-const IGNORED = "USR1 USR2 ALRM VTALRM PROF XCPU IO PWR".split(" ");
+const IGNORED_SIGNALS = "USR1 USR2 ALRM VTALRM PROF XCPU IO PWR".split(" ");
 
 export function prepareRuntime(): void {
-  for (const name of IGNORED) process.on(`SIG${name}` as NodeJS.Signals, () => {});
+  for (const name of IGNORED_SIGNALS) process.on(`SIG${name}` as NodeJS.Signals, () => {});
   // Ignore a setting meant for the user's other Node.js applications. Only our flags control TLS.
   delete process.env["NODE_TLS_REJECT_UNAUTHORIZED"];
 }

@@ -3,7 +3,7 @@
 
 import type { Fields, Logger } from "../../base/log.ts";
 import { ParseError, quote } from "../../cli/go-text.ts";
-import { hideSecrets, hideValue } from "../../cli/hide-secrets.ts";
+import { redactSecrets, redactVariable } from "../../cli/redact.ts";
 import { environmentName } from "./flag.ts";
 import { FLAGS, type FlagValues } from "./flags.ts";
 import { removedFlagAdvice } from "./removed-flags.ts";
@@ -43,7 +43,7 @@ export function applyEnvironment(environment: Environment, values: FlagValues, l
     try {
       values.parse(flag, value);
       const option = `--${flag.name}=`;
-      const [shown = ""] = hideSecrets([option + value]);
+      const [shown = ""] = redactSecrets([option + value]);
       log.info("recognized and used environment variable", {
         "variable-name": variable,
         "variable-value": shown.slice(option.length),
@@ -74,7 +74,7 @@ function checkOthers(
     }
     if (variable.startsWith("ETCD_")) {
       log.warn("unrecognized environment variable", {
-        "environment-variable": hideValue(variable, value),
+        "environment-variable": redactVariable(variable, value),
       });
       const name = variable.slice("ETCD_".length).toLowerCase().replaceAll("_", "-");
       const advice = removedFlagAdvice(name);

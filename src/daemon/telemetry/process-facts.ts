@@ -7,7 +7,7 @@ import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
 import type { ProcessFacts } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
-import { hideSecrets } from "../../cli/hide-secrets.ts";
+import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
 import { memoryLimitBytes, readOrEmpty } from "../../io/memory-limit.ts";
 import type { ProcessMemory } from "../../server/admission/memory-room.ts";
@@ -18,7 +18,7 @@ const PAGE_BYTES = 4096;
 
 export function processFacts(): ProcessFacts {
   return {
-    commandLine: hideSecrets(process.argv.slice(1)),
+    commandLine: redactSecrets(process.argv.slice(1)),
     fileDescriptorLimit: openFilesLimit,
     memoryStats: () => {
       const { heapUsed, heapTotal, rss, external } = process.memoryUsage();

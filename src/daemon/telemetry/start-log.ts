@@ -7,8 +7,8 @@ import { durationText, formatDuration } from "../../base/duration-text.ts";
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { humanSize } from "../../base/human-size.ts";
 import type { Logger } from "../../base/log.ts";
-import { hideSecrets } from "../../cli/hide-secrets.ts";
 import { architectureName, runtimeName } from "../../cli/product-version.ts";
+import { redactSecrets } from "../../cli/redact.ts";
 import type { Stall } from "../../io/stall-meter.ts";
 import { SUPPORTS_REUSE_PORT } from "../../net/server/listener.ts";
 import { retentionNumber } from "../config/auto-compaction.ts";
@@ -131,7 +131,7 @@ type Discovery = NonNullable<EtcdConfig["discovery"]>;
 
 const DISCOVERY_FIELDS: Readonly<Record<string, (discovery: Discovery) => string | boolean>> = {
   "discovery-token": ({ token }) => token,
-  "discovery-endpoints": ({ endpoints }) => hideSecrets(endpoints).join(","),
+  "discovery-endpoints": ({ endpoints }) => redactSecrets(endpoints).join(","),
   "discovery-dial-timeout": ({ dialTimeoutMs }) => durationText(dialTimeoutMs),
   "discovery-request-timeout": ({ requestTimeoutMs }) => durationText(requestTimeoutMs),
   "discovery-keepalive-time": ({ keepaliveTimeMs }) => durationText(keepaliveTimeMs),

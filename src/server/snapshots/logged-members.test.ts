@@ -133,8 +133,14 @@ test("data of etcd 3.5.17 is corrected at the start, and doctor names the faults
       runEtcdutl(["doctor", dataDir], { ...world, console: console as never });
     assert.equal(await doctor(), 1);
     const text = output.join("");
-    assert.match(text, /member dead is out of date in the database: according to the WAL, it was removed/);
-    assert.match(text, /member [0-9a-f]+ is out of date in the database: according to the WAL, it is a voter/);
+    assert.match(
+      text,
+      /member dead is out of date in the database: according to the WAL, it was removed/,
+    );
+    assert.match(
+      text,
+      /member [0-9a-f]+ is out of date in the database: according to the WAL, it is a voter/,
+    );
     const options = memberOptions({ dataDir });
     const booted = Job.finish(boot({ world, log: silentLogger, options, onFatal: assert.fail }));
     const members = booted.state.members.all();

@@ -14,7 +14,9 @@ import {
 
 const { READ, WRITE, READWRITE } = PermissionType;
 const permission = (permType: PermissionType, key: string, rangeEnd = "") => ({
-   permType, key: bytes(key), rangeEnd: bytes(rangeEnd),
+  permType,
+  key: bytes(key),
+  rangeEnd: bytes(rangeEnd),
 });
 const ROLES: Readonly<Record<string, ReturnType<typeof permission>[]>> = {
   app: [permission(READWRITE, "a", "b"), permission(READ, "b", "c")],
@@ -43,8 +45,7 @@ test("auth can prints which role allows a request, or what is missing", async ()
     "ann get b": "0 yes: the role app may read [b, c)",
     "ann get a d": "0 yes: the roles of ann combined may read the range",
     "ann del b": "1 no: ann has the roles app, more and may not write b",
-    "ann watch a --from-key":
-      "1 no: ann has the roles app, more and may not read [a, <open ended>",
+    "ann watch a --from-key": "1 no: ann has the roles app, more and may not read [a, <open ended>",
     "ann put x": "0 yes: the role more may write x",
     "ann defrag": "1 no: the method requires the role root",
     "ann member-list": "0 yes: any authenticated user may call the method",

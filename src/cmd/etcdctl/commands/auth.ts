@@ -1,7 +1,7 @@
 // `etcdctl auth`.
 
 import { latin1 } from "../../../base/latin1.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
 import { METHOD_RIGHTS } from "../../../server/admission/method-rights.ts";
 import { ROOT } from "../../../state/auth/auth-store.ts";
@@ -16,18 +16,18 @@ import {
 } from "../../../wire/generated/messages/rpc-auth.ts";
 import { Paths } from "../../../wire/generated/services.ts";
 import { isError } from "../../../wire/status.ts";
-import { type Piece, toBytes } from "../../common/console.ts";
+import { type OutputChunk, toBytes } from "../../common/console.ts";
 import { badArguments, Exit } from "../../common/exit.ts";
-import { messageView, type PermissionRange, rangePieces } from "../../common/printers.ts";
+import { messageView, type PermissionRange, rangeChunks } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
 import { permissionRange } from "./role.ts";
 
-export const authDisable: Body<CtlSession> = {
+export const authDisable: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) {
       throw badArguments("auth disable command does not accept any arguments");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     await auth.authDisable(session.callOptions);
     session.print("Authentication Disabled\n");
   },
@@ -35,7 +35,7 @@ export const authDisable: Body<CtlSession> = {
 
 const ROOT_NAME = "root";
 
-async function makeRoot(auth: Auth, session: CtlSession): Promise<void> {
+async function grantRootRole(auth: Auth, session: CtlSession): Promise<void> {
   try {
     await auth.roleAdd({ name: ROOT_NAME }, session.callOptions);
   } catch (error) {
@@ -44,30 +44,30 @@ async function makeRoot(auth: Auth, session: CtlSession): Promise<void> {
   await auth.userGrantRole({ user: ROOT_NAME, role: ROOT_NAME }, session.callOptions);
 }
 
-export const authEnable: Body<CtlSession> = {
+export const authEnable: CommandBody<CtlSession> = {
   long: `Enables authentication. The user "root" must exist, and is granted the root role if necessary.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) {
       throw badArguments("auth enable command does not accept any arguments");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     try {
       await auth.authEnable(session.callOptions);
     } catch (error) {
       if (!isError(error, Errors.RootRoleNotExist)) throw error;
-      await makeRoot(auth, session);
+      await grantRootRole(auth, session);
       await auth.authEnable(session.callOptions);
     }
     session.print("Authentication Enabled\n");
   },
 };
 
-export const authStatus: Body<CtlSession> = {
+export const authStatus: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) {
       throw badArguments("auth status command does not accept any arguments");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const response = await auth.authStatus(session.callOptions);
     const { enabled, authRevision } = response;
     session.show({
@@ -100,9 +100,9 @@ const ACCESS: Readonly<Record<string, "read" | "write">> = {
   [Paths.KV.DeleteRange]: "write",
 };
 
-interface Verdict {
+interface AccessDecision {
   readonly isAllowed: boolean;
-  readonly reason: readonly Piece[];
+  readonly reason: readonly OutputChunk[];
 }
 
 /** Accepts "put", "KV/Put", "member-add" or "MemberAdd". @throws Exit */
@@ -120,46 +120,47 @@ function methodOf(text: string): string {
 }
 
 /** @throws RpcError */
-async function judge(
+async function evaluate(
   auth: Auth,
   session: CtlSession,
   name: string,
   path: string,
   range: PermissionRange | undefined,
-): Promise<Verdict> {
+): Promise<AccessDecision> {
   const options = session.callOptions;
-  const right = METHOD_RIGHTS.get(path)!;
-  const yes = (...reason: Piece[]): Verdict => ({ isAllowed: true, reason });
-  const no = (...reason: Piece[]): Verdict => ({ isAllowed: false, reason });
+  const required = METHOD_RIGHTS.get(path)!;
+  const yes = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: true, reason });
+  const no = (...reason: OutputChunk[]): AccessDecision => ({ isAllowed: false, reason });
   if (!(await auth.authStatus(options)).enabled) return yes("authentication is not enabled");
-  if (right === "anyone") return yes("the method requires no permissions");
+  if (required === "anyone") return yes("the method requires no permissions");
   const { roles } = await auth.userGet({ name }, options);
   if (roles.includes(ROOT)) return yes(`${name} has the role ${ROOT}`);
-  if (right === "admin") return no(`the method requires the role ${ROOT}`);
+  if (required === "admin") return no(`the method requires the role ${ROOT}`);
   const access = ACCESS[path];
-  if (access === undefined || range === undefined) return yes("any authenticated user may call the method");
+  if (access === undefined || range === undefined)
+    return yes("any authenticated user may call the method");
   const permissions: { readonly role: string; readonly permission: Permission }[] = [];
   for (const role of roles) {
     const { perm } = await auth.roleGet({ role }, options);
     for (const permission of perm) permissions.push({ role, permission });
   }
   const needed = access === "read" ? PermissionType.READ : PermissionType.WRITE;
-  const fitting = permissions.filter(({ permission: { permType } }) => {
+  const applicable = permissions.filter(({ permission: { permType } }) => {
     return permType === needed || permType === PermissionType.READWRITE;
   });
   const all = new PermissionTree();
-  for (const { permission } of fitting) addPermission(all, permission);
+  for (const { permission } of applicable) addPermission(all, permission);
   if (!covers(all, range)) {
-    const having = roles.length === 0 ? "has no roles" : `has the roles ${roles.join(", ")}`;
-    return no(`${name} ${having} and may not ${access} `, ...rangePieces(range));
+    const roleText = roles.length === 0 ? "has no roles" : `has the roles ${roles.join(", ")}`;
+    return no(`${name} ${roleText} and may not ${access} `, ...rangeChunks(range));
   }
-  const one = fitting.find(({ permission }) => {
-    const alone = new PermissionTree();
-    addPermission(alone, permission);
-    return covers(alone, range);
+  const sufficient = applicable.find(({ permission }) => {
+    const ranges = new PermissionTree();
+    addPermission(ranges, permission);
+    return covers(ranges, range);
   });
-  if (one === undefined) return yes(`the roles of ${name} combined may ${access} the range`);
-  return yes(`the role ${one.role} may ${access} `, ...rangePieces(one.permission));
+  if (sufficient === undefined) return yes(`the roles of ${name} combined may ${access} the range`);
+  return yes(`the role ${sufficient.role} may ${access} `, ...rangeChunks(sufficient.permission));
 }
 
 function addPermission(ranges: PermissionTree, permission: Permission): void {
@@ -171,7 +172,7 @@ function covers(ranges: PermissionTree, { key, rangeEnd }: PermissionRange): boo
   return coversKeys(ranges, latin1(key), latin1(rangeEnd));
 }
 
-export const authCan: Body<CtlSession> = {
+export const authCan: CommandBody<CtlSession> = {
   long: `Checks whether a user is allowed to call a method, and explains why. Exits with 1 if not. The
 method is a command or RPC name, such as get, put, del, watch, defrag, member-add or KV/Txn.`,
   prepare: (flags) => {
@@ -183,9 +184,9 @@ method is a command or RPC name, such as get, put, del, watch, defrag, member-ad
       }
       const path = methodOf(method);
       if (path in ACCESS && keys.length === 0) throw badArguments(`${method} needs a key`);
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const range = keys.length === 0 ? undefined : rangeOf(keys);
-      const { isAllowed, reason } = await judge(auth, session, name, path, range);
+      const { isAllowed, reason } = await evaluate(auth, session, name, path, range);
       const json = { allowed: isAllowed, reason: Buffer.from(toBytes(reason)).toString() };
       session.show({
         simple: () => [isAllowed ? "yes: " : "no: ", ...reason, "\n"],

@@ -1,6 +1,6 @@
 import { randomBytes } from "node:crypto";
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { fetchText } from "../../../cli/fetch-text.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
@@ -30,13 +30,13 @@ const KEY_BYTES = 256;
 const VALUE_BYTES = 1024;
 
 /** The thresholds for passing: 90% of the target throughput, and these latencies. */
-const THROUGHPUT_SHARE_MIN = 0.9;
-const SLOWEST_SECONDS_MAX = 0.5;
-const STDDEV_SECONDS_MAX = 0.1;
+const MIN_THROUGHPUT_RATIO = 0.9;
+const MAX_LATENCY_SECONDS = 0.5;
+const MAX_STDDEV_SECONDS = 0.1;
 
 /** Paces the puts at the target rate. The returned function resolves when the next put is due. */
 function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promise<boolean> {
-  const { nowMs, sleep } = session.world;
+  const { nowMs, sleep } = session.deps;
   const progress = new ProgressLine(session.console, nowMs);
   const startMs = nowMs();
   const total = writesPerSecond * DURATION_SECONDS;
@@ -49,10 +49,10 @@ function pacer(session: CtlSession, { writesPerSecond }: Workload): () => Promis
     const dueMs = startMs + (granted++ * 1000) / writesPerSecond;
     const waitMs = dueMs - nowMs();
     if (waitMs > 0) await sleep(waitMs);
-    const passedSeconds = Math.floor((nowMs() - startMs) / 1000);
+    const elapsedSeconds = Math.floor((nowMs() - startMs) / 1000);
     // Stop on time even if the cluster has not kept up.
-    if (passedSeconds >= DURATION_SECONDS) granted = total;
-    progress.update(passedSeconds, DURATION_SECONDS, `${granted} of ${total} puts`);
+    if (elapsedSeconds >= DURATION_SECONDS) granted = total;
+    progress.update(elapsedSeconds, DURATION_SECONDS, `${granted} of ${total} puts`);
     return true;
   };
 }
@@ -66,41 +66,41 @@ function report(session: CtlSession, result: Statistics, load: Workload): boolea
   };
   const throughput = Math.floor(perSecond) + 1;
   line(
-    perSecond / load.writesPerSecond > THROUGHPUT_SHARE_MIN,
+    perSecond / load.writesPerSecond > MIN_THROUGHPUT_RATIO,
     `Throughput is ${throughput} writes/s`,
     `FAIL: Throughput too low: ${throughput} writes/s`,
   );
   line(
-    slowestSeconds <= SLOWEST_SECONDS_MAX,
+    slowestSeconds <= MAX_LATENCY_SECONDS,
     `Slowest request took ${slowestSeconds.toFixed(6)}s`,
     `Slowest request took too long: ${slowestSeconds.toFixed(6)}s`,
   );
   line(
-    stddevSeconds <= STDDEV_SECONDS_MAX,
+    stddevSeconds <= MAX_STDDEV_SECONDS,
     `Stddev is ${stddevSeconds.toFixed(6)}s`,
     `Stddev too high: ${stddevSeconds.toFixed(6)}s`,
   );
   return ok;
 }
 
-export const checkPerfCommand: Body<CtlSession> = {
+export const checkPerfCommand: CommandBody<CtlSession> = {
   long: `Writes at the workload's target rate for one minute and reports whether the cluster keeps up.`,
   prepare(flags) {
     const { prefix, compact, defrag, choose } = defineLoadFlags(flags, "check-perf");
     return async (session) => {
       const load = choose(workloads);
       const { endpoints } = await session.config();
-      const callers = await openCallers(session, load.clients, endpoints);
+      const connections = await openClients(session, load.clients, endpoints);
       const remedy = `'etcdctl del --prefix ${prefix.value}'`;
-      await refuseUsedPrefix(session, new Kv(callers[0]!), prefix.value, remedy);
-      const result = await runLoad(session, callers, {
+      await checkPrefixIsEmpty(session, new Kv(connections[0]!), prefix.value, remedy);
+      const result = await runLoad(session, connections, {
         prefix: prefix.value,
         keyBytes: KEY_BYTES,
         valueBytes: VALUE_BYTES,
         workers: load.clients,
         next: pacer(session, load),
       });
-      await cleanUp(session, callers[0]!, {
+      await cleanUp(session, connections[0]!, {
         prefix: prefix.value,
         compact: compact.value,
         defrag: defrag.value,
@@ -134,7 +134,7 @@ const MEMORY_METRIC = "process_resident_memory_bytes";
 async function residentBytes(session: CtlSession, endpoint: string): Promise<number | undefined> {
   const { tls } = await session.config();
   const text = await fetchText(endpoint, "/metrics", tls);
-  const line = text?.split("\n").find((one) => one.startsWith(`${MEMORY_METRIC} `));
+  const line = text?.split("\n").find((item) => item.startsWith(`${MEMORY_METRIC} `));
   const value = Number(line?.slice(MEMORY_METRIC.length + 1));
   return Number.isFinite(value) && value > 0 ? value : undefined;
 }
@@ -151,7 +151,7 @@ async function residentBytesOrExit(
 }
 
 function counter(session: CtlSession, pairs: number): () => Promise<boolean> {
-  const progress = new ProgressLine(session.console, session.world.nowMs);
+  const progress = new ProgressLine(session.console, session.deps.nowMs);
   let granted = 0;
   return async () => {
     if (granted >= pairs) {
@@ -164,7 +164,7 @@ function counter(session: CtlSession, pairs: number): () => Promise<boolean> {
   };
 }
 
-export const checkDatascaleCommand: Body<CtlSession> = {
+export const checkDatascaleCommand: CommandBody<CtlSession> = {
   long: `Writes the workload's key-value pairs through the first endpoint, and reports how much that
 member's memory usage grew.`,
   prepare(flags) {
@@ -172,15 +172,15 @@ member's memory usage grew.`,
     return async (session) => {
       const load = choose(scaleWorkloads);
       const endpoint = (await session.config()).endpoints[0] ?? "";
-      const callers = await openCallers(session, load.clients, [endpoint]);
+      const connections = await openClients(session, load.clients, [endpoint]);
       const remedy = `etcdctl del --prefix ${prefix.value}`;
-      await refuseUsedPrefix(session, new Kv(callers[0]!), prefix.value, remedy);
+      await checkPrefixIsEmpty(session, new Kv(connections[0]!), prefix.value, remedy);
       const beforeBytes = await residentBytesOrExit(session, endpoint, "before");
       session.print(
         `Start data scale check for work load [${load.pairs} key-value pairs, ` +
           `${PAIR_BYTES} bytes per key-value, ${load.clients} concurrent clients].\n`,
       );
-      const result = await runLoad(session, callers, {
+      const result = await runLoad(session, connections, {
         prefix: prefix.value,
         keyBytes: PAIR_BYTES / 2,
         valueBytes: PAIR_BYTES / 2,
@@ -188,7 +188,7 @@ member's memory usage grew.`,
         next: counter(session, load.pairs),
       });
       const afterBytes = await residentBytesOrExit(session, endpoint, "after");
-      await cleanUp(session, callers[0]!, {
+      await cleanUp(session, connections[0]!, {
         prefix: prefix.value,
         compact: compact.value,
         defrag: defrag.value,
@@ -203,7 +203,7 @@ member's memory usage grew.`,
 // The load generator that both checks use.
 
 /** With more connections, the client would become the bottleneck. */
-const CONNECTIONS_MAX = 50;
+const MAX_CONNECTIONS = 50;
 
 /** The length of a key's random part, long enough to make collisions negligible. */
 const RANDOM_KEY_BYTES = 9;
@@ -248,7 +248,7 @@ interface Statistics {
   readonly errors: ReadonlyMap<string, number>;
 }
 
-class Recorder {
+class LatencyRecorder {
   #count = 0;
   #sum = 0;
   #squares = 0;
@@ -282,19 +282,19 @@ class Recorder {
 }
 
 /** Opens the connections for the load. @throws Exit */
-async function openCallers(
+async function openClients(
   session: CtlSession,
   clients: number,
   endpoints: readonly string[],
 ): Promise<CallEngine[]> {
   const config = { ...(await session.config()), endpoints };
-  const count = Math.min(clients, CONNECTIONS_MAX);
-  const opening = Array.from({ length: count }, () => session.openCaller(config, "client"));
+  const count = Math.min(clients, MAX_CONNECTIONS);
+  const opening = Array.from({ length: count }, () => session.openClient(config, "client"));
   return Promise.all(opening);
 }
 
 /** @throws Exit if the prefix already contains keys */
-async function refuseUsedPrefix(
+async function checkPrefixIsEmpty(
   session: CtlSession,
   kv: Kv,
   prefix: string,
@@ -308,7 +308,7 @@ async function refuseUsedPrefix(
   throw new Exit(ExitCode.InvalidInput, text);
 }
 
-interface Put {
+interface PutOptions {
   readonly prefix: string;
   readonly keyBytes: number;
   readonly valueBytes: number;
@@ -317,11 +317,11 @@ interface Put {
 /** Runs `workers` concurrent loops. Each awaits `next` before a put, and stops if that is false. */
 async function runLoad(
   session: CtlSession,
-  callers: readonly CallEngine[],
-  options: Put & { readonly workers: number; readonly next: () => Promise<boolean> },
+  connections: readonly CallEngine[],
+  options: PutOptions & { readonly workers: number; readonly next: () => Promise<boolean> },
 ): Promise<Statistics> {
-  const { nowMs } = session.world;
-  const recorder = new Recorder();
+  const { nowMs } = session.deps;
+  const recorder = new LatencyRecorder();
   const prefix = bytesOf(options.prefix);
   const value = new Uint8Array(options.valueBytes);
   const startMs = nowMs();
@@ -339,7 +339,7 @@ async function runLoad(
       }
     }
   };
-  const kvs = callers.map((caller) => new Kv(caller));
+  const kvs = connections.map((caller) => new Kv(caller));
   const loops = Array.from({ length: options.workers }, (_, i) => worker(kvs[i % kvs.length]!));
   await Promise.all(loops);
   return recorder.finish((nowMs() - startMs) / 1000);
@@ -368,7 +368,7 @@ async function cleanUp(
   if (!options.defrag) return;
   for (const endpoint of caller.endpoints) {
     session.print(`Defragmenting ${quote(endpoint)}\n`);
-    await new Maintenance(await session.callerOf(endpoint)).defragment();
+    await new Maintenance(await session.clientFor(endpoint)).defragment();
     session.print(`Defragmented ${quote(endpoint)}\n`);
   }
 }

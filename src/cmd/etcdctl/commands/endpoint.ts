@@ -3,7 +3,7 @@
 import { formatDuration } from "../../../base/duration-text.ts";
 import { goJson } from "../../../base/go-strings.ts";
 import { humanSize } from "../../../base/human-size.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { bytes } from "../../../client/rpc/bytes.ts";
 import { Cluster } from "../../../client/rpc/cluster.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
@@ -37,7 +37,7 @@ export async function endpointsOf(
   options: { cluster: boolean },
 ): Promise<readonly string[]> {
   if (!options.cluster) return (await session.config()).endpoints;
-  const cluster = new Cluster(await session.caller());
+  const cluster = new Cluster(await session.client());
   try {
     const { members } = await cluster.memberList({ linearizable: true }, session.callOptions);
     return members.flatMap((member) => member.clientURLs);
@@ -66,7 +66,7 @@ function hashJson({ endpoint, hash }: EndpointHash): string {
 
 function hashView(all: readonly EndpointHash[]): View {
   return {
-    simple: () => all.map((one) => `${hashRow(one).join(", ")}\n`),
+    simple: () => all.map((item) => `${hashRow(item).join(", ")}\n`),
     json: () => [all.length === 0 ? "null\n" : `[${all.map(hashJson).join(",")}]\n`],
     table: () => [drawTable(["endpoint", "hash", "hash revision"], all.map(hashRow))],
     fields: (style) =>
@@ -80,7 +80,7 @@ function hashView(all: readonly EndpointHash[]): View {
   };
 }
 
-export const endpointHashKv: Body<CtlSession> = {
+export const endpointHashKv: CommandBody<CtlSession> = {
   prepare(flags) {
     const rev = flags.integer("rev", 0n, "last revision to hash (default: the latest)");
     return async (session) => {
@@ -88,7 +88,7 @@ export const endpointHashKv: Body<CtlSession> = {
       const all: EndpointHash[] = [];
       let failure: string | undefined;
       for (const endpoint of endpoints) {
-        const maintenance = new Maintenance(await session.callerOf(endpoint));
+        const maintenance = new Maintenance(await session.clientFor(endpoint));
         try {
           const request = { revision: Number(rev.value) };
           all.push({ endpoint, hash: await maintenance.hashKV(request, session.callOptions) });
@@ -103,7 +103,7 @@ export const endpointHashKv: Body<CtlSession> = {
   },
 };
 
-interface Health {
+interface EndpointHealth {
   readonly endpoint: string;
   readonly took: string;
   /** "" if healthy. */
@@ -115,37 +115,37 @@ function textOf(thrown: unknown): string {
 }
 
 /** An endpoint is healthy if a linearizable read succeeds and no alarm is raised. */
-async function check(session: CtlSession, endpoint: string): Promise<Health> {
-  const startMs = session.world.nowMs();
-  const took = (): string => formatDuration((session.world.nowMs() - startMs) * 1e6);
+async function check(session: CtlSession, endpoint: string): Promise<EndpointHealth> {
+  const startMs = session.deps.nowMs();
+  const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);
   try {
     const config = await session.config();
-    const caller = await session.openCaller({ ...config, endpoints: [endpoint] }, "client");
+    const caller = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
     try {
       await new Kv(caller).range({ key: bytes("health") }, session.callOptions);
     } catch (error) {
       // A permission error proves that the cluster works.
       if (!isError(error, Errors.PermissionDenied)) throw error;
     }
-    const answered = took();
+    const latency = took();
     const { alarms } = await new Maintenance(caller)
       .alarm({ action: AlarmAction.GET }, session.callOptions)
       .catch(() => Promise.reject(new Exit(ExitCode.Error, "Unable to fetch the alarm list")));
-    if (alarms.length === 0) return { endpoint, took: answered, error: "" };
+    if (alarms.length === 0) return { endpoint, took: latency, error: "" };
     const names = alarms.map(({ alarm }) => `${AlarmType_DESCRIPTOR.nameOf.get(alarm)} `);
-    return { endpoint, took: answered, error: `Active Alarm(s): ${names.join("")}` };
+    return { endpoint, took: latency, error: `Active Alarm(s): ${names.join("")}` };
   } catch (error) {
     return { endpoint, took: took(), error: textOf(error) };
   }
 }
 
-function healthJson({ endpoint, took, error }: Health): string {
+function healthJson({ endpoint, took, error }: EndpointHealth): string {
   const end = error === "" ? "" : `,"error":${goJson(error)}`;
   const start = `{"endpoint":${goJson(endpoint)},"health":${error === ""}`;
   return `${start},"took":${goJson(took)}${end}}`;
 }
 
-function healthView(session: CtlSession, all: readonly Health[]): View {
+function healthView(session: CtlSession, all: readonly EndpointHealth[]): View {
   return {
     simple: () =>
       all.flatMap(({ endpoint, took, error }) => {
@@ -173,12 +173,12 @@ function healthView(session: CtlSession, all: readonly Health[]): View {
   };
 }
 
-export const endpointHealth: Body<CtlSession> = {
+export const endpointHealth: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
     const endpoints = await endpointsOf(session, { cluster: session.isSet("cluster") });
-    const all: Health[] = [];
+    const all: EndpointHealth[] = [];
     // Results are listed in the order in which the endpoints respond.
-    await Promise.all(endpoints.map(async (one) => all.push(await check(session, one))));
+    await Promise.all(endpoints.map(async (item) => all.push(await check(session, item))));
     session.show(healthView(session, all));
     if (all.some(({ error }) => error !== "")) throw new Exit(ExitCode.Error, "unhealthy cluster");
   },
@@ -189,7 +189,7 @@ interface EndpointStatus {
   readonly status: StatusResponse;
 }
 
-const statusHeads = [
+const STATUS_HEADERS = [
   "endpoint",
   "ID",
   "version",
@@ -261,14 +261,14 @@ function statusJson({ endpoint, status }: EndpointStatus): string {
 
 function statusView(all: readonly EndpointStatus[]): View {
   return {
-    simple: () => all.map((one) => `${statusRow(one).join(", ")}\n`),
+    simple: () => all.map((item) => `${statusRow(item).join(", ")}\n`),
     json: () => [all.length === 0 ? "null\n" : `[${all.map(statusJson).join(",")}]\n`],
-    table: () => [drawTable(statusHeads, all.map(statusRow))],
-    fields: (style) => all.map((one) => statusFields(one, style)),
+    table: () => [drawTable(STATUS_HEADERS, all.map(statusRow))],
+    fields: (style) => all.map((item) => statusFields(item, style)),
   };
 }
 
-export const endpointStatus: Body<CtlSession> = {
+export const endpointStatus: CommandBody<CtlSession> = {
   long: `Prints the status of each endpoint.
 
 The simple format has one line per endpoint: endpoint, member ID, version, storage version,
@@ -279,7 +279,7 @@ index, raft applied index, errors, downgrade target version, downgrade enabled.`
     const all: EndpointStatus[] = [];
     let failed = false;
     for (const endpoint of endpoints) {
-      const maintenance = new Maintenance(await session.callerOf(endpoint));
+      const maintenance = new Maintenance(await session.clientFor(endpoint));
       try {
         all.push({ endpoint, status: await maintenance.status(session.callOptions) });
       } catch (error) {

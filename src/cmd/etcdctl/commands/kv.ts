@@ -1,5 +1,5 @@
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { ParseError, parseInt64, quote } from "../../../cli/go-text.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../../../client/rpc/key-range.ts";
@@ -22,7 +22,7 @@ import {
   SortOrder,
   SortTarget,
 } from "../../../wire/generated/messages/rpc-kv.ts";
-import type { Piece } from "../../common/console.ts";
+import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   field,
@@ -34,7 +34,7 @@ import {
   type Style,
   type View,
 } from "../../common/printers.ts";
-import type { CtlSession, CtlWorld } from "../session/ctl-session.ts";
+import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
 
 const orders: Readonly<Record<string, SortOrder>> = {
   "": SortOrder.NONE,
@@ -55,7 +55,7 @@ interface KeyRange {
   readonly rangeEnd: Uint8Array | undefined;
 }
 
-const ONE_ZERO = Uint8Array.of(0);
+const SMALLEST_KEY = Uint8Array.of(0);
 
 /**
  * Returns the range [key, end) that the arguments, `--prefix` and `--from-key` select. @throws Exit
@@ -75,7 +75,7 @@ function keyRange(args: readonly string[], range: { prefix: boolean; fromKey: bo
     );
   }
   // An empty key means the smallest possible one.
-  if (key.length === 0) return { key: ONE_ZERO, rangeEnd: EVERYTHING_AFTER };
+  if (key.length === 0) return { key: SMALLEST_KEY, rangeEnd: EVERYTHING_AFTER };
   return { key, rangeEnd: range.prefix ? prefixEnd(key) : EVERYTHING_AFTER };
 }
 
@@ -96,11 +96,7 @@ interface GetFlags {
 export function getFlags(flags: FlagSet): GetFlags {
   const level = flags.string("consistency", "l", "linearizable (l) or serializable (s)");
   const order = flags.string("order", "", "sort order: ASCEND or DESCEND");
-  const sortBy = flags.string(
-    "sort-by",
-    "",
-    "sort field: CREATE, KEY, MODIFY, VALUE or VERSION",
-  );
+  const sortBy = flags.string("sort-by", "", "sort field: CREATE, KEY, MODIFY, VALUE or VERSION");
   const limit = flags.integer("limit", 0n, "maximum number of keys to return");
   const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
   const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
@@ -110,8 +106,16 @@ export function getFlags(flags: FlagSet): GetFlags {
   const printValueOnly = flags.boolean("print-value-only", false, "print values without keys");
   const minModRev = flags.integer("min-mod-rev", 0n, "minimum mod revision of returned keys");
   const maxModRev = flags.integer("max-mod-rev", 0n, "maximum mod revision of returned keys");
-  const minCreateRev = flags.integer("min-create-rev", 0n, "minimum create revision of returned keys");
-  const maxCreateRev = flags.integer("max-create-rev", 0n, "maximum create revision of returned keys");
+  const minCreateRev = flags.integer(
+    "min-create-rev",
+    0n,
+    "minimum create revision of returned keys",
+  );
+  const maxCreateRev = flags.integer(
+    "max-create-rev",
+    0n,
+    "maximum create revision of returned keys",
+  );
   const stream = flags.boolean("stream", false, "stream the response in chunks");
   return {
     countOnly,
@@ -157,7 +161,7 @@ function sorting(order: string, sortBy: string): { sortOrder: SortOrder; sortTar
   return { sortOrder: isNatural ? SortOrder.NONE : sortOrder, sortTarget };
 }
 
-export function rangeLines(response: RangeResponse, style: Style): Piece[] {
+export function rangeLines(response: RangeResponse, style: Style): OutputChunk[] {
   return response.kvs.flatMap((kv) => keyValueLines(kv, style));
 }
 
@@ -169,7 +173,7 @@ export function rangeFields(response: RangeResponse, style: Style): string {
 }
 
 export function rangeView(response: RangeResponse, options: { valueOnly?: boolean } = {}): View {
-  const values = (style: Style): Piece[] =>
+  const values = (style: Style): OutputChunk[] =>
     response.kvs.flatMap((kv) => [plain(kv.value, style), "\n"]);
   return {
     ...messageView(response, RangeResponse_DESCRIPTOR, encodeRangeResponse),
@@ -178,12 +182,12 @@ export function rangeView(response: RangeResponse, options: { valueOnly?: boolea
   };
 }
 
-export const getCommand: Body<CtlSession> = {
+export const getCommand: CommandBody<CtlSession> = {
   prepare(flags) {
     const get = getFlags(flags);
     return async (session, args) => {
       const request = get.request(args);
-      const kv = new Kv(await session.caller());
+      const kv = new Kv(await session.client());
       const call = get.stream.value ? kv.rangeStreamed.bind(kv) : kv.range.bind(kv);
       const response = await call(request, session.callOptions);
       const { format } = session.style();
@@ -241,7 +245,7 @@ function parseLease(text: string): bigint {
   }
 }
 
-export function putLines(response: PutResponse, style: Style): Piece[] {
+export function putLines(response: PutResponse, style: Style): OutputChunk[] {
   const previous = response.prevKv;
   return ["OK\n", ...(previous === undefined ? [] : keyValueLines(previous, style))];
 }
@@ -262,7 +266,7 @@ function putView(response: PutResponse): View {
   };
 }
 
-export const putCommand: Body<CtlSession> = {
+export const putCommand: CommandBody<CtlSession> = {
   long: `Puts a key.
 
 A <value> that starts with '-' is parsed as a flag. Put '--' before it to prevent that:
@@ -277,7 +281,7 @@ $ cat file | put <key>`,
     const request = putRequest(flags);
     return async (session, args) => {
       const message = await request(() => session.console.readAll(), args);
-      const kv = new Kv(await session.caller());
+      const kv = new Kv(await session.client());
       session.show(putView(await kv.put(message, session.callOptions)));
     };
   },
@@ -289,12 +293,12 @@ const ABORT_WINDOW_MS = 2000;
 /** Defines the flags of `del`. The returned function builds the request, or throws Exit. */
 export function deleteRequest(
   flags: FlagSet,
-): (world: CtlWorld, args: readonly string[]) => Promise<DeleteRangeRequestInit> {
+): (deps: CtlDeps, args: readonly string[]) => Promise<DeleteRangeRequestInit> {
   const prefix = flags.boolean("prefix", false, "match all keys with the prefix <key>");
   const prevKv = flags.boolean("prev-kv", false, "also print the deleted key-value pairs");
   const fromKey = flags.boolean("from-key", false, "match all keys greater than or equal to <key>");
   const range = flags.boolean("range", false, "delete a range without the 2-second delay");
-  return async (world, args) => {
+  return async (deps, args) => {
     if (args.length === 0 || args.length > 2) {
       throw badArguments(
         "del command needs one argument as key and an optional argument as range_end",
@@ -302,18 +306,18 @@ export function deleteRequest(
     }
     const keys = keyRange(args, { prefix: prefix.value, fromKey: fromKey.value });
     if (args.length > 1 && !range.value) {
-      world.console.err(
+      deps.console.err(
         `Warning: Keys between ${quote(args[0]!)} and ${quote(args[1]!)} will be deleted. ` +
           "Please interrupt the command within next 2 seconds to cancel. " +
           "You can provide `--range` flag to avoid the delay.\n",
       );
-      await world.sleep(ABORT_WINDOW_MS);
+      await deps.sleep(ABORT_WINDOW_MS);
     }
     return { ...keys, prevKv: prevKv.value };
   };
 }
 
-export function deleteLines(response: DeleteRangeResponse, style: Style): Piece[] {
+export function deleteLines(response: DeleteRangeResponse, style: Style): OutputChunk[] {
   const previous = response.prevKvs.flatMap((kv) => keyValueLines(kv, style));
   return [`${response.deleted}\n`, ...previous];
 }
@@ -332,12 +336,12 @@ function deleteView(response: DeleteRangeResponse): View {
   };
 }
 
-export const delCommand: Body<CtlSession> = {
+export const delCommand: CommandBody<CtlSession> = {
   prepare(flags) {
     const request = deleteRequest(flags);
     return async (session, args) => {
-      const message = await request(session.world, args);
-      const kv = new Kv(await session.caller());
+      const message = await request(session.deps, args);
+      const kv = new Kv(await session.client());
       session.show(deleteView(await kv.deleteRange(message, session.callOptions)));
     };
   },
@@ -352,13 +356,17 @@ function parseRevision(text: string): number {
   }
 }
 
-export const compactionCommand: Body<CtlSession> = {
+export const compactionCommand: CommandBody<CtlSession> = {
   prepare(flags) {
-    const physical = flags.boolean("physical", false, "wait until the old revisions are removed from disk");
+    const physical = flags.boolean(
+      "physical",
+      false,
+      "wait until the old revisions are removed from disk",
+    );
     return async (session, args) => {
       if (args.length !== 1) throw badArguments("compaction command needs 1 argument");
       const revision = parseRevision(args[0]!);
-      const kv = new Kv(await session.caller());
+      const kv = new Kv(await session.client());
       // No timeout with --physical, because removing the revisions from disk can take a long time.
       const options = physical.value ? {} : session.callOptions;
       await kv.compact({ revision, physical: physical.value }, options);
@@ -374,13 +382,13 @@ export const compactionCommand: Body<CtlSession> = {
 const SLASH = 0x2f;
 const ZERO = Uint8Array.of(0);
 /** The page size while skipping large directories, where all keys but the first are wasted. */
-const PAGE_KEYS_MIN = 16;
+const MIN_PAGE_KEYS = 16;
 /** The page size doubles up to this limit while there is little to skip. */
-const PAGE_KEYS_MAX = 4096;
+const MAX_PAGE_KEYS = 4096;
 /** A skip pays off above this many keys, which take longer to read than an extra request. */
-const SKIPPED_KEYS = 256;
+const LARGE_SKIP_KEYS = 256;
 
-type Read = (range: {
+type ReadRange = (range: {
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array | undefined;
   readonly limit: number;
@@ -389,13 +397,13 @@ type Read = (range: {
 /**
  * Returns the direct children of `prefix`. Directories are returned as keys that end in a slash.
  */
-async function list(read: Read, prefix: string): Promise<RangeResponse> {
+async function list(read: ReadRange, prefix: string): Promise<RangeResponse> {
   const found = newRangeResponse();
   const range = keyRange([prefix], { prefix: true, fromKey: false });
   let { key } = range;
-  let limit = PAGE_KEYS_MIN;
+  let limit = MIN_PAGE_KEYS;
   /** The number of keys after the last page, including any that will be skipped. */
-  let left = 0;
+  let remaining = 0;
   for (;;) {
     const page = await read({ key, rangeEnd: range.rangeEnd, limit });
     for (const kv of page.kvs) {
@@ -413,9 +421,9 @@ async function list(read: Read, prefix: string): Promise<RangeResponse> {
     }
     const isDirectory = last.version === 0;
     key = isDirectory ? prefixEnd(last.key) : Buffer.concat([last.key, ZERO]);
-    const hasSkippedMany = left - page.count >= SKIPPED_KEYS;
-    limit = hasSkippedMany ? PAGE_KEYS_MIN : Math.min(PAGE_KEYS_MAX, 2 * limit);
-    left = page.count - page.kvs.length;
+    const hasSkippedMany = remaining - page.count >= LARGE_SKIP_KEYS;
+    limit = hasSkippedMany ? MIN_PAGE_KEYS : Math.min(MAX_PAGE_KEYS, 2 * limit);
+    remaining = page.count - page.kvs.length;
   }
 }
 
@@ -431,7 +439,7 @@ function isSame(a: Uint8Array | undefined, b: Uint8Array): boolean {
   return a !== undefined && Buffer.compare(a, b) === 0;
 }
 
-export const lsCommand: Body<CtlSession> = {
+export const lsCommand: CommandBody<CtlSession> = {
   long: `Lists one level of keys, like a directory. Keys nested more deeply are collapsed into a single
 line that ends with a slash, so the command is fast even on a large keyspace.`,
   example: `  etcdctl ls
@@ -443,9 +451,9 @@ line that ends with a slash, so the command is fast even on a large keyspace.`,
       const [name = ""] = args;
       if (args.length > 1) throw badArguments("ls command takes one prefix");
       const { serializable } = consistency(level.value);
-      const kv = new Kv(await session.caller());
+      const kv = new Kv(await session.client());
       const common = { serializable, revision: Number(rev.value), keysOnly: true };
-      const read: Read = (range) => kv.range({ ...range, ...common }, session.callOptions);
+      const read: ReadRange = (range) => kv.range({ ...range, ...common }, session.callOptions);
       const isPrefix = name === "" || name.endsWith("/");
       const listed = await list(read, isPrefix ? name : `${name}/`);
       // Like `ls` on a file, a key without children lists itself.

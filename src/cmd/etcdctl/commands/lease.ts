@@ -1,7 +1,7 @@
 // `etcdctl lease`.
 
 import { goJson } from "../../../base/go-strings.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseInt64 } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
@@ -95,10 +95,10 @@ function grantView({ header, id, ttl, error }: LeaseGrantResponse): View {
   };
 }
 
-export const leaseGrant: Body<CtlSession> = {
+export const leaseGrant: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const ttl = parseTtl(args);
-    const lease = new Lease(await session.caller());
+    const lease = new Lease(await session.client());
     try {
       session.show(grantView(await lease.leaseGrant({ ttl }, session.callOptions)));
     } catch (error) {
@@ -139,7 +139,7 @@ async function keepAlive(session: CtlSession, caller: CallEngine, id: bigint): P
         if (response === undefined) break;
         if (response.ttl <= 0) return;
         session.show(keepAliveView(response));
-        await session.world.sleep((response.ttl * 1000) / 3);
+        await session.deps.sleep((response.ttl * 1000) / 3);
       }
     } catch (error) {
       // A member that shuts down closes its streams. Try another one.
@@ -147,11 +147,11 @@ async function keepAlive(session: CtlSession, caller: CallEngine, id: bigint): P
     } finally {
       stream.cancel();
     }
-    await session.world.sleep(RETRY_MS);
+    await session.deps.sleep(RETRY_MS);
   }
 }
 
-export const leaseKeepAlive: Body<CtlSession> = {
+export const leaseKeepAlive: CommandBody<CtlSession> = {
   prepare(flags) {
     const once = flags.boolean("once", false, "renew the lease once and exit");
     return async (session, args) => {
@@ -159,7 +159,7 @@ export const leaseKeepAlive: Body<CtlSession> = {
         throw badArguments("lease keep-alive command needs lease ID as argument");
       }
       const id = leaseIdArgument(args[0]!);
-      const caller = await session.caller();
+      const caller = await session.client();
       try {
         if (once.value) {
           const response = await new Lease(caller).leaseKeepAliveOnce(id, session.callOptions);
@@ -194,9 +194,9 @@ function listView({ header, leases }: LeaseLeasesResponse): View {
   };
 }
 
-export const leaseList: Body<CtlSession> = {
+export const leaseList: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
-    const lease = new Lease(await session.caller());
+    const lease = new Lease(await session.client());
     try {
       session.show(listView(await lease.leaseLeases(session.callOptions)));
     } catch (error) {
@@ -211,16 +211,16 @@ export const leaseList: Body<CtlSession> = {
  * includes a pointer, for which we print the base address of Go's heap.
  */
 function noProtobuf({ header }: LeaseRevokeResponse): Exit {
-  const picture = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;
+  const dump = `&{{{} [] [] 0xc000000000} ${headerText(header)} [] 0}`;
   const type = "*clientv3.LeaseRevokeResponse";
-  return new Exit(ExitCode.BadFeature, `marshal unsupported for type ${type} (${picture})`);
+  return new Exit(ExitCode.BadFeature, `marshal unsupported for type ${type} (${dump})`);
 }
 
-export const leaseRevoke: Body<CtlSession> = {
+export const leaseRevoke: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length !== 1) throw badArguments("lease revoke command needs 1 argument");
     const id = leaseIdArgument(args[0]!);
-    const lease = new Lease(await session.caller());
+    const lease = new Lease(await session.client());
     try {
       const response = await lease.leaseRevoke({ id }, session.callOptions);
       const { json } = messageView(
@@ -273,7 +273,7 @@ function timeToLiveView(response: LeaseTimeToLiveResponse, withKeys: boolean): V
   };
 }
 
-export const leaseTimeToLive: Body<CtlSession> = {
+export const leaseTimeToLive: CommandBody<CtlSession> = {
   prepare(flags) {
     const keys = flags.boolean("keys", false, "also list the attached keys");
     return async (session, args) => {
@@ -281,7 +281,7 @@ export const leaseTimeToLive: Body<CtlSession> = {
         throw badArguments("lease timetolive command needs lease ID as argument");
       }
       const id = leaseIdArgument(args[0]!);
-      const lease = new Lease(await session.caller());
+      const lease = new Lease(await session.client());
       try {
         const request = { id, keys: keys.value };
         const response = await lease.leaseTimeToLive(request, session.callOptions);

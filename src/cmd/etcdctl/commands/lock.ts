@@ -1,5 +1,5 @@
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import { Candidate, observeElection } from "../../../client/rpc/candidate.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
@@ -15,22 +15,22 @@ const TTL_SECONDS = 10n;
 
 async function runLocked(
   session: CtlSession,
-  turn: OwnTurn,
+  ownership: Ownership,
   program: readonly string[],
 ): Promise<void> {
   const { runProgram } = await import("./watch.ts");
   const result = await runProgram(program, {
-    ...session.world.environment,
-    ETCD_LOCK_KEY: Buffer.from(turn.candidate.key).toString(),
-    ETCD_LOCK_REV: String(turn.candidate.header?.revision),
+    ...session.deps.environment,
+    ETCD_LOCK_KEY: Buffer.from(ownership.candidate.key).toString(),
+    ETCD_LOCK_REV: String(ownership.candidate.header?.revision),
   });
-  await turn.candidate.leave();
+  await ownership.candidate.leave();
   // The lock is released already, so the lease can be left to expire.
-  turn.lease.orphan();
+  ownership.lease.orphan();
   if (result.error !== "") throw new Exit(result.code, result.error);
 }
 
-export const lockCommand: Body<CtlSession> = {
+export const lockCommand: CommandBody<CtlSession> = {
   long: `Acquires a named lock and holds it until the given command exits or, without a command, until
 etcdctl is interrupted.
 
@@ -45,9 +45,9 @@ with the command's exit code.`,
       }
       const ttlSeconds = sessionTtl(session, ttl.value);
       const value = new Uint8Array(0);
-      const turn = await takeTurn(session, { name, value, ttlSeconds });
-      if (program.length > 0) await runLocked(session, turn, program);
-      else await holdTurn(session, turn);
+      const ownership = await acquire(session, { name, value, ttlSeconds });
+      if (program.length > 0) await runLocked(session, ownership, program);
+      else await holdUntilInterrupted(session, ownership);
     };
   },
 };
@@ -56,7 +56,7 @@ with the command's exit code.`,
 async function observe(session: CtlSession, name: string): Promise<void> {
   const controller = new AbortController();
   const { signal } = controller;
-  const interrupted = session.world.interrupted();
+  const interrupted = session.deps.interrupted();
   interrupted.then(() => controller.abort());
   const caller = await connect(session, interrupted);
   for await (const { header, kv } of observeElection({ caller }, bytesOf(name), { signal })) {
@@ -64,7 +64,7 @@ async function observe(session: CtlSession, name: string): Promise<void> {
   }
 }
 
-export const electCommand: Body<CtlSession> = {
+export const electCommand: CommandBody<CtlSession> = {
   long: `Campaigns in an election with the given proposal and, once elected, stays the leader until
 interrupted. With -l, only prints the leader as it changes.`,
   prepare(flags) {
@@ -87,14 +87,14 @@ interrupted. With -l, only prints the leader as it changes.`,
       if (proposal === undefined) return observe(session, name);
       const value = bytesOf(proposal);
       const options = { name, value, ttlSeconds: SESSION_TTL_SECONDS };
-      await holdTurn(session, await takeTurn(session, options));
+      await holdUntilInterrupted(session, await acquire(session, options));
     };
   },
 };
 
 // Shared by `lock` and `elect`, which both queue for ownership of a name and resign on a signal.
 
-interface OwnTurn {
+interface Ownership {
   readonly candidate: Candidate;
   readonly lease: LeaseSession;
   /** Resolves on a signal. All waiters share this promise. */
@@ -115,15 +115,15 @@ async function connect(session: CtlSession, interrupted: Promise<void>): Promise
   const canceled = interrupted.then(() => {
     throw new Exit(ExitCode.Error, CONTEXT_CANCELED.message);
   });
-  return Promise.race([session.caller(), canceled]);
+  return Promise.race([session.client(), canceled]);
 }
 
 /** Connects and blocks until we own the lock or win the election. @throws Exit if interrupted */
-async function takeTurn(
+async function acquire(
   session: CtlSession,
   options: { name: string; value: Uint8Array; ttlSeconds: number },
-): Promise<OwnTurn> {
-  const interrupted = session.world.interrupted();
+): Promise<Ownership> {
+  const interrupted = session.deps.interrupted();
   const controller = new AbortController();
   const { signal } = controller;
   interrupted.then(() => controller.abort());
@@ -142,15 +142,15 @@ async function takeTurn(
 }
 
 /** Prints the owner's key and holds it until interrupted. @throws Exit if the session expires */
-async function holdTurn(session: CtlSession, turn: OwnTurn): Promise<void> {
-  const { caller } = turn.lease;
+async function holdUntilInterrupted(session: CtlSession, ownership: Ownership): Promise<void> {
+  const { caller } = ownership.lease;
   session.show(
-    rangeView(await new Kv(caller).range({ key: turn.candidate.key }, session.callOptions)),
+    rangeView(await new Kv(caller).range({ key: ownership.candidate.key }, session.callOptions)),
   );
-  const lost = turn.lease.lost.then(() => true);
-  if (await Promise.race([lost, turn.interrupted.then(() => false)])) {
+  const lost = ownership.lease.lost.then(() => true);
+  if (await Promise.race([lost, ownership.interrupted.then(() => false)])) {
     throw new Exit(ExitCode.Error, "session expired");
   }
-  await turn.candidate.leave();
-  turn.lease.orphan();
+  await ownership.candidate.leave();
+  ownership.lease.orphan();
 }

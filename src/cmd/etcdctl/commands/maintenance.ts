@@ -2,7 +2,7 @@
 
 import { formatDuration } from "../../../base/duration-text.ts";
 import { pushAll } from "../../../base/lists.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseUint64 } from "../../../cli/go-text.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/maintenance.ts";
@@ -49,33 +49,33 @@ function alarmView(response: AlarmResponse): View {
   };
 }
 
-export const alarmDisarm: Body<CtlSession> = {
+export const alarmDisarm: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("alarm disarm command accepts no arguments");
-    const maintenance = new Maintenance(await session.caller());
+    const maintenance = new Maintenance(await session.client());
     const { callOptions } = session;
-    const raised = await maintenance.alarm({ action: AlarmAction.GET }, callOptions);
+    const active = await maintenance.alarm({ action: AlarmAction.GET }, callOptions);
     // Disarming takes several calls but prints one response, which has no header.
     const disarmed = newAlarmResponse();
-    for (const { memberID, alarm } of raised.alarms) {
+    for (const { memberID, alarm } of active.alarms) {
       const request = { action: AlarmAction.DEACTIVATE, memberID, alarm };
-      const answer = await maintenance.alarm(request, callOptions);
-      pushAll(disarmed.alarms, answer.alarms);
+      const response = await maintenance.alarm(request, callOptions);
+      pushAll(disarmed.alarms, response.alarms);
     }
     session.show(alarmView(disarmed));
   },
 };
 
-export const alarmList: Body<CtlSession> = {
+export const alarmList: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("alarm list command accepts no arguments");
-    const maintenance = new Maintenance(await session.caller());
+    const maintenance = new Maintenance(await session.client());
     const request = { action: AlarmAction.GET };
     session.show(alarmView(await maintenance.alarm(request, session.callOptions)));
   },
 };
 
-export const defragCommand: Body<CtlSession> = {
+export const defragCommand: CommandBody<CtlSession> = {
   long: `Defragments each endpoint's database in turn, which returns free space to the file system.
 
 Quorate members keep serving requests during defragmentation. etcd members block until it is done.`,
@@ -85,18 +85,20 @@ Quorate members keep serving requests during defragmentation. etcd members block
       false,
       "use all members in the member list instead of --endpoints",
     );
-    const dataDir = flags.string("data-dir", "", "data directory of a stopped member", { hidden: true });
+    const dataDir = flags.string("data-dir", "", "data directory of a stopped member", {
+      hidden: true,
+    });
     return async (session) => {
       if (dataDir.value !== "") {
-        const { runAsEtcdutl } = await import("./older-spelling.ts");
+        const { runAsEtcdutl } = await import("./etcdutl-aliases.ts");
         await runAsEtcdutl(session, ["defrag"], [`--data-dir=${dataDir.value}`]);
         return;
       }
       let failed = false;
       for (const endpoint of await endpointsOf(session, { cluster: cluster.value })) {
-        const maintenance = new Maintenance(await session.callerOf(endpoint));
-        const startMs = session.world.nowMs();
-        const took = (): string => formatDuration((session.world.nowMs() - startMs) * 1e6);
+        const maintenance = new Maintenance(await session.clientFor(endpoint));
+        const startMs = session.deps.nowMs();
+        const took = (): string => formatDuration((session.deps.nowMs() - startMs) * 1e6);
         try {
           await maintenance.defragment(session.callOptions);
           session.print(`Finished defragmenting etcd member[${endpoint}]. took ${took()}\n`);
@@ -129,7 +131,7 @@ async function findLeader(
   endpoints: readonly string[],
 ): Promise<{ maintenance: Maintenance; id: bigint } | undefined> {
   for (const endpoint of endpoints) {
-    const maintenance = new Maintenance(await session.callerOf(endpoint));
+    const maintenance = new Maintenance(await session.clientFor(endpoint));
     const status = await maintenance.status(session.callOptions);
     const id = status.header?.memberId;
     if (id !== undefined && id === status.leader) return { maintenance, id };
@@ -137,7 +139,7 @@ async function findLeader(
   return undefined;
 }
 
-export const moveLeaderCommand: Body<CtlSession> = {
+export const moveLeaderCommand: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const targetID = target(args);
     const { endpoints } = await session.config();
@@ -177,7 +179,7 @@ async function downgrade(
   action: DowngradeAction,
   version: string,
 ): Promise<void> {
-  const maintenance = new Maintenance(await session.caller());
+  const maintenance = new Maintenance(await session.client());
   const response = await maintenance.downgrade({ action, version }, session.callOptions);
   session.show({
     ...messageView(response, DowngradeResponse_DESCRIPTOR, encodeDowngradeResponse),
@@ -185,19 +187,19 @@ async function downgrade(
   });
 }
 
-export const downgradeCancel: Body<CtlSession> = {
+export const downgradeCancel: CommandBody<CtlSession> = {
   prepare: () => async (session) => {
     await downgrade(session, DowngradeAction.CANCEL, "");
   },
 };
 
-export const downgradeEnable: Body<CtlSession> = {
+export const downgradeEnable: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     await downgrade(session, DowngradeAction.ENABLE, targetVersion(args));
   },
 };
 
-export const downgradeValidate: Body<CtlSession> = {
+export const downgradeValidate: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     await downgrade(session, DowngradeAction.VALIDATE, targetVersion(args));
   },

@@ -6,7 +6,7 @@
 // A revision with more than --max-txn-ops changes is split, so it is not applied atomically.
 
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
@@ -30,7 +30,7 @@ interface MirrorFlags {
   readonly destPrefix: Flag<string>;
   readonly noDestPrefix: Flag<boolean>;
   readonly rev: Flag<bigint>;
-  readonly operationsMax: Flag<bigint>;
+  readonly maxTxnOps: Flag<bigint>;
   readonly cert: Flag<string>;
   readonly key: Flag<string>;
   readonly cacert: Flag<string>;
@@ -45,11 +45,15 @@ function mirrorFlags(set: FlagSet): MirrorFlags {
     destPrefix: set.string("dest-prefix", "", "replace --prefix with this at the destination"),
     noDestPrefix: set.boolean("no-dest-prefix", false, "strip --prefix at the destination"),
     rev: set.integer("rev", 0n, "skip the initial sync and start at this revision"),
-    operationsMax: set.unsigned("max-txn-ops", 128n, "maximum operations per destination transaction"),
+    maxTxnOps: set.unsigned("max-txn-ops", 128n, "maximum operations per destination transaction"),
     cert: set.string("dest-cert", "", "client certificate file for the destination"),
     key: set.string("dest-key", "", "private key file for --dest-cert"),
     cacert: set.string("dest-cacert", "", "CA bundle for verifying the destination"),
-    insecureTransport: set.boolean("dest-insecure-transport", true, "connect to the destination without TLS"),
+    insecureTransport: set.boolean(
+      "dest-insecure-transport",
+      true,
+      "connect to the destination without TLS",
+    ),
     user: set.string("dest-user", "", "username[:password] for the destination"),
     password: set.string("dest-password", "", "password for --dest-user"),
   };
@@ -84,7 +88,7 @@ async function destinationOptions(
 }
 
 /** Reports whether --rev skips the initial sync. As nothing precedes revision 1, that does not. */
-function startsLater(flags: MirrorFlags): boolean {
+function skipsInitialSync(flags: MirrorFlags): boolean {
   return flags.rev.value > 1n;
 }
 
@@ -92,20 +96,20 @@ function startsLater(flags: MirrorFlags): boolean {
 function renamer(flags: MirrorFlags): (key: Uint8Array) => Uint8Array {
   const from = bytesOf(flags.prefix.value);
   // etcdctl also removes the prefix with --rev.
-  const isKept = !flags.noDestPrefix.value && !startsLater(flags);
-  if (isKept && flags.destPrefix.value === "") return (key) => key;
+  const keepsPrefix = !flags.noDestPrefix.value && !skipsInitialSync(flags);
+  if (keepsPrefix && flags.destPrefix.value === "") return (key) => key;
   const to = bytesOf(flags.noDestPrefix.value ? "" : flags.destPrefix.value);
   return (key) => Buffer.concat([to, key.subarray(from.length)]);
 }
 
 class Mirror {
   copied = 0;
-  hasEnded = false;
+  isStopped = false;
   readonly #source: CallEngine;
   readonly #destination: Kv;
   readonly #rename: (key: Uint8Array) => Uint8Array;
   readonly #range: { key: Uint8Array; rangeEnd: Uint8Array };
-  readonly #operationsMax: number;
+  readonly #maxTxnOps: number;
 
   constructor(source: CallEngine, destination: CallEngine, flags: MirrorFlags) {
     this.#source = source;
@@ -116,7 +120,7 @@ class Mirror {
       key: key.length === 0 ? EVERYTHING_AFTER : key,
       rangeEnd: prefixEnd(key),
     };
-    this.#operationsMax = Math.max(1, Number(flags.operationsMax.value));
+    this.#maxTxnOps = Math.max(1, Number(flags.maxTxnOps.value));
   }
 
   /** Copies the existing keys. Returns their revision. */
@@ -128,8 +132,8 @@ class Mirror {
       const request = { ...this.#range, key, limit: PAGE_KEYS, revision };
       const page = await kv.range(request);
       revision ||= page.header?.revision ?? 0;
-      for (const one of page.kvs) {
-        await this.#destination.put({ key: this.#rename(one.key), value: one.value });
+      for (const pair of page.kvs) {
+        await this.#destination.put({ key: this.#rename(pair.key), value: pair.value });
         this.copied++;
       }
       const last = page.kvs.at(-1);
@@ -160,8 +164,8 @@ class Mirror {
   }
 
   async #apply(events: readonly Event[]): Promise<void> {
-    for (let at = 0; at < events.length; at += this.#operationsMax) {
-      const part = events.slice(at, at + this.#operationsMax);
+    for (let at = 0; at < events.length; at += this.#maxTxnOps) {
+      const part = events.slice(at, at + this.#maxTxnOps);
       await this.#destination.txn({ success: part.map((event) => this.#operation(event)) });
       this.copied += part.length;
     }
@@ -177,13 +181,13 @@ class Mirror {
 /** Periodically prints the number of keys copied, until the mirror stops. */
 async function report(session: CtlSession, mirror: Mirror): Promise<void> {
   for (;;) {
-    await session.world.sleep(REPORT_MS);
-    if (mirror.hasEnded) return;
+    await session.deps.sleep(REPORT_MS);
+    if (mirror.isStopped) return;
     session.print(`${mirror.copied}\n`);
   }
 }
 
-export const body: Body<CtlSession> = {
+export const makeMirrorCommand: CommandBody<CtlSession> = {
   long: `Copies keys to another cluster, then replicates their changes until it is interrupted.
 
 The destination is an endpoint, or a comma-separated list of endpoints in the same cluster.
@@ -201,16 +205,16 @@ The number of keys copied so far is printed every 30 seconds.`,
         );
       }
       const options = await destinationOptions(session, flags, endpoint);
-      const destination = await session.openCaller(options, "etcd-client");
-      const mirror = new Mirror(await session.caller(), destination, flags);
+      const destination = await session.openClient(options, "etcd-client");
+      const mirror = new Mirror(await session.client(), destination, flags);
       report(session, mirror);
       try {
-        const isLater = startsLater(flags);
-        await mirror.follow(isLater ? Number(flags.rev.value) : (await mirror.copy()) + 1);
+        const skipsSync = skipsInitialSync(flags);
+        await mirror.follow(skipsSync ? Number(flags.rev.value) : (await mirror.copy()) + 1);
       } catch (error) {
         throw error instanceof Exit ? error : new Exit(ExitCode.Error, errorText(error));
       } finally {
-        mirror.hasEnded = true;
+        mirror.isStopped = true;
       }
     };
   },

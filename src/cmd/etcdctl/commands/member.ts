@@ -1,6 +1,6 @@
 // `etcdctl member`.
 
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { ParseError, parseUint64, quote } from "../../../cli/go-text.ts";
 import { Cluster } from "../../../client/rpc/cluster.ts";
 import {
@@ -92,9 +92,9 @@ function addedText(response: MemberAddResponse, name: string): string {
   const id = member?.id ?? 0n;
   const kind = member?.isLearner === true ? "added as learner to" : "added to";
   const cluster = (header?.clusterId ?? 0n).toString(16);
-  const initial = members.flatMap((one) =>
+  const initial = members.flatMap((peer) =>
     // The response has no name for the new member yet.
-    one.peerURLs.map((url) => `${one.id === id ? name : one.name}=${url}`),
+    peer.peerURLs.map((url) => `${peer.id === id ? name : peer.name}=${url}`),
   );
   return `Member ${id.toString(16).padStart(16)} ${kind} cluster ${cluster.padStart(16)}
 
@@ -105,7 +105,7 @@ ETCD_INITIAL_CLUSTER_STATE="existing"
 `;
 }
 
-export const memberAdd: Body<CtlSession> = {
+export const memberAdd: CommandBody<CtlSession> = {
   prepare(flags) {
     const urls = flags.string("peer-urls", "", "comma-separated peer URLs of the new member");
     const learner = flags.boolean("learner", false, "add the member as a non-voting learner");
@@ -120,7 +120,7 @@ export const memberAdd: Body<CtlSession> = {
       }
       if (urls.value === "") throw badArguments("member peer urls not provided");
       const request = { peerURLs: peerUrls(urls.value), isLearner: learner.value };
-      const cluster = new Cluster(await session.caller());
+      const cluster = new Cluster(await session.client());
       const response = await cluster.memberAdd(request, session.callOptions);
       const text = addedText(response, name);
       session.show(
@@ -130,7 +130,7 @@ export const memberAdd: Body<CtlSession> = {
   },
 };
 
-const heads = ["ID", "status", "name", "peer addrs", "client addrs", "is learner"];
+const HEADERS = ["ID", "status", "name", "peer addrs", "client addrs", "is learner"];
 
 function row(member: Member): string[] {
   return [
@@ -156,20 +156,20 @@ function memberFields(member: Member, style: Style): string {
 
 function listView(response: MemberListResponse): View {
   const { members } = response;
-  const lines = members.map((one) => `${row(one).join(", ")}\n`).join("");
+  const lines = members.map((peer) => `${row(peer).join(", ")}\n`).join("");
   return {
     ...membersView(response, MemberListResponse_DESCRIPTOR, encodeMemberListResponse, lines),
-    table: () => [drawTable(heads, members.map(row))],
+    table: () => [drawTable(HEADERS, members.map(row))],
     fields: (style) => [
       headerFields(response.header, style),
-      ...members.map((one) => memberFields(one, style)),
+      ...members.map((peer) => memberFields(peer, style)),
     ],
   };
 }
 
 const LINEARIZABLE = "l";
 
-export const memberList: Body<CtlSession> = {
+export const memberList: CommandBody<CtlSession> = {
   long: `Lists the members of the cluster.
 
 The simple format has one line per member: ID, status, name, peer addresses, client addresses,
@@ -182,50 +182,50 @@ is learner.`,
         const text = `unknown consistency flag ${quote(LINEARIZABLE)}`;
         throw new Exit(ExitCode.BadFeature, text);
       }
-      const cluster = new Cluster(await session.caller());
+      const cluster = new Cluster(await session.client());
       const request = { linearizable: level.value === LINEARIZABLE };
       session.show(listView(await cluster.memberList(request, session.callOptions)));
     };
   },
 };
 
-export const memberPromote: Body<CtlSession> = {
+export const memberPromote: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const id = memberIdArgument(args);
-    const cluster = new Cluster(await session.caller());
+    const cluster = new Cluster(await session.client());
     const response = await cluster.memberPromote({ id }, session.callOptions);
-    const where = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-    const text = `Member ${id.toString(16).padStart(16)} promoted in cluster ${where}\n`;
+    const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
+    const text = `Member ${id.toString(16).padStart(16)} promoted in cluster ${clusterId}\n`;
     session.show(
       membersView(response, MemberPromoteResponse_DESCRIPTOR, encodeMemberPromoteResponse, text),
     );
   },
 };
 
-export const memberRemove: Body<CtlSession> = {
+export const memberRemove: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const id = memberIdArgument(args);
-    const cluster = new Cluster(await session.caller());
+    const cluster = new Cluster(await session.client());
     const response = await cluster.memberRemove({ id }, session.callOptions);
-    const where = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-    const text = `Member ${id.toString(16).padStart(16)} removed from cluster ${where}\n`;
+    const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
+    const text = `Member ${id.toString(16).padStart(16)} removed from cluster ${clusterId}\n`;
     session.show(
       membersView(response, MemberRemoveResponse_DESCRIPTOR, encodeMemberRemoveResponse, text),
     );
   },
 };
 
-export const memberUpdate: Body<CtlSession> = {
+export const memberUpdate: CommandBody<CtlSession> = {
   prepare(flags) {
     const urls = flags.string("peer-urls", "", "comma-separated list of new peer URLs");
     return async (session, args) => {
       const id = memberIdArgument(args);
       if (urls.value === "") throw badArguments("member peer urls not provided");
       const peerURLs = peerUrls(urls.value);
-      const cluster = new Cluster(await session.caller());
+      const cluster = new Cluster(await session.client());
       const response = await cluster.memberUpdate({ id, peerURLs }, session.callOptions);
-      const where = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
-      const text = `Member ${id.toString(16).padStart(16)} updated in cluster ${where}\n`;
+      const clusterId = (response.header?.clusterId ?? 0n).toString(16).padStart(16);
+      const text = `Member ${id.toString(16).padStart(16)} updated in cluster ${clusterId}\n`;
       session.show(
         membersView(response, MemberUpdateResponse_DESCRIPTOR, encodeMemberUpdateResponse, text),
       );

@@ -1,7 +1,7 @@
 // `etcdctl role`.
 
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
@@ -28,7 +28,7 @@ import {
   headerFields,
   messageView,
   type PermissionRange,
-  rangePieces,
+  rangeChunks,
   roleView,
 } from "../../common/printers.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
@@ -57,13 +57,13 @@ export function permissionRange(flags: FlagSet): (words: readonly string[]) => P
   };
 }
 
-export const roleAdd: Body<CtlSession> = {
+export const roleAdd: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [name] = args;
     if (name === undefined || args.length > 1) {
       throw badArguments("role add command requires role name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.roleAdd(request, session.callOptions);
     session.show(
@@ -77,13 +77,13 @@ export const roleAdd: Body<CtlSession> = {
   },
 };
 
-export const roleDelete: Body<CtlSession> = {
+export const roleDelete: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [role] = args;
     if (role === undefined || args.length > 1) {
       throw badArguments("role delete command requires role name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const request = { role };
     const response = await auth.roleDelete(request, session.callOptions);
     session.show(
@@ -97,18 +97,18 @@ export const roleDelete: Body<CtlSession> = {
   },
 };
 
-export const roleGet: Body<CtlSession> = {
+export const roleGet: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [role] = args;
     if (role === undefined || args.length > 1) {
       throw badArguments("role get command requires role name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     session.show(roleView(role, await auth.roleGet({ role }, session.callOptions)));
   },
 };
 
-export const roleGrantPermission: Body<CtlSession> = {
+export const roleGrantPermission: CommandBody<CtlSession> = {
   prepare(flags) {
     const range = permissionRange(flags);
     return async (session, args) => {
@@ -123,7 +123,7 @@ export const roleGrantPermission: Body<CtlSession> = {
         | undefined;
       if (permType === undefined) throw badArguments(`invalid permission type: ${kind}`);
       const perm = { permType, ...range(args.slice(2)) };
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const response = await auth.roleGrantPermission({ name, perm }, session.callOptions);
       session.show(
         changeView(
@@ -137,10 +137,10 @@ export const roleGrantPermission: Body<CtlSession> = {
   },
 };
 
-export const roleList: Body<CtlSession> = {
+export const roleList: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("role list command requires no arguments");
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const response = await auth.roleList(session.callOptions);
     session.show({
       ...messageView(response, AuthRoleListResponse_DESCRIPTOR, encodeAuthRoleListResponse),
@@ -153,7 +153,7 @@ export const roleList: Body<CtlSession> = {
   },
 };
 
-export const roleRevokePermission: Body<CtlSession> = {
+export const roleRevokePermission: CommandBody<CtlSession> = {
   prepare(flags) {
     const range = permissionRange(flags);
     return async (session, args) => {
@@ -164,7 +164,7 @@ export const roleRevokePermission: Body<CtlSession> = {
         );
       }
       const keys = range(args.slice(1));
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const response = await auth.roleRevokePermission({ role, ...keys }, session.callOptions);
       const what = keys.rangeEnd.length === 0 ? "key" : "range";
       session.show({
@@ -176,7 +176,7 @@ export const roleRevokePermission: Body<CtlSession> = {
         simple: () => [
           `Permission of ${what} `,
           // Print the key as typed, because an empty key was replaced by a zero byte.
-          ...rangePieces({ ...keys, key: bytesOf(args[1]!) }),
+          ...rangeChunks({ ...keys, key: bytesOf(args[1]!) }),
           ` is revoked from role ${role}\n`,
         ],
         fields: (style) => [headerFields(response.header, style)],

@@ -4,7 +4,7 @@
 import { readdirSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { fileURLToPath } from "node:url";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { embeddedFile } from "../../../io/embedded-files.ts";
 import { badArguments } from "../../common/exit.ts";
 import type { CtlSession } from "../session/ctl-session.ts";
@@ -32,7 +32,7 @@ function loadRunbooks(): Runbooks {
   return embedded === undefined ? readRunbookFiles() : JSON.parse(Buffer.from(embedded).toString());
 }
 
-export const runbookCommand: Body<CtlSession> = {
+export const runbookCommand: CommandBody<CtlSession> = {
   long: `Prints a runbook as Markdown. Without a name, lists all runbooks and explains their conventions.
 It does not contact the cluster.`,
   example: "  etcdctl runbook quorum-loss | less",
@@ -42,7 +42,7 @@ It does not contact the cluster.`,
     const name = (args[0] ?? INDEX).replace(/\.md(#.*)?$/, "");
     const runbooks = loadRunbooks();
     if (!Object.hasOwn(runbooks, name)) {
-      const names = Object.keys(runbooks).filter((one) => one !== INDEX);
+      const names = Object.keys(runbooks).filter((key) => key !== INDEX);
       throw badArguments(`unknown runbook "${name}"; choose one of ${names.join(", ")}`);
     }
     session.print(runbooks[name]!);

@@ -17,7 +17,7 @@ import { dirname } from "node:path";
 import { formatDuration } from "../../../base/duration-text.ts";
 import { fileErrorText } from "../../../base/file-error.ts";
 import { humanSize } from "../../../base/human-size.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { errorText } from "../../../client/rpc/error-text.ts";
 import { Maintenance } from "../../../client/rpc/maintenance.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
@@ -36,7 +36,7 @@ const HASH_BYTES = 32;
  * A temporary file that has not been modified for this long is assumed to be left over from a
  * killed save. A newer one may belong to a concurrent save, so we leave it and pick another name.
  */
-const ABANDONED_MS = 3_600_000;
+const STALE_PART_FILE_MS = 3_600_000;
 
 /** The file name that means standard output. */
 const STDOUT = "-";
@@ -44,7 +44,7 @@ const STDOUT = "-";
 /** How long to wait before writing to a full pipe again. */
 const FULL_PIPE_MS = 5;
 
-interface Saved {
+interface SavedSnapshot {
   readonly sizeBytes: number;
   readonly version: string;
   /** False if the snapshot went to a pipe or a device. */
@@ -69,16 +69,16 @@ interface Target {
 /** Writes the stream to the target and verifies the hash at its end. */
 async function receive(
   session: CtlSession,
-  pieces: AsyncIterable<SnapshotResponse>,
+  chunks: AsyncIterable<SnapshotResponse>,
   { path, part, descriptor }: Target,
-): Promise<Saved> {
-  const progress = new ProgressLine(session.console, session.world.nowMs);
+): Promise<SavedSnapshot> {
+  const progress = new ProgressLine(session.console, session.deps.nowMs);
   const hash = createHash("sha256");
   let sizeBytes = 0;
   let version = "";
   let tail: Uint8Array = new Uint8Array(0);
   try {
-    for await (const { blob, remainingBytes, version: server } of pieces) {
+    for await (const { blob, remainingBytes, version: server } of chunks) {
       if (sizeBytes === 0) {
         info(session, "opened snapshot stream; downloading", {});
         const expectedBytes = blob.length + remainingBytes;
@@ -86,7 +86,7 @@ async function receive(
           checkDiskSpace(new NodeDisk(), dirname(part), "the snapshot", expectedBytes, 0);
         }
       }
-      await writeWhole(path, descriptor, blob);
+      await writeFully(path, descriptor, blob);
       sizeBytes += blob.length;
       version = server === "" ? version : server;
       const pending = Buffer.concat([tail, blob]);
@@ -107,7 +107,7 @@ async function receive(
 }
 
 /** Writes on the thread pool, because blocking on a full pipe would stall the keepalive pings. */
-async function writeWhole(path: string, descriptor: number, bytes: Uint8Array): Promise<void> {
+async function writeFully(path: string, descriptor: number, bytes: Uint8Array): Promise<void> {
   for (let at = 0; at < bytes.length; ) {
     at += await new Promise<number>((resolve, reject) => {
       write(descriptor, bytes, at, (error, count) => {
@@ -133,7 +133,7 @@ async function openTarget(session: CtlSession, path: string): Promise<Target> {
   if (isStream(path)) return { path, part: undefined, descriptor: await open(path, "w") };
   let part = `${path}.part`;
   const found = statSync(part, { throwIfNoEntry: false });
-  if (found !== undefined && Date.now() - found.mtimeMs > ABANDONED_MS) removeQuietly(part);
+  if (found !== undefined && Date.now() - found.mtimeMs > STALE_PART_FILE_MS) removeQuietly(part);
   let descriptor: number;
   try {
     descriptor = await open(part, "wx");
@@ -181,21 +181,21 @@ export async function save(
   endpoint: string,
   path: string,
   { overwrite = true }: { readonly overwrite?: boolean } = {},
-): Promise<Saved> {
-  const startMs = session.world.nowMs();
+): Promise<SavedSnapshot> {
+  const startMs = session.deps.nowMs();
   const config = await session.config();
-  const caller = await session.openCaller({ ...config, endpoints: [endpoint] }, "client");
+  const caller = await session.openClient({ ...config, endpoints: [endpoint] }, "client");
   const target = await openTarget(session, path);
   const { part, descriptor } = target;
   try {
     // Backups have no timeout unless the user sets one.
-    const { callOptions, patientOptions } = session;
-    const options = session.globals.commandTimeoutNs.changed ? callOptions : patientOptions;
-    const pieces = new Maintenance(caller).snapshot(options);
+    const { callOptions, longRunningOptions } = session;
+    const options = session.globals.commandTimeoutNs.changed ? callOptions : longRunningOptions;
+    const chunks = new Maintenance(caller).snapshot(options);
     info(session, "fetching snapshot", { endpoint });
-    const saved = await receive(session, pieces, target);
+    const saved = await receive(session, chunks, target);
     if (part !== undefined) fsyncSync(descriptor);
-    const took = formatDuration((session.world.nowMs() - startMs) * 1e6);
+    const took = formatDuration((session.deps.nowMs() - startMs) * 1e6);
     info(session, "fetched snapshot", {
       endpoint,
       size: humanSize(saved.sizeBytes),
@@ -224,7 +224,7 @@ function rename(from: string, to: string): void {
   }
 }
 
-export const snapshotSave: Body<CtlSession> = {
+export const snapshotSave: CommandBody<CtlSession> = {
   example: `  # save a snapshot from the default endpoint
   etcdctl snapshot save backup.db
 
@@ -257,15 +257,15 @@ export const snapshotSave: Body<CtlSession> = {
 };
 
 /** The deprecated alias for `etcdutl snapshot restore`. */
-export async function snapshotRestore(): Promise<Body<CtlSession>> {
+export async function snapshotRestore(): Promise<CommandBody<CtlSession>> {
   const { restoreCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { olderSpelling } = await import("./older-spelling.ts");
+  const { etcdutlAlias: olderSpelling } = await import("./etcdutl-aliases.ts");
   return olderSpelling(["snapshot", "restore"], body);
 }
 
 /** The deprecated alias for `etcdutl snapshot status`. */
-export async function snapshotStatus(): Promise<Body<CtlSession>> {
+export async function snapshotStatus(): Promise<CommandBody<CtlSession>> {
   const { statusCommand: body } = await import("../../etcdutl/snapshot.ts");
-  const { olderSpelling } = await import("./older-spelling.ts");
+  const { etcdutlAlias: olderSpelling } = await import("./etcdutl-aliases.ts");
   return olderSpelling(["snapshot", "status"], body);
 }

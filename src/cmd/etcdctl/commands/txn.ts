@@ -1,5 +1,5 @@
 import { byteText } from "../../../cli/byte-text.ts";
-import { type Body, prepare } from "../../../cli/command.ts";
+import { type CommandBody, prepare } from "../../../cli/command.ts";
 import { usageText } from "../../../cli/execute.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
 import { ParseError, parseInt64, quote, unquote } from "../../../cli/go-text.ts";
@@ -15,10 +15,10 @@ import {
   type TxnResponse,
   TxnResponse_DESCRIPTOR,
 } from "../../../wire/generated/messages/rpc-txn.ts";
-import type { Piece } from "../../common/console.ts";
+import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { field, headerFields, messageView, type Style, type View } from "../../common/printers.ts";
-import type { CtlSession, CtlWorld } from "../session/ctl-session.ts";
+import type { CtlDeps, CtlSession } from "../session/ctl-session.ts";
 import {
   deleteFields,
   deleteLines,
@@ -33,12 +33,12 @@ import {
 
 /** Reads lines up to the next empty one and parses each with `parse`. @throws Exit */
 async function readBlock<Item>(
-  world: CtlWorld,
+  deps: CtlDeps,
   parse: (line: string) => Item | Promise<Item>,
 ): Promise<Item[]> {
   const items: Item[] = [];
   for (;;) {
-    const line = await world.console.readLine();
+    const line = await deps.console.readLine();
     // The last block must end with an empty line, too, so that truncated input is not executed.
     if (!line.endsWith("\n")) throw new Exit(ExitCode.InvalidInput, "EOF");
     const text = line.trim();
@@ -47,20 +47,20 @@ async function readBlock<Item>(
   }
 }
 
-async function readTxn(world: CtlWorld, isInteractive: boolean): Promise<TxnRequestInit> {
+async function readTxn(deps: CtlDeps, isInteractive: boolean): Promise<TxnRequestInit> {
   const prompt = (text: string): void => {
-    if (isInteractive) world.console.out(`${text}\n`);
+    if (isInteractive) deps.console.out(`${text}\n`);
   };
   prompt("compares:");
-  const compare = await readBlock(world, (line) => parseCompare(world, line));
+  const compare = await readBlock(deps, (line) => parseCompare(deps, line));
   prompt("success requests (get, put, del):");
-  const success = await readBlock(world, (line) => parseOperation(world, line));
+  const success = await readBlock(deps, (line) => parseOperation(deps, line));
   prompt("failure requests (get, put, del):");
-  const failure = await readBlock(world, (line) => parseOperation(world, line));
+  const failure = await readBlock(deps, (line) => parseOperation(deps, line));
   return { compare, success, failure };
 }
 
-function operationLines(op: ResponseOp, style: Style): Piece[] {
+function operationLines(op: ResponseOp, style: Style): OutputChunk[] {
   if (op.responseRange !== undefined) return rangeLines(op.responseRange, style);
   if (op.responsePut !== undefined) return putLines(op.responsePut, style);
   if (op.responseDeleteRange !== undefined) return deleteLines(op.responseDeleteRange, style);
@@ -89,7 +89,7 @@ function txnView(response: TxnResponse): View {
   };
 }
 
-export const body: Body<CtlSession> = {
+export const txnCommand: CommandBody<CtlSession> = {
   long: `Reads comparisons and requests from standard input and runs them as one transaction.
 
 The input has three blocks, each terminated by an empty line:
@@ -115,8 +115,8 @@ A comparison tests a key's value, version, create revision or mod revision with 
     });
     return async (session, args) => {
       if (args.length > 0) throw badArguments("txn command does not accept argument");
-      const request = await readTxn(session.world, interactive.value);
-      const kv = new Kv(await session.caller());
+      const request = await readTxn(session.deps, interactive.value);
+      const kv = new Kv(await session.client());
       // No timeout, because the user may have spent a long time typing the input.
       session.show(txnView(await kv.txn(request)));
     };
@@ -139,8 +139,8 @@ function invalid(text: string): Exit {
 }
 
 /** Some invalid comparisons pass etcdctl's validation and make it panic. We mimic that exit. */
-function panic(world: CtlWorld, text: string): Exit {
-  world.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);
+function panic(deps: CtlDeps, text: string): Exit {
+  deps.console.err(`panic: ${text}\n\ngoroutine 1 [running]:\n`);
   return new Exit(2);
 }
 
@@ -173,7 +173,7 @@ const targetNumbers: Readonly<Record<Target, CompareTarget>> = {
   lease: CompareTarget.LEASE,
 };
 
-interface Scanned {
+interface ScannedCompare {
   readonly key: Uint8Array;
   readonly operator: string;
   readonly value: Uint8Array;
@@ -181,7 +181,7 @@ interface Scanned {
   readonly count: number;
 }
 
-const nothing = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 
 /** Parses a quoted string at the start of `text`. Returns it with the rest of the text. */
 function scanQuoted(text: string): { value: Uint8Array; rest: string } | undefined {
@@ -191,10 +191,10 @@ function scanQuoted(text: string): { value: Uint8Array; rest: string } | undefin
   return value === undefined ? undefined : { value, rest: start.slice(literal!.length) };
 }
 
-function scanCompare(text: string): Scanned {
+function scanCompare(text: string): ScannedCompare {
   const key = scanQuoted(text);
-  if (key === undefined) return { key: nothing, operator: "", value: nothing, count: 0 };
-  const found = { key: key.value, operator: "", value: nothing, count: 1 };
+  if (key === undefined) return { key: EMPTY, operator: "", value: EMPTY, count: 0 };
+  const found = { key: key.value, operator: "", value: EMPTY, count: 1 };
   const middle = /^\)[ \t]+(\S+)/.exec(key.rest);
   if (middle === null) return found;
   found.operator = middle[1]!;
@@ -206,7 +206,7 @@ function scanCompare(text: string): Scanned {
 }
 
 /** @throws Exit */
-function parseCompare(world: CtlWorld, line: string): CompareInit {
+function parseCompare(deps: CtlDeps, line: string): CompareInit {
   const open = line.indexOf("(");
   if (open < 0) throw invalid(`malformed comparison: ${line}`);
   const name = line.slice(0, open);
@@ -222,9 +222,9 @@ function parseCompare(world: CtlWorld, line: string): CompareInit {
   const result = results[operator];
   const text = Buffer.from(value).toString();
   const number = target === "value" || target === "lease" ? 0 : parseNumber(line, text);
-  if (result === undefined) throw panic(world, "Unknown result op");
+  if (result === undefined) throw panic(deps, "Unknown result op");
   // A lease can only be compared with a number, but the syntax only allows strings.
-  if (target === "lease") throw panic(world, "bad value");
+  if (target === "lease") throw panic(deps, "bad value");
   return {
     key,
     result,
@@ -257,13 +257,13 @@ export function splitWords(line: string): string[] {
   });
 }
 
-type Operation = (flags: FlagSet) => (world: CtlWorld, args: string[]) => Promise<RequestOpInit>;
+type Operation = (flags: FlagSet) => (deps: CtlDeps, args: string[]) => Promise<RequestOpInit>;
 
 const operations: Readonly<Record<string, Operation>> = {
   put: (flags) => {
     const request = putRequest(flags);
     // A put cannot read its value from standard input, because the transaction is read from there.
-    const noValue = async (): Promise<Uint8Array> => nothing;
+    const noValue = async (): Promise<Uint8Array> => EMPTY;
     return async (_world, args) => ({ requestPut: await request(noValue, args) });
   },
   get: (flags) => {
@@ -272,12 +272,12 @@ const operations: Readonly<Record<string, Operation>> = {
   },
   del: (flags) => {
     const request = deleteRequest(flags);
-    return async (world, args) => ({ requestDeleteRange: await request(world, args) });
+    return async (deps, args) => ({ requestDeleteRange: await request(deps, args) });
   },
 };
 
 /** @throws Exit */
-async function parseOperation(world: CtlWorld, line: string): Promise<RequestOpInit> {
+async function parseOperation(deps: CtlDeps, line: string): Promise<RequestOpInit> {
   const words = splitWords(line);
   if (words.length < 2) throw invalid(`invalid txn compare request: ${line}`);
   const operation = operations[words[0]!];
@@ -288,10 +288,10 @@ async function parseOperation(world: CtlWorld, line: string): Promise<RequestOpI
     flags.parse(words.slice(1));
   } catch (error) {
     if (!(error instanceof FlagError)) throw error;
-    world.console.err(`${await usageOf(words[0]!, operation)}\n`);
+    deps.console.err(`${await usageOf(words[0]!, operation)}\n`);
     throw invalid(`invalid txn request: ${line}`);
   }
-  return request(world, flags.args);
+  return request(deps, flags.args);
 }
 
 async function usageOf(name: string, operation: Operation): Promise<string> {
@@ -310,6 +310,6 @@ async function usageOf(name: string, operation: Operation): Promise<string> {
     },
   ] as const;
   // A root command's usage omits its flags, so give the command a parent.
-  const below = [{ name: "txn", short: "" }, path[0]] as const;
-  return usageText(below, await prepare(below));
+  const nested = [{ name: "txn", short: "" }, path[0]] as const;
+  return usageText(nested, await prepare(nested));
 }

@@ -1,6 +1,6 @@
 // `etcdctl user`.
 
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import type { FlagSet } from "../../../cli/flag-set.ts";
 import { Auth } from "../../../client/rpc/auth.ts";
 import {
@@ -52,7 +52,7 @@ function userRequest(
   };
 }
 
-export const userAdd: Body<CtlSession> = {
+export const userAdd: CommandBody<CtlSession> = {
   prepare(flags) {
     const request = userRequest(flags);
     return async (session, args) => {
@@ -60,7 +60,7 @@ export const userAdd: Body<CtlSession> = {
         throw badArguments("user add command requires user name as its argument");
       }
       const user = await request(session, args[0]!);
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const response = await auth.userAdd(user, session.callOptions);
       session.show(
         changeView(
@@ -74,13 +74,13 @@ export const userAdd: Body<CtlSession> = {
   },
 };
 
-export const userDelete: Body<CtlSession> = {
+export const userDelete: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [name] = args;
     if (name === undefined || args.length > 1) {
       throw badArguments("user delete command requires user name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const request = { name };
     const response = await auth.userDelete(request, session.callOptions);
     session.show(
@@ -101,7 +101,7 @@ function userView(name: string, response: AuthUserGetResponse): View {
   };
 }
 
-export const userGet: Body<CtlSession> = {
+export const userGet: CommandBody<CtlSession> = {
   prepare(flags) {
     const detail = flags.boolean("detail", false, "also show each role's permissions");
     return async (session, args) => {
@@ -109,7 +109,7 @@ export const userGet: Body<CtlSession> = {
       if (name === undefined || args.length > 1) {
         throw badArguments("user get command requires user name as its argument");
       }
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const response = await auth.userGet({ name }, session.callOptions);
       if (!detail.value) {
         session.show(userView(name, response));
@@ -124,13 +124,13 @@ export const userGet: Body<CtlSession> = {
   },
 };
 
-export const userGrantRole: Body<CtlSession> = {
+export const userGrantRole: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [user, role] = args;
     if (role === undefined || args.length > 2) {
       throw badArguments("user grant command requires user name and role name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const request = { user, role };
     const response = await auth.userGrantRole(request, session.callOptions);
     session.show(
@@ -144,10 +144,10 @@ export const userGrantRole: Body<CtlSession> = {
   },
 };
 
-export const userList: Body<CtlSession> = {
+export const userList: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("user list command requires no arguments");
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     // No timeout, as in etcdctl: the command waits until the cluster is available.
     const response = await auth.userList();
     session.show({
@@ -157,7 +157,7 @@ export const userList: Body<CtlSession> = {
   },
 };
 
-export const userPasswd: Body<CtlSession> = {
+export const userPasswd: CommandBody<CtlSession> = {
   prepare(flags) {
     const interactive = flags.boolean("interactive", true, "prompt for the password");
     return async (session, args) => {
@@ -166,7 +166,7 @@ export const userPasswd: Body<CtlSession> = {
         throw badArguments("user passwd command requires user name as its argument");
       }
       const password = await newPassword(session, name, { interactive: interactive.value });
-      const auth = new Auth(await session.caller());
+      const auth = new Auth(await session.client());
       const response = await auth.userChangePassword({ name, password }, session.callOptions);
       session.show(
         changeView(
@@ -180,13 +180,13 @@ export const userPasswd: Body<CtlSession> = {
   },
 };
 
-export const userRevokeRole: Body<CtlSession> = {
+export const userRevokeRole: CommandBody<CtlSession> = {
   prepare: () => async (session, args) => {
     const [name, role] = args;
     if (role === undefined || args.length > 2) {
       throw badArguments("user revoke-role requires user name and role name as its argument");
     }
-    const auth = new Auth(await session.caller());
+    const auth = new Auth(await session.client());
     const request = { name, role };
     const response = await auth.userRevokeRole(request, session.callOptions);
     session.show(

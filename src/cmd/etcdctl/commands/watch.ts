@@ -1,6 +1,6 @@
 import { spawn } from "node:child_process";
 import { bytesOf } from "../../../cli/byte-text.ts";
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { FlagError, FlagSet } from "../../../cli/flag-set.ts";
 import { quote } from "../../../cli/go-text.ts";
 import type { CallEngine } from "../../../client/rpc/call-engine.ts";
@@ -18,7 +18,7 @@ import {
   encodeWatchResponse,
   type WatchResponse,
 } from "../../../wire/generated/messages/rpc-watch.ts";
-import type { Piece } from "../../common/console.ts";
+import type { OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import {
   field,
@@ -33,14 +33,14 @@ import type { CtlSession } from "../session/ctl-session.ts";
 import { splitWords } from "./txn.ts";
 
 /** Runs the user's command once per event, passing the event in the environment. @throws Exit */
-async function runFor(
+async function runForEvents(
   session: CtlSession,
   response: WatchResponse,
   program: readonly string[],
 ): Promise<void> {
   for (const event of response.events) {
     const result = await runProgram(program, {
-      ...session.world.environment,
+      ...session.deps.environment,
       ETCD_WATCH_REVISION: String(response.header?.revision ?? 0),
       ETCD_WATCH_EVENT_TYPE: quote(eventType(event)),
       ETCD_WATCH_KEY: quote(event.kv?.key ?? ""),
@@ -69,7 +69,7 @@ async function follow(
     // etcd prints this line in every output format.
     if (isProgress(next)) session.print(`progress notify: ${next.header?.revision ?? 0}\n`);
     session.show(watchView(next));
-    if (program.length > 0) await runFor(session, next, program);
+    if (program.length > 0) await runForEvents(session, next, program);
   }
 }
 
@@ -86,19 +86,19 @@ interface Line {
  * @throws Exit for an invalid flag
  */
 function parseLine(session: CtlSession, line: string): Line | undefined {
-  const { environment } = session.world;
+  const { environment } = session.deps;
   const words = splitWords(line);
-  const refuse = (why: string): undefined => {
-    session.console.err(`Invalid command ${line} (${why})\n`);
+  const reject = (reason: string): undefined => {
+    session.console.err(`Invalid command ${line} (${reason})\n`);
   };
   if (words.length === 0) {
     session.console.err(`Invalid command: ${line} (watch and progress supported)\n`);
     return undefined;
   }
   if (words[0] === "progress") return { args: "progress" };
-  if (words[0] !== "watch") return refuse("only support watch");
+  if (words[0] !== "watch") return reject("only support watch");
   if (words.length < 2 && (environment[WATCH_KEY] ?? "") === "") {
-    return refuse("command type or key is not provided");
+    return reject("command type or key is not provided");
   }
   const flags = new FlagSet();
   const parse = watchArguments(flags);
@@ -107,7 +107,7 @@ function parseLine(session: CtlSession, line: string): Line | undefined {
     return { args: parse(flags, environment) };
   } catch (error) {
     if (error instanceof FlagError) throw badArguments(error.message);
-    if (error instanceof Exit) return refuse(error.text ?? "");
+    if (error instanceof Exit) return reject(error.text ?? "");
     throw error;
   }
 }
@@ -123,7 +123,7 @@ async function watchInteractively(session: CtlSession, caller: CallEngine): Prom
         }
         const parsed = parseLine(session, line.trim());
         if (parsed === undefined) continue;
-        if (parsed.args === "progress") for (const one of watchers) one.requestProgress();
+        if (parsed.args === "progress") for (const watcher of watchers) watcher.requestProgress();
         else {
           const watcher = watch(caller, parsed.args);
           watchers.push(watcher);
@@ -135,7 +135,7 @@ async function watchInteractively(session: CtlSession, caller: CallEngine): Prom
   });
 }
 
-export const body: Body<CtlSession> = {
+export const watchCommand: CommandBody<CtlSession> = {
   long: `Prints changes to a key, a range or a prefix as they happen.
 
 A command given after '--' is run for each event. It receives the event in the environment variables
@@ -149,11 +149,11 @@ With -i, requests such as 'watch foo --prefix' and 'progress' are read from stan
     const parse = watchArguments(flags);
     return async (session) => {
       if (interactive.value) {
-        await watchInteractively(session, await session.caller());
+        await watchInteractively(session, await session.client());
         return;
       }
-      const args = parse(session.flags, session.world.environment);
-      await follow(session, watch(await session.caller(), args), args.program);
+      const args = parse(session.flags, session.deps.environment);
+      await follow(session, watch(await session.client(), args), args.program);
       throw new Exit(ExitCode.Interrupted, "watch is canceled by the server");
     };
   },
@@ -239,7 +239,7 @@ function isProgress(response: WatchResponse): boolean {
   return response.events.length === 0 && !response.canceled && !response.created;
 }
 
-function eventLines(event: Event, style: Style): Piece[] {
+function eventLines(event: Event, style: Style): OutputChunk[] {
   return [
     `${eventType(event)}\n`,
     ...(event.prevKv === undefined ? [] : keyValueLines(event.prevKv, style)),

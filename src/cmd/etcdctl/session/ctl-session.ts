@@ -5,9 +5,9 @@
 
 import { FileError } from "../../../base/file-error.ts";
 import type { Fields, Level, Logger } from "../../../base/log.ts";
-import { applyEnvironment, variableOf } from "../../../cli/environment.ts";
+import { applyEnvironment, envNameOf } from "../../../cli/environment.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
-import { hideSecrets } from "../../../cli/hide-secrets.ts";
+import { redactSecrets } from "../../../cli/redact.ts";
 import type { CallEngine, CallOptions, Failure } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { failureLogger } from "../../../client/rpc/failure-logger.ts";
@@ -16,7 +16,7 @@ import { discoverEndpoints } from "../../../net/srv-endpoints.ts";
 import { systemAuthorities } from "../../../net/tls/context.ts";
 import { readCredentials } from "../../../net/tls/read-credentials.ts";
 import { Code } from "../../../wire/status.ts";
-import type { Console, Piece } from "../../common/console.ts";
+import type { Console, OutputChunk } from "../../common/console.ts";
 import { badArguments, Exit, ExitCode } from "../../common/exit.ts";
 import { parseFormat, render, type Style, type View } from "../../common/printers.ts";
 import type { CtlGlobals } from "./globals.ts";
@@ -27,7 +27,7 @@ const ENVIRONMENT_PREFIX = "ETCDCTL";
 /** The logger name of the main client. Per-endpoint clients may pass another name. */
 const CLIENT_NAME = "etcd-client";
 
-export interface CtlWorld {
+export interface CtlDeps {
   readonly console: Console;
   readonly environment: Readonly<Record<string, string | undefined>>;
   /** Opens the client. Tests pass a fake. */
@@ -39,35 +39,35 @@ export interface CtlWorld {
    */
   readonly interrupted: () => Promise<void>;
   /** Called once the command has reached its first `await`. */
-  readonly begun: () => void;
+  readonly onStarted: () => void;
   readonly nowMs: () => number;
 }
 
 export class CtlSession {
-  readonly world: CtlWorld;
+  readonly deps: CtlDeps;
   readonly globals: CtlGlobals;
   /** All flags of the command, including those of its group, such as `--cluster`. */
   readonly flags: FlagSet;
   /** Environment variables that have no flag but are used by the command. */
-  readonly alsoKnown: readonly string[];
+  readonly extraVariables: readonly string[];
   #style: Style | undefined;
   #config: Promise<ClientOptions> | undefined;
-  readonly #callers: CallEngine[] = [];
+  readonly #clients: CallEngine[] = [];
 
   constructor(
-    world: CtlWorld,
+    deps: CtlDeps,
     globals: CtlGlobals,
     flags: FlagSet,
-    options: { alsoKnown?: readonly string[] } = {},
+    options: { extraVariables?: readonly string[] } = {},
   ) {
-    this.world = world;
+    this.deps = deps;
     this.globals = globals;
     this.flags = flags;
-    this.alsoKnown = options.alsoKnown ?? [];
+    this.extraVariables = options.extraVariables ?? [];
   }
 
   get console(): Console {
-    return this.world.console;
+    return this.deps.console;
   }
 
   /** Call options that apply --command-timeout to the whole call. */
@@ -76,7 +76,7 @@ export class CtlSession {
   }
 
   /** Call options for long-running calls, where --command-timeout applies only to connecting. */
-  get patientOptions(): CallOptions {
+  get longRunningOptions(): CallOptions {
     return { connectTimeoutMs: this.callOptions.timeoutMs };
   }
 
@@ -86,15 +86,15 @@ export class CtlSession {
   }
 
   /** Returns the client for all endpoints. @throws Exit */
-  async caller(): Promise<CallEngine> {
+  async client(): Promise<CallEngine> {
     const config = await this.config();
-    return this.openCaller(config, CLIENT_NAME);
+    return this.openClient(config, CLIENT_NAME);
   }
 
   /** Returns a client for one endpoint. `overrides` take precedence over the flags. @throws Exit */
-  async callerOf(endpoint: string, own: Partial<ClientOptions> = {}): Promise<CallEngine> {
+  async clientFor(endpoint: string, overrides: Partial<ClientOptions> = {}): Promise<CallEngine> {
     const config = await this.config();
-    return this.openCaller({ ...config, ...own, endpoints: [endpoint] }, CLIENT_NAME);
+    return this.openClient({ ...config, ...overrides, endpoints: [endpoint] }, CLIENT_NAME);
   }
 
   /** Returns the client options from flags and environment. @throws Exit */
@@ -103,7 +103,7 @@ export class CtlSession {
     return this.#config;
   }
 
-  async openCaller(config: ClientOptions, name: string): Promise<CallEngine> {
+  async openClient(config: ClientOptions, name: string): Promise<CallEngine> {
     const caller = "client/rpc/call-engine.ts";
     const log = stderrLogger((text) => this.console.err(text), { name, caller });
     try {
@@ -113,8 +113,8 @@ export class CtlSession {
         const isOurs = failure.method.startsWith("/quoratepb.");
         if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
       };
-      const opened = await this.world.open({ onFailure, ...config });
-      this.#callers.push(opened);
+      const opened = await this.deps.open({ onFailure, ...config });
+      this.#clients.push(opened);
       await opened.authenticate();
       return opened;
     } catch (error) {
@@ -129,7 +129,7 @@ export class CtlSession {
    */
   end(): void {
     if (!this.globals.debug.value) return;
-    for (const caller of this.#callers) caller.close();
+    for (const caller of this.#clients) caller.close();
   }
 
   /** Returns how to format results. @throws Exit */
@@ -147,7 +147,7 @@ export class CtlSession {
     this.print(render(view, this.style()));
   }
 
-  print(output: Piece | readonly Piece[]): void {
+  print(output: OutputChunk | readonly OutputChunk[]): void {
     if (output.length > 0) this.console.out(output);
   }
 
@@ -161,8 +161,8 @@ export class CtlSession {
     const report = applyEnvironment(
       ENVIRONMENT_PREFIX,
       flags,
-      this.world.environment,
-      this.alsoKnown,
+      this.deps.environment,
+      this.extraVariables,
     );
     const caller = "cli/environment.ts";
     for (const name of report.conflicts) {
@@ -181,8 +181,8 @@ export class CtlSession {
     if (!this.globals.debug.value) return;
     for (const flag of flags.sorted()) {
       const option = `--${flag.name}=`;
-      const [shown = ""] = hideSecrets([option + flag.text()]);
-      const variable = variableOf(ENVIRONMENT_PREFIX, flag.name);
+      const [shown = ""] = redactSecrets([option + flag.text()]);
+      const variable = envNameOf(ENVIRONMENT_PREFIX, flag.name);
       this.console.err(`${variable}=${shown.slice(option.length)}\n`);
     }
   }
@@ -202,7 +202,7 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
     serverName: serverNameOf(globals),
   });
   const identity = await userAndPassword(console, globals, "Password: ");
-  const { requestBytesMax, receiveBytesMax } = globals;
+  const { maxRequestBytes, maxReceiveBytes } = globals;
   return {
     endpoints,
     tls,
@@ -211,8 +211,8 @@ async function clientOptions(console: Console, globals: CtlGlobals): Promise<Cli
     dialTimeoutMs: globals.dialTimeoutNs.value / NS_PER_MS,
     keepaliveTimeMs: globals.keepaliveTimeNs.value / NS_PER_MS,
     keepaliveTimeoutMs: globals.keepaliveTimeoutNs.value / NS_PER_MS,
-    sendBytesMax: requestBytesMax.value > 0n ? Number(requestBytesMax.value) : undefined,
-    receiveBytesMax: receiveBytesMax.value > 0n ? Number(receiveBytesMax.value) : undefined,
+    sendBytesMax: maxRequestBytes.value > 0n ? Number(maxRequestBytes.value) : undefined,
+    receiveBytesMax: maxReceiveBytes.value > 0n ? Number(maxReceiveBytes.value) : undefined,
     trace: globals.debug.value ? traceTo(console) : undefined,
   };
 }
@@ -274,8 +274,8 @@ export async function tlsOptions(flags: TlsFlags): Promise<ClientTls | undefined
   if ((cert === "") !== (key === "")) {
     throw badArguments(`KeyFile and CertFile must both be present[key: ${key}, cert: ${cert}]`);
   }
-  const isWanted = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
-  if (!isWanted && serverName === undefined) return undefined;
+  const usesTls = cert !== "" || cacert !== "" || skipVerify || !flags.insecureTransport.value;
+  if (!usesTls && serverName === undefined) return undefined;
   // Read again for every connection, because a `watch` can outlive its certificates.
   const file = (path: string) => (path === "" ? undefined : () => readPem(path));
   const tls: ClientTls = {
@@ -316,7 +316,7 @@ export async function userAndPassword(
   if (password !== "") return { username: user, password };
   const colon = user.indexOf(":");
   if (colon >= 0) return { username: user.slice(0, colon), password: user.slice(colon + 1) };
-  const { askPassword } = await import("./passwords.ts");
+  const { promptPassword: askPassword } = await import("./passwords.ts");
   return { username: user, password: await askPassword(console, prompt) };
 }
 

@@ -12,8 +12,8 @@ export interface CtlGlobals {
   readonly commandTimeoutNs: Flag<number>;
   readonly keepaliveTimeNs: Flag<number>;
   readonly keepaliveTimeoutNs: Flag<number>;
-  readonly requestBytesMax: Flag<bigint>;
-  readonly receiveBytesMax: Flag<bigint>;
+  readonly maxRequestBytes: Flag<bigint>;
+  readonly maxReceiveBytes: Flag<bigint>;
   readonly insecureTransport: Flag<boolean>;
   readonly insecureDiscovery: Flag<boolean>;
   readonly insecureSkipTlsVerify: Flag<boolean>;
@@ -43,7 +43,12 @@ export function defineGlobals(): CtlGlobals {
       { hidden: true, short: "w" },
     ),
     hex: set.boolean("hex", false, "print bytes and IDs in hexadecimal", hidden),
-    dialTimeoutNs: set.durationNs("dial-timeout", 2 * SECOND_NS, "timeout for establishing a connection", hidden),
+    dialTimeoutNs: set.durationNs(
+      "dial-timeout",
+      2 * SECOND_NS,
+      "timeout for establishing a connection",
+      hidden,
+    ),
     commandTimeoutNs: set.durationNs(
       "command-timeout",
       5 * SECOND_NS,
@@ -62,13 +67,13 @@ export function defineGlobals(): CtlGlobals {
       "timeout for keepalive pings",
       hidden,
     ),
-    requestBytesMax: set.integer(
+    maxRequestBytes: set.integer(
       "max-request-bytes",
       0n,
       "maximum request size in bytes (0 means 2 MiB)",
       hidden,
     ),
-    receiveBytesMax: set.integer(
+    maxReceiveBytes: set.integer(
       "max-recv-bytes",
       0n,
       "maximum response size in bytes (0 means unlimited)",
@@ -105,12 +110,7 @@ function defineIdentity(
   return {
     cert: set.string("cert", "", "client certificate file", hidden),
     key: set.string("key", "", "private key file for --cert", hidden),
-    cacert: set.string(
-      "cacert",
-      "",
-      "CA bundle for verifying server certificates",
-      hidden,
-    ),
+    cacert: set.string("cacert", "", "CA bundle for verifying server certificates", hidden),
     jwtToken: set.string("auth-jwt-token", "", "JWT for authentication", hidden),
     user: set.string(
       "user",
@@ -119,10 +119,15 @@ function defineIdentity(
       hidden,
     ),
     password: set.string("password", "", "password for --user", hidden),
-    discoverySrv: set.string("discovery-srv", "", "domain to query for the endpoints' SRV records", {
-      hidden: true,
-      short: "d",
-    }),
+    discoverySrv: set.string(
+      "discovery-srv",
+      "",
+      "domain to query for the endpoints' SRV records",
+      {
+        hidden: true,
+        short: "d",
+      },
+    ),
     discoverySrvName: set.string(
       "discovery-srv-name",
       "",

@@ -8,16 +8,16 @@
 const SIGNALS = ["SIGINT", "SIGTERM"] as const;
 
 /** The exit code if we are PID 1, which cannot kill itself with a signal. Matches Go's runtime. */
-const UNKILLABLE_EXIT = 2;
+const PID_1_EXIT_CODE = 2;
 
 export class Interrupts {
-  readonly #first: Promise<void>;
+  readonly #firstSignal: Promise<void>;
   #received: NodeJS.Signals | undefined;
   #isAwaited = false;
-  #hasBegun = false;
+  #hasStarted = false;
 
   constructor() {
-    this.#first = new Promise((resolve) => {
+    this.#firstSignal = new Promise((resolve) => {
       for (const signal of SIGNALS) {
         // Add ours before removing the old handlers, so that the default action never applies.
         const early = process.listeners(signal);
@@ -25,7 +25,7 @@ export class Interrupts {
           const isSecond = this.#received !== undefined;
           this.#received = signal;
           // A second signal skips the cleanup.
-          if (isSecond || (this.#hasBegun && !this.#isAwaited)) endBy(signal);
+          if (isSecond || (this.#hasStarted && !this.#isAwaited)) exitWithSignal(signal);
           else resolve();
         });
         for (const listener of early) process.removeListener(signal, listener);
@@ -36,19 +36,19 @@ export class Interrupts {
   /** Resolves at the first signal, even if it arrived before this call. */
   readonly wait = (): Promise<void> => {
     this.#isAwaited = true;
-    return this.#first;
+    return this.#firstSignal;
   };
 
   /** Marks the command as started. Unless it has called `wait`, signals now kill the process. */
-  readonly begin = (): void => {
-    this.#hasBegun = true;
-    if (this.#received !== undefined && !this.#isAwaited) endBy(this.#received);
+  readonly markStarted = (): void => {
+    this.#hasStarted = true;
+    if (this.#received !== undefined && !this.#isAwaited) exitWithSignal(this.#received);
   };
 }
 
 /** Re-raises the signal with its default action, so that the parent sees the real cause. */
-function endBy(signal: NodeJS.Signals): void {
+function exitWithSignal(signal: NodeJS.Signals): void {
   process.removeAllListeners(signal);
-  if (process.pid === 1) process.exit(UNKILLABLE_EXIT);
+  if (process.pid === 1) process.exit(PID_1_EXIT_CODE);
   process.kill(process.pid, signal);
 }

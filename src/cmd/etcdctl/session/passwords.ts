@@ -6,25 +6,25 @@ import type { Console } from "../../common/console.ts";
 import { badArguments } from "../../common/exit.ts";
 import type { CtlSession } from "./ctl-session.ts";
 
-function echo(isOn: boolean): void {
+function setEcho(isOn: boolean): void {
   spawnSync("stty", [isOn ? "echo" : "-echo"], { stdio: ["inherit", "inherit", "inherit"] });
 }
 
-function restoreAndEnd(): void {
-  echo(true);
+function restoreAndExit(): void {
+  setEcho(true);
   process.exit(1);
 }
 
 /** Prompts for a password and trims surrounding whitespace, as etcdctl does. */
-export async function askPassword(console: Console, prompt: string): Promise<string> {
+export async function promptPassword(console: Console, prompt: string): Promise<string> {
   console.out(prompt);
-  echo(false);
-  process.once("SIGINT", restoreAndEnd);
+  setEcho(false);
+  process.once("SIGINT", restoreAndExit);
   try {
     return (await console.readLine()).trim();
   } finally {
-    process.off("SIGINT", restoreAndEnd);
-    echo(true);
+    process.off("SIGINT", restoreAndExit);
+    setEcho(true);
     console.out("\n");
   }
 }
@@ -40,10 +40,10 @@ export async function newPassword(
 ): Promise<string> {
   const { console } = session;
   if (!options.interactive) return (await console.readLine()).trim();
-  const first = await askPassword(console, `Password of ${name}: `);
+  const first = await promptPassword(console, `Password of ${name}: `);
   if (first === "") throw badArguments("empty password");
   const again = `Type password of ${name} again for confirmation: `;
-  const second = await askPassword(console, again);
+  const second = await promptPassword(console, again);
   if (first !== second) throw badArguments("given passwords are different");
   return first;
 }

@@ -100,12 +100,15 @@ const usage = byMethod({
       autoMaintenance: "on",
       actions: [
         {
-           unixMs: 1_700_000_000_000, action: "compact", revision: 40, result: "done",
-          
-            reason: "50 % of the quota is in use",
-            bytesBefore: 9000,
-            bytesAfter: 1000,
-            durationMs: 12,
+          unixMs: 1_700_000_000_000,
+          action: "compact",
+          revision: 40,
+          result: "done",
+
+          reason: "50 % of the quota is in use",
+          bytesBefore: 9000,
+          bytesAfter: 1000,
+          durationMs: 12,
         },
       ],
     }),

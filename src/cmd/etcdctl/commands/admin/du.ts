@@ -2,7 +2,7 @@
 
 import { humanSize } from "../../../../base/human-size.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import {
   encodeUsageResponse,
   type Finding,
@@ -16,7 +16,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { queryFirst } from "./endpoints.ts";
 import { keyText } from "./maintenance.ts";
 
-const DU_HEADS = [
+const HEADERS = [
   "total",
   "live",
   "history",
@@ -27,9 +27,9 @@ const DU_HEADS = [
   "prefix",
 ];
 /** The default depth. It counts only levels at which the tree branches. */
-const LEVELS_DEFAULT = 2n;
+const DEFAULT_DEPTH = 2n;
 
-function held(row: PrefixUsage): number {
+function totalBytes(row: PrefixUsage): number {
   return row.liveBytes + row.historyBytes;
 }
 
@@ -50,7 +50,8 @@ function sortTree(rows: readonly PrefixUsage[]): PrefixUsage[] {
   const sorted: PrefixUsage[] = [];
   const visit = (row: PrefixUsage): void => {
     sorted.push(row);
-    for (const child of (children.get(row) ?? []).sort((a, b) => held(b) - held(a))) visit(child);
+    for (const child of (children.get(row) ?? []).sort((a, b) => totalBytes(b) - totalBytes(a)))
+      visit(child);
   };
   visit(root);
   return sorted;
@@ -71,7 +72,7 @@ export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUs
       next?.depth === row.depth + 1 &&
       next.keys === row.keys &&
       next.historyRecords === row.historyRecords &&
-      held(next) === held(row);
+      totalBytes(next) === totalBytes(row);
     const depth = row.depth === 0 ? 0 : depths[row.depth - 1]! + (isChain ? 0 : 1);
     depths[row.depth] = depth;
     if (!isChain && depth <= levels) folded.push({ ...row, depth });
@@ -82,7 +83,7 @@ export function foldTree(rows: readonly PrefixUsage[], levels: number): PrefixUs
 function duCells(row: PrefixUsage): string[] {
   const name = row.prefix.length === 0 ? "(all)" : keyText(row.prefix);
   return [
-    humanSize(held(row)),
+    humanSize(totalBytes(row)),
     humanSize(row.liveBytes),
     humanSize(row.historyBytes),
     String(row.keys),
@@ -111,14 +112,14 @@ function usageView(response: UsageResponse, levels?: number): View {
   return {
     ...messageView(response, UsageResponse_DESCRIPTOR, encodeUsageResponse),
     ...tableView((table) => [
-      table(DU_HEADS, rows.map(duCells)),
+      table(HEADERS, rows.map(duCells)),
       `\n${databaseText(response)}. Compacted at revision ${response.compactRevision}.\n`,
       ...response.findings.map(findingText),
     ]),
   };
 }
 
-export const duCommand: Body<CtlSession> = {
+export const duCommand: CommandBody<CtlSession> = {
   long: `Shows storage usage under a prefix as a tree, like du(1): live data, history, keys, revisions,
 tombstones and the largest value. The prefix must end with a slash, and defaults to all keys.
 
@@ -126,7 +127,7 @@ By default, the first two levels at which the tree branches are shown. JSON and 
 include all levels. Sizes exclude page overhead. Any detected anti-patterns that make the database
 grow are listed after the tree.`,
   prepare(flags) {
-    const depth = flags.unsigned("depth", LEVELS_DEFAULT, "number of levels to show; 0 shows all");
+    const depth = flags.unsigned("depth", DEFAULT_DEPTH, "number of levels to show; 0 shows all");
     return async (session, args) => {
       if (args.length > 1) throw badArguments("du command accepts at most one argument, a prefix");
       const request = {
@@ -136,7 +137,7 @@ grow are listed after the tree.`,
       const response = await queryFirst(session, (admin) =>
         admin.usage(request, session.callOptions),
       );
-      session.show(usageView(response, depth.changed ? undefined : Number(LEVELS_DEFAULT)));
+      session.show(usageView(response, depth.changed ? undefined : Number(DEFAULT_DEPTH)));
     };
   },
 };

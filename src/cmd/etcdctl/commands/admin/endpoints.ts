@@ -35,7 +35,7 @@ export class EndpointClient {
     };
     // Callers report failures themselves, so the client's retry log would only be noise.
     const own = { ...options, onState, onFailure: () => {} };
-    this.#open = async () => new Admin(await session.callerOf(endpoint, own));
+    this.#open = async () => new Admin(await session.clientFor(endpoint, own));
   }
 
   /** @throws ConnectionError, RpcError, or Exit if the login failed */
@@ -85,7 +85,7 @@ export async function queryAny<Response>(
     attempts.push(attempt);
     const failed = attempt.then(undefined, (error) => void errors.set(client, error));
     const succeeded = Promise.any(attempts).catch(() => undefined);
-    const hedge = client === clients.at(-1) ? [] : [session.world.sleep(HEDGE_AFTER_MS)];
+    const hedge = client === clients.at(-1) ? [] : [session.deps.sleep(HEDGE_AFTER_MS)];
     if ((await Promise.race([failed, succeeded, ...hedge])) !== undefined) break;
   }
   const result = await Promise.any(attempts).catch(() => {

@@ -5,7 +5,7 @@ import { spanText } from "../../../../base/duration-text.ts";
 import { numberText } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { printable } from "../../../../base/printable.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
@@ -28,7 +28,7 @@ export async function warnIfNotEnforced(
   session: CtlSession,
   setting: "quotas" | "throttles",
 ): Promise<void> {
-  const cluster = new Cluster(await session.caller());
+  const cluster = new Cluster(await session.client());
   const { members } = await cluster.memberList({ linearizable: false }, session.callOptions);
   const checks = members.map(async ({ name, clientURLs: [url] }): Promise<string> => {
     if (url === undefined) return "";
@@ -55,7 +55,7 @@ export function rateText(rate: number): string {
   return rate >= 100 ? numberText(Math.round(rate)) : rate.toFixed(1);
 }
 
-const HEADS = ["time", "action", "result", "before", "after", "took", "reason"];
+const HEADERS = ["time", "action", "result", "before", "after", "took", "reason"];
 
 function cells(event: MaintenanceAction): string[] {
   return [
@@ -73,13 +73,13 @@ function actionsView(response: MaintenanceLogResponse): View {
   return {
     ...messageView(response, MaintenanceLogResponse_DESCRIPTOR, encodeMaintenanceLogResponse),
     ...tableView((table) => [
-      table(HEADS, response.actions.map(cells)),
+      table(HEADERS, response.actions.map(cells)),
       `\nThis member runs with --auto-maintenance=${response.autoMaintenance}.\n`,
     ]),
   };
 }
 
-export const autoMaintenanceCommand: Body<CtlSession> = {
+export const autoMaintenanceCommand: CommandBody<CtlSession> = {
   long: `Lists a member's recent auto-maintenance actions and their reasons. BEFORE and AFTER are the
 bytes in use for a compaction, and the file size otherwise. Each member keeps its own log; this
 command shows the log of the first endpoint that responds.`,
@@ -131,7 +131,7 @@ function forecastView(response: ForecastResponse): View {
   };
 }
 
-export const forecastCommand: Body<CtlSession> = {
+export const forecastCommand: CommandBody<CtlSession> = {
   long: `Projects when the database will reach its quota, based on its growth over the last hour.
 
 The "in use" row assumes that nothing is compacted. The "live" row assumes that all history is

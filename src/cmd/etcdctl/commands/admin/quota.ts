@@ -5,7 +5,7 @@ import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { latin1, latin1Bytes } from "../../../../base/latin1.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
 import {
@@ -34,7 +34,7 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { codeOf, queryFirst } from "./endpoints.ts";
 import { keyText, warnIfNotEnforced } from "./maintenance.ts";
 
-const HEADS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
+const HEADERS = ["prefix", "size", "size limit", "keys", "key limit", "status"];
 
 function cells({ prefix, maxBytes, maxKeys, bytes, keys, problem }: QuotaUsage): string[] {
   const isEnforced = problem === "";
@@ -52,11 +52,11 @@ function quotasView(response: QuotasResponse): View {
   const rows = response.quotas.map(cells);
   return {
     ...messageView(response, QuotasResponse_DESCRIPTOR, encodeQuotasResponse),
-    ...tableView((table) => [rows.length === 0 ? "No quotas are set.\n" : table(HEADS, rows)]),
+    ...tableView((table) => [rows.length === 0 ? "No quotas are set.\n" : table(HEADERS, rows)]),
   };
 }
 
-export const quotaList: Body<CtlSession> = {
+export const quotaList: CommandBody<CtlSession> = {
   long: `Lists the prefix quotas and their usage. Only the latest revision of each key counts.`,
   prepare: () => async (session, args) => {
     if (args.length > 0) throw badArguments("quota list command accepts no arguments");
@@ -66,14 +66,14 @@ export const quotaList: Body<CtlSession> = {
   },
 };
 
-export const quotaRemove: Body<CtlSession> = {
+export const quotaRemove: CommandBody<CtlSession> = {
   long: "Removes a prefix quota. The keys under the prefix are not affected.",
   prepare: () => async (session, args) => {
     const [prefix] = args;
     if (prefix === undefined || args.length > 1) {
       throw badArguments("quota remove command needs a prefix");
     }
-    const kv = new Kv(await session.caller());
+    const kv = new Kv(await session.client());
     const key = bytesOf(QUOTA_KEYS + prefix);
     const response = await kv.deleteRange({ key }, session.callOptions);
     if (response.deleted === 0) throw new Exit(ExitCode.Error, `${prefix} has no quota`);
@@ -109,7 +109,7 @@ async function confirmIfExceeded(session: CtlSession, quota: PrefixQuota): Promi
   await confirm(session.console);
 }
 
-export const quotaSet: Body<CtlSession> = {
+export const quotaSet: CommandBody<CtlSession> = {
   long: `Limits the total size of the keys under a prefix, their number, or both. The quota applies to
 the whole cluster. A put that would exceed it fails with an error that names the prefix. Existing
 keys are not deleted, and history does not count toward the quota.
@@ -129,7 +129,7 @@ is included in backups and mirrors like any other key.`,
       const quota = parseQuota(latin1(key, QUOTA_KEYS.length, key.length), limits);
       if (typeof quota === "string") throw badArguments(`${quota}: ${prefix} ${limits}`);
       if (!yes.value) await confirmIfExceeded(session, quota);
-      const kv = new Kv(await session.caller());
+      const kv = new Kv(await session.client());
       const response = await kv.put({ key, value: bytesOf(limits) }, session.callOptions);
       session.show(changeView(response, PutResponse_DESCRIPTOR, encodePutResponse, "OK"));
       await warnIfNotEnforced(session, "quotas");

@@ -10,7 +10,7 @@
 import { existsSync } from "node:fs";
 import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import { Cluster } from "../../../../client/rpc/cluster.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import { Kv } from "../../../../client/rpc/kv.ts";
@@ -115,21 +115,21 @@ class Reclaim {
 
   async #noSpaceAlarms(): Promise<AlarmMember[]> {
     const session = this.#session;
-    const maintenance = new Maintenance(await session.caller());
+    const maintenance = new Maintenance(await session.client());
     const { alarms } = await maintenance.alarm({ action: AlarmAction.GET }, session.callOptions);
     return alarms.filter(({ alarm }) => alarm === AlarmType.NOSPACE);
   }
 
   async #inspectMembers(): Promise<MemberInfo[]> {
     const session = this.#session;
-    const cluster = new Cluster(await session.caller());
+    const cluster = new Cluster(await session.client());
     const { members } = await cluster.memberList({ linearizable: true }, session.callOptions);
     const infos: MemberInfo[] = [];
     for (const { id, name, isLearner, clientURLs } of members) {
       const [endpoint] = clientURLs;
       if (endpoint === undefined) throw notReady(`member ${id.toString(16)} has not started`);
       try {
-        const maintenance = new Maintenance(await session.callerOf(endpoint));
+        const maintenance = new Maintenance(await session.clientFor(endpoint));
         const status = await maintenance.status(session.callOptions);
         const role = isLearner ? "learner" : status.leader === id ? "leader" : "follower";
         infos.push({ name, endpoint, role, maintenance, status });
@@ -155,7 +155,10 @@ class Reclaim {
     const followers = members.filter(({ role }) => role === "follower");
     const revision = currentRevision - this.#options.keepRevisions;
     if (revision > 0) {
-      const loss = path === "" ? "will be lost, because no snapshot is saved" : "will remain only in the snapshot";
+      const loss =
+        path === ""
+          ? "will be lost, because no snapshot is saved"
+          : "will remain only in the snapshot";
       steps.push({
         description:
           `Compact all history before revision ${revision} (current: ${currentRevision}). ` +
@@ -190,9 +193,9 @@ class Reclaim {
    */
   async #compact(voters: readonly MemberInfo[], revision: number): Promise<void> {
     for (const { endpoint, role } of voters) {
-      const kv = new Kv(await this.#session.callerOf(endpoint));
+      const kv = new Kv(await this.#session.clientFor(endpoint));
       try {
-        await kv.compact({ revision, physical: true }, this.#session.patientOptions);
+        await kv.compact({ revision, physical: true }, this.#session.longRunningOptions);
       } catch (error) {
         if (!(error instanceof RpcError) || error.message !== Errors.Compacted.message) throw error;
         if (role === "leader") this.#print("      already compacted");
@@ -203,7 +206,7 @@ class Reclaim {
   async #defragment(member: MemberInfo): Promise<void> {
     const beforeBytes = member.status.dbSize;
     // No timeout, because the member would continue and the operator would not see the result.
-    await member.maintenance.defragment(this.#session.patientOptions);
+    await member.maintenance.defragment(this.#session.longRunningOptions);
     member.status = await member.maintenance.status(this.#session.callOptions);
     const afterBytes = member.status.dbSize;
     this.#reclaimedBytes += Math.max(0, beforeBytes - afterBytes);
@@ -221,7 +224,7 @@ class Reclaim {
         );
       }
     }
-    const maintenance = new Maintenance(await this.#session.caller());
+    const maintenance = new Maintenance(await this.#session.client());
     for (const { memberID, alarm } of await this.#noSpaceAlarms()) {
       const request = { action: AlarmAction.DEACTIVATE, memberID, alarm };
       await maintenance.alarm(request, this.#session.callOptions);
@@ -231,7 +234,7 @@ class Reclaim {
   /** Grants a lease, which passes the same alarm and quota checks as a put but touches no key. */
   async #testWrite(): Promise<void> {
     const { callOptions } = this.#session;
-    const leases = new Lease(await this.#session.caller());
+    const leases = new Lease(await this.#session.client());
     const { id } = await leases.leaseGrant({ ttl: TEST_LEASE_TTL_SECONDS }, callOptions);
     await leases.leaseRevoke({ id }, callOptions);
   }
@@ -280,7 +283,7 @@ function memberTable(members: readonly MemberInfo[]): string {
   return alignedTable(["NAME", "ROLE", "DB SIZE", "IN USE", "QUOTA"], rows);
 }
 
-export const reclaimCommand: Body<CtlSession> = {
+export const reclaimCommand: CommandBody<CtlSession> = {
   long: `Frees database space after a NOSPACE alarm ("mvcc: database space exceeded"). It saves a snapshot,
 compacts the history, defragments one member at a time, and disarms the alarm.
 

@@ -43,13 +43,13 @@ export function diagnose(results: readonly EndpointResult[]): HealthReport {
   if (unrelated.length > 0) return unknown([differentClusters([best, ...unrelated])], endpoints);
 
   const merged = { ...best, endpoints };
-  const rivals = findRivals(reports);
-  if (rivals !== undefined) {
+  const quorums = findCompetingQuorums(reports);
+  if (quorums !== undefined) {
     // The advice for any other problem, such as replacing a member, could now destroy data.
-    return { ...merged, ...summarize({ ...merged, problems: [splitBrain(rivals)] }) };
+    return { ...merged, ...summarize({ ...merged, problems: [splitBrain(quorums)] }) };
   }
   if (!hasQuorum(best))
-    merged.problems = best.problems.map((one) => refineNoQuorum(one, reports, failed));
+    merged.problems = best.problems.map((item) => refineNoQuorum(item, reports, failed));
   for (const other of others) compareWith(merged, other);
   // A member that returned any response, even an error, is running and must not be replaced.
   const running = failed
@@ -101,7 +101,7 @@ function memberAt(report: HealthReport, endpoint: string): MemberHealth | undefi
 function endpointStatus(result: EndpointResult, reports: readonly HealthReport[]): EndpointStatus {
   const { endpoint, report, failure } = result;
   if (report === undefined) {
-    const [member] = reports.flatMap((one) => memberAt(one, endpoint) ?? []);
+    const [member] = reports.flatMap((item) => memberAt(item, endpoint) ?? []);
     const name = member === undefined ? "" : displayName(member);
     return { endpoint, member: name, leader: "", hasQuorum: false, error: failure.message };
   }
@@ -132,7 +132,7 @@ function unknown(problems: Problem[], endpoints: EndpointStatus[]): HealthReport
 /** A restore changes the IDs of the cluster and its members, but usually not their peer URLs. */
 function sharesMembers(a: HealthReport, b: HealthReport): boolean {
   return a.members.some(({ id, peerUrls }) =>
-    b.members.some((one) => one.id === id || one.peerUrls.some((url) => peerUrls.includes(url))),
+    b.members.some((item) => item.id === id || item.peerUrls.some((url) => peerUrls.includes(url))),
   );
 }
 
@@ -146,7 +146,9 @@ function includes(a: HealthReport, b: HealthReport): boolean {
  * Returns two reports from disjoint quorums that can both commit. Different leaders alone may just
  * mean that an election happened between the reports, because quorums of one membership overlap.
  */
-function findRivals(reports: readonly HealthReport[]): [HealthReport, HealthReport] | undefined {
+function findCompetingQuorums(
+  reports: readonly HealthReport[],
+): [HealthReport, HealthReport] | undefined {
   const serving = reports.filter(hasQuorum);
   for (const a of serving) {
     const b = serving.find(
@@ -164,13 +166,13 @@ function membershipOf(report: HealthReport): string {
   return `cluster ${id} with ${report.members.length === 1 ? "member" : "members"} ${listOf(report.members.map(displayName))}`;
 }
 
-function splitBrain(rivals: readonly HealthReport[]): Problem {
-  const leaders = rivals.map((report) => nameIn(report, report.leaderId));
+function splitBrain(quorums: readonly HealthReport[]): Problem {
+  const leaders = quorums.map((report) => nameIn(report, report.leaderId));
   return newProblem("split-brain", {
     severity: "CRITICAL",
     summary: `split brain: ${listOf(leaders)} are both leaders and both accept writes`,
     details: [
-      ...rivals.map(
+      ...quorums.map(
         (report, at) =>
           `${leaders[at]} leads ${membershipOf(report)}, at revision ${report.header?.revision}.`,
       ),
@@ -218,11 +220,11 @@ function compareWith(merged: HealthReport, other: HealthReport): void {
   const own = other.members.find(({ id }) => id === memberId);
   const status = merged.problems.some(isUnreachable) ? "partitioned" : member.status;
   merged.problems = [
-    ...merged.problems.map((one) => (isUnreachable(one) ? isolated : one)),
+    ...merged.problems.map((item) => (isUnreachable(item) ? isolated : item)),
     ...local,
   ];
-  merged.members = merged.members.map((one) =>
-    one === member ? { ...member, status, report: own?.report } : one,
+  merged.members = merged.members.map((item) =>
+    item === member ? { ...member, status, report: own?.report } : item,
   );
 }
 
@@ -262,7 +264,8 @@ function staleMember(cluster: HealthReport, stale: HealthReport): Problem {
 function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
   const name = reporterName(other);
   const missed = other.members.filter(
-    ({ id, reachable }) => !reachable && best.members.some((one) => one.id === id && one.reachable),
+    ({ id, reachable }) =>
+      !reachable && best.members.some((item) => item.id === id && item.reachable),
   );
   if (missed.length === 0) return [];
   return [
@@ -271,7 +274,7 @@ function brokenLinks(best: HealthReport, other: HealthReport): Problem[] {
       memberId: other.reporterId,
       summary: `${name} cannot reach ${listOf(missed.map(displayName))}`,
       details: missed.map(
-        (one) => `From ${name} to ${displayName(one)}: ${one.probeError || "no response"}.`,
+        (item) => `From ${name} to ${displayName(item)}: ${item.probeError || "no response"}.`,
       ),
       runbook: missed.some(({ status }) => status === "TLS error") ? "certificates" : "member-down",
     }),
@@ -350,8 +353,8 @@ function endpointProblems(
   );
   for (const { failure } of sorted) {
     const { summary, advice } = explain(failure);
-    const same = sorted.filter((one) => {
-      const explanation = explain(one.failure);
+    const same = sorted.filter((item) => {
+      const explanation = explain(item.failure);
       return explanation.summary === summary && explanation.advice === advice;
     });
     const endpoints = listOf(same.map(({ endpoint }) => endpoint));
@@ -362,7 +365,7 @@ function endpointProblems(
       severity,
       summary: isConnection ? `${summary} ${target}` : summary,
       details: [
-        ...same.map((one) => `${one.endpoint}: ${one.failure.message}.`),
+        ...same.map((item) => `${item.endpoint}: ${item.failure.message}.`),
         isConnection && severity === "WARNING"
           ? "Check --endpoints, and the network between this client and the member."
           : advice,

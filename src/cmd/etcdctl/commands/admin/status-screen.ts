@@ -40,7 +40,7 @@ export function statusScreen(report: HealthReport, useColor: boolean): string {
   const sections = [
     `${paint(report.status)}: ${report.summary}\n`,
     ...(hasReport ? [memberTable(report.members), endpointTable(report.endpoints)] : []),
-    ...(hasReport ? [resourceTable(report), facts(report)] : []),
+    ...(hasReport ? [resourceTable(report), summaryLines(report)] : []),
     ...report.problems.map((problem) => problemText(problem, paint)),
   ];
   return sections.filter((section) => section !== "").join("\n");
@@ -74,8 +74,8 @@ function endpointTable(endpoints: readonly EndpointStatus[]): string {
     leader || "-",
     error === "" ? (hasQuorum ? "has quorum" : "no quorum") : shortError(error),
   ]);
-  const answers = new Set(rows.map((row) => row.slice(2).join()));
-  return answers.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);
+  const results = new Set(rows.map((row) => row.slice(2).join()));
+  return results.size < 2 ? "" : alignedTable(["endpoint", "member", "leader", "result"], rows);
 }
 
 /** Shows the worst instance of each kind of resource. The JSON output has all of them. */
@@ -84,7 +84,7 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     ...members
       .filter(({ reachable }) => reachable)
       .flatMap((member) =>
-        (member.report?.resources ?? []).map((one) => ({ ...one, member: displayName(member) })),
+        (member.report?.resources ?? []).map((item) => ({ ...item, member: displayName(member) })),
       ),
     ...prefixQuotas.map((quota) => ({ ...quota, member: "all" })),
   ];
@@ -96,16 +96,16 @@ function resourceTable({ members, prefixQuotas }: HealthReport): string {
     if (known === undefined || score(resource) > score(known)) worst.set(resource.kind, resource);
   }
   const fullIn = (ms: number): string => (ms < 0 ? "-" : ms === 0 ? "now" : spanText(ms));
-  const rows = [...worst.values()].map((one) => [
-    resourceName(one),
-    one.member,
-    usageText(one),
-    fullIn(one.exhaustedInMs),
+  const rows = [...worst.values()].map((item) => [
+    resourceName(item),
+    item.member,
+    usageText(item),
+    fullIn(item.exhaustedInMs),
   ]);
   return alignedTable(["resource", "member", "usage", "full in"], rows);
 }
 
-function facts(report: HealthReport): string {
+function summaryLines(report: HealthReport): string {
   const responded = report.endpoints.filter(({ error }) => error === "").length;
   const endpoints = `${responded} of ${countOf(report.endpoints.length, "endpoint")} reported`;
   const lines = [

@@ -94,7 +94,9 @@ function explainServerCertificate(
       advice: `It expired at ${expiryOf(server)}. Replace the server's --cert-file; it is reloaded without a restart.`,
     };
   }
-  const ca = readCertificates(caFile).find((one) => server.checkIssued(one) && isExpired(one));
+  const ca = readCertificates(caFile).find(
+    (issuer) => server.checkIssued(issuer) && isExpired(issuer),
+  );
   if (ca !== undefined) {
     return {
       summary: `the CA certificate ${quoted(ca.subject)} has expired`,

@@ -1,7 +1,7 @@
 // `etcdctl status`: queries every endpoint, compares the reports (status-diagnosis.ts) and prints
 // the result (status-screen.ts).
 
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import { errorText } from "../../../../client/rpc/error-text.ts";
 import {
   encodeHealthReport,
@@ -93,7 +93,7 @@ async function checkCluster(session: CtlSession, discover: boolean): Promise<Hea
 /** Longer than a member caches its probe results. */
 const RECHECK_AFTER_MS = 1200;
 
-export const statusCommand: Body<CtlSession> = {
+export const statusCommand: CommandBody<CtlSession> = {
   long: `Checks the health of the cluster. Queries every endpoint, compares their reports, and lists each
 problem with the evidence, commands to run, and a runbook. It also works without a quorum.
 
@@ -115,10 +115,10 @@ Exit codes:
         report = await checkCluster(session, cluster.value);
         // Reports from just before and after the leader's removal look like a split brain.
         if (report.problems.some(({ code }) => code === "split-brain")) {
-          await session.world.sleep(RECHECK_AFTER_MS);
+          await session.deps.sleep(RECHECK_AFTER_MS);
           report = await checkCluster(session, cluster.value);
         }
-        const { NO_COLOR = "" } = session.world.environment;
+        const { NO_COLOR = "" } = session.deps.environment;
         const screen = [statusScreen(report, session.console.isOutputTerminal && NO_COLOR === "")];
         session.show({
           ...messageView(report, HealthReport_DESCRIPTOR, encodeHealthReport),

@@ -2,7 +2,7 @@
 // these commands behave the same.
 
 import { spanText } from "../../../../base/duration-text.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import {
   DEFAULT_THROTTLE_MS,
   selectorFrom,
@@ -48,16 +48,16 @@ function throttlesView(response: ThrottleResponse): View {
     expiresInMs < 0 ? "never" : spanText(expiresInMs),
     String(rejected),
   ]);
-  const heads = ["client", "write limit", "expires in", "rejected"];
+  const headers = ["client", "write limit", "expires in", "rejected"];
   return {
     ...messageView(response, ThrottleResponse_DESCRIPTOR, encodeThrottleResponse),
     ...tableView((table) => [
-      rows.length === 0 ? "No throttles are active.\n" : table(heads, rows),
+      rows.length === 0 ? "No throttles are active.\n" : table(headers, rows),
     ]),
   };
 }
 
-export const throttleAdd: Body<CtlSession> = {
+export const throttleAdd: CommandBody<CtlSession> = {
   long: `Limits the write rate of a client on all members. Writes above the rate fail with "etcdserver: too
 many requests". Each member admits the rate separately. Adding the same selector again replaces the
 throttle. Prints the active throttles.
@@ -100,7 +100,7 @@ and changes to users and roles all count as writes. Reads, watches, logins and l
   },
 };
 
-export const throttleRemove: Body<CtlSession> = {
+export const throttleRemove: CommandBody<CtlSession> = {
   long: `Removes the throttle that has exactly the given selector, as "etcdctl throttle list" shows it, and
 fails if there is none. Prints the throttles that remain.`,
   example: "  etcdctl throttle remove cn=batch-job address=10.0.0.7",
@@ -113,7 +113,7 @@ fails if there is none. Prints the throttles that remain.`,
   },
 };
 
-export const throttleList: Body<CtlSession> = {
+export const throttleList: CommandBody<CtlSession> = {
   long: `Lists the active throttles of the cluster. REJECTED is the number of writes that the members in
 --endpoints have rejected.`,
   prepare: () => async (session, args) => {

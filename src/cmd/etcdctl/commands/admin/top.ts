@@ -3,7 +3,7 @@
 
 import { humanSize } from "../../../../base/human-size.ts";
 import { bytesOf } from "../../../../cli/byte-text.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import type {
   Finding,
   PrefixUsage,
@@ -17,13 +17,13 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { databaseText, findingText } from "./du.ts";
 import { type EndpointClient, endpointClients, queryAll, queryAny } from "./endpoints.ts";
 import { keyText, rateText } from "./maintenance.ts";
-import { CLIENT_HEADS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
+import { CLIENT_HEADERS, clientCells, clientKey, sumWriters, writesOf } from "./writers.ts";
 
-const ROWS_MAX = 12;
+const MAX_ROWS = 12;
 /** Larger than the number of rows, because the busiest client now may have a low total. */
 const SAMPLED_WRITERS = 100;
-const PREFIX_HEADS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
-const WRITER_HEADS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADS];
+const PREFIX_HEADERS = ["revisions/s", "written/s", "live", "history", "keys", "prefix"];
+const WRITER_HEADERS = ["writes/s", "bytes/s", "rejected", ...CLIENT_HEADERS];
 const CLEAR_SCREEN = `${ESCAPE}[H${ESCAPE}[2J`;
 
 interface Sample {
@@ -85,7 +85,7 @@ function prefixRates(before: UsageResponse, after: UsageResponse, seconds: numbe
       bytes: Math.round((row.writtenBytes - (earlier.get(prefix)?.writtenBytes ?? 0)) / seconds),
     }))
     .sort((a, b) => b.revisions - a.revisions || b.row.historyBytes - a.row.historyBytes)
-    .slice(0, ROWS_MAX);
+    .slice(0, MAX_ROWS);
 }
 
 function writerRates(before: Sample, after: Sample, seconds: number) {
@@ -113,7 +113,7 @@ function writerRates(before: Sample, after: Sample, seconds: number) {
       };
     })
     .sort((a, b) => b.writes - a.writes)
-    .slice(0, ROWS_MAX);
+    .slice(0, MAX_ROWS);
 }
 
 function findingJson({ subject, ...finding }: Finding): object {
@@ -167,15 +167,15 @@ function frameView(before: Sample, after: Sample): View {
     json: () => [`${JSON.stringify(json)}\n`],
     ...tableView((table) => [
       `${rateText(revisions)} revisions/s. ${databaseText(usage)}.\n\n`,
-      table(PREFIX_HEADS, prefixRows),
+      table(PREFIX_HEADERS, prefixRows),
       "\n",
-      table(WRITER_HEADS, writerRows),
+      table(WRITER_HEADERS, writerRows),
       ...usage.findings.map(findingText),
     ]),
   };
 }
 
-export const topCommand: Body<CtlSession> = {
+export const topCommand: CommandBody<CtlSession> = {
   long: `Shows the prefixes and clients that are writing most, and refreshes until it is interrupted. If
 the output is not a terminal, it prints once. With -w json, each refresh is one line.`,
   prepare(flags) {
@@ -188,10 +188,11 @@ the output is not a terminal, it prints once. With -w json, each refresh is one 
     return async (session, args) => {
       if (args.length > 1) throw badArguments("top command accepts at most one argument, a prefix");
       const [prefix = ""] = args;
-      const { console, sleep } = session.world;
-      const interrupted = session.world.interrupted().then(() => undefined);
+      const { console, sleep } = session.deps;
+      const interrupted = session.deps.interrupted().then(() => undefined);
       const isTerminal = console.isOutputTerminal;
-      let left = count.value > 0n ? Number(count.value) : isTerminal ? Number.POSITIVE_INFINITY : 1;
+      let remaining =
+        count.value > 0n ? Number(count.value) : isTerminal ? Number.POSITIVE_INFINITY : 1;
       const clients = await Promise.race([endpointClients(session), interrupted]);
       if (clients === undefined) return;
       const next = async (source: EndpointClient): Promise<Sample> => {
@@ -199,13 +200,13 @@ the output is not a terminal, it prints once. With -w json, each refresh is one 
         return sample(session, [...new Set([source, ...clients])], prefix);
       };
       let before = await Promise.race([sample(session, clients, prefix), interrupted]);
-      while (before !== undefined && left > 0) {
+      while (before !== undefined && remaining > 0) {
         const after: Sample | undefined = await Promise.race([next(before.source), interrupted]);
         // After a failover or a restart the counters are unrelated, so this is a new baseline.
         if (after?.source === before.source && after.usage.uptimeMs >= before.usage.uptimeMs) {
           if (isTerminal && session.style().format !== "json") session.print(CLEAR_SCREEN);
           session.show(frameView(before, after));
-          left--;
+          remaining--;
         }
         before = after;
       }

@@ -6,7 +6,7 @@ import { countOf } from "../../../../base/english.ts";
 import { humanSize } from "../../../../base/human-size.ts";
 import { maxOf } from "../../../../base/lists.ts";
 import { printable } from "../../../../base/printable.ts";
-import type { Body } from "../../../../cli/command.ts";
+import type { CommandBody } from "../../../../cli/command.ts";
 import {
   encodeWritersResponse,
   type LeaseUsage,
@@ -20,16 +20,25 @@ import type { CtlSession } from "../../session/ctl-session.ts";
 import { endpointClients, queryAll } from "./endpoints.ts";
 import { rateText } from "./maintenance.ts";
 
-const LIMIT_DEFAULT = 20n;
+const DEFAULT_LIMIT = 20n;
 
 /** Named like the selectors of `etcdctl throttle`. */
-export const CLIENT_HEADS: readonly string[] = ["user", "cn", "address", "agent"];
-const COUNT_HEADS = ["writes", "per sec", "puts", "txns", "deletes", "leases", "bytes", "rejected"];
-const LEASE_HEADS = ["lease", "ttl", "keys", "writes", "bytes"];
+export const CLIENT_HEADERS: readonly string[] = ["user", "cn", "address", "agent"];
+const COUNT_HEADERS = [
+  "writes",
+  "per sec",
+  "puts",
+  "txns",
+  "deletes",
+  "leases",
+  "bytes",
+  "rejected",
+];
+const LEASE_HEADERS = ["lease", "ttl", "keys", "writes", "bytes"];
 
 export function clientCells({ user, certificateName, address, agent }: Writer): string[] {
   // Clients choose these names, so they must not reach the terminal with control characters.
-  return [user, certificateName, address, agent].map((one) => printable(one) || "-");
+  return [user, certificateName, address, agent].map((name) => printable(name) || "-");
 }
 
 export function clientKey({ user, certificateName, address, agent }: Writer): string {
@@ -99,15 +108,15 @@ function writersView(response: WritersResponse): View {
   return {
     ...messageView(response, WritersResponse_DESCRIPTOR, encodeWritersResponse),
     ...tableView((table) => [
-      table([...COUNT_HEADS, ...CLIENT_HEADS], rows),
-      ...(leases.length === 0 ? [] : ["\n", table(LEASE_HEADS, leases.map(leaseCells))]),
+      table([...COUNT_HEADERS, ...CLIENT_HEADERS], rows),
+      ...(leases.length === 0 ? [] : ["\n", table(LEASE_HEADERS, leases.map(leaseCells))]),
       `\n${countOf(writes, "write")} (${humanSize(bytes)}) in ${spanText(uptimeMs)}${others}. `,
       `${countOf(leaseCount, "lease")}, ${emptyLeaseCount} without keys.\n`,
     ]),
   };
 }
 
-export const writersCommand: Body<CtlSession> = {
+export const writersCommand: CommandBody<CtlSession> = {
   long: `Lists the clients that have written most since the members started, and the busiest leases.
 
 A client is identified by its user, the common name of its certificate, its address and its user agent.
@@ -116,7 +125,7 @@ member counts the requests that it receives, so all endpoints are queried and ad
 
 To slow down a client, see "etcdctl throttle --help".`,
   prepare(flags) {
-    const limitFlag = flags.unsigned("limit", LIMIT_DEFAULT, "maximum number of clients to show");
+    const limitFlag = flags.unsigned("limit", DEFAULT_LIMIT, "maximum number of clients to show");
     return async (session, args) => {
       if (args.length > 0) throw badArguments("writers command accepts no arguments");
       const limit = Number(limitFlag.value);

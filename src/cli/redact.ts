@@ -9,8 +9,8 @@ const NEW_USER = /^([^-:][^:]*):.+$/s;
 const IN_URL = /(:\/\/[^\s/:@]*):[^\s/@]+@/g;
 
 /** Returns a copy of the command line with every password replaced by `***`. */
-export function hideSecrets(words: readonly string[]): string[] {
-  const shown = hidePasswords(words);
+export function redactSecrets(words: readonly string[]): string[] {
+  const shown = redactPasswords(words);
   return shown.map((word) => (word.includes("@") ? word.replace(IN_URL, "$1:***@") : word));
 }
 
@@ -18,12 +18,12 @@ export function hideSecrets(words: readonly string[]): string[] {
  * Formats an unrecognized environment variable as `NAME=***`. Its value is redacted because it may
  * be a password, such as the `ETCD_ROOT_PASSWORD` that some container images use.
  */
-export function hideValue(name: string, value: string | undefined): string {
+export function redactVariable(name: string, value: string | undefined): string {
   const isPublic = value === undefined || value === "" || name === "ETCDCTL_API";
   return `${name}=${isPublic ? (value ?? "") : "***"}`;
 }
 
-function hidePasswords(words: readonly string[]): string[] {
+function redactPasswords(words: readonly string[]): string[] {
   // Most command lines have no secrets, and compiling the expressions takes a millisecond.
   if (!words.some((word) => word.includes("password") || word.includes("user"))) return [...words];
   const isAdding = (at: number): boolean => words[at] === "user" && words[at + 1] === "add";

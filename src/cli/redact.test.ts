@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { hideSecrets } from "./hide-secrets.ts";
+import { redactSecrets } from "./redact.ts";
 
 test("passwords are hidden in every spelling of a flag, other words are kept", () => {
   const hidden: readonly (readonly [string, string])[] = [
@@ -18,5 +18,5 @@ test("passwords are hidden in every spelling of a flag, other words are kept", (
     ["--password= get a", "--password= get a"],
     ["--name m1 --initial-cluster m1=http://a:1", "--name m1 --initial-cluster m1=http://a:1"],
   ];
-  for (const [line, shown] of hidden) assert.equal(hideSecrets(line.split(" ")).join(" "), shown);
+  for (const [line, shown] of hidden) assert.equal(redactSecrets(line.split(" ")).join(" "), shown);
 });

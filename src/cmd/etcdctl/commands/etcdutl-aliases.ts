@@ -1,7 +1,7 @@
 // Deprecated aliases for the offline commands that moved from etcdctl to etcdutl. Many guides and
 // scripts still use the old names.
 
-import type { Body } from "../../../cli/command.ts";
+import type { CommandBody } from "../../../cli/command.ts";
 import { NodeClock } from "../../../io/node-clock.ts";
 import { NodeDisk } from "../../../io/node-disk.ts";
 import { Exit } from "../../common/exit.ts";
@@ -16,16 +16,16 @@ export async function runAsEtcdutl(
 ): Promise<void> {
   session.console.err(`Deprecated: use \`etcdutl ${command.join(" ")}\` instead.\n`);
   const format = `--write-out=${session.globals.writeOut.value}`;
-  const world = { console: session.console, disk: new NodeDisk(), clock: new NodeClock() };
-  const code = await runEtcdutl([format, ...command, ...words], world);
+  const deps = { console: session.console, disk: new NodeDisk(), clock: new NodeClock() };
+  const code = await runEtcdutl([format, ...command, ...words], deps);
   if (code !== 0) throw new Exit(code);
 }
 
-/** Exposes an etcdutl command and its flags through etcdctl. `Other` is etcdutl's session type. */
-export function olderSpelling<Other>(
+/** Wraps a command of etcdutl with all its flags. `Other` is etcdutl's session type. */
+export function etcdutlAlias<Other>(
   command: readonly string[],
-  body: Body<Other>,
-): Body<CtlSession> {
+  body: CommandBody<Other>,
+): CommandBody<CtlSession> {
   return {
     prepare(flags) {
       body.prepare(flags);
