@@ -176,7 +176,7 @@ Usage:
 Flags:
   -h, --help          help for get
       --limit count   at most count keys
-      --prefix        all keys that begin with <key>
+      --prefix        match all keys with the prefix <key>
 That is all.
 `;
   assert.equal((await run("get", "-h")).out, expected);
@@ -249,7 +249,7 @@ test("commands, flags and values are completed", async () => {
   assert.equal(await complete(tree(), ["endpoint", ""]), "status\tState\n:4\n");
   assert.equal(
     await complete(tree(), ["get", "--pre"]),
-    "--prefix\tall keys that begin with <key>\n:4\n",
+    "--prefix\tmatch all keys with the prefix <key>\n:4\n",
   );
   assert.equal(await complete(tree(), ["completion", "b"]), "bash\n:4\n");
   assert.equal(await complete(tree(), ["get", "--limit", ""]), ":0\n");

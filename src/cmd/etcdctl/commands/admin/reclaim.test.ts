@@ -82,7 +82,7 @@ test("reclaim runs its steps in order, and touches no key", async () => {
   const ran = await run(["reclaim", "--snapshot=", "--yes", "--keep-revisions=10"], cluster());
   assert.deepEqual(ran.out.slice(ran.out.indexOf("[1/4]")).split("\n"), [
     "[1/4] Compact all history before revision 40 (current: 50). " +
-      "Deleted keys and old values are lost, because no snapshot is saved",
+      "Deleted keys and old values will be lost, because no snapshot is saved",
     "[2/4] Defragment m2 (leader)",
     "      9.9 kB → 1.0 kB",
     "[3/4] Disarm the NOSPACE alarm",
