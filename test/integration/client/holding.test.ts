@@ -30,8 +30,8 @@ test("one session at a time holds a lock, and tokens grow", async () => {
   const work = async ({ token }: Lock<string, string | Uint8Array>) => {
     assert.equal(++inside, 1);
     tokens.push(token);
-    // Hold the lock across a write, during which another holder would enter.
-    await app.put("token", `${token}`);
+    // Hold the lock across a round trip, during which another holder would enter.
+    await app.get("any");
     inside--;
   };
   await Promise.all(Array.from({ length: 5 }, () => app.lock("nightly", work)));

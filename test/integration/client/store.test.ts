@@ -132,7 +132,7 @@ test("values of a wrong type are refused", async () => {
   const raw = member.etcd.raw.kv;
   const wrong = { key: "a", rangeEnd: "b" } as unknown as { key: Uint8Array };
   await app.put("kept", "1");
-  await assert.rejects(raw.deleteRange(wrong), /must be a Uint8Array/);
+  await assert.rejects(raw.deleteRange(wrong), /expected a Uint8Array, got a string/);
   await assert.rejects(raw.put({ ...wrong, value: "x" as unknown as Uint8Array }), TypeError);
   assert.equal(await app.get("kept"), "1");
 });
