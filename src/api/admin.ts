@@ -24,14 +24,12 @@ import type { Lease } from "../state/lease/leases.ts";
 import type { State } from "../state/state.ts";
 import type { Backend } from "../storage/backend.ts";
 import {
-  decodeTimeSeriesRequest,
   decodeUsageRequest,
   decodeWritersRequest,
   encodeForecastResponse,
   encodeHealthReport,
   encodeMaintenanceLogResponse,
   encodeQuotasResponse,
-  encodeTimeSeriesResponse,
   encodeUsageResponse,
   encodeWritersResponse,
   type FindingInit,
@@ -88,12 +86,6 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
     [Paths.Admin.MaintenanceLog, withoutFields((call) => sendMaintenanceLog(member, call))],
     [Paths.Admin.Quotas, withoutFields((call) => sendQuotas(member, call))],
     [Paths.Admin.Status, withoutFields((call) => sendStatus(member, call))],
-    [
-      Paths.Admin.TimeSeries,
-      unary((call, bytes, start, end) => {
-        sendTimeSeries(member, call, decodeTimeSeriesRequest(bytes, start, end).window);
-      }),
-    ],
   ];
 }
 
@@ -296,20 +288,6 @@ function sendStatus(member: AdminBackend, call: UnaryCall): void {
       sendBytes(call, encodeHealthReport({ ...report, header: member.headers.at() }));
     },
   );
-}
-
-function sendTimeSeries(member: AdminBackend, call: UnaryCall, window: string): void {
-  const { clock, usage } = member;
-  if (window !== "" && window !== "hour" && window !== "day") {
-    const text = `etcdserver: the window is "hour" or "day", not ${JSON.stringify(window)}`;
-    call.fail(new RpcError(Code.InvalidArgument, text));
-    return;
-  }
-  const ring = window === "day" ? usage.history.day : usage.history.hour;
-  const endUnixMs = Math.round(clock.wallMs() - (clock.monotonicMs() - ring.lastMs));
-  const { stepMs } = ring;
-  const header = member.headers.at();
-  sendBytes(call, encodeTimeSeriesResponse({ header, endUnixMs, stepMs, series: ring.series() }));
 }
 
 // Finds the leases with the most puts, some leases per step, because there may be a million.

@@ -11,6 +11,7 @@ import { adminMethods } from "./admin.ts";
 import { authMethods } from "./auth/auth-service.ts";
 import { clusterMethods } from "./cluster.ts";
 import { ResponseHeaders, type ServiceContext } from "./common/context.ts";
+import { diagnosticsMethods } from "./diagnostics.ts";
 import { healthMethods } from "./grpc-health.ts";
 import { Guard } from "./guard.ts";
 import { HealthChecks } from "./http/health-checks.ts";
@@ -46,14 +47,19 @@ function serviceMethods(member: Member): [string, Method][] {
   const headers = new ResponseHeaders(member.header, status);
   const context: ServiceContext = { clock, log, options, mvcc, headers };
 
+  const { activity } = member.usage;
+
   const kv = new KvService({
     ...context,
     metrics: member.metrics,
-    slowRequests: new SlowRequests(context, member.time),
+    slowRequests: new SlowRequests(context, member.time, activity),
     reads,
     admission,
-    authorizeRead: (call, field, bytes, start, end) =>
-      auth.refuseRequest(call, field, bytes, start, end),
+    authorizeRead: (call, field, bytes, start, end) => {
+      activity.beginRead(call.origin, auth.whoIs(call).username);
+      return auth.refuseRequest(call, field, bytes, start, end);
+    },
+    activity,
     noteRead: (revision) => member.maintenance.noteRead(revision),
     leaseExists: state.leases.exists,
     isLearner: () => status.isLearner,
@@ -83,6 +89,7 @@ function serviceMethods(member: Member): [string, Method][] {
         permissions: state.permissions,
         watch: member.watch,
         watchScheduler: member.watchScheduler,
+        activity,
       },
       judgedCalls,
     ),
@@ -134,6 +141,7 @@ function serviceMethods(member: Member): [string, Method][] {
       prefixQuotas: member.prefixQuotas,
       canAuthenticate: () => !status.isJoining && !status.isQuarantined,
     }),
+    ...diagnosticsMethods(context, member.diagnostics),
     ...throttleMethods({
       ...context,
       reads,

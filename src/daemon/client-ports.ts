@@ -227,6 +227,10 @@ export class ClientPorts {
       certificates: this.#parts.security.expiry.inUse(),
       requests: this.#grpcMetrics === undefined ? NO_REQUESTS : countRequests(this.#grpcMetrics),
       supervisor: this.#supervisor,
+      peerRoundTripSeconds: Array.from(
+        this.#parts.peerMetrics.roundTripSeconds.children(),
+        ({ metric }) => metric,
+      ),
     };
   }
 

@@ -2,6 +2,7 @@ import type { WriteAdmission } from "../../server/admission/admission.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
 import type { ServerMetrics } from "../../server/server-metrics.ts";
+import type { ClientActivity } from "../../server/usage/client-activity.ts";
 import type { Leases } from "../../state/lease/leases.ts";
 import { Errors } from "../../wire/errors.ts";
 import type { Caller, UnaryCall } from "../../wire/rpc.ts";
@@ -13,6 +14,7 @@ import type { SlowRequests } from "./slow-requests.ts";
 export interface KvBackend extends ServiceContext {
   readonly metrics: ServerMetrics;
   readonly slowRequests: SlowRequests;
+  readonly activity: ClientActivity;
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
   /** Returns why the caller may not run the read-only request `bytes[start, end)`, or null. */

@@ -135,8 +135,9 @@ export class KvService {
       new RangeResponder(member, call).start(bytes, view);
       return;
     }
-    if (error === null) sendRange(member, call, result);
-    else call.fail(error);
+    if (error !== null) call.fail(error);
+    else
+      member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
     const seconds = error === null ? metrics.rangeSeconds : metrics.rangeFamily.with("false");
     seconds.observe((clock.monotonicMs() - beganMs) / 1000);
     result.clear();

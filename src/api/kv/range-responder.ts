@@ -3,6 +3,7 @@
 // (`RangeFlow`). Any other is read in slices, and encoded into pieces meanwhile.
 
 import { faultOf } from "../../server/replication/fault.ts";
+import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { openRange, RangeJob, RangeResult } from "../../state/range/range.ts";
 import { SizedRange } from "../../state/range/sized-range.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -33,6 +34,7 @@ export class RangeResponder {
   readonly #result = new RangeResult();
   #beganMs = 0;
   #requestBytes = 0;
+  #bounds: KeyBounds | undefined;
 
   constructor(member: KvBackend, call: UnaryCall) {
     this.#member = member;
@@ -41,6 +43,7 @@ export class RangeResponder {
 
   /** Starts the response. `view` has offsets into `bytes`; neither is used after this returns. */
   start(bytes: Uint8Array, view: RangeView): void {
+    this.#bounds = copyBounds(bytes, view);
     this.#requestBytes = view.rangeEndEnd - view.keyStart;
     this.#beganMs = this.#member.clock.monotonicMs();
     const error = this.#member.mvcc.revisionError(view.revision);
@@ -90,6 +93,13 @@ export class RangeResponder {
   #observe(responseCount: number, responseBytes: number, readMs: number): void {
     const member = this.#member;
     member.metrics.rangeSeconds.observe(readMs / 1000);
+    member.activity.finishRead(this.#call.origin, {
+      method: METHOD,
+      bounds: this.#bounds,
+      keys: responseCount,
+      bytes: responseBytes,
+      durationMs: readMs,
+    });
     const startedMs = member.slowRequests.nowMs - readMs;
     if (!member.slowRequests.isSlow(startedMs)) return;
     member.slowRequests.warn(this.#call, {

@@ -4,6 +4,7 @@
 
 import { writeLatin1 } from "../../base/latin1.ts";
 import { faultOf } from "../../server/replication/fault.ts";
+import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
 import { keyOfRecord } from "../../state/mvcc/hash.ts";
 import { openRange, type RangeReader, RangeResult } from "../../state/range/range.ts";
 import { RangeCursor } from "../../state/range/range-cursor.ts";
@@ -13,6 +14,7 @@ import {
   sizeRangeStreamResponse,
   writeRangeStreamResponse,
 } from "../../wire/generated/messages/rpc-txn.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import { RequestField } from "../../wire/internal-raft-request.ts";
 import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
@@ -100,12 +102,15 @@ class RangeStream {
   #sentBefore = 0;
   /** Keys that were counted but not sent. */
   #counted = 0;
+  #sentBytes = 0;
+  readonly #bounds: KeyBounds;
 
   constructor(member: KvBackend, call: StreamCall, request: Uint8Array, view: RangeView) {
     this.#member = member;
     this.#call = call;
     this.#range = request;
     this.#view = { ...view };
+    this.#bounds = copyBounds(request, view);
     this.#isSorted = view.sortTarget !== SortTarget.KEY && !view.countOnly;
   }
 
@@ -288,8 +293,17 @@ class RangeStream {
       size += one.length;
       piece.push(one);
     }
+    this.#sentBytes += size;
     const isLast = this.#isComplete && this.#sent === kvs.count;
     if (isLast) {
+      this.#member.activity.finishRead(this.#call.origin, {
+        method: Paths.KV.RangeStream,
+        bounds: this.#bounds,
+        keys: this.#sentBefore + this.#sent,
+        bytes: this.#sentBytes,
+        // The duration of a stream depends on how fast the client reads it.
+        durationMs: 0,
+      });
       const header = this.#member.headers.at(this.#headerRevision);
       const rangeResponse = { header, kvs: piece, more, count: total };
       sendOne(this.#call, encoder, { rangeResponse });

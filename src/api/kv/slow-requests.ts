@@ -3,6 +3,8 @@
 
 import { isoTime } from "../../io/system-clock.ts";
 import type { CachedTime } from "../../server/replication/applier.ts";
+import type { ClientActivity } from "../../server/usage/client-activity.ts";
+import { Paths } from "../../wire/generated/services.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { ServiceContext } from "../common/context.ts";
 
@@ -18,10 +20,12 @@ interface RequestFacts {
 export class SlowRequests {
   readonly #context: ServiceContext;
   readonly #time: CachedTime;
+  readonly #activity: ClientActivity;
 
-  constructor(context: ServiceContext, time: CachedTime) {
+  constructor(context: ServiceContext, time: CachedTime, activity: ClientActivity) {
     this.#context = context;
     this.#time = time;
+    this.#activity = activity;
   }
 
   /** Updates the cached time. Applied entries do so too, so only reads need to call this. */
@@ -41,6 +45,11 @@ export class SlowRequests {
   warn(caller: Caller, facts: RequestFacts): void {
     const { clock, log } = this.#context;
     const tookMs = clock.monotonicMs() - facts.startedMs;
+    const { method, requestBytes: bytes } = facts;
+    // Ranges report themselves, because they are also recorded when they are merely large.
+    if (method !== Paths.KV.Range) {
+      this.#activity.recordSlowWrite(caller.origin, { method, keys: 0, bytes, durationMs: tookMs });
+    }
     const start = isoTime(clock.wallMs() - tookMs);
     log.warn("request stats", {
       "start time": start,

@@ -363,10 +363,20 @@ function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
 
 function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   const { mvcc } = member;
+  const startedMs = member.clock.monotonicMs();
+  const record = (sizeBytes: number): void => {
+    const durationMs = member.clock.monotonicMs() - startedMs;
+    member.activity.finishRead(call.origin, {
+      method: METHOD,
+      keys: 0,
+      bytes: sizeBytes,
+      durationMs,
+    });
+  };
   const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, OPTIONS);
   const answer = (): void => {
     if (job.result instanceof RpcError) call.fail(job.result);
-    else sendTxn(member, call, job.result, () => {});
+    else sendTxn(member, call, job.result, record);
   };
   if (job.step()) {
     answer();

@@ -13,6 +13,7 @@ import type { Authentication } from "../../server/auth/authentication.ts";
 import type { JudgedCall, JudgedCalls } from "../../server/auth/judged-calls.ts";
 import { faultOf } from "../../server/replication/fault.ts";
 import type { ReadBarrier } from "../../server/replication/reads.ts";
+import type { ClientActivity } from "../../server/usage/client-activity.ts";
 import type { WatchScheduler } from "../../server/watch-scheduler.ts";
 import type { PermissionChecker } from "../../state/auth/permissions.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
@@ -28,7 +29,7 @@ import {
   writeWatchResponse,
 } from "../../wire/generated/messages/rpc-watch.ts";
 import { Paths } from "../../wire/generated/services.ts";
-import type { Method, StreamCall, StreamHandler } from "../../wire/rpc.ts";
+import type { ClientInfo, Method, StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
 import type { ServiceContext } from "../common/context.ts";
@@ -41,6 +42,7 @@ interface WatchBackend extends ServiceContext {
   readonly permissions: Pick<PermissionChecker, "checkKeys">;
   readonly watch: WatchableStore;
   readonly watchScheduler: WatchScheduler;
+  readonly activity: Pick<ClientActivity, "watchCalls">;
 }
 
 /** The id in responses that concern no watcher, or all of them. */
@@ -103,6 +105,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#call = call;
     this.#judged = judged;
     judged.add(this);
+    member.activity.watchCalls.add(this);
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
       // Without a revision, as in etcd.
       this.#send({ header: member.headers.at(0), watchId: id, canceled: true, compactRevision });
@@ -127,6 +130,10 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#member.watchScheduler.metrics.controlSeconds.observe(tookMs / 1000);
   }
 
+  get origin(): ClientInfo {
+    return this.#call.origin;
+  }
+
   get ranges(): WatchStream["watchers"] {
     return this.stream.watchers;
   }
@@ -139,6 +146,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#charge(-this.#heldBytes);
     this.#timer?.cancel();
     this.#judged.delete(this);
+    this.#member.activity.watchCalls.delete(this);
     this.#member.watch.closeStream(this.stream);
   }
 

@@ -262,6 +262,8 @@ const ROUTES: readonly (readonly [path: string, method: string])[] = [
   ["/v3/admin/quotas", Paths.Admin.Quotas],
   ["/v3/admin/status", Paths.Admin.Status],
   ["/v3/admin/timeseries", Paths.Admin.TimeSeries],
+  ["/v3/admin/events", Paths.Admin.Events],
+  ["/v3/admin/activity", Paths.Admin.Activity],
   ["/v3/admin/throttle/add", Paths.Admin.ThrottleAdd],
   ["/v3/admin/throttle/remove", Paths.Admin.ThrottleRemove],
   ["/v3/admin/throttle/list", Paths.Admin.ThrottleList],

@@ -89,6 +89,8 @@ const LEARNER_METHODS: ReadonlySet<string> = new Set<string>([
   Paths.Admin.Quotas,
   Paths.Admin.Status,
   Paths.Admin.TimeSeries,
+  Paths.Admin.Events,
+  Paths.Admin.Activity,
   Paths.Health.Check,
   Paths.Health.Watch,
 ]);

@@ -72,6 +72,8 @@ export const METHOD_RIGHTS: ReadonlyMap<string, Right> = new Map<string, Right>(
   // The responses reveal names of keys and clients.
   [Paths.Admin.Usage, "admin"],
   [Paths.Admin.Writers, "admin"],
+  [Paths.Admin.Events, "admin"],
+  [Paths.Admin.Activity, "admin"],
   [Paths.Admin.MaintenanceLog, "admin"],
   [Paths.Admin.Quotas, "admin"],
   [Paths.Admin.ThrottleAdd, "admin"],

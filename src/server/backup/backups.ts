@@ -29,6 +29,7 @@ import type { BackendSnapshot } from "../../storage/backend-snapshot.ts";
 import { copyBackup, openDatabase } from "../../storage/backup/backup.ts";
 import { checkDiskSpace, WAL_RESERVE_BYTES } from "../../storage/disk-space.ts";
 import type { BackupOptions } from "../options.ts";
+import type { EventLog } from "../usage/event-log.ts";
 import {
   type BackupFile,
   backupName,
@@ -57,6 +58,7 @@ interface BackupsDeps {
   readonly source: BackupSource;
   readonly testRestore: TestRestore;
   readonly whenReachable: WhenReachable;
+  readonly events?: Pick<EventLog, "record">;
 }
 
 const CHUNK_BYTES = 1 << 20;
@@ -219,6 +221,8 @@ export class Backups {
         discard(error);
         return;
       }
+      const text = `Saved a backup of revision ${file.revision} with ${file.keyCount} keys`;
+      this.#deps.events?.record("backup", text);
       log.info("saved a backup and verified it", {
         path,
         revision: file.revision,
@@ -279,6 +283,7 @@ export class Backups {
     const { log, options } = this.#deps;
     this.results.with("failed").add();
     this.lastFailure = failure;
+    this.#deps.events?.record("backup", `Backup failed: ${failure}`, { failed: true });
     log.error("backup failed", { directory: options.directory, error: failure });
   }
 

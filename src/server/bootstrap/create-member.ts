@@ -64,6 +64,8 @@ import { SnapshotInstall } from "../snapshots/install.ts";
 import { LogSnapshots } from "../snapshots/log-snapshots.ts";
 import { SnapshotReceiver } from "../snapshots/receiver.ts";
 import { isForRepair, SnapshotSender } from "../snapshots/sender.ts";
+import { Diagnostics } from "../usage/diagnostics.ts";
+import { EventLog } from "../usage/event-log.ts";
 import { UsageMonitor } from "../usage/usage-monitor.ts";
 import { WatchScheduler } from "../watch-scheduler.ts";
 import { adviceFor } from "./advice.ts";
@@ -186,6 +188,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     onRightsLost: () => judgedCalls.begin(),
   });
   const usage = new UsageMonitor({ ...env, state, backend, wal, watch });
+  const events = new EventLog(clock, members);
   const memory = new MemoryRoom({ ...env, mvcc, memory: deps.memory });
   const spaceAlarm = new SpaceAlarm({ ...env, state, proposals });
   const prefixQuotas = new PrefixQuotas(mvcc, log, clock);
@@ -390,6 +393,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       ...env,
       disk,
       options: options.backup,
+      events,
       source: new BackupSource({ ...env, raft, state, backend, agreement, confirmRead }),
       testRestore: deps.testRestore ?? ((path, done) => done(testRestoreInProcess(disk, path))),
       whenReachable: deps.whenReachable ?? ((_, done) => done()),
@@ -411,6 +415,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     program: deps.program,
   });
 
+  const diagnostics = new Diagnostics({
+    ...env,
+    network,
+    members,
+    auth,
+    usage,
+    events,
+    autoMaintenance: maintenance.auto,
+  });
+
   // --- Peers and the Ready loop
 
   const peerRequests = new PeerRequests({
@@ -426,6 +440,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     agreement,
     maintenance,
     sender,
+    diagnostics,
   });
   const peers = new Peers({
     ...env,
@@ -456,12 +471,16 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       termStarted: () => publisher.checkVersion(),
       becameLeader: () => leaseClock.promote(),
       clusterVersionSet: () => publisher.followVersion(),
-      compactionScheduled: () => compactor.wake(),
+      compactionScheduled: () => {
+        compactor.wake();
+        events.compacted(mvcc.compactRevision);
+      },
       quotaExceeded: () => spaceAlarm.raise(),
       membershipChanged: (outcome) => {
         sender.configurationChanged(outcome.index);
         peers.changed(outcome);
         membership.settle(outcome);
+        events.membershipChanged(outcome);
       },
     },
   });
@@ -482,6 +501,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
       notLeader: () => leaseClock.demote(),
       leaderChanged: (lead) => {
         if (lead === memberId) timeouts.elected();
+        events.leaderChanged(lead, raft.term);
         peers.leaderChanged();
         reads.leaderChanged();
         proposals.leaderKnown();
@@ -577,7 +597,10 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
   });
 
   return {
-    start: () => lifecycle.start(),
+    start: () => {
+      events.record("startup", "Member started");
+      lifecycle.start();
+    },
     stop: (done) => lifecycle.stop(done),
     abandon: () => lifecycle.abandon(),
     id: memberId,
@@ -614,6 +637,7 @@ export function createMember(deps: MemberDeps, booted: Booted = Job.finish(boot(
     promotion,
     peerRequests,
     usage,
+    diagnostics,
     compactor,
     maintenance,
     backups,

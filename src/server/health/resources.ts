@@ -2,6 +2,7 @@
 // much of each is used, when it is projected to run out, and how severe that is.
 
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
+import type { Histogram } from "../../base/metrics.ts";
 import type { Resource } from "../../wire/generated/messages/quorate.ts";
 import type { MemoryStats } from "../admission/memory-room.ts";
 import { reachedInMs } from "../usage/usage.ts";
@@ -20,6 +21,8 @@ export interface ProcessStats {
   readonly disks: readonly DiskUsage[];
   readonly certificates: readonly CertificateInUse[];
   readonly requests: RequestTotals;
+  /** The peer probers' round-trip times, with one histogram per peer. */
+  readonly peerRoundTripSeconds?: readonly Histogram[];
   /** See `MemberReport.supervisor` in proto/quorate.proto. */
   readonly supervisor: string;
 }

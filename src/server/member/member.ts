@@ -33,6 +33,7 @@ import type { LoopHooks } from "../replication/loop.ts";
 import type { Proposals } from "../replication/proposals.ts";
 import type { Reads } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import type { Diagnostics } from "../usage/diagnostics.ts";
 import type { UsageMonitor } from "../usage/usage-monitor.ts";
 import type { WatchScheduler } from "../watch-scheduler.ts";
 import type { PeerRequests } from "./peer-requests.ts";
@@ -90,6 +91,7 @@ export interface Member {
   readonly peerRequests: PeerRequests;
 
   readonly usage: UsageMonitor;
+  readonly diagnostics: Diagnostics;
   readonly compactor: Compactor;
   readonly maintenance: MaintenanceScheduler;
   /** Undefined if automatic backups are off. */

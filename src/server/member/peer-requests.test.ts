@@ -70,6 +70,7 @@ class Peer {
       status: { isQuarantined: false },
       maintenance: { answerPeer: () => assert.fail("unexpected request") },
       sender: undefined as never,
+      diagnostics: { handlePeerRequest: () => assert.fail("unexpected request") },
       metrics: new ServerMetrics(),
       auth: { refuseNonAdminCall: () => this.refusal },
       agreement: {

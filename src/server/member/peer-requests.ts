@@ -32,6 +32,7 @@ import type { AppliedWait } from "../replication/applied-wait.ts";
 import type { ReadWaiter } from "../replication/reads.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
 import type { SnapshotSender } from "../snapshots/sender.ts";
+import { DIAGNOSTICS_PATH, type Diagnostics } from "../usage/diagnostics.ts";
 
 interface PeerRequestsParts {
   readonly clock: Clock;
@@ -49,6 +50,7 @@ interface PeerRequestsParts {
   readonly status: { readonly isQuarantined: boolean };
   readonly maintenance: Pick<MaintenanceScheduler, "answerPeer">;
   readonly sender: SnapshotSender;
+  readonly diagnostics: Pick<Diagnostics, "handlePeerRequest">;
   readonly confirmRead: (waiter: ReadWaiter) => boolean;
 }
 
@@ -78,6 +80,11 @@ export class PeerRequests {
     }
     if (path.startsWith(PROMOTE_PREFIX)) {
       this.#only("POST", request, respond, () => this.#promote(path, request, respond));
+      return;
+    }
+    if (path.startsWith(DIAGNOSTICS_PATH)) {
+      const { diagnostics } = this.#parts;
+      this.#only("GET", request, respond, () => diagnostics.handlePeerRequest(request, respond));
       return;
     }
     switch (path) {

@@ -13,7 +13,9 @@ function sample(atMs: number, count: number, times: readonly Histogram[] = []): 
     ...{
       longest_stall_us: 0,
       leader_changes: 0,
-      times: { put_p99_us: times, wal_fsync_p99_us: [] },
+      requests: 0,
+      failed_requests: 0,
+      times: { put_p99_us: times, wal_fsync_p99_us: [], range_p99_us: [], peer_rtt_p99_us: [] },
     },
   };
 }

@@ -1,18 +1,19 @@
 // The figures of a member over the last hour and the last day, and how fast its store grows. They
-// are kept in two rings of fixed size, 90 KB together, and read from counters that exist anyway.
+// are kept in two rings of fixed size, 114 KB together, and read from counters that exist anyway.
 
 import type { Histogram } from "../../base/metrics.ts";
 
 /** How a figure is computed from what is read: a level, a difference, or a share of the time. */
 type Kind = "level" | "added" | "percent";
 
-type Percentile = "put_p99_us" | "wal_fsync_p99_us";
+type Percentile = "put_p99_us" | "wal_fsync_p99_us" | "range_p99_us" | "peer_rtt_p99_us";
 
 type Name =
   | ("puts" | "reads" | "watch_events" | "rejected" | "revision" | "put_p99_us" | "connections")
   | ("db_size_bytes" | "db_in_use_bytes" | "live_bytes" | "history_bytes" | "index_bytes")
   | ("rss_bytes" | "cpu_percent" | "disk_used_bytes")
-  | ("wal_fsync_p99_us" | "longest_stall_us" | "leader_changes");
+  | ("wal_fsync_p99_us" | "longest_stall_us" | "leader_changes")
+  | ("requests" | "failed_requests" | "range_p99_us" | "peer_rtt_p99_us");
 
 const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
   ["puts", "count", "added"],
@@ -33,6 +34,10 @@ const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
   ["wal_fsync_p99_us", "us", "level"],
   ["longest_stall_us", "us", "level"],
   ["leader_changes", "count", "added"],
+  ["requests", "count", "added"],
+  ["failed_requests", "count", "added"],
+  ["range_p99_us", "us", "level"],
+  ["peer_rtt_p99_us", "us", "level"],
 ];
 
 /** Counters since the start, present levels, and for "percent" milliseconds. */
@@ -84,6 +89,8 @@ export class Ring {
     const percentiles = {
       put_p99_us: this.#percentile("put_p99_us", sample),
       wal_fsync_p99_us: this.#percentile("wal_fsync_p99_us", sample),
+      range_p99_us: this.#percentile("range_p99_us", sample),
+      peer_rtt_p99_us: this.#percentile("peer_rtt_p99_us", sample),
     };
     const figures = { ...sample, ...percentiles };
     SERIES.forEach(([name, , kind], at) => {

@@ -3,13 +3,17 @@
 // this is the part that needs a clock.
 
 import { Job } from "../../base/job.ts";
+import type { Histogram } from "../../base/metrics.ts";
 import type { Clock } from "../../io/io.ts";
 import { COLUMNS, Column, MAX_PREFIX_NODES } from "../../state/accounting/prefix-tree.ts";
 import type { State } from "../../state/state.ts";
 import type { WatchableStore } from "../../state/watch/watchable-store.ts";
 import type { Backend } from "../../storage/backend.ts";
 import type { Wal } from "../../storage/wal/wal.ts";
+import { NO_REQUESTS, type RequestTotals } from "../health/request-window.ts";
+import type { MemberOptions } from "../options.ts";
 import type { ServerMetrics } from "../server-metrics.ts";
+import { ClientActivity } from "./client-activity.ts";
 import { History, type Note } from "./history.ts";
 import { KeySurvey } from "./usage.ts";
 import { Writers } from "./writers.ts";
@@ -33,12 +37,15 @@ interface ProcessSample {
   readonly cpuMs: number;
   readonly connections: number;
   readonly longestStepMs: number;
+  readonly requests: RequestTotals;
+  readonly peerRoundTripSeconds?: readonly Histogram[];
   readonly disks: readonly { readonly usedBytes: number }[];
 }
 
 interface UsageMonitorDeps {
   readonly clock: Clock;
   readonly metrics: ServerMetrics;
+  readonly options: Pick<MemberOptions, "warningUnaryRequestMs">;
   readonly state: Pick<State, "mvcc">;
   readonly backend: Pick<Backend, "sizeBytes" | "sizeInUseBytes">;
   readonly wal: Pick<Wal, "metrics">;
@@ -48,6 +55,7 @@ interface UsageMonitorDeps {
 export class UsageMonitor {
   readonly writers: Writers = new Writers();
   readonly history: History = new History();
+  readonly activity: ClientActivity;
   readonly #deps: UsageMonitorDeps;
   readonly #startedMs: number;
   readonly #createsBefore = new Float64Array(MAX_PREFIX_NODES);
@@ -59,6 +67,7 @@ export class UsageMonitor {
 
   constructor(deps: UsageMonitorDeps) {
     this.#deps = deps;
+    this.activity = new ClientActivity(deps.clock, deps.options.warningUnaryRequestMs);
     this.#startedMs = deps.clock.monotonicMs();
   }
 
@@ -115,6 +124,7 @@ export class UsageMonitor {
     const { puts, ranges } = state.mvcc.metrics;
     const { atMs, fileBytes, inUseBytes, liveBytes, historyBytes, revision } = this.now();
     const { rssBytes = -1, cpuMs = -1, connections = -1, longestStepMs = 0 } = stats ?? {};
+    const requests = stats?.requests ?? NO_REQUESTS;
     const writes = [...metrics.requestSeconds.family.children()].filter(
       ({ values: [kind, isOk] }) => (kind === "Put" || kind === "Txn") && isOk === "true",
     );
@@ -136,7 +146,11 @@ export class UsageMonitor {
       disk_used_bytes: stats?.disks[0]?.usedBytes ?? -1,
       longest_stall_us: 1000 * longestStepMs,
       leader_changes: metrics.leaderChangesSeen.value,
+      requests: requests.reads + requests.writes,
+      failed_requests: requests.failedReads + requests.failedWrites,
       times: {
+        range_p99_us: [metrics.rangeSeconds],
+        peer_rtt_p99_us: stats?.peerRoundTripSeconds ?? [],
         put_p99_us: writes.map(({ metric }) => metric),
         wal_fsync_p99_us: [wal.metrics.syncSeconds],
       },
@@ -144,6 +158,7 @@ export class UsageMonitor {
     if (atMs - this.#countedMs >= COUNT_INTERVAL_MS) {
       this.#countedMs = atMs;
       this.#countIntervals();
+      this.activity.evictIdle();
     }
   }
 

@@ -143,3 +143,8 @@ export function hostOf(remoteAddress: string): string {
   const colon = remoteAddress.lastIndexOf(":");
   return colon < 0 ? remoteAddress : remoteAddress.slice(0, colon);
 }
+
+/** Returns the user of the latest write on a connection, or "" if there was none. */
+export function lastWriteUser(origin: ClientInfo): string {
+  return (origin.memo as WriterRow | null)?.user ?? "";
+}

@@ -5,6 +5,10 @@ import {
   HealthCheckResponse_DESCRIPTOR,
 } from "./descriptors/health.ts";
 import {
+  ActivityRequest_DESCRIPTOR,
+  ActivityResponse_DESCRIPTOR,
+  EventsRequest_DESCRIPTOR,
+  EventsResponse_DESCRIPTOR,
   ForecastRequest_DESCRIPTOR,
   ForecastResponse_DESCRIPTOR,
   HealthReport_DESCRIPTOR,
@@ -254,6 +258,22 @@ const ALL: readonly ServiceMethod[] = [
     kind: "unary",
     request: TimeSeriesRequest_DESCRIPTOR,
     response: TimeSeriesResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/Events",
+    service: "quoratepb.Admin",
+    name: "Events",
+    kind: "unary",
+    request: EventsRequest_DESCRIPTOR,
+    response: EventsResponse_DESCRIPTOR,
+  },
+  {
+    path: "/quoratepb.Admin/Activity",
+    service: "quoratepb.Admin",
+    name: "Activity",
+    kind: "unary",
+    request: ActivityRequest_DESCRIPTOR,
+    response: ActivityResponse_DESCRIPTOR,
   },
   {
     path: "/quoratepb.Admin/ThrottleAdd",

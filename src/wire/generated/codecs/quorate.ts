@@ -34,9 +34,18 @@ export const Certificate_DESCRIPTOR: MessageDescriptor<Certificate, CertificateI
 export const RequestCounts_DESCRIPTOR: MessageDescriptor<RequestCounts, RequestCountsInit> = /* @__PURE__ */ describeMessage("quoratepb.RequestCounts", "proto3", "reads:1i failed_reads:2i writes:3i failed_writes:4i");
 export const BackupHealth_DESCRIPTOR: MessageDescriptor<BackupHealth, BackupHealthInit> = /* @__PURE__ */ describeMessage("quoratepb.BackupHealth", "proto3", "age_ms:1i last_error:2s failing:3t revision:4i key_count:5i");
 export const Problem_DESCRIPTOR: MessageDescriptor<Problem, ProblemInit> = /* @__PURE__ */ describeMessage("quoratepb.Problem", "proto3", "code:1s severity:2s member_id:3U summary:4s details:5s* checks:6s* fixes:7s* runbook:8s");
-export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s");
+export const TimeSeriesRequest_DESCRIPTOR: MessageDescriptor<TimeSeriesRequest, TimeSeriesRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesRequest", "proto3", "window:1s member_id:2U");
 export const TimeSeriesResponse_DESCRIPTOR: MessageDescriptor<TimeSeriesResponse, TimeSeriesResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.TimeSeriesResponse", "proto3", "header:1m end_unix_ms:2i step_ms:3i series:4m*", () => [ResponseHeader_DESCRIPTOR, Series_DESCRIPTOR]);
 export const Series_DESCRIPTOR: MessageDescriptor<Series, SeriesInit> = /* @__PURE__ */ describeMessage("quoratepb.Series", "proto3", "name:1s unit:2s values:3i*");
+export const EventsRequest_DESCRIPTOR: MessageDescriptor<EventsRequest, EventsRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsRequest", "proto3", "member_id:1U");
+export const ClusterEvent_DESCRIPTOR: MessageDescriptor<ClusterEvent, ClusterEventInit> = /* @__PURE__ */ describeMessage("quoratepb.ClusterEvent", "proto3", "unix_ms:1i kind:2s text:3s sequence:4i failed:5t");
+export const EventsResponse_DESCRIPTOR: MessageDescriptor<EventsResponse, EventsResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.EventsResponse", "proto3", "header:1m events:2m*", () => [ResponseHeader_DESCRIPTOR, ClusterEvent_DESCRIPTOR]);
+export const ActivityRequest_DESCRIPTOR: MessageDescriptor<ActivityRequest, ActivityRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityRequest", "proto3", "member_id:1U");
+export const ClientReads_DESCRIPTOR: MessageDescriptor<ClientReads, ClientReadsInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientReads", "proto3", "client:1m reads:2i keys:3i bytes:4i", () => [ClientSelector_DESCRIPTOR]);
+export const ClientWrites_DESCRIPTOR: MessageDescriptor<ClientWrites, ClientWritesInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientWrites", "proto3", "client:1m writes:2i bytes:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
+export const ClientWatches_DESCRIPTOR: MessageDescriptor<ClientWatches, ClientWatchesInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientWatches", "proto3", "client:1m streams:2i watchers:3i unsynced_watchers:4i", () => [ClientSelector_DESCRIPTOR]);
+export const CostlyRequest_DESCRIPTOR: MessageDescriptor<CostlyRequest, CostlyRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.CostlyRequest", "proto3", "client:1m method:2s key:3b range_end:4b count:5i last_unix_ms:6i max_duration_us:7i max_keys:8i max_bytes:9i", () => [ClientSelector_DESCRIPTOR]);
+export const ActivityResponse_DESCRIPTOR: MessageDescriptor<ActivityResponse, ActivityResponseInit> = /* @__PURE__ */ describeMessage("quoratepb.ActivityResponse", "proto3", "header:1m uptime_ms:2i readers:3m* writers:4m* watchers:5m* costly_requests:6m* slow_threshold_ms:7i expensive_keys:8i expensive_bytes:9i", () => [ResponseHeader_DESCRIPTOR, ClientReads_DESCRIPTOR, ClientWrites_DESCRIPTOR, ClientWatches_DESCRIPTOR, CostlyRequest_DESCRIPTOR]);
 export const ClientSelector_DESCRIPTOR: MessageDescriptor<ClientSelector, ClientSelectorInit> = /* @__PURE__ */ describeMessage("quoratepb.ClientSelector", "proto3", "user:1s certificate_name:2s address:3s agent:4s");
 export const Throttle_DESCRIPTOR: MessageDescriptor<Throttle, ThrottleInit> = /* @__PURE__ */ describeMessage("quoratepb.Throttle", "proto3", "selector:1m writes_per_second:2i expires_in_ms:3i rejected:4i", () => [ClientSelector_DESCRIPTOR]);
 export const ThrottleAddRequest_DESCRIPTOR: MessageDescriptor<ThrottleAddRequest, ThrottleAddRequestInit> = /* @__PURE__ */ describeMessage("quoratepb.ThrottleAddRequest", "proto3", "selector:1m writes_per_second:2i block:3t duration_ms:4i", () => [ClientSelector_DESCRIPTOR]);
@@ -1205,10 +1214,12 @@ export function encodeProblem(m: ProblemInit): Uint8Array {
 
 export interface TimeSeriesRequest {
   window: string;
+  memberId: bigint;
 }
 
 export interface TimeSeriesRequestInit {
   readonly window?: string | undefined;
+  readonly memberId?: bigint | undefined;
 }
 
 export function newTimeSeriesRequest(): TimeSeriesRequest {
@@ -1307,6 +1318,354 @@ export function writeSeries(m: SeriesInit, target: Uint8Array, at: number): numb
 
 export function encodeSeries(m: SeriesInit): Uint8Array {
   return encodeMessage(Series_DESCRIPTOR, m);
+}
+
+export interface EventsRequest {
+  memberId: bigint;
+}
+
+export interface EventsRequestInit {
+  readonly memberId?: bigint | undefined;
+}
+
+export function newEventsRequest(): EventsRequest {
+  return newMessage(EventsRequest_DESCRIPTOR);
+}
+
+export function decodeEventsRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): EventsRequest {
+  return readEventsRequest(new Reader(bytes, start, end), newEventsRequest());
+}
+
+export function readEventsRequest(r: Reader, m: EventsRequest): EventsRequest {
+  return readMessage(r, EventsRequest_DESCRIPTOR, m);
+}
+
+export function sizeEventsRequest(m: EventsRequestInit): number {
+  return sizeMessage(EventsRequest_DESCRIPTOR, m);
+}
+
+export function writeEventsRequest(m: EventsRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(EventsRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeEventsRequest(m: EventsRequestInit): Uint8Array {
+  return encodeMessage(EventsRequest_DESCRIPTOR, m);
+}
+
+export interface ClusterEvent {
+  unixMs: number;
+  kind: string;
+  text: string;
+  sequence: number;
+  failed: boolean;
+}
+
+export interface ClusterEventInit {
+  readonly unixMs?: number | undefined;
+  readonly kind?: string | undefined;
+  readonly text?: string | undefined;
+  readonly sequence?: number | undefined;
+  readonly failed?: boolean | undefined;
+}
+
+export function newClusterEvent(): ClusterEvent {
+  return newMessage(ClusterEvent_DESCRIPTOR);
+}
+
+export function decodeClusterEvent(bytes: Uint8Array, start = 0, end: number = bytes.length): ClusterEvent {
+  return readClusterEvent(new Reader(bytes, start, end), newClusterEvent());
+}
+
+export function readClusterEvent(r: Reader, m: ClusterEvent): ClusterEvent {
+  return readMessage(r, ClusterEvent_DESCRIPTOR, m);
+}
+
+export function sizeClusterEvent(m: ClusterEventInit): number {
+  return sizeMessage(ClusterEvent_DESCRIPTOR, m);
+}
+
+export function writeClusterEvent(m: ClusterEventInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClusterEvent_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClusterEvent(m: ClusterEventInit): Uint8Array {
+  return encodeMessage(ClusterEvent_DESCRIPTOR, m);
+}
+
+export interface EventsResponse {
+  header: ResponseHeader | undefined;
+  events: ClusterEvent[];
+}
+
+export interface EventsResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly events?: readonly (ClusterEventInit | Uint8Array)[] | undefined;
+}
+
+export function newEventsResponse(): EventsResponse {
+  return newMessage(EventsResponse_DESCRIPTOR);
+}
+
+export function decodeEventsResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): EventsResponse {
+  return readEventsResponse(new Reader(bytes, start, end), newEventsResponse());
+}
+
+export function readEventsResponse(r: Reader, m: EventsResponse): EventsResponse {
+  return readMessage(r, EventsResponse_DESCRIPTOR, m);
+}
+
+export function sizeEventsResponse(m: EventsResponseInit): number {
+  return sizeMessage(EventsResponse_DESCRIPTOR, m);
+}
+
+export function writeEventsResponse(m: EventsResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(EventsResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeEventsResponse(m: EventsResponseInit): Uint8Array {
+  return encodeMessage(EventsResponse_DESCRIPTOR, m);
+}
+
+export interface ActivityRequest {
+  memberId: bigint;
+}
+
+export interface ActivityRequestInit {
+  readonly memberId?: bigint | undefined;
+}
+
+export function newActivityRequest(): ActivityRequest {
+  return newMessage(ActivityRequest_DESCRIPTOR);
+}
+
+export function decodeActivityRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): ActivityRequest {
+  return readActivityRequest(new Reader(bytes, start, end), newActivityRequest());
+}
+
+export function readActivityRequest(r: Reader, m: ActivityRequest): ActivityRequest {
+  return readMessage(r, ActivityRequest_DESCRIPTOR, m);
+}
+
+export function sizeActivityRequest(m: ActivityRequestInit): number {
+  return sizeMessage(ActivityRequest_DESCRIPTOR, m);
+}
+
+export function writeActivityRequest(m: ActivityRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(ActivityRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeActivityRequest(m: ActivityRequestInit): Uint8Array {
+  return encodeMessage(ActivityRequest_DESCRIPTOR, m);
+}
+
+export interface ClientReads {
+  client: ClientSelector | undefined;
+  reads: number;
+  keys: number;
+  bytes: number;
+}
+
+export interface ClientReadsInit {
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly reads?: number | undefined;
+  readonly keys?: number | undefined;
+  readonly bytes?: number | undefined;
+}
+
+export function newClientReads(): ClientReads {
+  return newMessage(ClientReads_DESCRIPTOR);
+}
+
+export function decodeClientReads(bytes: Uint8Array, start = 0, end: number = bytes.length): ClientReads {
+  return readClientReads(new Reader(bytes, start, end), newClientReads());
+}
+
+export function readClientReads(r: Reader, m: ClientReads): ClientReads {
+  return readMessage(r, ClientReads_DESCRIPTOR, m);
+}
+
+export function sizeClientReads(m: ClientReadsInit): number {
+  return sizeMessage(ClientReads_DESCRIPTOR, m);
+}
+
+export function writeClientReads(m: ClientReadsInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClientReads_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClientReads(m: ClientReadsInit): Uint8Array {
+  return encodeMessage(ClientReads_DESCRIPTOR, m);
+}
+
+export interface ClientWrites {
+  client: ClientSelector | undefined;
+  writes: number;
+  bytes: number;
+  rejected: number;
+}
+
+export interface ClientWritesInit {
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly writes?: number | undefined;
+  readonly bytes?: number | undefined;
+  readonly rejected?: number | undefined;
+}
+
+export function newClientWrites(): ClientWrites {
+  return newMessage(ClientWrites_DESCRIPTOR);
+}
+
+export function decodeClientWrites(bytes: Uint8Array, start = 0, end: number = bytes.length): ClientWrites {
+  return readClientWrites(new Reader(bytes, start, end), newClientWrites());
+}
+
+export function readClientWrites(r: Reader, m: ClientWrites): ClientWrites {
+  return readMessage(r, ClientWrites_DESCRIPTOR, m);
+}
+
+export function sizeClientWrites(m: ClientWritesInit): number {
+  return sizeMessage(ClientWrites_DESCRIPTOR, m);
+}
+
+export function writeClientWrites(m: ClientWritesInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClientWrites_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClientWrites(m: ClientWritesInit): Uint8Array {
+  return encodeMessage(ClientWrites_DESCRIPTOR, m);
+}
+
+export interface ClientWatches {
+  client: ClientSelector | undefined;
+  streams: number;
+  watchers: number;
+  unsyncedWatchers: number;
+}
+
+export interface ClientWatchesInit {
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly streams?: number | undefined;
+  readonly watchers?: number | undefined;
+  readonly unsyncedWatchers?: number | undefined;
+}
+
+export function newClientWatches(): ClientWatches {
+  return newMessage(ClientWatches_DESCRIPTOR);
+}
+
+export function decodeClientWatches(bytes: Uint8Array, start = 0, end: number = bytes.length): ClientWatches {
+  return readClientWatches(new Reader(bytes, start, end), newClientWatches());
+}
+
+export function readClientWatches(r: Reader, m: ClientWatches): ClientWatches {
+  return readMessage(r, ClientWatches_DESCRIPTOR, m);
+}
+
+export function sizeClientWatches(m: ClientWatchesInit): number {
+  return sizeMessage(ClientWatches_DESCRIPTOR, m);
+}
+
+export function writeClientWatches(m: ClientWatchesInit, target: Uint8Array, at: number): number {
+  return writeMessage(ClientWatches_DESCRIPTOR, m, target, at);
+}
+
+export function encodeClientWatches(m: ClientWatchesInit): Uint8Array {
+  return encodeMessage(ClientWatches_DESCRIPTOR, m);
+}
+
+export interface CostlyRequest {
+  client: ClientSelector | undefined;
+  method: string;
+  key: Uint8Array;
+  rangeEnd: Uint8Array;
+  count: number;
+  lastUnixMs: number;
+  maxDurationUs: number;
+  maxKeys: number;
+  maxBytes: number;
+}
+
+export interface CostlyRequestInit {
+  readonly client?: ClientSelectorInit | Uint8Array | undefined;
+  readonly method?: string | undefined;
+  readonly key?: Uint8Array | undefined;
+  readonly rangeEnd?: Uint8Array | undefined;
+  readonly count?: number | undefined;
+  readonly lastUnixMs?: number | undefined;
+  readonly maxDurationUs?: number | undefined;
+  readonly maxKeys?: number | undefined;
+  readonly maxBytes?: number | undefined;
+}
+
+export function newCostlyRequest(): CostlyRequest {
+  return newMessage(CostlyRequest_DESCRIPTOR);
+}
+
+export function decodeCostlyRequest(bytes: Uint8Array, start = 0, end: number = bytes.length): CostlyRequest {
+  return readCostlyRequest(new Reader(bytes, start, end), newCostlyRequest());
+}
+
+export function readCostlyRequest(r: Reader, m: CostlyRequest): CostlyRequest {
+  return readMessage(r, CostlyRequest_DESCRIPTOR, m);
+}
+
+export function sizeCostlyRequest(m: CostlyRequestInit): number {
+  return sizeMessage(CostlyRequest_DESCRIPTOR, m);
+}
+
+export function writeCostlyRequest(m: CostlyRequestInit, target: Uint8Array, at: number): number {
+  return writeMessage(CostlyRequest_DESCRIPTOR, m, target, at);
+}
+
+export function encodeCostlyRequest(m: CostlyRequestInit): Uint8Array {
+  return encodeMessage(CostlyRequest_DESCRIPTOR, m);
+}
+
+export interface ActivityResponse {
+  header: ResponseHeader | undefined;
+  uptimeMs: number;
+  readers: ClientReads[];
+  writers: ClientWrites[];
+  watchers: ClientWatches[];
+  costlyRequests: CostlyRequest[];
+  slowThresholdMs: number;
+  expensiveKeys: number;
+  expensiveBytes: number;
+}
+
+export interface ActivityResponseInit {
+  readonly header?: ResponseHeaderInit | Uint8Array | undefined;
+  readonly uptimeMs?: number | undefined;
+  readonly readers?: readonly (ClientReadsInit | Uint8Array)[] | undefined;
+  readonly writers?: readonly (ClientWritesInit | Uint8Array)[] | undefined;
+  readonly watchers?: readonly (ClientWatchesInit | Uint8Array)[] | undefined;
+  readonly costlyRequests?: readonly (CostlyRequestInit | Uint8Array)[] | undefined;
+  readonly slowThresholdMs?: number | undefined;
+  readonly expensiveKeys?: number | undefined;
+  readonly expensiveBytes?: number | undefined;
+}
+
+export function newActivityResponse(): ActivityResponse {
+  return newMessage(ActivityResponse_DESCRIPTOR);
+}
+
+export function decodeActivityResponse(bytes: Uint8Array, start = 0, end: number = bytes.length): ActivityResponse {
+  return readActivityResponse(new Reader(bytes, start, end), newActivityResponse());
+}
+
+export function readActivityResponse(r: Reader, m: ActivityResponse): ActivityResponse {
+  return readMessage(r, ActivityResponse_DESCRIPTOR, m);
+}
+
+export function sizeActivityResponse(m: ActivityResponseInit): number {
+  return sizeMessage(ActivityResponse_DESCRIPTOR, m);
+}
+
+export function writeActivityResponse(m: ActivityResponseInit, target: Uint8Array, at: number): number {
+  return writeMessage(ActivityResponse_DESCRIPTOR, m, target, at);
+}
+
+export function encodeActivityResponse(m: ActivityResponseInit): Uint8Array {
+  return encodeMessage(ActivityResponse_DESCRIPTOR, m);
 }
 
 export interface ClientSelector {

@@ -8,6 +8,8 @@ export const AdminPaths = {
   Quotas: "/quoratepb.Admin/Quotas",
   Status: "/quoratepb.Admin/Status",
   TimeSeries: "/quoratepb.Admin/TimeSeries",
+  Events: "/quoratepb.Admin/Events",
+  Activity: "/quoratepb.Admin/Activity",
   ThrottleAdd: "/quoratepb.Admin/ThrottleAdd",
   ThrottleRemove: "/quoratepb.Admin/ThrottleRemove",
   ThrottleList: "/quoratepb.Admin/ThrottleList",

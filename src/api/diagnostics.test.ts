@@ -1,0 +1,121 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { GuardedMember } from "../../test/integration/auth/guarded-member.ts";
+import { SmallCluster } from "../../test/simulation/small-cluster.ts";
+import { FakeStream, FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { latin1 } from "../base/latin1.ts";
+import { silentLogger } from "../base/log.ts";
+import { DIAGNOSTICS_PATH } from "../server/usage/diagnostics.ts";
+import { Errors } from "../wire/errors.ts";
+import {
+  decodeActivityResponse,
+  decodeEventsResponse,
+  decodeTimeSeriesResponse,
+  encodeActivityRequest,
+  encodeEventsRequest,
+  encodeTimeSeriesRequest,
+} from "../wire/generated/messages/quorate.ts";
+import { encodeRangeRequest } from "../wire/generated/messages/rpc-kv.ts";
+import { encodeCompactionRequest } from "../wire/generated/messages/rpc-txn.ts";
+import { encodeWatchRequest } from "../wire/generated/messages/rpc-watch.ts";
+import { Paths } from "../wire/generated/services.ts";
+import { Code } from "../wire/status.ts";
+import { Api } from "./api.ts";
+
+/** Starts three members and returns a function that calls a unary method on one of them. */
+function startCluster() {
+  const cluster = new SmallCluster(1, 3);
+  cluster.startAll();
+  assert.ok(cluster.awaitReady());
+  const methodsOf = (number: number) => new Api(cluster.member(number), silentLogger).methods;
+  const call = (number: number, path: string, request: Uint8Array): FakeUnary => {
+    const method = methodsOf(number).get(path);
+    assert.ok(method?.kind === "unary");
+    const unary = new FakeUnary();
+    method.handle(unary, request, 0, request.length);
+    assert.ok(cluster.until(() => unary.isDone));
+    return unary;
+  };
+  return { cluster, methodsOf, call };
+}
+
+test("one member reports another member's readers, watchers and expensive ranges", () => {
+  const { cluster, methodsOf, call } = startCluster();
+  cluster.putMany(cluster.member(2), 1001);
+  assert.ok(cluster.awaitResponses());
+  const all = { key: Buffer.from("k"), rangeEnd: Buffer.from("l") };
+  for (const limit of [0, 0, 10]) call(2, Paths.KV.Range, encodeRangeRequest({ ...all, limit }));
+  const watch = methodsOf(2).get(Paths.Watch.Watch);
+  assert.ok(watch?.kind === "bidi-stream");
+  const stream = watch.open(new FakeStream(() => {}));
+  const create = encodeWatchRequest({ createRequest: all });
+  for (let i = 0; i < 2; i++) stream.onMessage(create, 0, create.length);
+  const activityOf = (memberId: bigint) =>
+    decodeActivityResponse(
+      call(1, Paths.Admin.Activity, encodeActivityRequest({ memberId })).response!,
+    );
+
+  const { header, readers, watchers, costlyRequests } = activityOf(cluster.member(2).id);
+  assert.equal(header?.memberId, cluster.member(1).id);
+  assert.deepEqual(
+    readers.map(({ client, reads, keys }) => [client?.address, reads, keys]),
+    [["127.0.0.1", 3, 2012]],
+  );
+  assert.deepEqual(
+    watchers.map((row) => [row.streams, row.watchers]),
+    [[1, 2]],
+  );
+  assert.deepEqual(
+    costlyRequests.map(({ method, key, count, maxKeys }) => [method, latin1(key), count, maxKeys]),
+    [["Range", "k", 2, 1001]],
+  );
+  assert.deepEqual(activityOf(0n).readers, []);
+  stream.onCancel();
+  assert.deepEqual(activityOf(cluster.member(2).id).watchers, []);
+});
+
+test("the event log has the startup, membership changes, elections and compactions", () => {
+  const { cluster, call } = startCluster();
+  cluster.putMany(cluster.member(1), 5);
+  assert.ok(cluster.awaitResponses());
+  call(1, Paths.KV.Compact, encodeCompactionRequest({ revision: 4 }));
+  assert.ok(cluster.awaitEqual());
+  const request = encodeEventsRequest({ memberId: cluster.member(3).id });
+  const { events } = decodeEventsResponse(call(1, Paths.Admin.Events, request).response!);
+  const log = events.map(({ text }) => text).join("\n");
+  assert.match(log, /^Member started$/m);
+  assert.match(log, /^m2 was added as a voting member$/m);
+  assert.match(log, /^m\d became the leader in term \d+$/m);
+  assert.match(log, /^Compacted to revision 4$/m);
+});
+
+test("a time series request fails if the member is down or unknown", () => {
+  const { cluster, call } = startCluster();
+  const { id } = cluster.member(3);
+  const query = (memberId: bigint) =>
+    call(1, Paths.Admin.TimeSeries, encodeTimeSeriesRequest({ memberId }));
+  assert.equal(decodeTimeSeriesResponse(query(id).response!).stepMs, 10_000);
+  cluster.crash(3);
+  assert.equal(query(id).error?.code, Code.Unavailable);
+  assert.equal(query(12345n).error, Errors.MemberNotFound);
+});
+
+test("events and activity require an administrator on both the client and the peer port", () => {
+  const guarded = new GuardedMember();
+  const { id, peerRequests } = guarded.served.member;
+  for (const path of [Paths.Admin.Events, Paths.Admin.Activity]) {
+    assert.equal(guarded.refusal("ann", path), Errors.PermissionDenied.message);
+  }
+  const statusOf = (report: string, memberId: bigint): number | undefined => {
+    let status: number | undefined;
+    const path = `${DIAGNOSTICS_PATH}${report}?member=${memberId}`;
+    peerRequests.handle({ method: "GET", path }, (response) => {
+      status = response.status;
+    });
+    return status;
+  };
+  assert.equal(statusOf("events", id), 403);
+  assert.equal(statusOf("activity", id), 403);
+  assert.equal(statusOf("hour", id), 200);
+  assert.equal(statusOf("hour", id + 1n), 400);
+});
