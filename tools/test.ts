@@ -8,7 +8,7 @@
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, readdirSync, rmSync, watch, writeFileSync } from "node:fs";
+import { mkdtempSync, readdirSync, readFileSync, rmSync, watch, writeFileSync } from "node:fs";
 import { availableParallelism, tmpdir } from "node:os";
 import { join, relative, resolve } from "node:path";
 import { run } from "node:test";
@@ -33,6 +33,8 @@ const FILE_TIMEOUT_MINUTES = Number(process.env["QUORATE_TEST_MINUTES"] ?? 15);
 /** The slowest files and batches start first, so that none of them runs alone at the end. */
 const SLOW_FILES =
   /(\b(golden|changes|mixed-cluster|bad-starts|migration|rounds|runbooks|pages|auto-maintenance[\w-]*)\.test\.ts|(test-simulation|src-storage|src-net)\.mjs)$/;
+/** A unit test file with this comment runs in its own process instead of a batch. */
+const ISOLATE = /^\/\/ @isolate\b/m;
 /** Editors and formatters write several times per save. */
 const WATCH_DEBOUNCE_MS = 100;
 
@@ -122,7 +124,9 @@ async function runTests(files: string[]): Promise<void> {
 function toEntryPoints(files: readonly string[]): string[] {
   const directory = mkdtempSync(join(tmpdir(), "quorate-test-"));
   process.once("exit", () => rmSync(directory, { recursive: true }));
-  const unitFiles = files.filter((file) => tierOf(file) === "unit");
+  const unitFiles = files.filter(
+    (file) => tierOf(file) === "unit" && !ISOLATE.test(readFileSync(join(ROOT, file), "utf8")),
+  );
   const batchOf = (file: string): string => file.split("/", 2).join("-");
   const runner = JSON.stringify(new URL("test-batch.ts", import.meta.url));
   const batches = [...new Set(unitFiles.map(batchOf))].map((batch) => {
@@ -131,7 +135,7 @@ function toEntryPoints(files: readonly string[]): string[] {
     writeFileSync(path, `import { runBatch } from ${runner};\nawait runBatch(${list});\n`);
     return path;
   });
-  const others = files.filter((file) => tierOf(file) !== "unit");
+  const others = files.filter((file) => !unitFiles.includes(file));
   return [...batches, ...others.map((file) => join(ROOT, file))];
 }
 
