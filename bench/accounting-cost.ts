@@ -1,5 +1,5 @@
-// Measures what the space accounting adds to a put, inside one process: runs the same puts
-// alternately with and without it, and returns the median difference.
+// In-process microbenchmark of the CPU time that usage accounting adds to a put. Runs the same puts
+// alternately with and without accounting, and reports the median difference.
 
 import { WriteKind, Writers } from "../src/server/usage/writers.ts";
 import { KeyIndex } from "../src/state/mvcc/key-index.ts";
@@ -13,19 +13,17 @@ const PUTS = 100_000;
 const KEYS = 20_000;
 const ROUNDS = 15;
 
-/** Replaces the account and does nothing. */
+/** The baseline: a `SpaceUsage` that records nothing. */
 class NoAccount extends SpaceUsage {
   override added(): void {}
   override put(): void {}
 }
 
-/**
- * Returns the cost of a put that changes a key three directories deep, and of recording its client.
- */
+/** Returns the microseconds spent accounting for one put: its three-level prefix and its client. */
 export function accountingMicros(): number {
   const measure = (isWith: boolean): number =>
     isWith ? putMicros(new SpaceUsage(), new Writers()) : putMicros(new NoAccount(), undefined);
-  // Warm up both variants: late compilation would favour the second one.
+  // Warm up both variants, or JIT compilation would penalize whichever runs first.
   for (const isWith of [true, false]) measure(isWith);
   const differences = Array.from({ length: ROUNDS }, (_, round) => {
     const isFirstWith = round % 2 === 0;

@@ -1,8 +1,8 @@
-// The least that a Node program can do for a put: it writes what arrives to a file, durably and off
-// its thread, and then responds. It has no protocol, no raft and no database. measure-calm.ts runs
-// it, to tell how much of the CPU time is not ours to save.
+// A lower bound for the CPU cost of a put in Node.js. The server writes each request to a file with
+// O_DSYNC on the thread pool and then responds. It has no protocol, raft or database.
+// measure-low-load.ts uses it to separate the runtime's overhead from Quorate's.
 //
-//   node bare-server.js FILE PORT
+//   node bare-server.ts FILE PORT
 
 import { constants, fsyncSync, openSync, write, writeFileSync } from "node:fs";
 import { createServer } from "node:net";
@@ -11,7 +11,7 @@ const FILE_BYTES = 64 << 20;
 const RESPONSE = new Uint8Array(60);
 
 const [path, port] = process.argv.slice(2) as [string, string];
-// Filled in advance, as the segments of the log are.
+// Zero-filled in advance, like a WAL segment.
 writeFileSync(path, new Uint8Array(FILE_BYTES));
 const file = openSync(path, constants.O_WRONLY | constants.O_DSYNC);
 fsyncSync(file);

@@ -1,15 +1,15 @@
-// Runs one client library under load in its own process. `node client-load.js KIND ENDPOINT FOLDER`
-// prints the results of all loads, in the order of measure-client.ts.
+// Benchmarks one client library in a dedicated process. `node client-load.ts KIND ENDPOINT FOLDER`
+// prints the results as a JSON array, in the order of `LOADS` in measure-client.ts.
 
 import { createRequire } from "node:module";
 import { join } from "node:path";
 import { connect } from "../src/client/index.ts";
 
-/** The operations that both libraries run. */
+/** The common interface of the two libraries. */
 interface Subject {
   put(key: string, value: string): Promise<unknown>;
   get(key: string): Promise<unknown>;
-  /** Calls `onEvent` for each change below the prefix since the revision. */
+  /** Calls `onEvent` for each change under `prefix`, starting at `revision`. */
   watch(prefix: string, revision: number, onEvent: () => void): Promise<void>;
   close(): void;
 }
@@ -99,7 +99,7 @@ const figures = [
   await measure(PARALLEL, 100, put),
   await measure(PARALLEL, 100, get),
 ];
-// The events lie ready on the server, so that only the watcher is measured.
+// Write the events in advance, so that only the watcher is measured.
 const writer = await connect(endpoint);
 const before = await writer.put("watched", "");
 await writer.putAll(Array.from({ length: EVENTS }, (_, n) => [`watched/${n}`, VALUE] as const));

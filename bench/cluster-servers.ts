@@ -1,4 +1,4 @@
-// Starts three members of one kind on this machine, for measurements.
+// Runs a three-member etcd or Quorate cluster on this host.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -9,10 +9,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { cpuSeconds, isHealthy, type Kind, type Programs } from "./servers.ts";
 
 const MEMBERS = 3;
-/** With added latency, a member's relay listens this far above its peer port. */
+/** With injected latency, a member's relay listens on its peer port plus this offset. */
 const RELAY_PORT_OFFSET = 10;
 const START_TIMEOUT_MS = 120_000;
-/** A member without a leader may delay its response for long. */
+/** A health check can block for a long time on a member that has no leader. */
 const HEALTH_TIMEOUT_MS = 2000;
 
 interface Status {
@@ -100,7 +100,7 @@ export class BenchCluster {
       ...["--listen-peer-urls", listen, "--initial-advertise-peer-urls", peer(at)],
       ...this.#flags,
     ];
-    // Members log errors while one of them is down, which is what we measure.
+    // Discard the logs: several benchmarks kill a member, and its peers then log errors.
     this.#children[at] = spawn(this.#program, args, { stdio: "ignore" });
   }
 
@@ -114,7 +114,7 @@ export class BenchCluster {
     }
   }
 
-  /** Returns the user and system time of all members so far. */
+  /** Returns the cumulative user and system CPU time of all running members. */
   cpuSeconds(): number {
     let seconds = 0;
     for (const child of this.#children) {

@@ -1,5 +1,6 @@
-// A Kubernetes control plane on an etcd server: API server, controllers and scheduler, with nodes
-// that kwok plays. The programs come from conda-forge and the Go module proxy.
+// Runs a Kubernetes control plane (API server, controller manager and scheduler) on an etcd
+// endpoint, with nodes simulated by kwok. The binaries come from conda-forge and the Go module
+// proxy.
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { existsSync, mkdirSync, openSync, writeFileSync } from "node:fs";
@@ -12,26 +13,26 @@ import { findRoot } from "../test/support/repository.ts";
 const VERSION = "1.34";
 const TOKEN = "bench";
 const START_MS = 120_000;
-/** Without it the controllers make twenty requests per second, and the measurement takes long. */
+/** Raises the controllers' default rate limit of 20 QPS, which would dominate the run time. */
 const REQUESTS_PER_SECOND = 2000;
 
 interface ControlPlaneOptions {
-  /** The folder of kube-apiserver and the others: see `kubernetesPrograms`. */
+  /** The directory of kube-apiserver and the other binaries. See `kubernetesBinaries`. */
   readonly programs: string;
   readonly kwok: string;
-  /** Files that tell kwok how nodes and pods get ready: see `kwokStages`. */
+  /** The kwok stage files that define node and pod lifecycles. See `kwokStages`. */
   readonly stages: readonly string[];
   /** URL of etcd. */
   readonly etcd: string;
-  /** Three ports from this one on. */
+  /** The first of three consecutive ports. */
   readonly port: number;
-  /** Receives configurations and logs. */
+  /** The directory for configuration files and logs. */
   readonly directory: string;
 }
 
 /**
- * Returns the folder with Kubernetes' programs: $KUBERNETES_BIN, or one that micromamba fills at
- * the first time.
+ * Returns the directory of the Kubernetes binaries: $KUBERNETES_BIN if set, otherwise a directory
+ * that micromamba populates on first use.
  */
 export function kubernetesPrograms(): string {
   const given = process.env["KUBERNETES_BIN"];
@@ -46,7 +47,7 @@ export function kubernetesPrograms(): string {
   return join(folder, "bin");
 }
 
-/** Returns the stages that come with kwok: whatever is wanted happens at once. */
+/** Returns kwok's built-in "fast" stages, in which every state transition is immediate. */
 export function kwokStages(): string[] {
   const cwd = join(findRoot(), "test/compat/kwok");
   const args = ["list", "-m", "-f", "{{.Dir}}", "sigs.k8s.io/kwok"];
@@ -65,7 +66,7 @@ export class ControlPlane {
     this.#options = options;
   }
 
-  /** Starts the programs, the API server first. @throws Error (rejects) if it does not get ready */
+  /** Starts all components, API server first. Rejects if the API server does not become ready. */
   async start(): Promise<void> {
     const { directory, etcd, port, programs } = this.#options;
     mkdirSync(directory, { recursive: true });
@@ -111,7 +112,7 @@ export class ControlPlane {
     ]);
   }
 
-  /** Calls the API server. Returns the body. @throws Error (rejects) for any status but 2xx */
+  /** Sends a request to the API server and returns the body. Rejects on a non-2xx status. */
   async call(method: string, path: string, body?: object): Promise<string> {
     let text = "";
     await this.#request(method, path, body, (part) => {
@@ -121,8 +122,8 @@ export class ControlPlane {
   }
 
   /**
-   * Passes each line of a watch to `take`. The API server ends a watch whose reader is slow; like
-   * all clients, it then continues after the last line.
+   * Calls `onData` for each line of a watch. The API server closes watches of slow readers, so this
+   * resumes from the last resource version, as Kubernetes clients do.
    */
   async watch(path: string, take: (line: string) => void): Promise<void> {
     let revision = "0";
@@ -186,7 +187,7 @@ export class ControlPlane {
     this.#children.push(spawn(program, args, { stdio: ["ignore", log, log] }));
   }
 
-  /** Ends the programs, the last one first. */
+  /** Kills the components in reverse start order. */
   async stop(): Promise<void> {
     this.#isStopped = true;
     this.#agent.destroy();

@@ -1,5 +1,5 @@
-// Loaded into our member before it starts: its clock then counts the CPU time of the main thread.
-// So a step does not look longer because other programs had the processor. Linux only.
+// Preloaded into a Quorate member. Replaces `performance.now` with the main thread's CPU time, so
+// that time spent descheduled does not count toward task durations. Linux only.
 
 import { openSync, readSync } from "node:fs";
 import { isMainThread } from "node:worker_threads";

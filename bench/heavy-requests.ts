@@ -1,4 +1,4 @@
-// The most expensive legal form of each method, for a store of a million keys below PREFIX.
+// The most expensive valid request for each RPC, for a store with a million keys under PREFIX.
 
 import { encodeUsageRequest } from "../src/wire/generated/messages/quorate.ts";
 import {
@@ -34,21 +34,21 @@ export type HeavyClient = Pick<
 
 export interface Heavy {
   readonly name: string;
-  /** True if only our own service has the method. */
+  /** True if etcd does not have the method. */
   readonly isOurs?: boolean;
-  /** True if it needs HTTP/1.1. */
+  /** True if the request uses HTTP/1.1 instead of gRPC. */
   readonly isHttp?: boolean;
   readonly run: (client: HeavyClient) => Promise<unknown>;
 }
 
-/** All keys belong to this lease. */
+/** All keys are attached to this lease. */
 export const LEASE = 0x57a11n;
 const text = (value: string): Buffer => Buffer.from(value);
 export const PREFIX = "/registry/fill/";
 const all = { key: text(PREFIX), rangeEnd: text("/registry/fill0") };
 const NOTHING = new Uint8Array(0);
 const WATCHERS = 100_000;
-/** How long to wait for a lock that others hold. */
+/** How long to wait for a contended lock before canceling the request. */
 const LOCK_MS = 1500;
 
 function unary(name: string, path: string, body: Uint8Array): Heavy {
@@ -75,7 +75,7 @@ const holdsForAll: CompareInit = {
 };
 const put: RequestOpInit = { requestPut: { key: text("stalls"), value: text("1") } };
 
-/** Returns almost as many operations as a request may have. */
+/** Returns a nested transaction just below the limit on operations per request. */
 function manyOps(): Uint8Array {
   const one: RequestOpInit = { requestRange: { key: text("a") } };
   let ops = Array<RequestOpInit>(8).fill(one);
@@ -85,10 +85,10 @@ function manyOps(): Uint8Array {
   return encodeTxnRequest({ success: [put, ...ops] });
 }
 
-/** The requests that take longest to apply, for a cluster. */
+/** The requests that take longest to apply. The cluster benchmark sends only these. */
 export const applied = (): readonly Heavy[] => [COMPARES, DELETE];
 
-/** In the order in which they can be sent; those of the second list need the store as it was. */
+/** Returns lists of requests in execution order. Each list needs a fresh copy of the store. */
 export function rounds(keys: number): readonly (readonly Heavy[])[] {
   return [[...reads(keys), DELETE, compact(keys)], [REVOKE]];
 }
@@ -182,7 +182,7 @@ const REVOKE: Heavy = unary(
   encodeLeaseRevokeRequest({ id: LEASE }),
 );
 
-/** Nearly all of the history of a store that was filled in transactions of a hundred keys. */
+/** Compacts almost the entire history of a store that was filled at 100 keys per transaction. */
 function compact(keys: number): Heavy {
   const body = encodeCompactionRequest({ revision: keys / 100, physical: true });
   return unary("Compact of a million revisions of keys", Paths.KV.Compact, body);

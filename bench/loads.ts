@@ -1,4 +1,5 @@
-// Runs one load against one server: etcd's own `benchmark`, or our program for loads that it lacks.
+// Runs a load generator against a server and parses its output. The generator is etcd's `benchmark`
+// tool or, for workloads that it lacks, the Go program in bench/load.
 
 import { spawn } from "node:child_process";
 import type { Server } from "./servers.ts";
@@ -8,7 +9,7 @@ export interface Result {
   readonly p50Ms: number;
   readonly p99Ms: number;
   readonly maxMs: number;
-  /** The server's CPU time per request, over all threads. */
+  /** Server CPU time per request, summed over all threads. */
   readonly cpuMicros: number;
 }
 
@@ -44,7 +45,7 @@ function parseOurs(output: string): Parsed {
   };
 }
 
-/** Parses the output of etcd's `benchmark --precise`. The last of its summaries has the result. */
+/** Parses the output of etcd's `benchmark --precise`. The result is in the last summary. */
 function parseBenchmark(text: string): Parsed {
   const output = text.slice(text.lastIndexOf("ummary:"));
   const number = (pattern: RegExp): number => {
@@ -86,7 +87,7 @@ export function capture(
   });
 }
 
-/** A load that runs until `end` is called. */
+/** A load generator that runs until `end` is called. */
 export interface Helper {
   /** The first line of its output. */
   readonly first: string;
@@ -94,7 +95,7 @@ export interface Helper {
   end(): Promise<string>;
 }
 
-/** Starts a load. Resolves with the first line of its output. */
+/** Starts a load generator, and resolves once it has printed its first line. */
 export function startHelper(program: string, args: readonly string[]): Promise<Helper> {
   return new Promise((resolve, reject) => {
     const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"] });

@@ -1,7 +1,6 @@
-// Measures the cost of auto-maintenance: the accounting of a put, and the latency of puts while 1
-// GB is defragmented. The accounting is measured inside one process, alternately with and without
-// it, and compared with the total cost of a put on the server. A difference of a few percent
-// between two servers would be lost in the noise.
+// Measures the cost of auto-maintenance: usage accounting per put, and put latency while 1 GB is
+// defragmented. Accounting is measured in-process and compared with the server's total CPU time per
+// put, because a difference of a few percent between two servers would be lost in the noise.
 
 import { accountingMicros } from "./accounting-cost.ts";
 import { capture, median, runLoad } from "./loads.ts";
@@ -13,10 +12,7 @@ const PORT = 25690;
 const PUTS = 100_000;
 const KEYS = 20_000;
 const WARM_UP_SECONDS = 2;
-/**
- * Longer than stock takes to defragment 1 GB. Ours takes longer, so the load is repeated until it
- * is done.
- */
+/** Duration of one put load. The load is repeated until defragmentation finishes. */
 const PUT_SECONDS = 12;
 const COST_MAX = 0.03;
 const LONGEST_MAX_MS = 50;
@@ -70,7 +66,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
     }).finally(() => {
       isDone = true;
     });
-    // Measure until the end, because the last step may block the longest.
+    // Measure until it finishes, because the last step may block the longest.
     const spans: number[] = [];
     while (!isDone) {
       const during = await put(bench, server.endpoint, PUT_SECONDS);
@@ -100,10 +96,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
   ];
 }
 
-/**
- * Runs ten clients that each wait for a response before the next put. Stock may fail puts while it
- * is blocked.
- */
+/** Runs ten closed-loop writers. Puts to etcd may fail while defragmentation blocks it. */
 async function put(
   bench: Bench,
   endpoint: string,

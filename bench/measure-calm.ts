@@ -1,4 +1,5 @@
-// CPU time of a server that has little to do, as most have: what does a put cost that comes alone?
+// Measures CPU time at low request rates, where there is no batching to amortize the cost of a put.
+// Most production clusters run in this range.
 
 import { fork } from "node:child_process";
 import { once } from "node:events";
@@ -18,10 +19,10 @@ const BARE_PORT = 25195;
 const RATES = [20, 200, 1000];
 const SECONDS = 10;
 const VALUE_BYTES = 3000;
-/** What a member does after its start, and after the puts for V8, is no part of the measurement. */
+/** Excludes the background work that follows startup and warm-up. */
 const SETTLE_MS = 3000;
 
-/** Milliseconds of CPU time in a second without requests, then per put at each rate. */
+/** CPU time in milliseconds: first per idle second, then per put at each of `RATES`. */
 type Figures = readonly number[];
 
 export async function measureCalm(bench: Bench): Promise<Row[]> {
@@ -91,7 +92,7 @@ async function figuresOf(
   return figures;
 }
 
-/** Makes `rate` requests per second for ten seconds, each when its time has come. */
+/** Sends `rate` puts per second for ten seconds, open loop. Returns the number sent. */
 async function putAt(rate: number, put: (n: number) => Promise<void>): Promise<number> {
   const beganMs = performance.now();
   const puts: Promise<void>[] = [];

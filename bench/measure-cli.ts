@@ -1,5 +1,5 @@
-// Measures how long an etcdctl command takes compared with an empty Node program, because scripts
-// call it hundreds of times. The column "stock" is `node -e 0` here.
+// Measures the run time of etcdctl commands, which matters to scripts that call it in a loop. The
+// baseline is an empty Node.js program (`node -e 0`), not etcd.
 
 import { spawnSync } from "node:child_process";
 import { median } from "./loads.ts";

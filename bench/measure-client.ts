@@ -1,6 +1,6 @@
-// Compares our client with npm's `etcd3` on the same server of ours. The column "stock" is etcd3
-// here. The server's files are in memory, where Linux has a file system for it: a single put waits
-// for the disk most of the time, with either client, so that a disk would hide the difference.
+// Compares Quorate's client with the npm package `etcd3`, which is the baseline here. Both use the
+// same Quorate server. Its data directory is on tmpfs if available, because fsync latency would
+// dominate sequential puts and hide the difference between the clients.
 
 import { execFileSync } from "node:child_process";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -68,7 +68,7 @@ export async function measureClient(bench: Bench): Promise<Row[]> {
   });
 }
 
-/** Installs it outside the checkout, next to the stock programs. */
+/** Installs etcd3 in a temporary directory, so that it is not a dependency of the repository. */
 function installEtcd3(): string {
   const folder = join(tmpdir(), `quorate-etcd3-${VERSION}`);
   if (!existsSync(join(folder, "node_modules", "etcd3"))) {

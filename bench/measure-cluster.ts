@@ -1,6 +1,5 @@
-// Compares three members of ours with three of stock etcd: throughput over all endpoints, the time
-// without a leader, and a member that rejoins and has to catch up on 1 GB (`catch-up`, also a group
-// of its own). The group `latency` adds a round-trip time of 20 ms between members.
+// Benchmarks of a three-member cluster: throughput across all endpoints, failover time, a follower
+// that must catch up on 1 GB, and throughput with a 20 ms round-trip time between members.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { BenchCluster } from "./cluster-servers.ts";
@@ -13,10 +12,10 @@ const PORT: Record<Kind, number> = { stock: 26100, ours: 26200 };
 const KEYS = 100_000;
 const KILLS = 15;
 /**
- * Puts and ranges before measuring. A cluster needs more than a single member: each member gets a
- * third of the requests, and V8 compiles code that runs once per batch late. After 40,000 puts our
- * members took four times the client's CPU, after 120,000 2.2 times, and after 240,000 1.9 times,
- * which stays constant.
+ * A cluster needs a longer warm-up than a single member, because each member receives a third of
+ * the requests and V8 is slow to optimize code that runs once per batch. Quorate used 4 times the
+ * client's CPU time after 40,000 puts, 2.2 times after 120,000, and a steady 1.9 times after
+ * 240,000.
  */
 const WARM_PUTS = 300_000;
 const WARM_RANGES = 120_000;
@@ -86,7 +85,7 @@ export async function measureCluster(bench: Bench): Promise<Row[]> {
 const RTT_MS = 20;
 const RENEWED_LEASES = 10_000;
 
-/** Reveals paths that pay one round trip per item, which links without latency hide. */
+/** Exposes code paths that take one round trip per item, which loopback links would hide. */
 export async function measureLatency(bench: Bench): Promise<Row[]> {
   const loads = [LOADS[1]!, LOADS[3]!];
   const rates: Record<Kind, number[]> = { stock: [], ours: [] };
@@ -147,7 +146,7 @@ function rowsOf(load: ClusterLoad, results: Record<Kind, Result[]>): Row[] {
   return rows;
 }
 
-/** Measures the time from a leader's death to the first write that a survivor acknowledges. */
+/** Returns the times from killing the leader to the next acknowledged write, in milliseconds. */
 async function leaderGaps(cluster: BenchCluster): Promise<number[]> {
   const gaps: number[] = [];
   for (let at = 0; at < KILLS; at++) {

@@ -1,5 +1,5 @@
-// Measures the first puts of a cluster that has just started, before V8 has compiled the code.
-// After a rolling restart every cluster of ours is in this state.
+// Measures put throughput right after startup, before V8 has optimized the hot paths. Every cluster
+// is in this state after a rolling restart.
 
 import { BenchCluster } from "./cluster-servers.ts";
 import { median, type Result, runLoad } from "./loads.ts";
@@ -8,7 +8,7 @@ import type { Kind } from "./servers.ts";
 
 const PORT: Record<Kind, number> = { stock: 26300, ours: 26400 };
 const PUTS = 10_000;
-/** How many loads to run, one after the other, on the same cluster. */
+/** The number of consecutive loads on the same cluster. */
 const LOADS = 3;
 
 export async function measureCold(bench: Bench): Promise<Row[]> {

@@ -1,6 +1,5 @@
-// Measures the latency of puts during the compaction of 1,000,000 revisions, compared with the same
-// server when idle: the median p99 of five-second intervals, from the start of the compaction to
-// its end.
+// Measures put latency during a compaction of 1,000,000 revisions, relative to the same server when
+// idle. The result is the median of the p99 latencies of five-second intervals.
 
 import { capture, median, runLoad } from "./loads.ts";
 import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
@@ -39,7 +38,7 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
     });
     const busySpans: number[] = [];
     while (!isOver) busySpans.push(await p99Ms());
-    // The compaction ended during the last interval.
+    // Drop the last interval, because the compaction finished partway through it.
     if (busySpans.length > 1) busySpans.pop();
     busy[kind] = median(busySpans);
     if (!(await compacted).ok) throw new Error("the compaction failed");

@@ -1,6 +1,5 @@
-// Measures the cost of a million free pages: at the start, which has to find them, and for puts,
-// whose commits allocate and free pages. Runs once for each kind of freelist that both servers
-// support.
+// Measures the effect of a million free pages on startup, which rebuilds the freelist, and on puts,
+// whose commits allocate and free pages. Runs once for each --backend-bbolt-freelist-type.
 
 import { join } from "node:path";
 import { median, runLoad } from "./loads.ts";
@@ -11,7 +10,7 @@ import { type Kind, startServer } from "./servers.ts";
 import { spreadPages } from "./spread-pages.ts";
 
 const PORT = 25790;
-/** About 20,000 pages of records, out of one million pages. */
+/** About 20,000 pages of records, which `STRIDE` spreads over a million pages. */
 const DATA = { keys: 100_000, rounds: 1, valueBytes: 512 };
 const STRIDE = 64;
 const PUTS = 40_000;

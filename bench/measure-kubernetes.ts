@@ -1,6 +1,6 @@
-// CPU time and memory of the etcd server below a Kubernetes control plane, while nodes and pods
-// come and go. With `--proxy` the API server reaches it through `etcd grpc-proxy`, each server's
-// own. With `--small` it takes two minutes.
+// Measures the server's CPU time and memory under a real Kubernetes control plane that registers
+// nodes and creates and deletes pods. With `--proxy`, the API server connects through the matching
+// `etcd grpc-proxy`. `--small` reduces the run time to two minutes.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { mkdtempSync, rmSync } from "node:fs";
@@ -16,11 +16,11 @@ const PORT: Record<Kind, number> = { stock: 25390, ours: 25490 };
 const PODS = "/api/v1/pods";
 const NAMESPACE = "/apis/apps/v1/namespaces/default/deployments";
 const DEPLOYMENTS = 10;
-/** Beside what Kubernetes itself writes into a pod. */
+/** Padding per pod, in addition to the fields that Kubernetes sets. */
 const ANNOTATION_BYTES = 8000;
 const STEP_MS = 600_000;
 
-/** How much comes and goes, and how long the server is measured at least. */
+/** The size of the cluster, and the minimum duration of the measurement. */
 interface Size {
   readonly nodes: number;
   readonly pods: number;
@@ -44,7 +44,7 @@ export async function measureKubernetes(bench: Bench, words: readonly string[]):
   for (const kind of ["stock", "ours"] as const) {
     process.stderr.write(`a Kubernetes control plane, ${kind} …\n`);
     figures[kind] = await measure(bench, kind, size, hasProxy).catch((error: Error) => {
-      // Behind stock's proxy, the API server's caches may never catch up.
+      // With etcd's proxy, the API server's watch caches may never sync.
       if (kind === "ours" || !hasProxy) throw error;
       process.stderr.write(`  ${error.message}\n`);
       const memory = { megabytes: NaN, residentMegabytes: NaN, peakMegabytes: NaN };
@@ -67,7 +67,7 @@ async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean):
   const { programs } = bench;
   const port = PORT[kind];
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-kubernetes-"));
-  // The first start after a build compiles the program for later ones, which costs 20 MB.
+  // Discard the first run after a build, which uses an extra 20 MB to write the V8 code cache.
   await (await startServer({ kind, programs, port })).stop();
   const server = await startServer({ kind, programs, port });
   const proxy = hasProxy ? startProxy(bench, kind, server.endpoint) : undefined;
@@ -109,7 +109,7 @@ function startProxy({ programs }: Bench, kind: Kind, endpoint: string): ChildPro
   });
 }
 
-/** Creates the nodes and the pods, and deletes the pods when all of them run. */
+/** Creates the nodes and pods, waits until all pods are running, and then deletes the pods. */
 async function comeAndGo(plane: ControlPlane, { nodes, pods }: Size): Promise<void> {
   const running = new Set<string>();
   void plane.watch(PODS, (line) => {

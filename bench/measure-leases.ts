@@ -1,5 +1,5 @@
-// Measures the latency of puts while 10,000 leases with ten keys each expire together, compared
-// with the same server before that.
+// Measures put latency while 10,000 leases with ten keys each expire together, relative to the
+// latency before they expire.
 
 import { capture } from "./loads.ts";
 import { type Bench, type Row, ratioRow } from "./rows.ts";

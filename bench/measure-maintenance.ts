@@ -1,5 +1,5 @@
-// Measures operations that an operator waits for: large ranges and counts, defragmentation,
-// start-up. Our server fills a data directory, and both servers get a copy of it.
+// Measures long-running operations: large ranges, counts, defragmentation and startup. Quorate
+// fills a data directory once, and each server runs on its own copy.
 
 import { execFileSync, spawnSync } from "node:child_process";
 import { cpSync, mkdtempSync, rmSync } from "node:fs";
@@ -27,7 +27,7 @@ interface Data {
   readonly valueBytes: number;
 }
 
-/** Calls `measure` with copies of a filled directory, equally often for each kind of server. */
+/** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
 export async function onCopies(
   bench: Bench,
   data: Data,
@@ -51,7 +51,7 @@ export async function onCopies(
   rmSync(full, { recursive: true });
 }
 
-/** Measures large ranges and the server's memory for them. The client only counts bytes. */
+/** Measures the throughput and memory usage of large ranges. The client only counts bytes. */
 async function measureReads(bench: Bench): Promise<Row[]> {
   const rates = none();
   const withGrpcGo = none();
@@ -88,7 +88,7 @@ async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): 
   return bytes! / p50! / 1e6;
 }
 
-/** Measures the memory for many concurrent ranges. Stock is left out: it would take 20 GB. */
+/** Measures memory usage under concurrent large ranges. Skips etcd, which would need 20 GB. */
 async function measureParallelReads(bench: Bench): Promise<Row[]> {
   const rows: Row[] = [];
   await onCopies(bench, { keys: 100_000, rounds: 1, valueBytes: 1024 }, async (kind, dataDir) => {
@@ -127,7 +127,7 @@ async function measureParallelReads(bench: Bench): Promise<Row[]> {
   return rows;
 }
 
-/** Measures the start and a count with 1M keys. */
+/** Measures startup time and count latency with a million keys. */
 async function measureMillion(bench: Bench): Promise<Row[]> {
   const started = none();
   const counted = none();
@@ -170,7 +170,7 @@ async function measureRevisions(bench: Bench): Promise<Row[]> {
   return [ratioRow(name, " ms", middle(started), { atMost: 1 })];
 }
 
-/** Defragments 1 GB, offline with the command line and online by RPC. */
+/** Defragments 1 GB offline with etcdutl, and then online with the Defragment RPC. */
 async function measureDefragmentation(bench: Bench): Promise<Row[]> {
   const offline = none();
   const online = none();

@@ -1,4 +1,4 @@
-// Measures memory and start-up with 1,000,000 keys of 64 bytes.
+// Measures resident memory after a restart with 1,000,000 keys and 64-byte values.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

@@ -1,11 +1,12 @@
-// Large stores: how long a start takes and how much memory it needs, for millions of small keys and
-// for Kubernetes' objects, up to 30 GB where the disk has room. With the objects also the latency
-// of changes beside that with a small store, and how fast a new member gets them. In between,
-// the defragmentation of a file that is half free.
+// Benchmarks of large stores, in three parts that can be selected by flag:
 //
-// Both servers use the same directory, one after the other, because a copy would need another
-// 30 GB. `--keys`, `--shrink` and `--objects` select parts. With `--small` all of it takes five
-// minutes.
+//   --keys     startup time and memory with millions of keys
+//   --shrink   defragmentation of a file in which half of the pages are free
+//   --objects  up to 30 GB of Kubernetes objects, depending on free disk space: startup time,
+//              memory, write latency, and the snapshot transfer to a new member
+//
+// The two servers run on the same directory in sequence, because a copy would need another 30 GB.
+// `--small` reduces the total run time to five minutes.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -22,22 +23,22 @@ import { type Kind, type Server, serverArguments, startServer } from "./servers.
 const PARTS = ["--keys", "--shrink", "--objects"];
 const PORT = 26590;
 const FLAGS = ["--quota-backend-bytes=100000000000"];
-/** What an object and its share of a lease take in the database. */
+/** Database bytes per object, including its share of the Lease objects. */
 const OBJECT_BYTES = 13_000;
-/** What a value of 10 KB takes there. */
+/** Database bytes per 10 KB value. */
 const SHRUNK_RECORD_BYTES = 10_300;
 const FULL_BYTES = 30e9;
-/** The directory, that of the new member, and their logs. */
+/** Disk space needed per byte of data: two members' databases and their WALs. */
 const ROOM_FACTOR = 2.3;
 const RATE = 500;
-/** Thirty gigabytes may take a quarter of an hour to write. */
+/** Writing 30 GB can take 15 minutes. */
 const LOAD_TIMEOUT_MS = 3600_000;
-/** With 30 GB a new member of stock may never serve; its row then has no figure. */
+/** With 30 GB, a new etcd member may never become ready. Its result is then left empty. */
 const JOINING_TIMEOUT_MS = 900_000;
 
 interface Size {
   readonly objects: number;
-  /** How long clients change objects. A compaction begins with it. */
+  /** Duration of the write load. A compaction starts at the same time. */
   readonly seconds: number;
 }
 
@@ -86,7 +87,7 @@ async function shrinkRows(bench: Bench, gigabytes: number): Promise<Row[]> {
 type Shrinking = Record<"tookMs" | "maxMs" | "moreMegabytes" | "megabytes", number>;
 
 async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise<Shrinking> {
-  // Ours would begin by itself.
+  // Otherwise Quorate would start defragmenting automatically.
   const server = await start(
     bench,
     kind,
@@ -111,7 +112,7 @@ async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise
     const write = async (): Promise<void> => {
       for (; tookMs === 0; await sleep(10)) {
         const sentMs = performance.now();
-        // Puts to stock time out while it copies the file.
+        // Puts to etcd time out while it copies the file.
         await client.kv.put({ key }, patient).catch((error) => assert.equal(kind, "stock", error));
         maxMs = Math.max(maxMs, performance.now() - sentMs);
       }
@@ -176,7 +177,7 @@ function rowOf<Name extends string>(both: Both<Record<Name, number>>) {
     ratioRow(name, unit, (kind) => both[kind][figure], {});
 }
 
-/** Fills a directory with the load, and measures ours on it, then stock. */
+/** Fills a data directory, and measures first Quorate and then etcd on it. */
 function onBoth<Figures>(
   bench: Bench,
   fill: readonly string[],
@@ -216,7 +217,7 @@ async function measureStart(bench: Bench, kind: Kind, dataDir: string): Promise<
   const cold = await start(bench, kind, dataDir);
   await cold.stop();
   const warm = await start(bench, kind, dataDir);
-  // Ours completes its hash table while it serves, and that memory counts.
+  // Wait until the server is idle: Quorate finishes building its hash table in the background.
   for (let before = -1; warm.cpuSeconds() - before > 0.1; await sleep(500)) {
     before = warm.cpuSeconds();
   }
@@ -237,7 +238,7 @@ function startRows(name: string, starts: Both<Start>): Row[] {
 type Life = Record<"p99Ms" | "maxMs" | "megabytes", number>;
 
 async function measureLife(bench: Bench, server: Server, size: Size): Promise<Life> {
-  // The first changes of a process are slower, because V8 has not compiled its code yet.
+  // Warm up the JIT compiler.
   await load(bench, server, [...changes({ ...size, seconds: 10 }), "--lists"]);
   const text = await load(bench, server, [...changes(size), "--lists", "--compact=5m"]);
   const { failed, p99, max } = JSON.parse(text) as Record<"failed" | "p99" | "max", number>;
@@ -249,7 +250,7 @@ function changes({ objects, seconds }: Size): string[] {
   return ["life", `--keys=${objects}`, "--clients=50", `--rate=${RATE}`, `--seconds=${seconds}`];
 }
 
-/** Adds a learner while clients change objects, and removes it when it serves them. */
+/** Adds a learner under write load, waits until it serves reads, and removes it again. */
 async function measureJoining(bench: Bench, leader: Server, size: Size) {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-new-"));
   const diskMegabytesPerSecond = copySpeed(join(leader.dataDir, "data/member/snap/db"), dataDir);
@@ -292,7 +293,7 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
   }
 }
 
-/** Returns how many MB a second the disk copies from the beginning of the file. */
+/** Returns the disk's copy speed in MB/s, measured with direct I/O on the first 2 GB of `file`. */
 function copySpeed(file: string, directory: string): number {
   const copy = join(directory, "copy");
   const beganMs = performance.now();
@@ -303,7 +304,7 @@ function copySpeed(file: string, directory: string): number {
   return speed;
 }
 
-/** Returns the size of the database that a member is receiving into this directory. */
+/** Returns the current size of the snapshot that a member is receiving into `directory`. */
 function arrivingBytes(directory: string): number {
   const name = existsSync(directory) && readdirSync(directory).find((one) => one.startsWith("tmp"));
   return name ? fileBytes(join(directory, name)) : 0;
@@ -327,7 +328,7 @@ function load(bench: Bench, server: Server, words: readonly string[]): Promise<s
   return capture(bench.tools.load, [...words, `--endpoint=${server.endpoint}`], LOAD_TIMEOUT_MS);
 }
 
-/** Makes the system drop the files from its memory, as after a reboot. */
+/** Evicts the directory's files from the page cache, as a reboot would. */
 function forget(directory: string): void {
   for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
     if (!entry.isFile()) continue;

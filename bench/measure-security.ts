@@ -1,6 +1,6 @@
-// Measures how a flood of unknown clients affects other clients: the p99 of puts over existing
-// connections, compared with the same server when idle. Each row is a `Flood`. Unknown clients work
-// on machines of their own, so here they only get the CPU time that server and clients leave.
+// Measures how a flood from unauthenticated clients affects the p99 latency of puts on established
+// connections. A real attacker would run on another host, so the flood generator runs at the lowest
+// CPU priority.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { capture, type Load, runLoad, startHelper } from "./loads.ts";
@@ -12,16 +12,16 @@ const PORT = 25290;
 const KEYS = 10_000;
 const SECONDS = 8;
 const WARM_SECONDS = 5;
-/** Gives the clients that put time to connect before the flood starts. */
+/** Lets the writers connect before the flood starts. */
 const HEAD_START_MS = 500;
 
 interface Flood {
   readonly name: string;
-  /** True if authentication is enabled, and the clients that put have a user. */
+  /** True if authentication is enabled and the writers log in. */
   readonly hasUser: boolean;
   /**
-   * Returns the arguments of a load that prints a line when it has started and runs until its input
-   * ends.
+   * Returns the arguments of a load generator that prints a line once it has started, and runs
+   * until it reads a line from stdin.
    */
   load(endpoint: string, tlsFlags: readonly string[]): readonly string[];
 }

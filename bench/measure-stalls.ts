@@ -1,10 +1,11 @@
-// Measures how long one request holds up all others, per method, with a million keys. Two figures:
+// Measures head-of-line blocking: how long the most expensive request for each RPC delays other
+// clients, on a store with a million keys. There are two metrics:
 //
-//   step   the longest step of the member's main thread in CPU time, from its own stall meter
-//   wait   the slowest response to a second client meanwhile; it reads a key twice a millisecond
+//   step   the longest event-loop task in CPU time, from the member's own histogram
+//   wait   the maximum latency seen by a second client that reads one key every 0.5 ms
 //
-// Both servers get a copy of the same data. Then three members are given the requests that take
-// longest to apply, and the leader must stay. The table also goes into docs/STALLS.md.
+// Both servers run on copies of the same data. Finally, a three-member cluster receives the
+// requests that take longest to apply, which must not cause a leader election.
 
 import { type ChildProcessByStdio, spawn } from "node:child_process";
 import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
@@ -23,12 +24,12 @@ import type { Bench, Row } from "./rows.ts";
 import { type Kind, type Server, startServer } from "./servers.ts";
 
 const PORT = 25690;
-/** QUORATE_STALL_KEYS=100000 gives a quick first impression. */
+/** Set QUORATE_STALL_KEYS=100000 for a quick run. */
 const KEYS = Number(process.env["QUORATE_STALL_KEYS"] ?? 1_000_000);
 const VALUE_BYTES = 100;
-/** The limit for a step; a longer one needs a stated reason. */
+/** The target for the longest event-loop task. */
 const STEP_MS_MAX = 10;
-/** Waits for work that continues after the response. */
+/** Time allowed for background work that continues after the response. */
 const SETTLE_MS = 300;
 const FLAGS = ["--quota-backend-bytes=8589934592", "--max-request-bytes=1600000"];
 const PAGE = "docs/STALLS.md";
@@ -37,7 +38,7 @@ const TABLE_END = "<!-- end -->";
 
 interface Pause {
   readonly waitMs: number;
-  /** The upper bound of the longest step; only our members measure it. */
+  /** The upper bound of the longest task's histogram bucket. NaN for etcd. */
   readonly stepMs: number;
 }
 
@@ -150,7 +151,7 @@ interface Terms {
   readonly after: number;
 }
 
-/** Sends three members what takes longest to apply. Returns the terms before and after. */
+/** Sends the slowest requests to apply to a cluster. Returns the raft term before and after. */
 async function termsOfCluster(bench: Bench): Promise<Terms> {
   process.stderr.write(`filling three members with ${KEYS} keys …\n`);
   const cluster = await BenchCluster.start("ours", bench.programs, PORT, { flags: FLAGS });
@@ -204,7 +205,7 @@ async function measure(
 
 const BUCKET = /quorate_event_loop_task_duration_seconds_bucket\{le="([^"]+)"\} (\d+)/g;
 
-/** Returns the histogram of a member's steps: upper bound in seconds → number of steps. */
+/** Returns the member's task duration histogram: upper bound in seconds → cumulative count. */
 async function stepsOf({ kind, endpoint }: Server): Promise<Map<number, number>> {
   if (kind === "stock") return new Map();
   const text = await (await fetch(`http://${endpoint}/metrics`)).text();
@@ -215,7 +216,7 @@ function boundOf(le: string): number {
   return le === "+Inf" ? Number.POSITIVE_INFINITY : Number(le);
 }
 
-/** Returns the bound of the highest bucket that has grown. */
+/** Returns the upper bound, in milliseconds, of the highest bucket that received new samples. */
 function longestStepMs(before: Map<number, number>, after: Map<number, number>): number {
   const last = [...after.values()].at(-1);
   if (last === undefined) return Number.NaN;
@@ -226,7 +227,7 @@ function longestStepMs(before: Map<number, number>, after: Map<number, number>):
   return Number.POSITIVE_INFINITY;
 }
 
-/** Reads one key continuously from its own process: `load pauses`. */
+/** Runs `load pauses`, which reads one key continuously from a separate process. */
 class OtherClient {
   readonly #child: ChildProcessByStdio<Writable, Readable, null>;
   readonly #lines: AsyncIterator<string>;

@@ -1,5 +1,5 @@
-// Measures the cost of watchers that receive no events: one that is 500,000 revisions behind, and
-// 100,000 that wait for keys that are never written.
+// Measures the cost of two kinds of watchers: a slow watcher that is 500,000 revisions behind, and
+// 100,000 idle watchers on keys that are never written.
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Helper, median, runLoad, startHelper } from "./loads.ts";
@@ -13,7 +13,7 @@ const SECONDS = 5;
 const IDLE = 100_000;
 const STREAMS = 1_000;
 
-/** Servers release memory some time after they used it. */
+/** Time for the servers to return freed memory to the OS. */
 const SETTLE_MS = 10_000;
 
 export async function measureWatch(bench: Bench): Promise<Row[]> {
@@ -28,8 +28,7 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
     const server = await startServer({ kind, programs: bench.programs, port: PORT });
     await runLoad(server, put(bench.tools, server.endpoint, 1000, 100, REVISIONS));
     const rates: Record<"without" | "behind", number[]> = { without: [], behind: [] };
-    // Run for a fixed time instead of a fixed number of puts, because we measure how much they slow
-    // down.
+    // Run for a fixed time, because a fixed number of puts could take very long when throttled.
     const args = ["put", `--endpoint=${server.endpoint}`, `--seconds=${SECONDS}`];
     const puts = { program: bench.tools.load, args, requests: 0 };
     const rate = async (): Promise<number> => (await runLoad(server, puts)).requestsPerSecond;
@@ -76,7 +75,7 @@ async function measureIdle(bench: Bench): Promise<Row[]> {
 }
 
 function openIdle(bench: Bench, server: Server): Promise<Helper> {
-  // etcd allows any number of streams per connection; its client's default is a hundred.
+  // 100 streams per connection. etcd has no limit, but this is its client's default.
   const shape = [`--streams=${STREAMS}`, `--total=${IDLE}`, "--conns=10"];
   return startHelper(bench.tools.load, ["idle", `--endpoint=${server.endpoint}`, ...shape]);
 }

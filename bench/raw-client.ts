@@ -1,5 +1,5 @@
-// A client that sends encoded requests and only counts the bytes of the response. Otherwise the
-// time to decode a million keys would count as the server's.
+// A gRPC client that sends pre-encoded requests and only counts response bytes, so that the time to
+// decode a million keys is not attributed to the server.
 
 import {
   type ClientHttp2Session,
@@ -25,12 +25,12 @@ export class RawClient {
     this.#session.on("connect", () => this.#session.setLocalWindowSize(WINDOW_BYTES));
   }
 
-  /** Calls a method, waits until it ends and returns the size of the response. */
+  /** Calls a method, waits for the call to complete, and returns the response size in bytes. */
   call(path: string, request: Uint8Array): Promise<number> {
     return this.#ask(path, request, Number.POSITIVE_INFINITY);
   }
 
-  /** Calls a method that may wait for ever, and cancels the call after `timeoutMs`. */
+  /** Calls a method that may block indefinitely, and cancels the call after `timeoutMs`. */
   async callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
     const signal = AbortSignal.timeout(timeoutMs);
     await this.#ask(path, request, Number.POSITIVE_INFINITY, signal).catch((error: unknown) => {
@@ -38,14 +38,14 @@ export class RawClient {
     });
   }
 
-  /** Opens a stream and closes it after `bytesMax` bytes. */
+  /** Opens a stream and closes it after receiving `maxBytes` bytes. */
   listen(path: string, request: Uint8Array, bytesMax: number): Promise<number> {
     return this.#ask(path, request, bytesMax);
   }
 
   /**
-   * Creates watchers, `WATCHERS_PER_STREAM` on each stream, makes a change that all of them want,
-   * and waits until each has received it.
+   * Creates `count` watchers, calls `change` to trigger one event for each, and waits until all
+   * events have arrived.
    */
   async watchers(
     request: Uint8Array,

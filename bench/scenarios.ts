@@ -1,8 +1,8 @@
-// The scenarios of the benchmark, with the ratio to stock etcd that we promise for each.
+// The single-member throughput and latency scenarios, each with its target relative to etcd.
 
 import { capture, type Load } from "./loads.ts";
 
-/** A row of the table that compares the two servers under the same load. */
+/** A workload that runs against both servers. */
 export interface Scenario {
   readonly group: string;
   readonly name: string;
@@ -11,15 +11,11 @@ export interface Scenario {
   readonly hasClientCert?: boolean;
   /** True if authentication is enabled and clients send the token of a user. */
   readonly hasUser?: boolean;
-  /**
-   * Requests before the measurement, to warm up the JIT and the connections and to fill the store.
-   */
+  /** Loads that run before the measurement, to warm up the JIT compiler and fill the store. */
   readonly warmUp: (tools: Tools, endpoint: string) => Load[];
   readonly load: (tools: Tools, endpoint: string, requests: number) => Load;
   readonly requests: { readonly stock: number; readonly ours: number };
-  /**
-   * The least ratio to stock's requests per second, and the highest ratio to its CPU per request.
-   */
+  /** Targets, as Quorate's result divided by etcd's: throughput, CPU per request, p99 latency. */
   readonly rateAtLeast: number | undefined;
   readonly cpuAtMost: number | undefined;
   readonly p99AtMost?: number;
@@ -28,12 +24,12 @@ export interface Scenario {
 export interface Tools {
   readonly benchmark: string;
   readonly load: string;
-  /** Flags that make the clients use TLS and log in; empty without either. */
+  /** TLS and authentication flags for the load generator, if the scenario needs them. */
   readonly clientFlags: readonly string[];
 }
 
 const KEYS = 100_000;
-/** Has the role root in scenarios with `hasUser`. */
+/** The credentials for scenarios with `hasUser`. */
 export const USER = "root:secret";
 
 export function put(
@@ -76,9 +72,8 @@ function txn(tools: Tools, endpoint: string, total: number): Load {
 }
 
 /**
- * Enough for both servers to reach a constant speed. Stock slows down while its store fills. After
- * 30,000 requests ours still took a quarter more CPU, because V8 had not compiled all of the code
- * yet.
+ * Enough requests for both servers to reach a steady state. etcd slows down as its store fills, and
+ * after 30,000 requests Quorate still used 25% more CPU because V8 was still optimizing.
  */
 export const WARM_REQUESTS = 120_000;
 
@@ -118,7 +113,7 @@ function rangeRow(name: string, consistency: "l" | "s", more: Partial<Scenario>)
   };
 }
 
-/** Each put causes one event for each of these watchers. */
+/** Each put produces one event per watcher. */
 const WATCHERS = 1_000;
 
 function watch(tools: Tools, endpoint: string, events: number): Load {
@@ -140,7 +135,7 @@ function keepAlive(tools: Tools, endpoint: string, total: number): Load {
   return { program: tools.benchmark, args: [...args, ...shape], requests: total };
 }
 
-/** All clients have the password of the same user, as the parts of one application do. */
+/** All clients log in as the same user, like the replicas of one application. */
 function login(tools: Tools, endpoint: string, total: number): Load {
   const shape = ["--clients=16", "--conns=16", `--total=${total}`, `--user=${USER}`];
   return {
@@ -244,7 +239,7 @@ export const SCENARIOS: readonly Scenario[] = [
   ...WATCH_SCENARIOS,
 ];
 
-/** Creates `USER` with the role root and enables authentication. `clientFlags` name the user. */
+/** Creates `USER` with the root role and enables authentication. `clientFlags` must set --user. */
 export async function enableAuth(
   { load }: Tools,
   endpoint: string,

@@ -1,5 +1,5 @@
-// Starts one server for a measurement, stock or ours, with its own ports and directory, and reads
-// its CPU time and memory from /proc.
+// Starts a single etcd or Quorate member for a benchmark, and reads its CPU time and memory usage
+// from /proc.
 
 import { type ChildProcess, execFileSync, spawn } from "node:child_process";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
@@ -27,7 +27,7 @@ interface ServerOptions {
   readonly dataDir?: string;
   readonly tls?: Certificate;
   readonly flags?: readonly string[];
-  /** A module that our member loads before it starts. */
+  /** A module to preload into the Quorate process. */
   readonly preload?: URL;
 }
 
@@ -38,17 +38,17 @@ export interface Server {
   readonly dataDir: string;
   /** The time from exec to the first response. */
   readonly startedAfterMs: number;
-  /** Returns the user and system time of the whole process so far. */
+  /** Returns the cumulative user and system CPU time of the process. */
   cpuSeconds(): number;
-  /** Returns the resident memory that is not file-backed, and all resident memory. */
+  /** Returns RssAnon and VmRSS. */
   memoryBytes(): { anonymous: number; resident: number };
-  /** Returns the highest resident memory so far. */
+  /** Returns the peak resident set size (VmHWM). */
   peakBytes(): number;
   stop(): Promise<void>;
 }
 
 const CLOCK_TICKS_PER_SECOND = 100;
-/** Stock reads all of its store at a start. */
+/** etcd reads its entire database at startup, which takes minutes for large stores. */
 const START_TIMEOUT_MS = 1800_000;
 
 export async function startServer(options: ServerOptions): Promise<Server> {
@@ -57,7 +57,7 @@ export async function startServer(options: ServerOptions): Promise<Server> {
   const args = serverArguments(options, dataDir);
   const program = options.kind === "stock" ? options.programs.stockEtcd : options.programs.oursEtcd;
   const startedAt = performance.now();
-  // Stock etcd logs errors at every stop; ours must not.
+  // etcd logs errors on every shutdown. Quorate should not, so its errors are shown.
   const stderr = options.kind === "stock" ? "ignore" : "inherit";
   const { preload } = options;
   const register = new URL("../tools/register.js", import.meta.url);
@@ -83,7 +83,7 @@ export async function startServer(options: ServerOptions): Promise<Server> {
   };
 }
 
-/** Returns the flags of a single member. Those in `options` override the others. */
+/** Returns the command line of a single-member cluster. `options.flags` override the defaults. */
 export function serverArguments(
   options: Pick<ServerOptions, "port" | "tls" | "flags">,
   dataDir: string,

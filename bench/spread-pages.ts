@@ -1,5 +1,5 @@
-// Turns a full bbolt file into one with many free pages: every page moves to `stride` times its
-// number, and the pages in between are free. The file is sparse; its contents stay the same.
+// Rewrites a bbolt file so that it has many free pages: each page ID is multiplied by `stride`, and
+// the pages in between are free. The result is a sparse file with the same logical contents.
 //
 //   before  │m│m│1│2│3│4│…            after  │m│m│1│ free … │2│ free … │3│ free … │4│ …
 
@@ -53,7 +53,7 @@ export function spreadPages(path: string, stride: number): number {
   const root = moved(meta.root);
   const spread: Meta = { ...meta, root, pageCount, freelist: FREELIST_ABSENT };
   for (const page of [0, 1]) {
-    // Both meta pages get the same content, because the pages of the older one no longer exist.
+    // Both meta pages get the same root, because the older tree no longer exists.
     const txid = meta.txid + ((meta.txid + page) % 2);
     writeSync(
       output,
@@ -68,7 +68,7 @@ export function spreadPages(path: string, stride: number): number {
   return pageCount - usedCount;
 }
 
-/** Yields the child pages, and where their numbers are stored in the page. */
+/** Yields each child's page ID, and the offset in `page` at which that ID is stored. */
 function* childrenOf(page: Page): Generator<{ place: number; child: number }> {
   for (let index = 0; index < page.count; index++) {
     if (!page.isLeaf) {

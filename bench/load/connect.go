@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// Limits the time of a handshake.
+// handshakeTimeout bounds the TCP and TLS handshakes together.
 const handshakeTimeout = 10 * time.Second
 
-// tlsConfig is nil without --cacert.
+// tlsConfig returns the client's TLS configuration, or nil if --cacert is not set.
 func tlsConfig() *tls.Config {
 	if *cacert == "" {
 		return nil
@@ -31,8 +31,8 @@ func tlsConfig() *tls.Config {
 	return config
 }
 
-// connect opens --rate new connections a second, each with a whole handshake, and closes them,
-// until a line comes in. It prints how many it has begun and how many were secured.
+// connect opens and closes --rate TLS connections per second, each with a full handshake, until it
+// reads a line from stdin. It then prints the number of handshakes attempted and completed.
 func connect() {
 	config := tlsConfig()
 	config.NextProtos = []string{"h2"}

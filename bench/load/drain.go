@@ -13,10 +13,8 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// A client that only counts: grpc-go takes a third of a second for the memory of a response of
-// 100 MB alone, more than either server takes to send it.
-//
-//	SETTINGS, HEADERS, DATA ──►        ◄── frames, of which the payload is skipped
+// A minimal HTTP/2 client that counts response bytes and discards them. grpc-go spends about 300 ms
+// allocating memory for a 100 MB response, which is longer than either server takes to send it.
 
 const (
 	drainWindow = 8 << 20
@@ -38,7 +36,7 @@ func frame(kind, flags byte, stream uint32, payload []byte) []byte {
 
 func number(value uint32) []byte { return binary.BigEndian.AppendUint32(nil, value) }
 
-// One range of all keys below --prefix on a connection of its own; returns the bytes of the response.
+// drainOnce reads all keys under --prefix on a new connection and returns the response size.
 func drainOnce() (int64, error) {
 	conn, err := net.Dial("tcp", *endpoint)
 	if err != nil {

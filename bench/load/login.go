@@ -12,13 +12,13 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// credentials splits --user, "name:password". Both are empty without it.
+// credentials splits --user ("name:password"). Both results are empty if the flag is not set.
 func credentials() (name, password string) {
 	name, password, _ = strings.Cut(*user, ":")
 	return name, password
 }
 
-// secure creates the user --user with the role root and enables authentication.
+// enableAuth creates --user with the root role and enables authentication.
 func secure(c *clientv3.Client) {
 	name, password := credentials()
 	_, err := c.UserAdd(context.Background(), name, password)
@@ -29,8 +29,8 @@ func secure(c *clientv3.Client) {
 	fail(err)
 }
 
-// strangers begins --rate logins a second, each with the name of another unknown user, until a line
-// comes in. It prints how many it has begun and how many were answered.
+// loginFlood attempts --rate logins per second, each as a different nonexistent user, until it
+// reads a line from stdin. It then prints the number of requests sent and completed.
 func strangers(connections []*clientv3.Client) {
 	var begun, answered atomic.Int64
 	over := make(chan struct{})

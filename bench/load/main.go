@@ -1,17 +1,18 @@
-// Loads that etcd's own benchmark lacks, with etcd's own Go client. Prints one line of JSON.
+// Command load generates the workloads that etcd's benchmark tool lacks, using etcd's Go client.
+// Most subcommands print one line of JSON.
 //
-//	load txn    one compare of mod_revision and one put: how Kubernetes updates an object
-//	load fill   many keys quickly: transactions of 100 puts, every key written --rounds times
-//	load range  all keys below --prefix, --total times, one after the other; bytes, not decoded
-//	load drain  the same with a client that only counts, on a connection of its own: see drain.go
-//	load count  the same, only the count
-//	load put    puts of random keys for --seconds, for latencies while something else goes on
-//	load idle | behind | expire    see watch.go
-//	load renew                     one client keeps --total leases alive, see renew.go
-//	load connect                   --rate new TLS connections a second, see connect.go
-//	load secure | login | strangers    see login.go
-//	load objects | life            a store as Kubernetes fills it, see scale.go
-//	load pauses the longest time without a response, while something else goes on
+//	txn      compare mod_revision and put, which is how Kubernetes updates an object
+//	fill     bulk load in transactions of 100 puts, writing each key --rounds times
+//	range    read all keys under --prefix --total times, without decoding the responses
+//	drain    like range, with a minimal HTTP/2 client (drain.go)
+//	count    like range, with count_only
+//	put      put random keys for --seconds, to measure latency during background work
+//	pauses   report the maximum read latency on demand (pauses.go)
+//	renew    keep --total leases alive from one client (renew.go)
+//	connect  open --rate TLS connections per second (connect.go)
+//	idle, behind, expire             watch and lease workloads (watch.go)
+//	enable-auth, login, login-flood  authentication workloads (login.go)
+//	objects, churn                   a Kubernetes-like data set (scale.go)
 package main
 
 import (
@@ -162,14 +163,14 @@ func main() {
 	report(time.Since(start).Seconds(), latencies, failed)
 }
 
-// A key with the revision of its last change, which only one worker writes.
+// An object is a key and its mod_revision. Each object is written by only one worker.
 type object struct {
 	key      string
 	revision int64
 }
 
-// Reads the revisions of each worker's objects before the measurement, so that every transaction
-// succeeds at the first attempt.
+// readObjects fetches the revisions of each worker's objects before the measurement starts, so that
+// every transaction succeeds on the first attempt.
 func readObjects(c *clientv3.Client) [][]object {
 	const prefix = "/registry/pods/"
 	r, err := c.Get(context.Background(), prefix, clientv3.WithPrefix(), clientv3.WithKeysOnly())
@@ -203,7 +204,7 @@ func (o *object) update(c *clientv3.Client, value string) error {
 	return nil
 }
 
-// Counts the received bytes without decoding them, so that the client's own work is not measured.
+// raw is a gRPC codec that only counts response bytes, so that decoding time is not measured.
 type raw struct{}
 
 var received int64

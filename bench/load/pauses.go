@@ -11,11 +11,11 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// The interval between two requests, and so the precision of the measured pauses.
+// pauseStep is the delay between requests, and therefore the resolution of the measurement.
 const pauseStep = 500 * time.Microsecond
 
-// load pauses: asks a member for one key again and again. For each line of input it prints the
-// longest time that a response took since the line before, in milliseconds.
+// pauses reads one key in a loop. For each line on stdin, it prints the maximum latency since the
+// previous line, in milliseconds.
 func pauses(c *clientv3.Client) {
 	var longest atomic.Int64
 	go func() {

@@ -10,7 +10,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
-// load renew: one client keeps total leases alive for two TTLs, and reports how many it lost.
+// renew keeps total leases alive from one client for twice their TTL, and prints how many expired.
 func renew(c *clientv3.Client, total int, ttl int64) {
 	var lost atomic.Int64
 	parallel(200, total, func(int) {

@@ -1,10 +1,11 @@
-// A store as Kubernetes fills it: objects of 2 to 20 KB, and a lease of 300 bytes for every fifth.
+// A Kubernetes-like data set: objects of 2 to 20 KB, and one 300-byte Lease object per five
+// objects.
 //
-//	load objects   writes all of them, --keys
-//	load life      --rate changes a second for --seconds: four of five renew a lease, the others
-//	               rewrite an object. With --lists a reader lists all objects in pages of 500, again
-//	               and again. History is compacted at once and then every --compact. Prints the
-//	               latencies of the changes.
+//	objects  writes --keys objects
+//	churn    sends --rate writes per second for --seconds and prints their latencies. 80% update a
+//	         Lease and 20% rewrite an object. With --lists, a reader continuously lists all objects
+//	         in pages of 500. With --compact, history is compacted at the start and periodically.
+
 package main
 
 import (
@@ -32,7 +33,7 @@ const (
 var scaleValue = strings.Repeat("v", objectBytesMax)
 
 func objectPut(n int) clientv3.Op {
-	// Spread evenly, and the same for each server.
+	// Sizes are uniformly distributed and deterministic, so both servers get the same data.
 	size := objectBytesMin + n*7919%(objectBytesMax-objectBytesMin)
 	return clientv3.OpPut(fmt.Sprintf("%sns-%03d/pod-%08d", objectPrefix, n%100, n), scaleValue[:size])
 }
@@ -99,7 +100,7 @@ func live(connections []*clientv3.Client) {
 	}
 	for sent := 0; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 		for ; ctx.Err() == nil && float64(sent) < time.Since(began).Seconds()*float64(*rate); sent++ {
-			// What waits for a client counts as well: a slow server gets no fewer changes.
+			// Open loop: latency includes the time spent queued, to avoid coordinated omission.
 			due <- time.Now()
 		}
 	}

@@ -25,8 +25,8 @@ func create(stream pb.Watch_WatchClient, request *pb.WatchCreateRequest) {
 	fail(stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: request}}))
 }
 
-// load idle: opens --total watchers of a key each on --streams streams, says "ready" and keeps them
-// until the end of the input.
+// idle creates --total single-key watchers on --streams streams, prints "ready", and keeps them
+// open until it reads a line from stdin.
 func idle(connections []*clientv3.Client, streams, total int) {
 	var group sync.WaitGroup
 	each := total / streams
@@ -52,8 +52,8 @@ func idle(connections []*clientv3.Client, streams, total int) {
 	bufio.NewReader(os.Stdin).ReadString('\n')
 }
 
-// load behind: a watcher that begins at the first revision and reads one answer every --pause. Says
-// how many revisions it is behind, once at the start and, after a line of input, at the end.
+// behind runs a slow watcher that starts at revision 1 and reads one response every --pause. It
+// prints its lag in revisions at the start, and again after it reads a line from stdin.
 func behind(c *clientv3.Client, pause time.Duration) {
 	newest := func() int64 {
 		answer, err := c.Get(context.Background(), "\x00")
@@ -81,7 +81,8 @@ func behind(c *clientv3.Client, pause time.Duration) {
 	fmt.Println(newest() - atomic.LoadInt64(&seen))
 }
 
-// load expire: --total leases of ten keys each that end together. Puts before and meanwhile.
+// expire lets --total leases with ten keys each expire together, and measures put latency before
+// and during the expiry.
 func expire(connections []*clientv3.Client, total int, ttl int64, value string) {
 	ids := make([]clientv3.LeaseID, total)
 	ctx := context.Background()
@@ -97,7 +98,7 @@ func expire(connections []*clientv3.Client, total int, ttl int64, value string) 
 		_, err = c.Txn(ctx).Then(ops...).Commit()
 		fail(err)
 	})
-	// All of them end one TTL after this.
+	// Renew all leases, so that they expire together one TTL from now.
 	parallel(len(connections)*10, total, func(n int) {
 		_, err := connections[n%len(connections)].KeepAliveOnce(ctx, ids[n])
 		fail(err)
@@ -125,7 +126,7 @@ func expire(connections []*clientv3.Client, total int, ttl int64, value string) 
 	}))
 }
 
-// Ten clients that put one key after the other, far from what the server can do.
+// puts runs ten sequential writers, well below the server's capacity, and returns their latencies.
 func puts(connections []*clientv3.Client, value string, isOver func() bool) []float64 {
 	var lock sync.Mutex
 	var all []float64
