@@ -94,10 +94,22 @@ export class BenchCluster {
     const client = `http://${this.endpointOf(at)}`;
     const initial = [0, 1, 2].map((of) => `m${of}=${peer(of)}`).join(",");
     const args = [
-      ...["--name", `m${at}`, "--data-dir", join(this.#directory, `m${at}`)],
-      ...["--log-level", "error", "--initial-cluster", initial],
-      ...["--listen-client-urls", client, "--advertise-client-urls", client],
-      ...["--listen-peer-urls", listen, "--initial-advertise-peer-urls", peer(at)],
+      "--name",
+      `m${at}`,
+      "--data-dir",
+      join(this.#directory, `m${at}`),
+      "--log-level",
+      "error",
+      "--initial-cluster",
+      initial,
+      "--listen-client-urls",
+      client,
+      "--advertise-client-urls",
+      client,
+      "--listen-peer-urls",
+      listen,
+      "--initial-advertise-peer-urls",
+      peer(at),
       ...this.#flags,
     ];
     // Discard the logs: several benchmarks kill a member, and its peers then log errors.
@@ -145,7 +157,7 @@ export class BenchCluster {
       const { leader, memberId } = await this.status(at);
       if (leader === memberId) return at;
     }
-    throw new Error("no member leads");
+    throw new Error("the cluster has no leader");
   }
 
   async kill(at: number): Promise<void> {

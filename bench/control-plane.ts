@@ -77,13 +77,19 @@ export class ControlPlane {
     const key = join(directory, "accounts.key");
     execFileSync("openssl", ["genrsa", "-out", key, "2048"], { stdio: "ignore" });
     this.#spawn(join(programs, "kube-apiserver"), [
-      ...[`--etcd-servers=${etcd}`, `--secure-port=${port}`, "--bind-address=127.0.0.1"],
-      ...["--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none"],
-      ...[`--cert-dir=${join(directory, "certs")}`, "--service-cluster-ip-range=10.0.0.0/16"],
+      `--etcd-servers=${etcd}`,
+      `--secure-port=${port}`,
+      "--bind-address=127.0.0.1",
+      "--advertise-address=127.0.0.1",
+      "--endpoint-reconciler-type=none",
+      `--cert-dir=${join(directory, "certs")}`,
+      "--service-cluster-ip-range=10.0.0.0/16",
       `--token-auth-file=${file("tokens.csv", `${TOKEN},admin,admin,"system:masters"\n`)}`,
-      ...["--authorization-mode=RBAC", "--disable-admission-plugins=ServiceAccount"],
-      ...["--service-account-issuer=https://kubernetes.default.svc"],
-      ...[`--service-account-key-file=${key}`, `--service-account-signing-key-file=${key}`],
+      "--authorization-mode=RBAC",
+      "--disable-admission-plugins=ServiceAccount",
+      "--service-account-issuer=https://kubernetes.default.svc",
+      `--service-account-key-file=${key}`,
+      `--service-account-signing-key-file=${key}`,
     ]);
     await this.#until("the API server is ready", async () => {
       return (await this.call("GET", "/readyz").catch(() => "")) === "ok";
@@ -94,12 +100,12 @@ export class ControlPlane {
       `--kube-api-burst=${REQUESTS_PER_SECOND}`,
     ];
     this.#spawn(join(programs, "kube-controller-manager"), [
-      ...[`--kubeconfig=${config}`, "--leader-elect=false", `--secure-port=${port + 1}`],
-      ...[
-        `--service-account-private-key-file=${key}`,
-        "--concurrent-replicaset-syncs=20",
-        ...limits,
-      ],
+      `--kubeconfig=${config}`,
+      "--leader-elect=false",
+      `--secure-port=${port + 1}`,
+      `--service-account-private-key-file=${key}`,
+      "--concurrent-replicaset-syncs=20",
+      ...limits,
     ]);
     this.#spawn(join(programs, "kube-scheduler"), [
       `--config=${file("scheduler.yaml", schedulerConfig(config))}`,
@@ -107,7 +113,9 @@ export class ControlPlane {
     ]);
     const { stages } = this.#options;
     this.#spawn(this.#options.kwok, [
-      ...[`--kubeconfig=${config}`, "--manage-all-nodes=true", "--node-lease-duration-seconds=40"],
+      `--kubeconfig=${config}`,
+      "--manage-all-nodes=true",
+      "--node-lease-duration-seconds=40",
       ...stages.map((path) => `--config=${path}`),
     ]);
   }
@@ -176,7 +184,9 @@ export class ControlPlane {
     while (!(await holds())) {
       const hasEnded = this.#children.some(({ exitCode }) => exitCode !== null);
       if (hasEnded || performance.now() > endMs) {
-        throw new Error(`not true in time: ${what}; see the logs in ${this.#options.directory}`);
+        throw new Error(
+          `timed out waiting until ${what}; see the logs in ${this.#options.directory}`,
+        );
       }
       await sleep(200);
     }
@@ -203,7 +213,9 @@ export class ControlPlane {
 function kubeconfig(port: number): string {
   const cluster = { server: `https://127.0.0.1:${port}`, "insecure-skip-tls-verify": true };
   return JSON.stringify({
-    ...{ apiVersion: "v1", kind: "Config", "current-context": "bench" },
+    apiVersion: "v1",
+    kind: "Config",
+    "current-context": "bench",
     clusters: [{ name: "bench", cluster }],
     users: [{ name: "bench", user: { token: TOKEN } }],
     contexts: [{ name: "bench", context: { cluster: "bench", user: "bench" } }],
@@ -213,7 +225,8 @@ function kubeconfig(port: number): string {
 function schedulerConfig(config: string): string {
   const limits = { qps: REQUESTS_PER_SECOND, burst: REQUESTS_PER_SECOND };
   return JSON.stringify({
-    ...{ apiVersion: "kubescheduler.config.k8s.io/v1", kind: "KubeSchedulerConfiguration" },
+    apiVersion: "kubescheduler.config.k8s.io/v1",
+    kind: "KubeSchedulerConfiguration",
     leaderElection: { leaderElect: false },
     clientConnection: { kubeconfig: config, ...limits },
   });

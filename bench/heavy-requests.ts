@@ -61,7 +61,7 @@ function range(name: string, request: RangeRequestInit): Heavy {
 
 function sorted(target: keyof typeof SortTarget, order: keyof typeof SortOrder): Heavy {
   const request = { sortTarget: SortTarget[target], sortOrder: SortOrder[order], limit: 100 };
-  return range(`by ${target} ${order === "DESCEND" ? "down" : "up"}, the first 100`, request);
+  return range(`sorted by ${target}, ${order.toLowerCase()}ing, limit 100`, request);
 }
 
 const firstByValue: RequestOpInit = {
@@ -94,11 +94,11 @@ export function rounds(keys: number): readonly (readonly Heavy[])[] {
 }
 
 const reads = (keys: number): readonly Heavy[] => [
-  range("everything", {}),
+  range("all keys", {}),
   range("keys only", { keysOnly: true }),
-  range("a count of an old revision", { countOnly: true, revision: keys / 200 }),
-  range("changed before revision 5", { maxModRevision: 5 }),
-  range("everything by value", { sortTarget: SortTarget.VALUE }),
+  range("count at an old revision", { countOnly: true, revision: keys / 200 }),
+  range("max_mod_revision filter", { maxModRevision: 5 }),
+  range("all keys sorted by value", { sortTarget: SortTarget.VALUE }),
   sorted("KEY", "DESCEND"),
   sorted("VERSION", "ASCEND"),
   sorted("CREATE", "DESCEND"),
@@ -106,7 +106,7 @@ const reads = (keys: number): readonly Heavy[] => [
   sorted("VALUE", "DESCEND"),
   unary("RangeStream", Paths.KV.RangeStream, encodeRangeRequest(all)),
   unary(
-    "Txn, two ranges by value",
+    "Txn, two ranges sorted by value",
     Paths.KV.Txn,
     encodeTxnRequest({ success: Array<RequestOpInit>(2).fill(firstByValue) }),
   ),
@@ -118,7 +118,7 @@ const reads = (keys: number): readonly Heavy[] => [
     encodePutRequest({ key: text("large"), value: new Uint8Array(1.5e6) }),
   ),
   {
-    name: "Watch from revision 1, with previous values",
+    name: "Watch from revision 1 with prev_kv",
     run: (client) => {
       const createRequest = { ...all, startRevision: 1, prevKv: true };
       return client.listen(Paths.Watch.Watch, encodeWatchRequest({ createRequest }), keys * 100);
@@ -145,7 +145,7 @@ const reads = (keys: number): readonly Heavy[] => [
   unary("Defragment", Paths.Maintenance.Defragment, NOTHING),
   unary("MemberList", Paths.Cluster.MemberList, NOTHING),
   {
-    name: "Lock behind a million keys",
+    name: "Lock with a million waiters",
     run: (client) => {
       const request = encodeLockRequest({ name: text("/registry/fill") });
       return client.callFor(Paths.Lock.Lock, request, LOCK_MS);
@@ -154,7 +154,7 @@ const reads = (keys: number): readonly Heavy[] => [
   { ...unary("Admin.Usage", Paths.Admin.Usage, encodeUsageRequest({ depth: 5 })), isOurs: true },
   { name: "GET /metrics", isHttp: true, run: (client) => client.get("/metrics") },
   {
-    name: "Range of everything as JSON",
+    name: "Range, all keys as JSON",
     isHttp: true,
     run: (client) =>
       client.post("/v3/kv/range", {
@@ -165,13 +165,13 @@ const reads = (keys: number): readonly Heavy[] => [
 ];
 
 const COMPARES: Heavy = unary(
-  "Txn, compares of everything, a put, a range by value",
+  "Txn, range compares, a put and a sorted range",
   Paths.KV.Txn,
   encodeTxnRequest({ compare: [holdsForAll, holdsForAll], success: [put, firstByValue] }),
 );
 
 const DELETE: Heavy = unary(
-  "DeleteRange of a million keys, with their values",
+  "DeleteRange of a million keys with prev_kv",
   Paths.KV.DeleteRange,
   encodeDeleteRangeRequest({ ...all, prevKv: true }),
 );
@@ -185,5 +185,5 @@ const REVOKE: Heavy = unary(
 /** Compacts almost the entire history of a store that was filled at 100 keys per transaction. */
 function compact(keys: number): Heavy {
   const body = encodeCompactionRequest({ revision: keys / 100, physical: true });
-  return unary("Compact of a million revisions of keys", Paths.KV.Compact, body);
+  return unary("Compact, a million key revisions", Paths.KV.Compact, body);
 }

@@ -82,7 +82,7 @@ export function capture(
     child.once("close", (status) => {
       clearTimeout(timer);
       if (status === 0) resolve(output);
-      else reject(new Error(`${program} ${args.join(" ")} ended with ${status}\n${errors}`));
+      else reject(new Error(`${program} ${args.join(" ")} exited with ${status}\n${errors}`));
     });
   });
 }
@@ -105,7 +105,7 @@ export function startHelper(program: string, args: readonly string[]): Promise<H
       child.once("error", reject);
       child.once("close", (status) => {
         clearTimeout(timer);
-        const error = new Error(`${program} ${args.join(" ")} ended with ${status}`);
+        const error = new Error(`${program} ${args.join(" ")} exited with ${status}`);
         if (status === 0) resolveEnd(output.slice(output.indexOf("\n") + 1));
         else rejectEnd(error);
         reject(error);

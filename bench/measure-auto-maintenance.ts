@@ -5,7 +5,7 @@
 import { accountingMicros } from "./accounting-cost.ts";
 import { capture, median, runLoad } from "./loads.ts";
 import { onCopies } from "./measure-maintenance.ts";
-import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
 
 const PORT = 25690;
@@ -14,8 +14,8 @@ const KEYS = 20_000;
 const WARM_UP_SECONDS = 2;
 /** Duration of one put load. The load is repeated until defragmentation finishes. */
 const PUT_SECONDS = 12;
-const COST_MAX = 0.03;
-const LONGEST_MAX_MS = 50;
+const MAX_ACCOUNTING_PERCENT = 3;
+const MAX_PUT_LATENCY_MS = 50;
 
 export async function measureAutoMaintenance(bench: Bench): Promise<Row[]> {
   return [await accountingRow(bench), ...(await defragmentationRows(bench))];
@@ -28,23 +28,24 @@ async function accountingRow(bench: Bench): Promise<Row> {
   const load = {
     program: bench.tools.benchmark,
     args: [
-      ...["--precise", `--endpoints=${server.endpoint}`, "put", "--clients=100", "--conns=10"],
-      ...[`--total=${PUTS}`, "--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`],
+      "--precise",
+      `--endpoints=${server.endpoint}`,
+      "put",
+      "--clients=100",
+      "--conns=10",
+      `--total=${PUTS}`,
+      "--key-size=8",
+      "--val-size=256",
+      `--key-space-size=${KEYS}`,
     ],
     requests: PUTS,
   };
   await runLoad(server, load);
   const { cpuMicros } = await runLoad(server, load);
   await server.stop();
-  const ratio = accountMicros / cpuMicros;
-  return {
-    name: "accounting, CPU of a put (left: all of it)",
-    stock: `${cpuMicros.toFixed(1)} µs`,
-    ours: `${accountMicros.toFixed(3)} µs`,
-    ratio,
-    promise: `≤ ${COST_MAX}×`,
-    isKept: ratio <= COST_MAX,
-  };
+  const percent = { stock: Number.NaN, ours: (100 * accountMicros) / cpuMicros };
+  const row = rowsFor("Usage accounting");
+  return row("share of the CPU time of a put", "%", percent, { max: MAX_ACCOUNTING_PERCENT });
 }
 
 async function defragmentationRows(bench: Bench): Promise<Row[]> {
@@ -53,7 +54,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
   const p99 = { idle: { stock: 0, ours: 0 }, busy: { stock: 0, ours: 0 } };
   const data = { keys: 950_000, rounds: 1, valueBytes: 1024 };
   await onCopies(bench, data, async (kind: Kind, dataDir) => {
-    process.stderr.write(`puts while 1 GB is defragmented, ${kind} …\n`);
+    process.stderr.write(`puts during defragmentation of 1 GB, ${kind} …\n`);
     const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
     await put(bench, server.endpoint, WARM_UP_SECONDS);
     const idle = await put(bench, server.endpoint, PUT_SECONDS);
@@ -78,21 +79,13 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
     p99.busy[kind] = median(spans);
     await server.stop();
   });
-  const row = ratioRow(
-    "longest put while 1 GB is defragmented",
-    " ms",
-    (kind) => longest[kind],
-    {},
-  );
+  const workload = "Puts during defragmentation of 1 GB";
+  const row = rowsFor(workload);
   return [
-    {
-      ...row,
-      promise: `≤ ${LONGEST_MAX_MS} ms`,
-      isKept: longest.ours <= LONGEST_MAX_MS,
-    },
-    ratioRow("… longest put of as long without", " ms", (kind) => longestIdle[kind], {}),
-    ratioRow("… put p99 meanwhile", " ms", (kind) => p99.busy[kind], {}),
-    toIdleRow(p99.idle, p99.busy, 2),
+    row("max latency", "ms", longest, { max: MAX_PUT_LATENCY_MS }),
+    row("max latency when idle", "ms", longestIdle),
+    row("p99 latency", "ms", p99.busy),
+    slowdownRow(workload, p99.idle, p99.busy, 2),
   ];
 }
 

@@ -3,7 +3,7 @@
 
 import { spawnSync } from "node:child_process";
 import { median } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
 
 const RUNS = 40;
@@ -21,7 +21,9 @@ export async function measureCli(bench: Bench): Promise<Row[]> {
       times.ours.push(run(etcdctl, command));
     }
     const words = command.filter((word) => word !== endpoint).join(" ");
-    return ratioRow(`etcdctl ${words}, to node -e 0`, " ms", (kind) => median(times[kind]), {});
+    return rowsFor(`etcdctl ${words} vs. node -e 0`)("run time", "ms", (kind) =>
+      median(times[kind]),
+    );
   });
   await server.stop();
   return rows;

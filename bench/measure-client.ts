@@ -9,7 +9,7 @@ import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { capture, median } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
 
 const VERSION = "1.1.2";
@@ -21,10 +21,10 @@ interface Figures {
 }
 
 const LOADS = [
-  { name: "put, one at a time", atLeast: 1.5 },
-  { name: "get, one at a time", atLeast: 2 },
-  { name: "put, 100 at a time", atLeast: 2 },
-  { name: "get, 100 at a time", atLeast: 2 },
+  { name: "sequential puts", atLeast: 1.5 },
+  { name: "sequential gets", atLeast: 2 },
+  { name: "100 concurrent puts", atLeast: 2 },
+  { name: "100 concurrent gets", atLeast: 2 },
   { name: "watch events", atLeast: 3 },
 ] as const;
 
@@ -51,19 +51,12 @@ export async function measureClient(bench: Bench): Promise<Row[]> {
   return LOADS.flatMap(({ name, atLeast }, at) => {
     const middle = (of: (figures: Figures) => number) => (kind: Kind) =>
       median(results[kind].map((figures) => of(figures[at]!)));
+    const row = rowsFor(`Client library vs. etcd3, ${name}`);
+    const rate = middle((figures) => figures.rate);
+    const cpu = middle((figures) => figures.cpuMicros);
     return [
-      ratioRow(
-        `client: ${name}`,
-        "/s",
-        middle((figures) => figures.rate),
-        { atLeast },
-      ),
-      ratioRow(
-        "… CPU each",
-        " µs",
-        middle((figures) => figures.cpuMicros),
-        { atMost: 0.4 },
-      ),
+      row("throughput", "ops/s", rate, { atLeast }),
+      row("CPU per request", "µs", cpu, { atMost: 0.4 }),
     ];
   });
 }

@@ -4,7 +4,7 @@
 import { setTimeout as sleep } from "node:timers/promises";
 import { BenchCluster } from "./cluster-servers.ts";
 import { capture, type Load, median, type Result, runLoad } from "./loads.ts";
-import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import type { Kind } from "./servers.ts";
 
 const KINDS = ["stock", "ours"] as const satisfies Kind[];
@@ -34,28 +34,40 @@ interface ClusterLoad {
 
 const LOADS: readonly ClusterLoad[] = [
   {
-    name: "3 members: put, 100 clients on 10 connections",
+    name: "Put, 100 clients, 3 members",
     command: "put",
-    ...{ clients: 100, conns: 10, requests: { stock: 30_000, ours: 90_000 } },
-    ...{ rateAtLeast: 3, cpuAtMost: 0.4 },
+    clients: 100,
+    conns: 10,
+    requests: { stock: 30_000, ours: 90_000 },
+    rateAtLeast: 3,
+    cpuAtMost: 0.4,
   },
   {
-    name: "3 members: put, 1,000 clients on 100 connections",
+    name: "Put, 1,000 clients, 3 members",
     command: "put",
-    ...{ clients: 1000, conns: 100, requests: { stock: 30_000, ours: 90_000 } },
-    ...{ rateAtLeast: 3, cpuAtMost: 0.4 },
+    clients: 1000,
+    conns: 100,
+    requests: { stock: 30_000, ours: 90_000 },
+    rateAtLeast: 3,
+    cpuAtMost: 0.4,
   },
   {
-    name: "3 members: put, 1 client",
+    name: "Put, 1 client, 3 members",
     command: "put",
-    ...{ clients: 1, conns: 1, requests: { stock: 3000, ours: 5000 } },
-    ...{ rateAtLeast: 1.2, cpuAtMost: undefined },
+    clients: 1,
+    conns: 1,
+    requests: { stock: 3000, ours: 5000 },
+    rateAtLeast: 1.2,
+    cpuAtMost: undefined,
   },
   {
-    name: "3 members: range, linearizable, 100 clients",
+    name: "Linearizable range, 100 clients, 3 members",
     command: "range",
-    ...{ clients: 100, conns: 10, requests: { stock: 60_000, ours: 150_000 } },
-    ...{ rateAtLeast: 2.5, cpuAtMost: undefined },
+    clients: 100,
+    conns: 10,
+    requests: { stock: 60_000, ours: 150_000 },
+    rateAtLeast: 2.5,
+    cpuAtMost: undefined,
   },
 ];
 
@@ -64,7 +76,7 @@ export async function measureCluster(bench: Bench): Promise<Row[]> {
   const gaps: Record<Kind, number[]> = { stock: [], ours: [] };
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of KINDS) {
-      process.stderr.write(`cluster of three, ${kind} …\n`);
+      process.stderr.write(`3 members, ${kind} …\n`);
       const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind]);
       await runLoad(cluster, loadOf(bench, cluster, LOADS[0]!, WARM_PUTS));
       await runLoad(cluster, loadOf(bench, cluster, LOADS[3]!, WARM_RANGES));
@@ -78,7 +90,7 @@ export async function measureCluster(bench: Bench): Promise<Row[]> {
   }
   const rows = LOADS.flatMap((load, at) => rowsOf(load, results[at]!));
   const gap = (kind: Kind): number => median(gaps[kind]);
-  rows.push(ratioRow("kill -9 of the leader to the next write", " ms", gap, { atMost: 1 }));
+  rows.push(rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gap, { atMost: 1 }));
   return rows;
 }
 
@@ -91,7 +103,7 @@ export async function measureLatency(bench: Bench): Promise<Row[]> {
   const rates: Record<Kind, number[]> = { stock: [], ours: [] };
   const lost: Record<Kind, number[]> = { stock: [], ours: [] };
   for (const kind of KINDS) {
-    process.stderr.write(`cluster of three with an RTT of ${RTT_MS} ms, ${kind} …\n`);
+    process.stderr.write(`3 members, ${RTT_MS} ms RTT, ${kind} …\n`);
     const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind], { rttMs: RTT_MS });
     for (const load of loads) {
       const result = await runLoad(cluster, loadOf(bench, cluster, load, 100 * load.clients));
@@ -109,18 +121,17 @@ export async function measureLatency(bench: Bench): Promise<Row[]> {
     }
     await cluster.stop();
   }
+  const renewal = rowsFor(`One client renews ${RENEWED_LEASES} leases, ${RTT_MS} ms RTT`);
   return [
-    ...loads.map(({ name }, at) =>
-      ratioRow(`${name}, RTT ${RTT_MS} ms`, "/s", (kind) => rates[kind][at]!, { atLeast: 0.9 }),
+    ...loads.map(({ name }, at) => {
+      const row = rowsFor(`${name}, ${RTT_MS} ms RTT`);
+      return row("throughput", "ops/s", (kind) => rates[kind][at]!, { atLeast: 0.9 });
+    }),
+    ...["the leader", "a follower"].map((member, at) =>
+      renewal(`expired when connected to ${member}`, "leases", (kind) => lost[kind][at]!, {
+        max: 0,
+      }),
     ),
-    ...["the leader", "a follower"].map((where, at) => ({
-      name: `… leases lost of ${RENEWED_LEASES} that one client renews at ${where}`,
-      stock: `${lost.stock[at]}`,
-      ours: `${lost.ours[at]}`,
-      ratio: Number.NaN,
-      promise: "0",
-      isKept: lost.ours[at] === 0,
-    })),
   ];
 }
 
@@ -138,12 +149,13 @@ function rowsOf(load: ClusterLoad, results: Record<Kind, Result[]>): Row[] {
   const middle = (kind: Kind, of: (result: Result) => number): number =>
     median(results[kind].map(of));
   const rate = (kind: Kind): number => middle(kind, (r) => r.requestsPerSecond);
-  const rows = [ratioRow(load.name, "/s", rate, { atLeast: load.rateAtLeast })];
-  const promise = load.cpuAtMost === undefined ? {} : { atMost: load.cpuAtMost };
   const cpu = (kind: Kind): number => middle(kind, (r) => r.cpuMicros);
-  rows.push(ratioRow("… CPU each, all members", " µs", cpu, promise));
-  rows.push(ratioRow("… p99", " ms", (kind) => middle(kind, (r) => r.p99Ms), {}));
-  return rows;
+  const row = rowsFor(load.name);
+  return [
+    row("throughput", "ops/s", rate, { atLeast: load.rateAtLeast }),
+    row("CPU per request", "µs", cpu, { atMost: load.cpuAtMost }),
+    row("p99 latency", "ms", (kind) => middle(kind, (r) => r.p99Ms)),
+  ];
 }
 
 /** Returns the times from killing the leader to the next acknowledged write, in milliseconds. */
@@ -185,7 +197,7 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
   const busy = { stock: 0, ours: 0 };
   const seconds = { stock: 0, ours: 0 };
   for (const kind of KINDS) {
-    process.stderr.write(`a member catches up 1 GB, ${kind} …\n`);
+    process.stderr.write(`follower catch-up of 1 GB, ${kind} …\n`);
     const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind]);
     const absent = ((await cluster.leaderAt()) + 1) % 3;
     const present = cluster.endpoints.filter((_, at) => at !== absent);
@@ -204,10 +216,12 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
     busy[kind] = result.p99Ms;
     await cluster.stop();
   }
+  const workload = "Follower catches up on 1 GB at 1,000 puts/s";
+  const row = rowsFor(workload);
   return [
-    ratioRow("a member catches up 1 GB under 1,000 puts/s", " s", (kind) => seconds[kind], {}),
-    ratioRow("… put p99 meanwhile", " ms", (kind) => busy[kind], {}),
-    toIdleRow(idle, busy, 3),
+    row("duration", "s", seconds),
+    row("p99 put latency", "ms", busy),
+    slowdownRow(workload, idle, busy, 3),
   ];
 }
 

@@ -3,7 +3,7 @@
 
 import { BenchCluster } from "./cluster-servers.ts";
 import { median, type Result, runLoad } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import type { Kind } from "./servers.ts";
 
 const PORT: Record<Kind, number> = { stock: 26300, ours: 26400 };
@@ -15,7 +15,7 @@ export async function measureCold(bench: Bench): Promise<Row[]> {
   const results: Record<Kind, Result[][]> = { stock: [], ours: [] };
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of ["stock", "ours"] as const) {
-      process.stderr.write(`a cold cluster of three, ${kind} …\n`);
+      process.stderr.write(`3 members without warm-up, ${kind} …\n`);
       const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind]);
       const shape = ["--clients=100", "--conns=10", `--total=${PUTS}`];
       const what = ["put", ...shape, "--key-size=8", "--val-size=256", "--key-space-size=100000"];
@@ -33,7 +33,9 @@ export async function measureCold(bench: Bench): Promise<Row[]> {
   return Array.from({ length: LOADS }, (_, n) => {
     const rate = (kind: Kind): number =>
       median(results[kind].map((loads) => loads[n]!.requestsPerSecond));
-    const name = `3 members just started: puts ${n * PUTS + 1} to ${(n + 1) * PUTS}`;
-    return ratioRow(name, "/s", rate, { atLeast: 2 });
+    const row = rowsFor(
+      `Put without warm-up, 3 members, requests ${n * PUTS + 1} to ${(n + 1) * PUTS}`,
+    );
+    return row("throughput", "ops/s", rate, { atLeast: 2 });
   });
 }

@@ -2,7 +2,7 @@
 // idle. The result is the median of the p99 latencies of five-second intervals.
 
 import { capture, median, runLoad } from "./loads.ts";
-import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
 
 const PORT = 25090;
@@ -44,10 +44,8 @@ export async function measureCompaction(bench: Bench): Promise<Row[]> {
     if (!(await compacted).ok) throw new Error("the compaction failed");
     await server.stop();
   }
-  return [
-    ratioRow("put p99 during compaction of 1M revisions", " ms", (kind) => busy[kind], {}),
-    toIdleRow(idle, busy, 2),
-  ];
+  const workload = "Puts during compaction of 1M revisions";
+  return [rowsFor(workload)("p99 latency", "ms", busy), slowdownRow(workload, idle, busy, 2)];
 }
 
 async function currentRevision(endpoint: string): Promise<string> {

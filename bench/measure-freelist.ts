@@ -4,7 +4,7 @@
 import { join } from "node:path";
 import { median, runLoad } from "./loads.ts";
 import { onCopies } from "./measure-maintenance.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
 import { type Kind, startServer } from "./servers.ts";
 import { spreadPages } from "./spread-pages.ts";
@@ -24,10 +24,13 @@ export async function measureFreelist(bench: Bench): Promise<Row[]> {
   await onCopies(bench, DATA, async (kind, dataDir) => {
     freeCount = spreadPages(join(dataDir, "data/member/snap/db"), STRIDE);
     for (const type of TYPES) {
-      process.stderr.write(`${freeCount} free pages in a ${type}, ${kind} …\n`);
+      process.stderr.write(`${freeCount} free pages, ${type} freelist, ${kind} …\n`);
       const flags = ["--backend-bbolt-freelist-type", type, "--quota-backend-bytes=-1"];
       const server = await startServer({
-        ...{ kind, programs: bench.programs, port: PORT, dataDir },
+        kind,
+        programs: bench.programs,
+        port: PORT,
+        dataDir,
         flags: kind === "ours" ? [...flags, "--auto-maintenance=off"] : flags,
       });
       started[type][kind].push(server.startedAfterMs);
@@ -39,10 +42,10 @@ export async function measureFreelist(bench: Bench): Promise<Row[]> {
   });
   const millions = (freeCount / 1e6).toFixed(1);
   return TYPES.flatMap((type) => {
-    const name = `${millions}M free pages, freelist a ${type}`;
+    const row = rowsFor(`${millions}M free pages, ${type} freelist`);
     return [
-      ratioRow(`start-up with ${name}`, " ms", (kind) => median(started[type][kind]), {}),
-      ratioRow(`put, 100 clients, with ${name}`, "/s", (kind) => median(rates[type][kind]), {}),
+      row("put throughput", "ops/s", (kind) => median(rates[type][kind])),
+      row("startup time", "ms", (kind) => median(started[type][kind])),
     ];
   });
 }

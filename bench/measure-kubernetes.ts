@@ -9,7 +9,7 @@ import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { stockBinaries } from "../tools/stock.ts";
 import { ControlPlane, kubernetesPrograms, kwokStages } from "./control-plane.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { cpuSeconds, type Kind, startServer } from "./servers.ts";
 
 const PORT: Record<Kind, number> = { stock: 25390, ours: 25490 };
@@ -51,16 +51,16 @@ export async function measureKubernetes(bench: Bench, words: readonly string[]):
       return { cpuSeconds: NaN, ...memory, proxySeconds: NaN };
     });
   }
-  const through = hasProxy ? ", through the proxy" : "";
-  const name = `Kubernetes, ${size.nodes} nodes and ${size.pods} pods come and go${through}: CPU`;
+  const through = hasProxy ? ", via grpc-proxy" : "";
+  const row = rowsFor(`Kubernetes, ${size.nodes} nodes and ${size.pods} pods${through}`);
   const rows = [
-    ratioRow(name, " s", (kind) => figures[kind].cpuSeconds, {}),
-    ratioRow("… memory without file pages", " MB", (kind) => figures[kind].megabytes, {}),
-    ratioRow("… resident memory", " MB", (kind) => figures[kind].residentMegabytes, {}),
-    ratioRow("… its peak", " MB", (kind) => figures[kind].peakMegabytes, {}),
+    row("CPU time", "s", (kind) => figures[kind].cpuSeconds),
+    row("anonymous memory", "MB", (kind) => figures[kind].megabytes),
+    row("RSS", "MB", (kind) => figures[kind].residentMegabytes),
+    row("peak RSS", "MB", (kind) => figures[kind].peakMegabytes),
   ];
   if (!hasProxy) return rows;
-  return [...rows, ratioRow("… CPU of the proxy", " s", (kind) => figures[kind].proxySeconds, {})];
+  return [...rows, row("proxy CPU time", "s", (kind) => figures[kind].proxySeconds)];
 }
 
 async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean): Promise<Figures> {
@@ -114,14 +114,15 @@ async function comeAndGo(plane: ControlPlane, { nodes, pods }: Size): Promise<vo
   const running = new Set<string>();
   void plane.watch(PODS, (line) => {
     const [, type, name] = /^\{"type":"(\w+)".*?"name":"([^"]+)"/.exec(line) ?? [];
-    if (type === undefined) throw new Error(`not expected in a watch: ${line}`);
+    if (type === undefined) throw new Error(`unexpected watch event: ${line}`);
     if (type === "DELETED") running.delete(name!);
     else if (line.includes('"phase":"Running"')) running.add(name!);
   });
   const until = async (what: string, count: number): Promise<void> => {
     const endMs = performance.now() + STEP_MS;
     while (running.size !== count) {
-      if (performance.now() > endMs) throw new Error(`not in time: ${what}, but ${running.size}`);
+      if (performance.now() > endMs)
+        throw new Error(`timed out waiting until ${what}; ${running.size} are running`);
       await pause(500);
     }
     process.stderr.write(`  ${what}\n`);
@@ -131,17 +132,18 @@ async function comeAndGo(plane: ControlPlane, { nodes, pods }: Size): Promise<vo
   await inParallel(DEPLOYMENTS, (at) =>
     plane.call("POST", NAMESPACE, deployment(at, perDeployment)),
   );
-  await until(`${pods} pods run`, pods);
+  await until(`${pods} pods are running`, pods);
   await inParallel(DEPLOYMENTS, (at) =>
     plane.call("PATCH", `${NAMESPACE}/bench-${at}`, { spec: { replicas: 0 } }),
   );
-  await until("no pod runs", 0);
+  await until("all pods are deleted", 0);
 }
 
 function node(at: number): object {
   const amounts = { cpu: "32", memory: "256Gi", pods: "110" };
   return {
-    ...{ apiVersion: "v1", kind: "Node" },
+    apiVersion: "v1",
+    kind: "Node",
     metadata: { name: `node-${at}`, labels: { "kubernetes.io/hostname": `node-${at}` } },
     status: { allocatable: amounts, capacity: amounts },
   };
@@ -153,9 +155,12 @@ function deployment(at: number, replicas: number): object {
   const annotations = { filler: "x".repeat(ANNOTATION_BYTES) };
   const containers = [{ name: "one", image: "none", resources: { requests: { cpu: "10m" } } }];
   return {
-    ...{ apiVersion: "apps/v1", kind: "Deployment", metadata: { name } },
+    apiVersion: "apps/v1",
+    kind: "Deployment",
+    metadata: { name },
     spec: {
-      ...{ replicas, selector: { matchLabels: labels } },
+      replicas,
+      selector: { matchLabels: labels },
       template: { metadata: { labels, annotations }, spec: { containers } },
     },
   };

@@ -2,7 +2,7 @@
 // latency before they expire.
 
 import { capture } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, startServer } from "./servers.ts";
 
 const PORT = 25290;
@@ -18,7 +18,7 @@ interface Measured {
 export async function measureLeases(bench: Bench): Promise<Row[]> {
   const measured = {} as Record<Kind, Measured>;
   for (const kind of ["stock", "ours"] as const) {
-    process.stderr.write(`${LEASES} leases that end together, ${kind} …\n`);
+    process.stderr.write(`expiry of ${LEASES} leases, ${kind} …\n`);
     const server = await startServer({ kind, programs: bench.programs, port: PORT });
     const shape = [`--total=${LEASES}`, `--ttl=${TTL_SECONDS}`, "--conns=10", "--val-size=64"];
     const args = ["expire", `--endpoint=${server.endpoint}`, ...shape];
@@ -26,21 +26,10 @@ export async function measureLeases(bench: Bench): Promise<Row[]> {
     await server.stop();
   }
   const increase = (kind: Kind): number => measured[kind].meanwhile / measured[kind].before;
+  const row = rowsFor("10,000 leases with 10 keys each expire");
   return [
-    ratioRow(
-      "put p99 while 10,000 leases of 10 keys end",
-      " ms",
-      (kind) => measured[kind].meanwhile * 1000,
-      {},
-    ),
-    {
-      name: "… to p99 before (stock: left, ours: right)",
-      stock: `${increase("stock").toFixed(2)}×`,
-      ours: `${increase("ours").toFixed(2)}×`,
-      ratio: increase("ours"),
-      promise: "≤ 3×",
-      isKept: increase("ours") <= 3,
-    },
-    ratioRow("… until all keys are gone", " s", (kind) => measured[kind].took, {}),
+    row("p99 put latency", "ms", (kind) => measured[kind].meanwhile * 1000),
+    row("p99 relative to idle", "×", increase, { max: 3 }),
+    row("time to delete all keys", "s", (kind) => measured[kind].took),
   ];
 }

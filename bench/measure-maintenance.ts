@@ -6,7 +6,7 @@ import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { capture, median, runLoad } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, type Server, startServer } from "./servers.ts";
 
 const PORT = 25590;
@@ -52,7 +52,7 @@ export async function onCopies(
 }
 
 /** Measures the throughput and memory usage of large ranges. The client only counts bytes. */
-async function measureReads(bench: Bench): Promise<Row[]> {
+export async function measureReads(bench: Bench): Promise<Row[]> {
   const rates = none();
   const withGrpcGo = none();
   const cpu = none();
@@ -71,11 +71,12 @@ async function measureReads(bench: Bench): Promise<Row[]> {
     resident[kind].push(server.memoryBytes().resident / 1e6);
     await server.stop();
   });
+  const row = rowsFor("Range of 100,000 keys of 1 KB");
   return [
-    ratioRow("range of 100,000 keys of 1 KB", " MB/s", middle(rates), { atLeast: 2 }),
-    ratioRow("… server CPU each", " ms", middle(cpu), {}),
-    ratioRow("… with etcd's Go client", " MB/s", middle(withGrpcGo), {}),
-    ratioRow("… resident memory after ten of them", " MB", middle(resident), {}),
+    row("throughput", "MB/s", middle(rates), { atLeast: 2 }),
+    row("CPU per request", "ms", middle(cpu)),
+    row("throughput with etcd's Go client", "MB/s", middle(withGrpcGo)),
+    row("RSS after ten requests", "MB", middle(resident)),
   ];
 }
 
@@ -89,7 +90,7 @@ async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): 
 }
 
 /** Measures memory usage under concurrent large ranges. Skips etcd, which would need 20 GB. */
-async function measureParallelReads(bench: Bench): Promise<Row[]> {
+export async function measureParallelReads(bench: Bench): Promise<Row[]> {
   const rows: Row[] = [];
   await onCopies(bench, { keys: 100_000, rounds: 1, valueBytes: 1024 }, async (kind, dataDir) => {
     if (kind === "stock") return;
@@ -103,32 +104,20 @@ async function measureParallelReads(bench: Bench): Promise<Row[]> {
       Number(
         new RegExp(`^quorate_streamed_response_buffer_${name}_bytes (\\S+)`, "m").exec(metrics)![1],
       );
-    const megabytes = (bytes: number): string => `${(bytes / 1e6).toFixed(0)} MB`;
-    const ratio = gauge("peak") / gauge("limit");
-    rows.push({
-      name: `${PARALLEL} parallel ranges of 100 MB: peak of their memory to its budget`,
-      stock: `budget ${megabytes(gauge("limit"))}`,
-      ours: megabytes(gauge("peak")),
-      ratio,
-      promise: "≤ 1×",
-      isKept: ratio <= 1 && failed === 0,
-    });
-    const resident = server.peakBytes();
-    rows.push({
-      name: "… peak of resident memory",
-      stock: "",
-      ours: megabytes(resident),
-      ratio: Number.NaN,
-      promise: "",
-      isKept: true,
-    });
+    if (failed !== 0) throw new Error(`${failed} ranges failed`);
+    const megabytes = (bytes: number) => ({ stock: Number.NaN, ours: bytes / 1e6 });
+    const row = rowsFor(`${PARALLEL} concurrent ranges of 100 MB`);
+    rows.push(
+      row("peak response buffers", "MB", megabytes(gauge("peak")), { max: gauge("limit") / 1e6 }),
+      row("peak RSS", "MB", megabytes(server.peakBytes())),
+    );
     await server.stop();
   });
   return rows;
 }
 
 /** Measures startup time and count latency with a million keys. */
-async function measureMillion(bench: Bench): Promise<Row[]> {
+export async function measureMillion(bench: Bench): Promise<Row[]> {
   const started = none();
   const counted = none();
   await onCopies(bench, { keys: 1_000_000, rounds: 1, valueBytes: 64 }, async (kind, dataDir) => {
@@ -149,14 +138,14 @@ async function measureMillion(bench: Bench): Promise<Row[]> {
       await server.stop();
     }
   });
-  const count = ratioRow("count of 1M keys", " ms", middle(counted), {});
+  const row = rowsFor("1M keys of 64 B");
   return [
-    { ...count, promise: "≤ 1 ms", isKept: middle(counted)("ours") <= 1 },
-    ratioRow("start-up with 1M keys", " ms", middle(started), { atMost: 1 }),
+    row("count latency", "ms", middle(counted), { max: 1 }),
+    row("startup time", "ms", middle(started), { atMost: 1 }),
   ];
 }
 
-async function measureRevisions(bench: Bench): Promise<Row[]> {
+export async function measureRevisions(bench: Bench): Promise<Row[]> {
   const started = none();
   await onCopies(bench, { keys: 100_000, rounds: 10, valueBytes: 64 }, async (kind, dataDir) => {
     process.stderr.write(`1M revisions of 100,000 keys, ${kind} …\n`);
@@ -166,12 +155,12 @@ async function measureRevisions(bench: Bench): Promise<Row[]> {
       await server.stop();
     }
   });
-  const name = "start-up with 1M revisions of 100,000 keys";
-  return [ratioRow(name, " ms", middle(started), { atMost: 1 })];
+  const row = rowsFor("1M revisions of 100,000 keys");
+  return [row("startup time", "ms", middle(started), { atMost: 1 })];
 }
 
 /** Defragments 1 GB offline with etcdutl, and then online with the Defragment RPC. */
-async function measureDefragmentation(bench: Bench): Promise<Row[]> {
+export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
   const offline = none();
   const online = none();
   const data = { keys: 950_000, rounds: 1, valueBytes: 1024 };
@@ -195,22 +184,9 @@ async function measureDefragmentation(bench: Bench): Promise<Row[]> {
     online[kind].push(performance.now() - startedMs);
     await server.stop();
   });
+  const row = rowsFor("Defragmentation of 1 GB");
   return [
-    ratioRow("defragmentation of 1 GB, offline", " ms", middle(offline), { atMost: 1.2 }),
-    ratioRow("defragmentation of 1 GB, online", " ms", middle(online), { atMost: 1.2 }),
+    row("offline duration", "ms", middle(offline), { atMost: 1.2 }),
+    row("online duration", "ms", middle(online), { atMost: 1.2 }),
   ];
-}
-
-export async function measureMaintenance(
-  bench: Bench,
-  wants: (group: string) => boolean,
-): Promise<Row[]> {
-  const reads = { reads: measureReads, "parallel-reads": measureParallelReads };
-  const parts = { ...reads, million: measureMillion, revisions: measureRevisions };
-  const all = { ...parts, defragmentation: measureDefragmentation };
-  const rows: Row[] = [];
-  for (const [name, measure] of Object.entries(all)) {
-    if (wants("maintenance") || wants(name)) rows.push(...(await measure(bench)));
-  }
-  return rows;
 }

@@ -17,7 +17,7 @@ import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { capture } from "./loads.ts";
-import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, type Server, serverArguments, startServer } from "./servers.ts";
 
 const PARTS = ["--keys", "--shrink", "--objects"];
@@ -75,12 +75,12 @@ async function shrinkRows(bench: Bench, gigabytes: number): Promise<Row[]> {
   for (const kind of ["ours", "stock"] as const) {
     figures[kind] = await onFilled(bench, fill, (dataDir) => measureShrink(bench, kind, dataDir));
   }
-  const row = rowOf(figures);
+  const row = rowOf(`Online defragmentation of ${gigabytes} GB, half of it free`, figures);
   return [
-    row(`defragmentation of ${gigabytes} GB, half of it free`, " ms", "tookMs"),
-    row("… longest of the changes meanwhile", " ms", "maxMs"),
-    row("… more disk that it takes", " MB", "moreMegabytes"),
-    row("… the file afterwards", " MB", "megabytes"),
+    row("max put latency", "ms", "maxMs"),
+    row("duration", "ms", "tookMs"),
+    row("extra disk space", "MB", "moreMegabytes"),
+    row("final file size", "MB", "megabytes"),
   ];
 }
 
@@ -154,27 +154,25 @@ async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
       await server.stop();
     }
   });
-  const row = rowOf(many);
-  const p99 = ({ stock, ours }: Both<Life>) => ({ stock: stock.p99Ms, ours: ours.p99Ms });
   const gigabytes = ((size.objects * OBJECT_BYTES) / 1e9).toPrecision(2);
+  const workload = `${gigabytes} GB of Kubernetes objects`;
+  const row = rowOf(workload, many);
+  const slowdown = (kind: Kind): number => many[kind].p99Ms / few[kind].p99Ms;
   return [
-    row(`${gigabytes} GB of Kubernetes' objects: start with a cold disk`, " ms", "coldMs"),
-    row("… memory without file pages", " MB", "megabytes"),
-    row(`… p99 of ${RATE} changes a second`, " ms", "p99Ms"),
-    row("… longest of them", " ms", "maxMs"),
-    {
-      ...toIdleRow(p99(few), p99(many), 1.5),
-      name: "… p99 to that with a store of 0.1 GB (stock: left, ours: right)",
-    },
-    row("… a new member gets them meanwhile", " MB/s", "megabytesPerSecond"),
-    row("… dd copies them on the same disk", " MB/s", "diskMegabytesPerSecond"),
-    row("… its first response after the last byte", " ms", "firstResponseMs"),
+    row("startup time, cold cache", "ms", "coldMs"),
+    row("anonymous memory", "MB", "megabytes"),
+    row(`p99 latency at ${RATE} writes/s`, "ms", "p99Ms"),
+    row(`max latency at ${RATE} writes/s`, "ms", "maxMs"),
+    rowsFor(workload)("p99 relative to a 0.1 GB store", "×", slowdown, { max: 1.5 }),
+    row("snapshot transfer to a new member", "MB/s", "megabytesPerSecond"),
+    row("disk speed during that run (dd)", "MB/s", "diskMegabytesPerSecond"),
+    row("new member's first response after the transfer", "ms", "firstResponseMs"),
   ];
 }
 
-function rowOf<Name extends string>(both: Both<Record<Name, number>>) {
-  return (name: string, unit: string, figure: Name): Row =>
-    ratioRow(name, unit, (kind) => both[kind][figure], {});
+function rowOf<Name extends string>(workload: string, both: Both<Record<Name, number>>) {
+  return (metric: string, unit: string, field: Name): Row =>
+    rowsFor(workload)(metric, unit, (kind) => both[kind][field]);
 }
 
 /** Fills a data directory, and measures first Quorate and then etcd on it. */
@@ -227,11 +225,11 @@ async function measureStart(bench: Bench, kind: Kind, dataDir: string): Promise<
 }
 
 function startRows(name: string, starts: Both<Start>): Row[] {
-  const row = rowOf(starts);
+  const row = rowOf(name, starts);
   return [
-    row(`${name}: start`, " ms", "warmMs"),
-    row("… with a cold disk", " ms", "coldMs"),
-    row("… memory without file pages", " MB", "megabytes"),
+    row("startup time", "ms", "warmMs"),
+    row("startup time, cold cache", "ms", "coldMs"),
+    row("anonymous memory", "MB", "megabytes"),
   ];
 }
 
@@ -242,7 +240,7 @@ async function measureLife(bench: Bench, server: Server, size: Size): Promise<Li
   await load(bench, server, [...changes({ ...size, seconds: 10 }), "--lists"]);
   const text = await load(bench, server, [...changes(size), "--lists", "--compact=5m"]);
   const { failed, p99, max } = JSON.parse(text) as Record<"failed" | "p99" | "max", number>;
-  if (server.kind === "ours" && failed !== 0) throw new Error(`${failed} changes failed`);
+  if (server.kind === "ours" && failed !== 0) throw new Error(`${failed} writes failed`);
   return { p99Ms: p99 * 1000, maxMs: max * 1000, megabytes: server.memoryBytes().anonymous / 1e6 };
 }
 
@@ -261,7 +259,9 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
   const writing = changes({ ...size, seconds: LOAD_TIMEOUT_MS / 1000 });
   const writer = spawn(bench.tools.load, [...writing, `--endpoint=${leader.endpoint}`]);
   const flags = [
-    ...[...FLAGS, "--name=new", "--initial-cluster-state=existing"],
+    ...FLAGS,
+    "--name=new",
+    "--initial-cluster-state=existing",
     `--initial-cluster=bench=http://127.0.0.1:${PORT + 1},new=${peer}`,
   ];
   const program = leader.kind === "stock" ? bench.programs.stockEtcd : bench.programs.oursEtcd;
@@ -274,7 +274,8 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
     while (!(await hasObjects(port))) {
       const hasEnded = learner.exitCode !== null || learner.signalCode !== null;
       hasFailed = hasEnded || performance.now() - beganMs > JOINING_TIMEOUT_MS;
-      if (hasFailed && leader.kind === "ours") throw new Error("the new member does not serve");
+      if (hasFailed && leader.kind === "ours")
+        throw new Error("the new member did not become ready");
       if (hasFailed) break;
       const sizeBytes = arrivingBytes(join(dataDir, "data/member/snap"));
       if (sizeBytes > receivedBytes) [receivedBytes, lastByteMs] = [sizeBytes, performance.now()];

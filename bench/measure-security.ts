@@ -4,7 +4,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { capture, type Load, runLoad, startHelper } from "./loads.ts";
-import { type Bench, type Row, ratioRow, toIdleRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { enableAuth, USER } from "./scenarios.ts";
 import { type Certificate, type Kind, startServer } from "./servers.ts";
 
@@ -28,12 +28,12 @@ interface Flood {
 
 const FLOODS: readonly Flood[] = [
   {
-    name: "1,000 logins of unknown users a second",
+    name: "1,000 failed logins/s",
     hasUser: true,
     load: (endpoint, tlsFlags) => ["strangers", endpoint, ...tlsFlags, "--rate=1000"],
   },
   {
-    name: "1,000 new TLS connections a second",
+    name: "1,000 TLS handshakes/s",
     hasUser: false,
     load: (endpoint, tlsFlags) => ["connect", endpoint, ...tlsFlags, "--rate=1000"],
   },
@@ -59,8 +59,13 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
     const puts = (seconds: number): Load => ({
       program: bench.tools.load,
       args: [
-        ...["put", endpoint, ...clientFlags, "--clients=10", "--conns=10"],
-        ...[`--keys=${KEYS}`, `--seconds=${seconds}`],
+        "put",
+        endpoint,
+        ...clientFlags,
+        "--clients=10",
+        "--conns=10",
+        `--keys=${KEYS}`,
+        `--seconds=${seconds}`,
       ],
       requests: 0,
     });
@@ -74,8 +79,6 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
     process.stderr.write(`${await helper.end()}`);
     await server.stop();
   }
-  return [
-    ratioRow(`put p99 during ${flood.name}`, " ms", (kind) => busy[kind], {}),
-    toIdleRow(idle, busy, 3),
-  ];
+  const workload = `Puts during ${flood.name}`;
+  return [rowsFor(workload)("p99 latency", "ms", busy), slowdownRow(workload, idle, busy, 3)];
 }

@@ -8,7 +8,7 @@
 // requests that take longest to apply, which must not cause a leader election.
 
 import { type ChildProcessByStdio, spawn } from "node:child_process";
-import { cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { cpSync, mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -20,7 +20,7 @@ import { BenchCluster } from "./cluster-servers.ts";
 import { applied, type Heavy, LEASE, rounds } from "./heavy-requests.ts";
 import { capture } from "./loads.ts";
 import { RawClient } from "./raw-client.ts";
-import type { Bench, Row } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { type Kind, type Server, startServer } from "./servers.ts";
 
 const PORT = 25690;
@@ -32,9 +32,6 @@ const STEP_MS_MAX = 10;
 /** Time allowed for background work that continues after the response. */
 const SETTLE_MS = 300;
 const FLAGS = ["--quota-backend-bytes=8589934592", "--max-request-bytes=1600000"];
-const PAGE = "docs/STALLS.md";
-const TABLE_BEGIN = "<!-- npm run bench -- stalls -->\n";
-const TABLE_END = "<!-- end -->";
 
 interface Pause {
   readonly waitMs: number;
@@ -53,7 +50,6 @@ export async function measureStalls(bench: Bench): Promise<Row[]> {
   }
   rmSync(full, { recursive: true });
   const terms = await termsOfCluster(bench);
-  writePage(pauses, terms);
   return [...rowsOf(pauses), leaderRow(terms)];
 }
 
@@ -77,55 +73,20 @@ async function measureCopy(
 }
 
 function rowsOf(pauses: Pauses): Row[] {
-  return [...pauses].map(([name, { stock, ours }]) => ({
-    name: `longest wait: ${name}`,
-    stock: waitText(stock),
-    ours: `${waitText(ours)}, step ${stepText(ours)}`,
-    ratio: (ours?.waitMs ?? Number.NaN) / (stock?.waitMs ?? Number.NaN),
-    promise: `step ≤ ${STEP_MS_MAX} ms`,
-    isKept: (ours?.stepMs ?? Number.NaN) <= STEP_MS_MAX,
-  }));
+  return [...pauses].flatMap(([name, { stock, ours }]) => {
+    const row = rowsFor(`${name} (${KEYS.toLocaleString("en")} keys)`);
+    const waitMs = { stock: stock?.waitMs ?? Number.NaN, ours: ours!.waitMs };
+    const stepMs = { stock: Number.NaN, ours: ours!.stepMs };
+    return [
+      row("max latency of another client", "ms", waitMs),
+      row("longest event-loop task, upper bound", "ms", stepMs, { max: STEP_MS_MAX }),
+    ];
+  });
 }
 
 function leaderRow({ before, after }: Terms): Row {
-  return {
-    name: "leader's term before and after",
-    stock: "–",
-    ours: `${before} → ${after}`,
-    ratio: after / before,
-    promise: "it stays",
-    isKept: before === after,
-  };
-}
-
-function waitText(pause: Pause | undefined): string {
-  return pause === undefined ? "–" : `${pause.waitMs.toFixed(1)} ms`;
-}
-
-function stepText(pause: Pause | undefined): string {
-  return pause === undefined || Number.isNaN(pause.stepMs) ? "–" : `≤ ${pause.stepMs} ms`;
-}
-
-/** Replaces the table of the page. */
-function writePage(pauses: Pauses, { before, after }: Terms): void {
-  const page = readFileSync(PAGE, "utf8");
-  const [head, rest] = page.split(TABLE_BEGIN);
-  const tail = rest?.split(TABLE_END)[1];
-  if (head === undefined || tail === undefined) throw new Error(`${PAGE} has no place for a table`);
-  const lines = [
-    `${KEYS.toLocaleString("en")} keys, Node ${process.version}.`,
-    before === after
-      ? `The leader of three members stayed in term ${before}.`
-      : `The leader of three members changed: term ${before} became ${after}.`,
-    "",
-    "| request | longest step | another client waits | the same with etcd |",
-    "|---|--:|--:|--:|",
-    ...[...pauses].map(([name, { stock, ours }]) => {
-      return `| ${name} | ${stepText(ours)} | ${waitText(ours)} | ${waitText(stock)} |`;
-    }),
-    "",
-  ];
-  writeFileSync(PAGE, `${head}${TABLE_BEGIN}${lines.join("\n")}${TABLE_END}${tail}`);
+  const row = rowsFor("Slowest requests to apply, 3 members");
+  return row("leader elections", "terms", { stock: Number.NaN, ours: after - before }, { max: 0 });
 }
 
 async function fill(bench: Bench, dataDir: string): Promise<void> {
@@ -179,7 +140,7 @@ async function measure(
 ): Promise<void> {
   const other = new OtherClient(bench.tools.load, server.endpoint);
   const client = new RawClient(server.endpoint);
-  const idle: Heavy = { name: "nothing else to do", run: () => delay(1000) };
+  const idle: Heavy = { name: "No request", run: () => delay(1000) };
   await delay(1000);
   for (const { name, isOurs, run } of [idle, ...heavy]) {
     if (isOurs === true && server.kind === "stock") continue;
@@ -196,7 +157,9 @@ async function measure(
     const pause = { waitMs, stepMs: longestStepMs(stepsBefore, await stepsOf(server)) };
     const took = `${tookMs.toFixed(0)} ms${failure}`;
     const what = `${server.kind}: ${name}`;
-    process.stderr.write(`${what}: ${waitText(pause)} of ${took}, step ${stepText(pause)}\n`);
+    process.stderr.write(
+      `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, step ${pause.stepMs} ms\n`,
+    );
     tell(name, pause);
   }
   client.close();
@@ -242,7 +205,7 @@ class OtherClient {
   async longestMs(): Promise<number> {
     this.#child.stdin.write("\n");
     const line = await this.#lines.next();
-    if (line.done === true) throw new Error("the other client has ended");
+    if (line.done === true) throw new Error("the latency probe exited");
     return Number(line.value);
   }
 

@@ -3,7 +3,7 @@
 
 import { setTimeout as sleep } from "node:timers/promises";
 import { type Helper, median, runLoad, startHelper } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
 import { type Server, startServer } from "./servers.ts";
 
@@ -35,7 +35,9 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
     for (let round = 0; round < bench.rounds; round++) {
       rates.without.push(await rate());
       const watcher = await startHelper(bench.tools.load, [
-        ...["behind", `--endpoint=${server.endpoint}`, "--conns=1"],
+        "behind",
+        `--endpoint=${server.endpoint}`,
+        "--conns=1",
       ]);
       rates.behind.push(await rate());
       const left = Number(await watcher.end());
@@ -45,17 +47,11 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
     without[kind] = median(rates.without);
     behind[kind] = median(rates.behind);
   }
-  const ratio = behind.ours / without.ours;
+  const row = rowsFor("Put with a watcher 500,000 revisions behind");
+  const slowdown = (kind: Kind): number => without[kind] / behind[kind];
   return [
-    ratioRow("put, a watcher 500,000 revisions behind", "/s", (kind) => behind[kind], {}),
-    {
-      name: "… to without it (stock: left, ours: right)",
-      stock: `${(behind.stock / without.stock).toFixed(2)}×`,
-      ours: `${ratio.toFixed(2)}×`,
-      ratio,
-      promise: "≥ 0.95×",
-      isKept: ratio >= 0.95,
-    },
+    row("throughput", "ops/s", behind),
+    row("slowdown caused by the watcher", "×", slowdown, { max: 1.05 }),
   ];
 }
 
@@ -70,8 +66,8 @@ async function measureIdle(bench: Bench): Promise<Row[]> {
     await helper.end();
     await server.stop();
   }
-  const name = "resident memory, 100,000 idle watchers on 1,000 streams";
-  return [ratioRow(name, " MB", (kind) => resident[kind] / 1e6, { atMost: 1 })];
+  const row = rowsFor("100,000 idle watchers on 1,000 streams");
+  return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { atMost: 1 })];
 }
 
 function openIdle(bench: Bench, server: Server): Promise<Helper> {

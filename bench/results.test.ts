@@ -1,26 +1,38 @@
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { test } from "node:test";
-import { addResults } from "./results.ts";
+import { generateFiles, selectRows } from "./report.ts";
+import { formatResults, mergeResults, parseResults, type StoredRow } from "./results.ts";
+import { rowsFor } from "./rows.ts";
 
-const EMPTY = `# Results
+/** Returns a row whose baseline is 1. */
+function row(workload: string, metric: string, unit: string, ours: number, target = {}): StoredRow {
+  const measured = rowsFor(workload)(metric, unit, { stock: 1, ours }, target);
+  return { ...measured, group: "put", date: "2026-01-01", commit: "abc1234", environment: "test" };
+}
 
-| | stock | ours | ratio | promised | measured | ratios before, newest first |
-|---|--:|--:|--:|--:|---|---|
-`;
+const PUT = row("Put", "throughput", "ops/s", 3);
+const PUT_P99 = row("Put", "p99 latency", "ms", 0.5);
+const RANGE = row("Range", "throughput", "ops/s", 4);
 
-const row = (name: string, ratio: number, isKept = true) => ({
-  ...{ name, stock: "1/s", ours: `${ratio}/s`, ratio, promise: "≥ 2×", isKept },
+test("a new run replaces matching rows and keeps each workload's rows together", () => {
+  const slower = row("Range", "throughput", "ops/s", 2);
+  assert.deepEqual(mergeResults([PUT, RANGE], [slower, PUT_P99]), [PUT, PUT_P99, slower]);
 });
 
-test("a new run replaces the figures of its rows, and keeps their ratios", () => {
-  const first = addResults(EMPTY, [row("put", 3), row("… p99", 0.5), row("get", 4)], "2026-01-01");
-  const second = addResults(first, [row("get", 1, false), row("… p99", 0.25)], "2026-01-02");
-  assert.equal(
-    second,
-    `${EMPTY}| put | 1/s | 3/s | 3.00× | ≥ 2× | 2026-01-01 |  |
-| … p99 | 1/s | 0.5/s | 0.50× | ≥ 2× | 2026-01-01 |  |
-| get | 1/s | 1/s | 1.00× | **≥ 2×** | 2026-01-02 | 4.00× |
-| … p99 | 1/s | 0.25/s | 0.25× | ≥ 2× | 2026-01-02 |  |
-`,
-  );
+test("results survive a round trip, including a missing baseline and a missed target", () => {
+  const rows = [{ ...PUT, baseline: Number.NaN }, row("Put", "RSS", "MB", 2, { max: 1 })];
+  assert.deepEqual(parseResults(formatResults(rows)), rows);
+});
+
+test("the table omits a secondary metric unless it is behind etcd or misses its target", () => {
+  const behind = row("Put", "RSS", "MB", 2);
+  const missed = row("Put", "CPU per request", "µs", 0.5, { atMost: 0.4 });
+  assert.deepEqual(selectRows([PUT, PUT_P99, behind, missed, RANGE]), [PUT, behind, missed, RANGE]);
+});
+
+test("the table and the charts match results.tsv (regenerate with npm run bench -- report)", () => {
+  for (const [name, text] of generateFiles()) {
+    assert.equal(readFileSync(new URL(name, import.meta.url), "utf8"), text, name);
+  }
 });

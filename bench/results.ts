@@ -1,53 +1,60 @@
-// Keeps bench/RESULTS.md: one row for each measurement, with its newest figures and the ratios of
-// earlier runs. `npm run bench` brings it up to date.
+// Reads and writes results.tsv, which holds the latest result for each workload and metric. Earlier
+// results are in the git history. The file is the only input of the table and charts in RESULTS.md.
 
-import { type Row, ratioText } from "./rows.ts";
+import { type Row, round } from "./rows.ts";
 
-/** Limits the ratios that a row remembers: enough to see a trend, and a row stays one line. */
-const RATIOS_KEPT = 8;
+/** A row, and when and where it was measured. */
+export interface StoredRow extends Row {
+  /** The argument of `npm run bench` that measures it again. */
+  readonly group: string;
+  /** YYYY-MM-DD. */
+  readonly date: string;
+  readonly commit: string;
+  /** The etcd and Node.js versions, and the hardware. */
+  readonly environment: string;
+}
 
-const COLUMNS = `| | stock | ours | ratio | promised | measured | ratios before, newest first |
-|---|--:|--:|--:|--:|---|---|`;
+const COLUMNS = [
+  "group",
+  "workload",
+  "metric",
+  "unit",
+  "baseline",
+  "quorate",
+  "target",
+  "missesTarget",
+  "date",
+  "commit",
+  "environment",
+] as const satisfies (keyof StoredRow)[];
 
-/**
- * Returns the page with these rows in it. Rows whose name begins with "…" belong to the row above
- * them. A row that the page does not have goes to the end.
- */
-export function addResults(page: string, rows: readonly Row[], day: string): string {
-  const head = page.slice(0, page.indexOf(COLUMNS));
-  const lines = page
-    .slice(head.length + COLUMNS.length)
-    .split("\n")
-    .filter((line) => line !== "");
-  /** Each row's name with that of the row it belongs to → its line. */
-  const all = new Map<string, string>();
-  const keys = keysInOrder();
-  for (const line of lines) all.set(keys(cellsOf(line)[0]!), line);
-  const newKeys = keysInOrder();
-  for (const row of rows) {
-    const key = newKeys(row.name);
-    const [, , , ratio, , , history] = cellsOf(all.get(key) ?? "");
-    const before = [ratio, ...(history ?? "").split(", ")].filter((one) => one);
-    const promise = row.promise === "" || row.isKept ? row.promise : `**${row.promise}**`;
-    const cells = [row.name, row.stock, row.ours, ratioText(row), promise, day];
-    all.set(key, `| ${[...cells, before.slice(0, RATIOS_KEPT).join(", ")].join(" | ")} |`);
+export function parseResults(text: string): StoredRow[] {
+  const lines = text.trimEnd().split("\n").slice(1);
+  return lines.map((line) => {
+    const cells = line.split("\t");
+    const entries = COLUMNS.map((column, index) => [column, cells[index]]);
+    const row = Object.fromEntries(entries) as Record<keyof StoredRow, string>;
+    return {
+      ...row,
+      baseline: Number(row.baseline),
+      quorate: Number(row.quorate),
+      missesTarget: row.missesTarget === "true",
+    };
+  });
+}
+
+export function formatResults(rows: readonly StoredRow[]): string {
+  const cell = (value: unknown) => (typeof value === "number" ? round(value) : value);
+  const lines = [COLUMNS, ...rows.map((row) => COLUMNS.map((column) => cell(row[column])))];
+  return lines.map((cells) => `${cells.join("\t")}\n`).join("");
+}
+
+/** Replaces rows with the same workload and metric. A new row follows the rest of its workload. */
+export function mergeResults(old: readonly StoredRow[], fresh: readonly StoredRow[]): StoredRow[] {
+  const workloads = new Map<string, Map<string, StoredRow>>();
+  for (const row of [...old, ...fresh]) {
+    const metrics = workloads.get(row.workload) ?? new Map<string, StoredRow>();
+    workloads.set(row.workload, metrics.set(row.metric, row));
   }
-  return `${head}${COLUMNS}\n${[...all.values()].join("\n")}\n`;
-}
-
-function cellsOf(line: string): string[] {
-  return line
-    .split("|")
-    .slice(1, -1)
-    .map((cell) => cell.trim());
-}
-
-/** Returns a function that gives each name, in the order of a table, its unique key. */
-function keysInOrder(): (name: string) => string {
-  let parent = "";
-  return (name) => {
-    if (name.startsWith("…")) return `${parent} ${name}`;
-    parent = name;
-    return name;
-  };
+  return [...workloads.values()].flatMap((metrics) => [...metrics.values()]);
 }

@@ -1,20 +1,19 @@
-// The table of the benchmark: how to make a row from the figures of both servers, and how to print
-// the rows.
+// The result type that all benchmarks produce: one metric of one workload, for both servers.
 
-import { execFileSync } from "node:child_process";
-import { cpus, totalmem } from "node:os";
-import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import type { Tools } from "./scenarios.ts";
 import type { Kind, Programs } from "./servers.ts";
 
-/** One line of the table; `ratio` is ours divided by stock's. */
 export interface Row {
-  readonly name: string;
-  readonly stock: string;
-  readonly ours: string;
-  readonly ratio: number;
-  readonly promise: string;
-  readonly isKept: boolean;
+  readonly workload: string;
+  readonly metric: string;
+  /** Higher is better for rates (units that end in "/s"), and lower is better for all others. */
+  readonly unit: string;
+  /** etcd's result, or NaN if there is none. */
+  readonly baseline: number;
+  readonly quorate: number;
+  /** The project's performance target, such as "≥ 2.5×" or "≤ 50 ms". Empty if there is none. */
+  readonly target: string;
+  readonly missesTarget: boolean;
 }
 
 export interface Bench {
@@ -23,66 +22,48 @@ export interface Bench {
   readonly rounds: number;
 }
 
-export function ratioRow(
-  name: string,
-  unit: string,
-  value: (kind: Kind) => number,
-  promise: { readonly atLeast?: number; readonly atMost?: number },
-): Row {
-  const stock = value("stock");
-  const ours = value("ours");
-  const ratio = ours / stock;
-  const digits = (figure: number): string =>
-    figure >= 100 ? Math.round(figure).toLocaleString("en") : figure.toPrecision(3);
-  const { atLeast, atMost } = promise;
-  return {
-    name,
-    stock: digits(stock) + unit,
-    ours: digits(ours) + unit,
-    ratio,
-    promise: atLeast !== undefined ? `≥ ${atLeast}×` : atMost !== undefined ? `≤ ${atMost}×` : "",
-    isKept: ratio >= (atLeast ?? 0) && ratio <= (atMost ?? Number.POSITIVE_INFINITY),
+/** Set at most one field. */
+interface Target {
+  /** Bounds for Quorate's result divided by the baseline. */
+  readonly atLeast?: number | undefined;
+  readonly atMost?: number | undefined;
+  /** An upper bound for Quorate's result itself, in the row's unit. */
+  readonly max?: number;
+}
+
+type Values = Readonly<Record<Kind, number>>;
+
+/** Returns a function that creates the rows of `workload`. List the primary metric first. */
+export function rowsFor(workload: string) {
+  return (
+    metric: string,
+    unit: string,
+    values: Values | ((kind: Kind) => number),
+    { atLeast, atMost, max }: Target = {},
+  ): Row => {
+    const value = typeof values === "function" ? values : (kind: Kind) => values[kind];
+    const [baseline, quorate] = [value("stock"), value("ours")];
+    const row = (target: string, isMet: boolean): Row => {
+      return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet };
+    };
+    if (atLeast !== undefined) return row(`≥ ${atLeast}×`, quorate / baseline >= atLeast);
+    if (atMost !== undefined) return row(`≤ ${atMost}×`, quorate / baseline <= atMost);
+    if (max !== undefined) return row(`≤ ${formatValue(max, unit)}`, quorate <= max);
+    return row("", true);
   };
 }
 
-/**
- * Returns a row for the effect of background work: each server's p99 during it, divided by its idle
- * p99.
- */
-export function toIdleRow(
-  idle: Readonly<Record<Kind, number>>,
-  busy: Readonly<Record<Kind, number>>,
-  atMost: number,
-): Row {
-  const ratio = busy.ours / idle.ours;
-  return {
-    name: "… to idle p99 (stock: left, ours: right)",
-    stock: `${(busy.stock / idle.stock).toFixed(2)}×`,
-    ours: `${ratio.toFixed(2)}×`,
-    ratio,
-    promise: `≤ ${atMost}×`,
-    isKept: ratio <= atMost,
-  };
+/** Returns a row for each server's p99 latency during background work, divided by its idle p99. */
+export function slowdownRow(workload: string, idle: Values, busy: Values, max: number): Row {
+  return rowsFor(workload)("p99 relative to idle", "×", (kind) => busy[kind] / idle[kind], { max });
 }
 
-export function render(rows: readonly Row[]): string {
-  const commit = execFileSync("git", ["rev-parse", "--short", "HEAD"]).toString().trim();
-  const machine = `${cpus().length} cores ${cpus()[0]!.model.trim()}`;
-  const lines = [
-    `Quorate ${commit} against stock etcd ${ETCD_VERSION}, Node ${process.version}, ${machine}, ` +
-      `${Math.round(totalmem() / 2 ** 30)} GiB`,
-    "",
-    "| | stock | ours | ratio | promised | |",
-    "|---|--:|--:|--:|--:|---|",
-    ...rows.map(
-      (row) =>
-        `| ${row.name} | ${row.stock} | ${row.ours} | ${ratioText(row)} | ${row.promise} | ` +
-        `${row.promise === "" ? "" : row.isKept ? "kept" : "**missed**"} |`,
-    ),
-  ];
-  return `${lines.join("\n")}\n`;
+/** Rounds to three significant digits, but keeps all digits before the decimal point. */
+export function round(value: number): number {
+  return value >= 100 ? Math.round(value) : Number(value.toPrecision(3));
 }
 
-export function ratioText({ ratio }: Row): string {
-  return Number.isNaN(ratio) ? "–" : `${ratio.toFixed(2)}×`;
+export function formatValue(value: number, unit: string): string {
+  if (Number.isNaN(value)) return "–";
+  return `${round(value).toLocaleString("en")}${unit === "×" ? "" : " "}${unit}`;
 }

@@ -1,19 +1,13 @@
-// `npm run bench [-- GROUP ...] [--rounds N]`: builds the stock programs, runs both servers
-// alternately under the same loads on this machine, prints one table of ratios and brings
-// bench/RESULTS.md up to date. Only compare ratios: absolute figures differ between machines and
-// between days.
-//
-// Groups: put txn range tls security watch lease memory compaction auto-maintenance stalls calm
-// cold cli client; cluster, which includes catch-up and latency; and maintenance, which includes
-// reads parallel-reads million revisions defragmentation freelist compaction.
-//
-// Only when named: kubernetes [--small] [--proxy], which needs micromamba or $KUBERNETES_BIN, and
-// scale [--small] [--keys] [--shrink] [--objects], which takes an hour and up to 70 GB of disk.
+// Entry point of `npm run bench [-- GROUP ...] [--rounds N]`. Builds etcd and the load generators,
+// runs the selected benchmarks against etcd and Quorate on this host, prints the results, and
+// updates results.tsv, RESULTS.md and the charts. RESULTS.md lists the groups and explains the
+// method.
 
 import { execFileSync } from "node:child_process";
-import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
-import { tmpdir } from "node:os";
+import { mkdtempSync, rmSync } from "node:fs";
+import { cpus, tmpdir, totalmem } from "node:os";
 import { join } from "node:path";
+import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { stockBinaries } from "../tools/stock.ts";
 import { median, type Result, runLoad } from "./loads.ts";
 import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
@@ -26,14 +20,21 @@ import { measureCompaction } from "./measure-compaction.ts";
 import { measureFreelist } from "./measure-freelist.ts";
 import { measureKubernetes } from "./measure-kubernetes.ts";
 import { measureLeases } from "./measure-leases.ts";
-import { measureMaintenance } from "./measure-maintenance.ts";
+import {
+  measureDefragmentation,
+  measureMillion,
+  measureParallelReads,
+  measureReads,
+  measureRevisions,
+} from "./measure-maintenance.ts";
 import { measureMemory } from "./measure-memory.ts";
 import { measureScale } from "./measure-scale.ts";
 import { measureSecurity } from "./measure-security.ts";
 import { measureStalls } from "./measure-stalls.ts";
 import { measureWatch } from "./measure-watch.ts";
-import { addResults } from "./results.ts";
-import { type Bench, type Row, ratioRow, render } from "./rows.ts";
+import { renderTable, updateReport } from "./report.ts";
+import type { StoredRow } from "./results.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenarios.ts";
 import {
   type Certificate,
@@ -46,44 +47,91 @@ import {
 const PORT: Record<Kind, number> = { stock: 24790, ours: 24890 };
 const root = execFileSync("git", ["rev-parse", "--show-toplevel"]).toString().trim();
 
+/** Arguments that select several groups. */
+const SUITES: Record<string, readonly string[]> = {
+  headline: ["put", "txn", "range", "replication"],
+  cluster: ["replication", "catch-up", "latency"],
+  maintenance: [
+    "reads",
+    "parallel-reads",
+    "million",
+    "revisions",
+    "defragmentation",
+    "freelist",
+    "compaction",
+  ],
+};
+
+/** Groups that run only when named, because they need extra tools, time or disk space. */
+const OPT_IN_GROUPS = ["kubernetes", "scale"];
+
+type Benchmark = readonly [group: string, measure: (bench: Bench) => Promise<Row[]>];
+
+function benchmarks(args: readonly string[], certificate: Certificate): Benchmark[] {
+  return [
+    ...SCENARIOS.map(
+      (scenario): Benchmark => [scenario.group, (bench) => compare(bench, scenario, certificate)],
+    ),
+    ["replication", measureCluster],
+    ["catch-up", measureCatchUp],
+    ["latency", measureLatency],
+    ["low-load", measureCalm],
+    ["cold", measureCold],
+    ["cli", measureCli],
+    ["client", measureClient],
+    ["watch", measureWatch],
+    ["lease", measureLeases],
+    ["security", (bench) => measureSecurity(bench, certificate)],
+    ["auto-maintenance", measureAutoMaintenance],
+    ["memory", measureMemory],
+    ["compaction", measureCompaction],
+    ["stalls", measureStalls],
+    ["reads", measureReads],
+    ["parallel-reads", measureParallelReads],
+    ["million", measureMillion],
+    ["revisions", measureRevisions],
+    ["defragmentation", measureDefragmentation],
+    ["kubernetes", (bench) => measureKubernetes(bench, args)],
+    ["scale", (bench) => measureScale(bench, args)],
+    ["freelist", measureFreelist],
+  ];
+}
+
 async function main(): Promise<void> {
   const args = process.argv.slice(2);
-  const roundsAt = args.indexOf("--rounds");
-  const rounds = roundsAt < 0 ? 3 : Number(args.splice(roundsAt, 2)[1]);
-  const wants = (group: string): boolean => args.length === 0 || args.includes(group);
+  if (args.includes("report")) return updateReport([]);
+  const roundsIndex = args.indexOf("--rounds");
+  const rounds = roundsIndex < 0 ? 3 : Number(args.splice(roundsIndex, 2)[1]);
+  const groups = args.flatMap((arg) => SUITES[arg] ?? [arg]);
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-"));
-  const certificate = makeCertificate(directory);
-  const bench: Bench = { ...tools(directory), rounds };
-  const rows: Row[] = [];
-  for (const scenario of SCENARIOS.filter(({ group }) => wants(group))) {
-    process.stderr.write(`${scenario.name} …\n`);
-    rows.push(...(await compare(bench, scenario, certificate)));
+  try {
+    const selected = benchmarks(args, makeCertificate(directory)).filter(([group]) =>
+      groups.length === 0 ? !OPT_IN_GROUPS.includes(group) : groups.includes(group),
+    );
+    if (selected.length === 0) throw new Error(`unknown benchmark group: ${args.join(" ")}`);
+    const bench: Bench = { ...tools(directory), rounds };
+    const run = describeRun();
+    const results: StoredRow[] = [];
+    for (const [group, measure] of selected) {
+      const rows = (await measure(bench)).map((row) => ({ ...row, ...run, group }));
+      // Save after each benchmark, so that an interrupted run keeps its results.
+      updateReport(rows);
+      results.push(...rows);
+    }
+    process.stdout.write(`${run.environment}\n\n${renderTable(results)}`);
+  } finally {
+    rmSync(directory, { recursive: true, force: true });
   }
-  if (wants("cluster")) rows.push(...(await measureCluster(bench)));
-  if (wants("cluster") || wants("catch-up")) rows.push(...(await measureCatchUp(bench)));
-  if (wants("cluster") || wants("latency")) rows.push(...(await measureLatency(bench)));
-  if (wants("calm")) rows.push(...(await measureCalm(bench)));
-  if (wants("cold")) rows.push(...(await measureCold(bench)));
-  if (wants("cli")) rows.push(...(await measureCli(bench)));
-  if (wants("client")) rows.push(...(await measureClient(bench)));
-  if (wants("watch")) rows.push(...(await measureWatch(bench)));
-  if (wants("lease")) rows.push(...(await measureLeases(bench)));
-  if (wants("security")) rows.push(...(await measureSecurity(bench, certificate)));
-  if (wants("auto-maintenance")) rows.push(...(await measureAutoMaintenance(bench)));
-  if (wants("memory")) rows.push(...(await measureMemory(bench)));
-  if (wants("compaction") || wants("maintenance")) rows.push(...(await measureCompaction(bench)));
-  if (wants("stalls")) rows.push(...(await measureStalls(bench)));
-  rows.push(...(await measureMaintenance(bench, wants)));
-  if (args.includes("kubernetes")) rows.push(...(await measureKubernetes(bench, args)));
-  if (args.includes("scale")) rows.push(...(await measureScale(bench, args)));
-  if (wants("maintenance") || wants("freelist")) rows.push(...(await measureFreelist(bench)));
-  rmSync(directory, { recursive: true, force: true });
-  if (rows.length === 0) throw new Error(`no group is called ${args.join(" or ")}`);
-  const text = render(rows);
-  process.stdout.write(text);
-  const page = join(root, "bench", "RESULTS.md");
-  const day = new Date().toISOString().slice(0, 10);
-  writeFileSync(page, addResults(readFileSync(page, "utf8"), rows, day));
+}
+
+function describeRun(): Pick<StoredRow, "date" | "commit" | "environment"> {
+  const cpu = `${cpus().length} cores ${cpus()[0]!.model.trim()}`;
+  const memory = `${Math.round(totalmem() / 2 ** 30)} GiB`;
+  return {
+    date: new Date().toISOString().slice(0, 10),
+    commit: execFileSync("git", ["rev-parse", "--short", "HEAD"]).toString().trim(),
+    environment: `etcd ${ETCD_VERSION}, Node.js ${process.version}, ${cpu}, ${memory}`,
+  };
 }
 
 function tools(directory: string): { programs: Programs; tools: Tools } {
@@ -98,10 +146,9 @@ function tools(directory: string): { programs: Programs; tools: Tools } {
   };
 }
 
-/**
- * Runs both servers alternately in each round, so that changes of the machine's speed affect both.
- */
+/** Alternates between the servers in each round, so that drift in host speed affects both. */
 async function compare(bench: Bench, scenario: Scenario, certificate: Certificate): Promise<Row[]> {
+  process.stderr.write(`${scenario.name} …\n`);
   const results: Record<Kind, Result[]> = { stock: [], ours: [] };
   const { certFile, keyFile } = certificate;
   const hasClientCert = scenario.hasClientCert === true;
@@ -130,22 +177,18 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
 function rowsOf(scenario: Scenario, results: Record<Kind, Result[]>): Row[] {
   const middle = (kind: Kind, of: (result: Result) => number): number =>
     median(results[kind].map(of));
-  const promised = (atLeast?: number, atMost?: number): { atLeast?: number; atMost?: number } => ({
-    ...(atLeast === undefined ? {} : { atLeast }),
-    ...(atMost === undefined ? {} : { atMost }),
-  });
+  const row = rowsFor(scenario.name);
   const rows: Row[] = [];
   if (scenario.p99AtMost === undefined) {
     const rate = (kind: Kind): number => middle(kind, (r) => r.requestsPerSecond);
-    rows.push(ratioRow(scenario.name, "/s", rate, promised(scenario.rateAtLeast)));
+    rows.push(row("throughput", "ops/s", rate, { atLeast: scenario.rateAtLeast }));
   }
   if (scenario.cpuAtMost !== undefined) {
     const cpu = (kind: Kind): number => middle(kind, (r) => r.cpuMicros);
-    rows.push(ratioRow("… server CPU each", " µs", cpu, promised(undefined, scenario.cpuAtMost)));
+    rows.push(row("CPU per request", "µs", cpu, { atMost: scenario.cpuAtMost }));
   }
-  const name = scenario.p99AtMost === undefined ? "… p99" : `${scenario.name}: p99`;
   const p99 = (kind: Kind): number => middle(kind, (r) => r.p99Ms);
-  rows.push(ratioRow(name, " ms", p99, promised(undefined, scenario.p99AtMost)));
+  rows.push(row("p99 latency", "ms", p99, { atMost: scenario.p99AtMost }));
   return rows;
 }
 

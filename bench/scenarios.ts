@@ -148,7 +148,7 @@ function login(tools: Tools, endpoint: string, total: number): Load {
 const WATCH_SCENARIOS: readonly Scenario[] = [
   {
     group: "watch",
-    name: "watch latency, 100 watchers on 10 streams, 200 puts/s",
+    name: "Watch delivery, 100 watchers, 200 puts/s",
     isTls: false,
     warmUp: (tools, endpoint) => [watchLatency(tools, endpoint, 1_000)],
     load: watchLatency,
@@ -159,7 +159,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
   },
   {
     group: "watch",
-    name: "events to 1,000 watchers of a key on 10 streams",
+    name: "Watch events, 1,000 watchers of one key",
     isTls: false,
     warmUp: (tools, endpoint) => [watch(tools, endpoint, 2_000_000)],
     load: watch,
@@ -169,7 +169,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
   },
   {
     group: "lease",
-    name: "lease keep-alive, 100 clients on 10 connections",
+    name: "Lease keep-alive, 100 clients",
     isTls: false,
     warmUp: (tools, endpoint) => [keepAlive(tools, endpoint, WARM_REQUESTS)],
     load: keepAlive,
@@ -180,16 +180,16 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
 ];
 
 export const SCENARIOS: readonly Scenario[] = [
-  putRow("put, 100 clients on 10 connections", 100, 10, {}),
-  putRow("put, 1,000 clients on 100 connections", 1000, 100, {}),
-  putRow("put, 1 client", 1, 1, {
+  putRow("Put, 100 clients", 100, 10, {}),
+  putRow("Put, 1,000 clients", 1000, 100, {}),
+  putRow("Put, 1 client", 1, 1, {
     requests: { stock: 6_000, ours: 12_000 },
     rateAtLeast: 1,
     cpuAtMost: undefined,
   }),
   {
     group: "txn",
-    name: "txn of one compare and one put, 100 clients",
+    name: "Txn (compare and put), 100 clients",
     isTls: false,
     warmUp: (tools, endpoint) => [txn(tools, endpoint, WARM_REQUESTS)],
     load: txn,
@@ -197,27 +197,21 @@ export const SCENARIOS: readonly Scenario[] = [
     rateAtLeast: 2.5,
     cpuAtMost: 0.4,
   },
-  rangeRow("range, linearizable, 100 clients", "l", {}),
-  rangeRow("range, serializable, 100 clients", "s", {}),
-  putRow("put over TLS, 100 clients", 100, 10, {
+  rangeRow("Linearizable range, 100 clients", "l", {}),
+  rangeRow("Serializable range, 100 clients", "s", {}),
+  putRow("Put over TLS, 100 clients", 100, 10, {
     group: "tls",
     isTls: true,
     rateAtLeast: 4,
     requests: { stock: 40_000, ours: 150_000 },
   }),
-  rangeRow("range over TLS, linearizable, 100 clients", "l", {
+  rangeRow("Linearizable range over TLS, 100 clients", "l", {
     group: "tls",
-    isTls: true,
-    rateAtLeast: 4,
-    requests: { stock: 60_000, ours: 300_000 },
-  }),
-  rangeRow("range over TLS, 100 clients", "l", {
-    group: "security",
     isTls: true,
     rateAtLeast: 5,
     requests: { stock: 60_000, ours: 300_000 },
   }),
-  putRow("put over TLS with client certificate and token, 100 clients", 100, 10, {
+  putRow("Put over mutual TLS with auth, 100 clients", 100, 10, {
     group: "security",
     isTls: true,
     hasClientCert: true,
@@ -227,7 +221,7 @@ export const SCENARIOS: readonly Scenario[] = [
   }),
   {
     group: "security",
-    name: "logins of one user, 16 clients",
+    name: "Repeated logins as one user, 16 clients",
     isTls: false,
     hasUser: true,
     warmUp: (tools, endpoint) => [login(tools, endpoint, 100)],

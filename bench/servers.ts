@@ -92,10 +92,22 @@ export function serverArguments(
   const client = `${scheme}://127.0.0.1:${options.port}`;
   const peer = `http://127.0.0.1:${options.port + 1}`;
   return [
-    ...["--name", "bench", "--data-dir", join(dataDir, "data"), "--log-level", "error"],
-    ...["--listen-client-urls", client, "--advertise-client-urls", client],
-    ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
-    ...["--initial-cluster", `bench=${peer}`],
+    "--name",
+    "bench",
+    "--data-dir",
+    join(dataDir, "data"),
+    "--log-level",
+    "error",
+    "--listen-client-urls",
+    client,
+    "--advertise-client-urls",
+    client,
+    "--listen-peer-urls",
+    peer,
+    "--initial-advertise-peer-urls",
+    peer,
+    "--initial-cluster",
+    `bench=${peer}`,
     ...(options.tls === undefined
       ? []
       : ["--cert-file", options.tls.certFile, "--key-file", options.tls.keyFile]),
@@ -106,8 +118,8 @@ export function serverArguments(
 async function ready(port: number, child: ChildProcess, isTls: boolean): Promise<void> {
   const deadline = performance.now() + START_TIMEOUT_MS;
   while (performance.now() < deadline) {
-    if (child.exitCode !== null) throw new Error(`the server ended with ${child.exitCode}`);
-    // etcd opens its port before it can answer.
+    if (child.exitCode !== null) throw new Error(`the server exited with ${child.exitCode}`);
+    // etcd listens before it is ready to serve, so prefer the health endpoint.
     if (isTls ? await connects(port) : await isHealthy(port)) return;
     await sleep(5);
   }

@@ -58,7 +58,7 @@ func drainOnce() (int64, error) {
 		kind, flags := head[3], head[4]
 		switch {
 		case kind == frameReset || kind == frameGoAway:
-			return got, fmt.Errorf("the server broke off after %d of %d bytes", got, size)
+			return got, fmt.Errorf("the server aborted the response after %d of %d bytes", got, size)
 		case kind == frameData:
 			if got == 0 {
 				prefix, err := in.Peek(5)
@@ -71,7 +71,7 @@ func drainOnce() (int64, error) {
 			owed += uint32(length)
 		case kind == frameHead && flags&endStream != 0:
 			if got == 0 || got != size {
-				return got, fmt.Errorf("a response of %d bytes has %d", size, got)
+				return got, fmt.Errorf("expected a response of %d bytes, got %d", size, got)
 			}
 			return got, nil
 		}

@@ -52,8 +52,8 @@ func strangers(connections []*clientv3.Client) {
 				n := begun.Add(1)
 				go func() {
 					c := connections[int(n)%len(connections)]
-					if _, err := c.Authenticate(context.Background(), fmt.Sprintf("stranger-%d", n), "secret"); err == nil {
-						fail(fmt.Errorf("stranger-%d was let in", n))
+					if _, err := c.Authenticate(context.Background(), fmt.Sprintf("unknown-%d", n), "secret"); err == nil {
+						fail(fmt.Errorf("nonexistent user unknown-%d was authenticated", n))
 					}
 					answered.Add(1)
 				}()

@@ -41,21 +41,21 @@ var (
 	conns    = flag.Int("conns", 10, "connections")
 	total    = flag.Int("total", 10000, "requests")
 	keys     = flag.Int("keys", 1000, "size of the key space")
-	rounds   = flag.Int("rounds", 1, "fill: times every key is written")
-	valSize  = flag.Int("val-size", 256, "bytes of a value")
-	prefix   = flag.String("prefix", "/registry/fill/", "range, count: of the keys")
-	seconds  = flag.Float64("seconds", 5, "put: how long")
-	streams  = flag.Int("streams", 1000, "idle: streams")
-	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: between two responses")
-	ttl      = flag.Int64("ttl", 20, "expire, renew: seconds")
-	rate     = flag.Int("rate", 1000, "connect: connections a second; life: changes a second")
-	compact  = flag.Duration("compact", 0, "life: between two compactions; 0 for none")
-	listing  = flag.Bool("lists", false, "life: a reader lists the objects")
-	cacert   = flag.String("cacert", "", "speak TLS with servers of this authority")
-	cert     = flag.String("cert", "", "and show this certificate")
-	key      = flag.String("key", "", "whose key this is")
+	rounds   = flag.Int("rounds", 1, "fill: number of writes per key")
+	valSize  = flag.Int("val-size", 256, "value size in bytes")
+	prefix   = flag.String("prefix", "/registry/fill/", "range, drain, count: key prefix")
+	seconds  = flag.Float64("seconds", 5, "put, churn: duration in seconds")
+	streams  = flag.Int("streams", 1000, "idle: number of watch streams")
+	pause    = flag.Duration("pause", 100*time.Millisecond, "behind: delay after each response")
+	ttl      = flag.Int64("ttl", 20, "expire, renew: lease TTL in seconds")
+	rate     = flag.Int("rate", 1000, "connect, login-flood, churn: operations per second")
+	compact  = flag.Duration("compact", 0, "churn: compaction interval; 0 disables compaction")
+	listing  = flag.Bool("lists", false, "churn: list all objects concurrently")
+	cacert   = flag.String("cacert", "", "CA certificate file; enables TLS")
+	cert     = flag.String("cert", "", "client certificate file")
+	key      = flag.String("key", "", "client key file")
 	user     = flag.String("user", "", "name:password")
-	lease    = flag.Int64("lease", 0, "fill: that the keys belong to")
+	lease    = flag.Int64("lease", 0, "fill: ID of the lease to attach the keys to")
 )
 
 func main() {
@@ -198,7 +198,7 @@ func (o *object) update(c *clientv3.Client, value string) error {
 		return err
 	}
 	if !r.Succeeded {
-		return fmt.Errorf("%s has another writer", o.key)
+		return fmt.Errorf("%s was modified by another writer", o.key)
 	}
 	o.revision = r.Header.Revision
 	return nil

@@ -10,7 +10,7 @@ import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { median, runLoad } from "./loads.ts";
-import { type Bench, type Row, ratioRow } from "./rows.ts";
+import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put as putLoad, WARM_REQUESTS } from "./scenarios.ts";
 import { cpuSeconds, type Kind, startServer } from "./servers.ts";
 
@@ -30,21 +30,22 @@ export async function measureCalm(bench: Bench): Promise<Row[]> {
   const bare: Figures[] = [];
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of ["stock", "ours"] as const) {
-      process.stderr.write(`little to do, ${kind} …\n`);
+      process.stderr.write(`low load, ${kind} …\n`);
       results[kind].push(await measure(bench, kind));
     }
-    process.stderr.write("little to do, a bare server …\n");
+    process.stderr.write("low load, bare Node.js server …\n");
     bare.push(await measureBare());
   }
-  const names = [
-    "CPU per second without requests",
-    ...RATES.map((rate) => `CPU per put at ${rate}/s`),
-  ];
-  return names.flatMap((name, at) => {
-    const row = (title: string, of: typeof results): Row =>
-      ratioRow(title, " ms", (kind) => median(of[kind].map((figures) => figures[at]!)), {});
-    const least = row("… of a bare Node server (right)", { ...results, ours: bare });
-    return at === 0 ? [row(name, results)] : [row(name, results), least];
+  return [0, ...RATES].flatMap((rate, index) => {
+    const cpuMs = (runs: Figures[]): number => median(runs.map((figures) => figures[index]!));
+    const both = (kind: Kind): number => cpuMs(results[kind]);
+    if (rate === 0) return [rowsFor("Idle after a burst of puts")("CPU per second", "ms", both)];
+    const row = rowsFor(`Put, 3 KB values at ${rate}/s`);
+    const lowerBound = { stock: Number.NaN, ours: cpuMs(bare) };
+    return [
+      row("CPU per request", "ms", both),
+      row("CPU of a bare Node.js server", "ms", lowerBound),
+    ];
   });
 }
 
