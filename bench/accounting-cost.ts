@@ -14,21 +14,23 @@ const KEYS = 20_000;
 const ROUNDS = 15;
 
 /** The baseline: a `SpaceUsage` that records nothing. */
-class NoAccount extends SpaceUsage {
+class NoopSpaceUsage extends SpaceUsage {
   override added(): void {}
   override put(): void {}
 }
 
 /** Returns the microseconds spent accounting for one put: its three-level prefix and its client. */
 export function accountingMicros(): number {
-  const measure = (isWith: boolean): number =>
-    isWith ? putMicros(new SpaceUsage(), new Writers()) : putMicros(new NoAccount(), undefined);
+  const measure = (isEnabled: boolean): number =>
+    isEnabled
+      ? putMicros(new SpaceUsage(), new Writers())
+      : putMicros(new NoopSpaceUsage(), undefined);
   // Warm up both variants, or JIT compilation would penalize whichever runs first.
-  for (const isWith of [true, false]) measure(isWith);
+  for (const isEnabled of [true, false]) measure(isEnabled);
   const differences = Array.from({ length: ROUNDS }, (_, round) => {
-    const isFirstWith = round % 2 === 0;
-    const [first, second] = [measure(isFirstWith), measure(!isFirstWith)];
-    return isFirstWith ? first - second : second - first;
+    const isEnabledFirst = round % 2 === 0;
+    const [first, second] = [measure(isEnabledFirst), measure(!isEnabledFirst)];
+    return isEnabledFirst ? first - second : second - first;
   });
   return median(differences);
 }

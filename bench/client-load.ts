@@ -64,17 +64,17 @@ async function open(kind: string, endpoint: string, folder: string): Promise<Sub
 
 async function measure(
   count: number,
-  atOnce: number,
+  concurrency: number,
   run: (n: number) => Promise<unknown>,
 ): Promise<{ rate: number; cpuMicros: number }> {
   const cpuBefore = process.cpuUsage();
-  const beganMs = performance.now();
+  const startMs = performance.now();
   let next = 0;
   const worker = async (): Promise<void> => {
     while (next < count) await run(next++);
   };
-  await Promise.all(Array.from({ length: atOnce }, worker));
-  const seconds = (performance.now() - beganMs) / 1000;
+  await Promise.all(Array.from({ length: concurrency }, worker));
+  const seconds = (performance.now() - startMs) / 1000;
   const { user, system } = process.cpuUsage(cpuBefore);
   return { rate: count / seconds, cpuMicros: (user + system) / count };
 }
@@ -93,7 +93,7 @@ const put = (n: number): Promise<unknown> => subject.put(`bench/${n % 1000}`, VA
 const get = (n: number): Promise<unknown> => subject.get(`bench/${n % 1000}`);
 await measure(5_000, 50, put);
 await measure(5_000, 50, get);
-const figures = [
+const measurements = [
   await measure(SEQUENTIAL, 1, put),
   await measure(SEQUENTIAL, 1, get),
   await measure(PARALLEL, 100, put),
@@ -112,7 +112,7 @@ const watched = await measure(1, 1, async () => {
   });
   await promise;
 });
-figures.push({ rate: watched.rate * EVENTS, cpuMicros: watched.cpuMicros / EVENTS });
+measurements.push({ rate: watched.rate * EVENTS, cpuMicros: watched.cpuMicros / EVENTS });
 subject.close();
-process.stdout.write(JSON.stringify(figures));
+process.stdout.write(JSON.stringify(measurements));
 process.exit(0);

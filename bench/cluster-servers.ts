@@ -6,7 +6,7 @@ import { connect, createServer, type Server, type Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
-import { cpuSeconds, isHealthy, type Kind, type Programs } from "./servers.ts";
+import { type Binaries, cpuSeconds, isHealthy, type ServerKind } from "./servers.ts";
 
 const MEMBERS = 3;
 /** With injected latency, a member's relay listens on its peer port plus this offset. */
@@ -44,8 +44,8 @@ function delayingRelay(peerPort: number, delayMs: number): Server {
 }
 
 export class BenchCluster {
-  readonly kind: Kind;
-  readonly #program: string;
+  readonly kind: ServerKind;
+  readonly #binary: string;
   readonly #firstPort: number;
   readonly #directory: string;
   readonly #children: (ChildProcess | undefined)[] = [];
@@ -53,51 +53,56 @@ export class BenchCluster {
   readonly #relays: Server[] = [];
 
   static async start(
-    kind: Kind,
-    programs: Programs,
+    kind: ServerKind,
+    binaries: Binaries,
     firstPort: number,
     { flags = [], rttMs = 0 }: ClusterOptions = {},
   ): Promise<BenchCluster> {
-    const cluster = new BenchCluster(kind, programs, firstPort, flags);
-    for (let at = 0; at < MEMBERS && rttMs > 0; at++) {
-      cluster.#relays.push(delayingRelay(cluster.#portOf(at) + 1, rttMs / 2));
+    const cluster = new BenchCluster(kind, binaries, firstPort, flags);
+    for (let index = 0; index < MEMBERS && rttMs > 0; index++) {
+      cluster.#relays.push(delayingRelay(cluster.#portOf(index) + 1, rttMs / 2));
     }
-    for (let at = 0; at < MEMBERS; at++) cluster.startMember(at);
+    for (let index = 0; index < MEMBERS; index++) cluster.startMember(index);
     await cluster.untilHealthy();
     return cluster;
   }
 
-  private constructor(kind: Kind, programs: Programs, firstPort: number, flags: readonly string[]) {
+  private constructor(
+    kind: ServerKind,
+    binaries: Binaries,
+    firstPort: number,
+    flags: readonly string[],
+  ) {
     this.kind = kind;
-    this.#program = kind === "stock" ? programs.stockEtcd : programs.oursEtcd;
+    this.#binary = kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
     this.#firstPort = firstPort;
     this.#flags = flags;
     this.#directory = mkdtempSync(join(tmpdir(), `quorate-bench-cluster-${kind}-`));
   }
 
-  endpointOf(at: number): string {
-    return `127.0.0.1:${this.#portOf(at)}`;
+  endpointOf(index: number): string {
+    return `127.0.0.1:${this.#portOf(index)}`;
   }
 
-  #portOf(at: number): number {
-    return this.#firstPort + 2 * at;
+  #portOf(index: number): number {
+    return this.#firstPort + 2 * index;
   }
 
   get endpoints(): string[] {
-    return [0, 1, 2].map((at) => this.endpointOf(at));
+    return [0, 1, 2].map((index) => this.endpointOf(index));
   }
 
-  startMember(at: number): void {
+  startMember(index: number): void {
     const offset = this.#relays.length > 0 ? RELAY_PORT_OFFSET : 0;
-    const peer = (of: number): string => `http://127.0.0.1:${this.#portOf(of) + 1 + offset}`;
-    const listen = `http://127.0.0.1:${this.#portOf(at) + 1}`;
-    const client = `http://${this.endpointOf(at)}`;
-    const initial = [0, 1, 2].map((of) => `m${of}=${peer(of)}`).join(",");
+    const peer = (other: number): string => `http://127.0.0.1:${this.#portOf(other) + 1 + offset}`;
+    const listen = `http://127.0.0.1:${this.#portOf(index) + 1}`;
+    const client = `http://${this.endpointOf(index)}`;
+    const initial = [0, 1, 2].map((other) => `m${other}=${peer(other)}`).join(",");
     const args = [
       "--name",
-      `m${at}`,
+      `m${index}`,
       "--data-dir",
-      join(this.#directory, `m${at}`),
+      join(this.#directory, `m${index}`),
       "--log-level",
       "error",
       "--initial-cluster",
@@ -109,18 +114,19 @@ export class BenchCluster {
       "--listen-peer-urls",
       listen,
       "--initial-advertise-peer-urls",
-      peer(at),
+      peer(index),
       ...this.#flags,
     ];
     // Discard the logs: several benchmarks kill a member, and its peers then log errors.
-    this.#children[at] = spawn(this.#program, args, { stdio: "ignore" });
+    this.#children[index] = spawn(this.#binary, args, { stdio: "ignore" });
   }
 
   async untilHealthy(): Promise<void> {
     const deadline = performance.now() + START_TIMEOUT_MS;
-    for (let at = 0; at < MEMBERS; at++) {
-      while (!(await isHealthy(this.#portOf(at), HEALTH_TIMEOUT_MS))) {
-        if (performance.now() > deadline) throw new Error(`${this.endpointOf(at)} is not healthy`);
+    for (let index = 0; index < MEMBERS; index++) {
+      while (!(await isHealthy(this.#portOf(index), HEALTH_TIMEOUT_MS))) {
+        if (performance.now() > deadline)
+          throw new Error(`${this.endpointOf(index)} is not healthy`);
         await sleep(10);
       }
     }
@@ -136,8 +142,8 @@ export class BenchCluster {
     return seconds;
   }
 
-  async status(at: number): Promise<Status> {
-    const response = await fetch(`http://${this.endpointOf(at)}/v3/maintenance/status`, {
+  async status(index: number): Promise<Status> {
+    const response = await fetch(`http://${this.endpointOf(index)}/v3/maintenance/status`, {
       method: "POST",
       body: "{}",
     });
@@ -152,25 +158,25 @@ export class BenchCluster {
     };
   }
 
-  async leaderAt(): Promise<number> {
-    for (let at = 0; at < MEMBERS; at++) {
-      const { leader, memberId } = await this.status(at);
-      if (leader === memberId) return at;
+  async leaderIndex(): Promise<number> {
+    for (let index = 0; index < MEMBERS; index++) {
+      const { leader, memberId } = await this.status(index);
+      if (leader === memberId) return index;
     }
     throw new Error("the cluster has no leader");
   }
 
-  async kill(at: number): Promise<void> {
-    const child = this.#children[at]!;
-    const ended = new Promise((resolve) => child.once("exit", resolve));
+  async kill(index: number): Promise<void> {
+    const child = this.#children[index]!;
+    const exited = new Promise((resolve) => child.once("exit", resolve));
     child.kill("SIGKILL");
-    await ended;
+    await exited;
   }
 
   async stop(): Promise<void> {
     await Promise.all(
-      this.#children.map((child, at) =>
-        child!.exitCode === null && child!.signalCode === null ? this.kill(at) : undefined,
+      this.#children.map((child, index) =>
+        child!.exitCode === null && child!.signalCode === null ? this.kill(index) : undefined,
       ),
     );
     for (const relay of this.#relays) relay.close();

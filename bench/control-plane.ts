@@ -18,7 +18,7 @@ const REQUESTS_PER_SECOND = 2000;
 
 interface ControlPlaneOptions {
   /** The directory of kube-apiserver and the other binaries. See `kubernetesBinaries`. */
-  readonly programs: string;
+  readonly binaries: string;
   readonly kwok: string;
   /** The kwok stage files that define node and pod lifecycles. See `kwokStages`. */
   readonly stages: readonly string[];
@@ -34,7 +34,7 @@ interface ControlPlaneOptions {
  * Returns the directory of the Kubernetes binaries: $KUBERNETES_BIN if set, otherwise a directory
  * that micromamba populates on first use.
  */
-export function kubernetesPrograms(): string {
+export function kubernetesBinaries(): string {
   const given = process.env["KUBERNETES_BIN"];
   if (given !== undefined) return given;
   const stock = process.env["QUORATE_STOCK_DIR"] ?? join(tmpdir(), "quorate-stock");
@@ -68,7 +68,7 @@ export class ControlPlane {
 
   /** Starts all components, API server first. Rejects if the API server does not become ready. */
   async start(): Promise<void> {
-    const { directory, etcd, port, programs } = this.#options;
+    const { directory, etcd, port, binaries } = this.#options;
     mkdirSync(directory, { recursive: true });
     const file = (name: string, text: string): string => {
       writeFileSync(join(directory, name), text);
@@ -76,7 +76,7 @@ export class ControlPlane {
     };
     const key = join(directory, "accounts.key");
     execFileSync("openssl", ["genrsa", "-out", key, "2048"], { stdio: "ignore" });
-    this.#spawn(join(programs, "kube-apiserver"), [
+    this.#spawn(join(binaries, "kube-apiserver"), [
       `--etcd-servers=${etcd}`,
       `--secure-port=${port}`,
       "--bind-address=127.0.0.1",
@@ -99,7 +99,7 @@ export class ControlPlane {
       `--kube-api-qps=${REQUESTS_PER_SECOND}`,
       `--kube-api-burst=${REQUESTS_PER_SECOND}`,
     ];
-    this.#spawn(join(programs, "kube-controller-manager"), [
+    this.#spawn(join(binaries, "kube-controller-manager"), [
       `--kubeconfig=${config}`,
       "--leader-elect=false",
       `--secure-port=${port + 1}`,
@@ -107,7 +107,7 @@ export class ControlPlane {
       "--concurrent-replicaset-syncs=20",
       ...limits,
     ]);
-    this.#spawn(join(programs, "kube-scheduler"), [
+    this.#spawn(join(binaries, "kube-scheduler"), [
       `--config=${file("scheduler.yaml", schedulerConfig(config))}`,
       `--secure-port=${port + 2}`,
     ]);
@@ -123,8 +123,8 @@ export class ControlPlane {
   /** Sends a request to the API server and returns the body. Rejects on a non-2xx status. */
   async call(method: string, path: string, body?: object): Promise<string> {
     let text = "";
-    await this.#request(method, path, body, (part) => {
-      text += part;
+    await this.#request(method, path, body, (chunk) => {
+      text += chunk;
     });
     return text;
   }
@@ -133,17 +133,17 @@ export class ControlPlane {
    * Calls `onData` for each line of a watch. The API server closes watches of slow readers, so this
    * resumes from the last resource version, as Kubernetes clients do.
    */
-  async watch(path: string, take: (line: string) => void): Promise<void> {
+  async watch(path: string, onData: (line: string) => void): Promise<void> {
     let revision = "0";
     while (!this.#isStopped) {
       let rest = "";
       const query = `?watch=1&resourceVersion=${revision}`;
-      await this.#request("GET", path + query, undefined, (part) => {
-        const lines = (rest + part).split("\n");
+      await this.#request("GET", path + query, undefined, (chunk) => {
+        const lines = (rest + chunk).split("\n");
         rest = lines.pop()!;
         for (const line of lines) {
           revision = /"resourceVersion":"(\d+)"/.exec(line)?.[1] ?? revision;
-          take(line);
+          onData(line);
         }
       }).catch(() => {});
     }
@@ -153,7 +153,7 @@ export class ControlPlane {
     method: string,
     path: string,
     body: object | undefined,
-    take: (part: string) => void,
+    onData: (chunk: string) => void,
   ): Promise<void> {
     return new Promise((resolve, reject) => {
       const type = method === "PATCH" ? "application/merge-patch+json" : "application/json";
@@ -161,16 +161,16 @@ export class ControlPlane {
       const { port } = this.#options;
       const options = { host: "127.0.0.1", port, method, path, headers, agent: this.#agent };
       const sent = request(options, (response) => {
-        const isGood = response.statusCode! < 300;
+        const isOk = response.statusCode! < 300;
         let failure = "";
         response.setEncoding("utf8");
-        response.on("data", (part: string) => {
-          if (isGood) take(part);
-          else failure += part;
+        response.on("data", (chunk: string) => {
+          if (isOk) onData(chunk);
+          else failure += chunk;
         });
         response.on("error", reject);
         response.on("end", () => {
-          if (isGood) resolve();
+          if (isOk) resolve();
           else reject(new Error(`${method} ${path}: ${response.statusCode} ${failure}`));
         });
       });
@@ -179,11 +179,11 @@ export class ControlPlane {
     });
   }
 
-  async #until(what: string, holds: () => Promise<boolean>): Promise<void> {
+  async #until(what: string, condition: () => Promise<boolean>): Promise<void> {
     const endMs = performance.now() + START_MS;
-    while (!(await holds())) {
-      const hasEnded = this.#children.some(({ exitCode }) => exitCode !== null);
-      if (hasEnded || performance.now() > endMs) {
+    while (!(await condition())) {
+      const hasExited = this.#children.some(({ exitCode }) => exitCode !== null);
+      if (hasExited || performance.now() > endMs) {
         throw new Error(
           `timed out waiting until ${what}; see the logs in ${this.#options.directory}`,
         );
@@ -192,9 +192,9 @@ export class ControlPlane {
     }
   }
 
-  #spawn(program: string, args: readonly string[]): void {
-    const log = openSync(join(this.#options.directory, `${program.split("/").at(-1)}.log`), "w");
-    this.#children.push(spawn(program, args, { stdio: ["ignore", log, log] }));
+  #spawn(binary: string, args: readonly string[]): void {
+    const log = openSync(join(this.#options.directory, `${binary.split("/").at(-1)}.log`), "w");
+    this.#children.push(spawn(binary, args, { stdio: ["ignore", log, log] }));
   }
 
   /** Kills the components in reverse start order. */
@@ -203,9 +203,9 @@ export class ControlPlane {
     this.#agent.destroy();
     for (const child of this.#children.reverse()) {
       if (child.exitCode !== null) continue;
-      const ended = new Promise((resolve) => child.once("exit", resolve));
+      const exited = new Promise((resolve) => child.once("exit", resolve));
       child.kill("SIGKILL");
-      await ended;
+      await exited;
     }
   }
 }

@@ -32,10 +32,10 @@ export type HeavyClient = Pick<
   "call" | "callFor" | "listen" | "watchers" | "get" | "post"
 >;
 
-export interface Heavy {
+export interface HeavyRequest {
   readonly name: string;
   /** True if etcd does not have the method. */
-  readonly isOurs?: boolean;
+  readonly isQuorateOnly?: boolean;
   /** True if the request uses HTTP/1.1 instead of gRPC. */
   readonly isHttp?: boolean;
   readonly run: (client: HeavyClient) => Promise<unknown>;
@@ -51,15 +51,15 @@ const WATCHERS = 100_000;
 /** How long to wait for a contended lock before canceling the request. */
 const LOCK_MS = 1500;
 
-function unary(name: string, path: string, body: Uint8Array): Heavy {
+function unary(name: string, path: string, body: Uint8Array): HeavyRequest {
   return { name, run: (client) => client.call(path, body) };
 }
 
-function range(name: string, request: RangeRequestInit): Heavy {
+function range(name: string, request: RangeRequestInit): HeavyRequest {
   return unary(`Range, ${name}`, Paths.KV.Range, encodeRangeRequest({ ...all, ...request }));
 }
 
-function sorted(target: keyof typeof SortTarget, order: keyof typeof SortOrder): Heavy {
+function sorted(target: keyof typeof SortTarget, order: keyof typeof SortOrder): HeavyRequest {
   const request = { sortTarget: SortTarget[target], sortOrder: SortOrder[order], limit: 100 };
   return range(`sorted by ${target}, ${order.toLowerCase()}ing, limit 100`, request);
 }
@@ -67,7 +67,7 @@ function sorted(target: keyof typeof SortTarget, order: keyof typeof SortOrder):
 const firstByValue: RequestOpInit = {
   requestRange: { ...all, sortTarget: SortTarget.VALUE, sortOrder: SortOrder.DESCEND, limit: 1 },
 };
-const holdsForAll: CompareInit = {
+const compareAllKeys: CompareInit = {
   ...all,
   target: CompareTarget.VALUE,
   result: CompareResult.GREATER,
@@ -77,8 +77,8 @@ const put: RequestOpInit = { requestPut: { key: text("stalls"), value: text("1")
 
 /** Returns a nested transaction just below the limit on operations per request. */
 function manyOps(): Uint8Array {
-  const one: RequestOpInit = { requestRange: { key: text("a") } };
-  let ops = Array<RequestOpInit>(8).fill(one);
+  const range: RequestOpInit = { requestRange: { key: text("a") } };
+  let ops = Array<RequestOpInit>(8).fill(range);
   for (const width of [16, 22, 3]) {
     ops = Array<RequestOpInit>(width).fill({ requestTxn: { success: ops } });
   }
@@ -86,14 +86,14 @@ function manyOps(): Uint8Array {
 }
 
 /** The requests that take longest to apply. The cluster benchmark sends only these. */
-export const applied = (): readonly Heavy[] => [COMPARES, DELETE];
+export const slowestToApply = (): readonly HeavyRequest[] => [COMPARES, DELETE];
 
 /** Returns lists of requests in execution order. Each list needs a fresh copy of the store. */
-export function rounds(keys: number): readonly (readonly Heavy[])[] {
+export function rounds(keys: number): readonly (readonly HeavyRequest[])[] {
   return [[...reads(keys), DELETE, compact(keys)], [REVOKE]];
 }
 
-const reads = (keys: number): readonly Heavy[] => [
+const reads = (keys: number): readonly HeavyRequest[] => [
   range("all keys", {}),
   range("keys only", { keysOnly: true }),
   range("count at an old revision", { countOnly: true, revision: keys / 200 }),
@@ -151,7 +151,10 @@ const reads = (keys: number): readonly Heavy[] => [
       return client.callFor(Paths.Lock.Lock, request, LOCK_MS);
     },
   },
-  { ...unary("Admin.Usage", Paths.Admin.Usage, encodeUsageRequest({ depth: 5 })), isOurs: true },
+  {
+    ...unary("Admin.Usage", Paths.Admin.Usage, encodeUsageRequest({ depth: 5 })),
+    isQuorateOnly: true,
+  },
   { name: "GET /metrics", isHttp: true, run: (client) => client.get("/metrics") },
   {
     name: "Range, all keys as JSON",
@@ -164,26 +167,26 @@ const reads = (keys: number): readonly Heavy[] => [
   },
 ];
 
-const COMPARES: Heavy = unary(
+const COMPARES: HeavyRequest = unary(
   "Txn, range compares, a put and a sorted range",
   Paths.KV.Txn,
-  encodeTxnRequest({ compare: [holdsForAll, holdsForAll], success: [put, firstByValue] }),
+  encodeTxnRequest({ compare: [compareAllKeys, compareAllKeys], success: [put, firstByValue] }),
 );
 
-const DELETE: Heavy = unary(
+const DELETE: HeavyRequest = unary(
   "DeleteRange of a million keys with prev_kv",
   Paths.KV.DeleteRange,
   encodeDeleteRangeRequest({ ...all, prevKv: true }),
 );
 
-const REVOKE: Heavy = unary(
+const REVOKE: HeavyRequest = unary(
   "LeaseRevoke with a million keys",
   Paths.Lease.LeaseRevoke,
   encodeLeaseRevokeRequest({ id: LEASE }),
 );
 
 /** Compacts almost the entire history of a store that was filled at 100 keys per transaction. */
-function compact(keys: number): Heavy {
+function compact(keys: number): HeavyRequest {
   const body = encodeCompactionRequest({ revision: keys / 100, physical: true });
   return unary("Compact, a million key revisions", Paths.KV.Compact, body);
 }

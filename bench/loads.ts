@@ -14,7 +14,7 @@ export interface Result {
 }
 
 export interface Load {
-  readonly program: string;
+  readonly binary: string;
   readonly args: readonly string[];
   readonly requests: number;
 }
@@ -23,16 +23,18 @@ const LOAD_TIMEOUT_MS = 300_000;
 
 export async function runLoad(server: Pick<Server, "cpuSeconds">, load: Load): Promise<Result> {
   const cpuBefore = server.cpuSeconds();
-  const output = await capture(load.program, load.args);
+  const output = await capture(load.binary, load.args);
   const cpuSeconds = server.cpuSeconds() - cpuBefore;
-  const parsed = output.trimStart().startsWith("{") ? parseOurs(output) : parseBenchmark(output);
+  const parsed = output.trimStart().startsWith("{")
+    ? parseLoadJson(output)
+    : parseBenchmark(output);
   const requests = parsed.requests ?? load.requests;
   return { ...parsed, cpuMicros: (cpuSeconds / requests) * 1e6 };
 }
 
 type Parsed = Omit<Result, "cpuMicros"> & { readonly requests?: number };
 
-function parseOurs(output: string): Parsed {
+function parseLoadJson(output: string): Parsed {
   const line = JSON.parse(output) as Record<string, number>;
   if (line["failed"] !== 0) throw new Error(`${line["failed"]} requests failed`);
   const milliseconds = (name: string): number => line[name]! * 1000;
@@ -63,12 +65,12 @@ function parseBenchmark(text: string): Parsed {
 }
 
 export function capture(
-  program: string,
+  binary: string,
   args: readonly string[],
   timeoutMs: number = LOAD_TIMEOUT_MS,
 ): Promise<string> {
   return new Promise((resolve, reject) => {
-    const child = spawn(program, args, { stdio: ["ignore", "pipe", "pipe"] });
+    const child = spawn(binary, args, { stdio: ["ignore", "pipe", "pipe"] });
     let output = "";
     let errors = "";
     child.stdout.on("data", (chunk: Buffer) => {
@@ -82,13 +84,13 @@ export function capture(
     child.once("close", (status) => {
       clearTimeout(timer);
       if (status === 0) resolve(output);
-      else reject(new Error(`${program} ${args.join(" ")} exited with ${status}\n${errors}`));
+      else reject(new Error(`${binary} ${args.join(" ")} exited with ${status}\n${errors}`));
     });
   });
 }
 
 /** A load generator that runs until `end` is called. */
-export interface Helper {
+export interface BackgroundLoad {
   /** The first line of its output. */
   readonly first: string;
   /** Stops the load. Returns its output after the first line. */
@@ -96,29 +98,32 @@ export interface Helper {
 }
 
 /** Starts a load generator, and resolves once it has printed its first line. */
-export function startHelper(program: string, args: readonly string[]): Promise<Helper> {
+export function startBackgroundLoad(
+  binary: string,
+  args: readonly string[],
+): Promise<BackgroundLoad> {
   return new Promise((resolve, reject) => {
-    const child = spawn(program, args, { stdio: ["pipe", "pipe", "inherit"] });
+    const child = spawn(binary, args, { stdio: ["pipe", "pipe", "inherit"] });
     const timer = setTimeout(() => child.kill("SIGKILL"), LOAD_TIMEOUT_MS);
     let output = "";
-    const ended = new Promise<string>((resolveEnd, rejectEnd) => {
+    const exited = new Promise<string>((resolveEnd, rejectEnd) => {
       child.once("error", reject);
       child.once("close", (status) => {
         clearTimeout(timer);
-        const error = new Error(`${program} ${args.join(" ")} exited with ${status}`);
+        const error = new Error(`${binary} ${args.join(" ")} exited with ${status}`);
         if (status === 0) resolveEnd(output.slice(output.indexOf("\n") + 1));
         else rejectEnd(error);
         reject(error);
       });
     });
-    ended.catch(() => {});
+    exited.catch(() => {});
     child.stdout.on("data", (chunk: Buffer) => {
       output += chunk.toString();
       const line = output.indexOf("\n");
       if (line < 0) return;
       const end = (): Promise<string> => {
         child.stdin.end("\n");
-        return ended;
+        return exited;
       };
       resolve({ first: output.slice(0, line), end });
     });

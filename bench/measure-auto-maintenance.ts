@@ -4,9 +4,9 @@
 
 import { accountingMicros } from "./accounting-cost.ts";
 import { capture, median, runLoad } from "./loads.ts";
-import { onCopies } from "./measure-maintenance.ts";
+import { withDataCopies } from "./measure-maintenance.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25690;
 const PUTS = 100_000;
@@ -23,10 +23,10 @@ export async function measureAutoMaintenance(bench: Bench): Promise<Row[]> {
 
 async function accountingRow(bench: Bench): Promise<Row> {
   process.stderr.write("accounting …\n");
-  const accountMicros = accountingMicros();
-  const server = await startServer({ kind: "ours", programs: bench.programs, port: PORT });
+  const overheadMicros = accountingMicros();
+  const server = await startServer({ kind: "quorate", binaries: bench.binaries, port: PORT });
   const load = {
-    program: bench.tools.benchmark,
+    binary: bench.tools.benchmark,
     args: [
       "--precise",
       `--endpoints=${server.endpoint}`,
@@ -43,19 +43,19 @@ async function accountingRow(bench: Bench): Promise<Row> {
   await runLoad(server, load);
   const { cpuMicros } = await runLoad(server, load);
   await server.stop();
-  const percent = { stock: Number.NaN, ours: (100 * accountMicros) / cpuMicros };
+  const percent = { stock: Number.NaN, quorate: (100 * overheadMicros) / cpuMicros };
   const row = rowsFor("Usage accounting");
   return row("share of the CPU time of a put", "%", percent, { max: MAX_ACCOUNTING_PERCENT });
 }
 
 async function defragmentationRows(bench: Bench): Promise<Row[]> {
-  const longest = { stock: 0, ours: 0 };
-  const longestIdle = { stock: 0, ours: 0 };
-  const p99 = { idle: { stock: 0, ours: 0 }, busy: { stock: 0, ours: 0 } };
+  const longest = { stock: 0, quorate: 0 };
+  const longestIdle = { stock: 0, quorate: 0 };
+  const p99 = { idle: { stock: 0, quorate: 0 }, busy: { stock: 0, quorate: 0 } };
   const data = { keys: 950_000, rounds: 1, valueBytes: 1024 };
-  await onCopies(bench, data, async (kind: Kind, dataDir) => {
+  await withDataCopies(bench, data, async (kind: ServerKind, dataDir) => {
     process.stderr.write(`puts during defragmentation of 1 GB, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT, dataDir });
     await put(bench, server.endpoint, WARM_UP_SECONDS);
     const idle = await put(bench, server.endpoint, PUT_SECONDS);
     p99.idle[kind] = idle.p99Ms;
@@ -71,7 +71,7 @@ async function defragmentationRows(bench: Bench): Promise<Row[]> {
     const spans: number[] = [];
     while (!isDone) {
       const during = await put(bench, server.endpoint, PUT_SECONDS);
-      if (kind === "ours" && during.failed > 0) throw new Error(`${during.failed} puts failed`);
+      if (kind === "quorate" && during.failed > 0) throw new Error(`${during.failed} puts failed`);
       spans.push(during.p99Ms);
       longest[kind] = Math.max(longest[kind], during.maxMs);
     }
@@ -95,8 +95,8 @@ async function put(
   endpoint: string,
   seconds: number,
 ): Promise<{ p99Ms: number; maxMs: number; failed: number }> {
-  const shape = ["--clients=10", "--conns=10", "--keys=1000", `--seconds=${seconds}`];
-  const output = await capture(bench.tools.load, ["put", `--endpoint=${endpoint}`, ...shape]);
+  const loadFlags = ["--clients=10", "--conns=10", "--keys=1000", `--seconds=${seconds}`];
+  const output = await capture(bench.tools.load, ["put", `--endpoint=${endpoint}`, ...loadFlags]);
   const line = JSON.parse(output) as Record<string, number>;
   return { p99Ms: line["p99"]! * 1000, maxMs: line["max"]! * 1000, failed: line["failed"]! };
 }

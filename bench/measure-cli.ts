@@ -4,24 +4,24 @@
 import { spawnSync } from "node:child_process";
 import { median } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const RUNS = 40;
 
 export async function measureCli(bench: Bench): Promise<Row[]> {
-  const server = await startServer({ kind: "ours", programs: bench.programs, port: 26500 });
-  const etcdctl = bench.programs.oursEtcd.replace(/etcd$/, "etcdctl");
+  const server = await startServer({ kind: "quorate", binaries: bench.binaries, port: 26500 });
+  const etcdctl = bench.binaries.quorateEtcd.replace(/etcd$/, "etcdctl");
   const endpoint = `--endpoints=${server.endpoint}`;
   const commands = [["version"], [endpoint, "put", "a", "1"], [endpoint, "get", "a"]];
   const rows = commands.map((command) => {
-    const times: Record<Kind, number[]> = { stock: [], ours: [] };
+    const times: Record<ServerKind, number[]> = { stock: [], quorate: [] };
     run(etcdctl, command);
     for (let n = 0; n < RUNS; n++) {
       times.stock.push(run(process.execPath, ["-e", "0"]));
-      times.ours.push(run(etcdctl, command));
+      times.quorate.push(run(etcdctl, command));
     }
-    const words = command.filter((word) => word !== endpoint).join(" ");
-    return rowsFor(`etcdctl ${words} vs. node -e 0`)("run time", "ms", (kind) =>
+    const args = command.filter((word) => word !== endpoint).join(" ");
+    return rowsFor(`etcdctl ${args} vs. node -e 0`)("run time", "ms", (kind) =>
       median(times[kind]),
     );
   });
@@ -29,9 +29,9 @@ export async function measureCli(bench: Bench): Promise<Row[]> {
   return rows;
 }
 
-function run(program: string, args: readonly string[]): number {
-  const beganMs = performance.now();
-  const { status, stderr } = spawnSync(program, args);
-  if (status !== 0) throw new Error(`${program} ${args.join(" ")} failed: ${stderr}`);
-  return performance.now() - beganMs;
+function run(binary: string, args: readonly string[]): number {
+  const startMs = performance.now();
+  const { status, stderr } = spawnSync(binary, args);
+  if (status !== 0) throw new Error(`${binary} ${args.join(" ")} failed: ${stderr}`);
+  return performance.now() - startMs;
 }

@@ -10,12 +10,12 @@ import { fileURLToPath } from "node:url";
 import { TYPESCRIPT_ARGS } from "../tools/paths.ts";
 import { capture, median } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const VERSION = "1.1.2";
 const MEMORY = "/dev/shm";
 
-interface Figures {
+interface Measurements {
   readonly rate: number;
   readonly cpuMicros: number;
 }
@@ -33,27 +33,29 @@ export async function measureClient(bench: Bench): Promise<Row[]> {
   const dataDir = mkdtempSync(
     join(existsSync(MEMORY) ? MEMORY : tmpdir(), "quorate-bench-client-"),
   );
-  const { programs } = bench;
-  const server = await startServer({ kind: "ours", programs, port: 26600, dataDir });
-  const program = join(dirname(fileURLToPath(import.meta.url)), "client-load.ts");
-  const results: Record<Kind, Figures[][]> = { stock: [], ours: [] };
+  const { binaries } = bench;
+  const server = await startServer({ kind: "quorate", binaries, port: 26600, dataDir });
+  const binary = join(dirname(fileURLToPath(import.meta.url)), "client-load.ts");
+  const results: Record<ServerKind, Measurements[][]> = { stock: [], quorate: [] };
   for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of ["stock", "ours"] as const) {
+    for (const kind of ["stock", "quorate"] as const) {
       process.stderr.write(`${kind === "stock" ? "etcd3" : "our client"} …\n`);
-      const args = [program, kind, server.endpoint, folder];
+      const args = [binary, kind, server.endpoint, folder];
       results[kind].push(
-        JSON.parse(await capture(process.execPath, [...TYPESCRIPT_ARGS, ...args])) as Figures[],
+        JSON.parse(
+          await capture(process.execPath, [...TYPESCRIPT_ARGS, ...args]),
+        ) as Measurements[],
       );
     }
   }
   await server.stop();
   rmSync(dataDir, { recursive: true });
   return LOADS.flatMap(({ name, atLeast }, at) => {
-    const middle = (of: (figures: Figures) => number) => (kind: Kind) =>
-      median(results[kind].map((figures) => of(figures[at]!)));
+    const medianOf = (of: (measurements: Measurements) => number) => (kind: ServerKind) =>
+      median(results[kind].map((measurements) => of(measurements[at]!)));
     const row = rowsFor(`Client library vs. etcd3, ${name}`);
-    const rate = middle((figures) => figures.rate);
-    const cpu = middle((figures) => figures.cpuMicros);
+    const rate = medianOf((measurements) => measurements.rate);
+    const cpu = medianOf((measurements) => measurements.cpuMicros);
     return [
       row("throughput", "ops/s", rate, { atLeast }),
       row("CPU per request", "µs", cpu, { atMost: 0.4 }),

@@ -5,10 +5,10 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { BenchCluster } from "./cluster-servers.ts";
 import { capture, type Load, median, type Result, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
-import type { Kind } from "./servers.ts";
+import type { ServerKind } from "./servers.ts";
 
-const KINDS = ["stock", "ours"] as const satisfies Kind[];
-const PORT: Record<Kind, number> = { stock: 26100, ours: 26200 };
+const KINDS = ["stock", "quorate"] as const satisfies ServerKind[];
+const PORT: Record<ServerKind, number> = { stock: 26100, quorate: 26200 };
 const KEYS = 100_000;
 const KILLS = 15;
 /**
@@ -27,7 +27,7 @@ interface ClusterLoad {
   readonly command: "put" | "range";
   readonly clients: number;
   readonly conns: number;
-  readonly requests: { readonly stock: number; readonly ours: number };
+  readonly requests: { readonly stock: number; readonly quorate: number };
   readonly rateAtLeast: number;
   readonly cpuAtMost: number | undefined;
 }
@@ -38,7 +38,7 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 100,
     conns: 10,
-    requests: { stock: 30_000, ours: 90_000 },
+    requests: { stock: 30_000, quorate: 90_000 },
     rateAtLeast: 3,
     cpuAtMost: 0.4,
   },
@@ -47,7 +47,7 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 1000,
     conns: 100,
-    requests: { stock: 30_000, ours: 90_000 },
+    requests: { stock: 30_000, quorate: 90_000 },
     rateAtLeast: 3,
     cpuAtMost: 0.4,
   },
@@ -56,7 +56,7 @@ const LOADS: readonly ClusterLoad[] = [
     command: "put",
     clients: 1,
     conns: 1,
-    requests: { stock: 3000, ours: 5000 },
+    requests: { stock: 3000, quorate: 5000 },
     rateAtLeast: 1.2,
     cpuAtMost: undefined,
   },
@@ -65,31 +65,31 @@ const LOADS: readonly ClusterLoad[] = [
     command: "range",
     clients: 100,
     conns: 10,
-    requests: { stock: 60_000, ours: 150_000 },
+    requests: { stock: 60_000, quorate: 150_000 },
     rateAtLeast: 2.5,
     cpuAtMost: undefined,
   },
 ];
 
 export async function measureCluster(bench: Bench): Promise<Row[]> {
-  const results = LOADS.map((): Record<Kind, Result[]> => ({ stock: [], ours: [] }));
-  const gaps: Record<Kind, number[]> = { stock: [], ours: [] };
+  const results = LOADS.map((): Record<ServerKind, Result[]> => ({ stock: [], quorate: [] }));
+  const failoverMs: Record<ServerKind, number[]> = { stock: [], quorate: [] };
   for (let round = 0; round < bench.rounds; round++) {
     for (const kind of KINDS) {
       process.stderr.write(`3 members, ${kind} …\n`);
-      const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind]);
+      const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
       await runLoad(cluster, loadOf(bench, cluster, LOADS[0]!, WARM_PUTS));
       await runLoad(cluster, loadOf(bench, cluster, LOADS[3]!, WARM_RANGES));
-      for (const [at, load] of LOADS.entries()) {
+      for (const [index, load] of LOADS.entries()) {
         const sized = loadOf(bench, cluster, load, load.requests[kind]);
-        results[at]![kind].push(await runLoad(cluster, sized));
+        results[index]![kind].push(await runLoad(cluster, sized));
       }
-      if (round === 0) gaps[kind] = await leaderGaps(cluster);
+      if (round === 0) failoverMs[kind] = await failoverTimes(cluster);
       await cluster.stop();
     }
   }
-  const rows = LOADS.flatMap((load, at) => rowsOf(load, results[at]!));
-  const gap = (kind: Kind): number => median(gaps[kind]);
+  const rows = LOADS.flatMap((load, index) => rowsOf(load, results[index]!));
+  const gap = (kind: ServerKind): number => median(failoverMs[kind]);
   rows.push(rowsFor("Leader killed with SIGKILL")("time to next write", "ms", gap, { atMost: 1 }));
   return rows;
 }
@@ -100,19 +100,19 @@ const RENEWED_LEASES = 10_000;
 /** Exposes code paths that take one round trip per item, which loopback links would hide. */
 export async function measureLatency(bench: Bench): Promise<Row[]> {
   const loads = [LOADS[1]!, LOADS[3]!];
-  const rates: Record<Kind, number[]> = { stock: [], ours: [] };
-  const lost: Record<Kind, number[]> = { stock: [], ours: [] };
+  const rates: Record<ServerKind, number[]> = { stock: [], quorate: [] };
+  const lost: Record<ServerKind, number[]> = { stock: [], quorate: [] };
   for (const kind of KINDS) {
     process.stderr.write(`3 members, ${RTT_MS} ms RTT, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind], { rttMs: RTT_MS });
+    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind], { rttMs: RTT_MS });
     for (const load of loads) {
       const result = await runLoad(cluster, loadOf(bench, cluster, load, 100 * load.clients));
       rates[kind].push(result.requestsPerSecond);
     }
-    const leader = await cluster.leaderAt();
-    for (const at of [leader, (leader + 1) % 3]) {
+    const leader = await cluster.leaderIndex();
+    for (const index of [leader, (leader + 1) % 3]) {
       const args = [
-        `--endpoint=${cluster.endpointOf(at)}`,
+        `--endpoint=${cluster.endpointOf(index)}`,
         `--total=${RENEWED_LEASES}`,
         "--ttl=10",
       ];
@@ -123,12 +123,12 @@ export async function measureLatency(bench: Bench): Promise<Row[]> {
   }
   const renewal = rowsFor(`One client renews ${RENEWED_LEASES} leases, ${RTT_MS} ms RTT`);
   return [
-    ...loads.map(({ name }, at) => {
+    ...loads.map(({ name }, index) => {
       const row = rowsFor(`${name}, ${RTT_MS} ms RTT`);
-      return row("throughput", "ops/s", (kind) => rates[kind][at]!, { atLeast: 0.9 });
+      return row("throughput", "ops/s", (kind) => rates[kind][index]!, { atLeast: 0.9 });
     }),
-    ...["the leader", "a follower"].map((member, at) =>
-      renewal(`expired when connected to ${member}`, "leases", (kind) => lost[kind][at]!, {
+    ...["the leader", "a follower"].map((member, index) =>
+      renewal(`expired when connected to ${member}`, "leases", (kind) => lost[kind][index]!, {
         max: 0,
       }),
     ),
@@ -136,43 +136,43 @@ export async function measureLatency(bench: Bench): Promise<Row[]> {
 }
 
 function loadOf(bench: Bench, cluster: BenchCluster, load: ClusterLoad, total: number): Load {
-  const shape = [`--clients=${load.clients}`, `--conns=${load.conns}`, `--total=${total}`];
+  const loadFlags = [`--clients=${load.clients}`, `--conns=${load.conns}`, `--total=${total}`];
   const what =
     load.command === "put"
-      ? ["put", ...shape, "--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`]
-      : ["range", "foo", "--consistency=l", ...shape];
+      ? ["put", ...loadFlags, "--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`]
+      : ["range", "foo", "--consistency=l", ...loadFlags];
   const args = ["--precise", `--endpoints=${cluster.endpoints.join(",")}`, ...what];
-  return { program: bench.tools.benchmark, args, requests: total };
+  return { binary: bench.tools.benchmark, args, requests: total };
 }
 
-function rowsOf(load: ClusterLoad, results: Record<Kind, Result[]>): Row[] {
-  const middle = (kind: Kind, of: (result: Result) => number): number =>
+function rowsOf(load: ClusterLoad, results: Record<ServerKind, Result[]>): Row[] {
+  const medianOf = (kind: ServerKind, of: (result: Result) => number): number =>
     median(results[kind].map(of));
-  const rate = (kind: Kind): number => middle(kind, (r) => r.requestsPerSecond);
-  const cpu = (kind: Kind): number => middle(kind, (r) => r.cpuMicros);
+  const rate = (kind: ServerKind): number => medianOf(kind, (r) => r.requestsPerSecond);
+  const cpu = (kind: ServerKind): number => medianOf(kind, (r) => r.cpuMicros);
   const row = rowsFor(load.name);
   return [
     row("throughput", "ops/s", rate, { atLeast: load.rateAtLeast }),
     row("CPU per request", "µs", cpu, { atMost: load.cpuAtMost }),
-    row("p99 latency", "ms", (kind) => middle(kind, (r) => r.p99Ms)),
+    row("p99 latency", "ms", (kind) => medianOf(kind, (r) => r.p99Ms)),
   ];
 }
 
 /** Returns the times from killing the leader to the next acknowledged write, in milliseconds. */
-async function leaderGaps(cluster: BenchCluster): Promise<number[]> {
-  const gaps: number[] = [];
-  for (let at = 0; at < KILLS; at++) {
-    const leader = await cluster.leaderAt();
+async function failoverTimes(cluster: BenchCluster): Promise<number[]> {
+  const failoverMs: number[] = [];
+  for (let index = 0; index < KILLS; index++) {
+    const leader = await cluster.leaderIndex();
     const survivors = cluster.endpoints.filter((_, member) => member !== leader);
     const killedAt = performance.now();
     const dead = cluster.kill(leader);
     await Promise.any(survivors.map(writeOnce));
-    gaps.push(performance.now() - killedAt);
+    failoverMs.push(performance.now() - killedAt);
     await dead;
     cluster.startMember(leader);
     await cluster.untilHealthy();
   }
-  return gaps;
+  return failoverMs;
 }
 
 async function writeOnce(endpoint: string): Promise<void> {
@@ -193,14 +193,14 @@ async function writeOnce(endpoint: string): Promise<void> {
 }
 
 export async function measureCatchUp(bench: Bench): Promise<Row[]> {
-  const idle = { stock: 0, ours: 0 };
-  const busy = { stock: 0, ours: 0 };
-  const seconds = { stock: 0, ours: 0 };
+  const idle = { stock: 0, quorate: 0 };
+  const busy = { stock: 0, quorate: 0 };
+  const seconds = { stock: 0, quorate: 0 };
   for (const kind of KINDS) {
     process.stderr.write(`follower catch-up of 1 GB, ${kind} …\n`);
-    const cluster = await BenchCluster.start(kind, bench.programs, PORT[kind]);
-    const absent = ((await cluster.leaderAt()) + 1) % 3;
-    const present = cluster.endpoints.filter((_, at) => at !== absent);
+    const cluster = await BenchCluster.start(kind, bench.binaries, PORT[kind]);
+    const absent = ((await cluster.leaderIndex()) + 1) % 3;
+    const present = cluster.endpoints.filter((_, index) => index !== absent);
     await cluster.kill(absent);
     const fill = [`--endpoint=${present[0]}`, `--keys=${GIGABYTE_KEYS}`, "--val-size=1000"];
     await capture(bench.tools.load, ["fill", ...fill, "--clients=20"]);
@@ -227,10 +227,10 @@ export async function measureCatchUp(bench: Bench): Promise<Row[]> {
 
 function steadyPuts(bench: Bench, endpoints: readonly string[], seconds: number): Load {
   const total = 1000 * seconds;
-  const shape = ["--clients=20", "--conns=10", "--rate=1000", `--total=${total}`];
+  const loadFlags = ["--clients=20", "--conns=10", "--rate=1000", `--total=${total}`];
   const keys = ["--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`];
-  const args = ["--precise", `--endpoints=${endpoints.join(",")}`, "put", ...shape, ...keys];
-  return { program: bench.tools.benchmark, args, requests: total };
+  const args = ["--precise", `--endpoints=${endpoints.join(",")}`, "put", ...loadFlags, ...keys];
+  return { binary: bench.tools.benchmark, args, requests: total };
 }
 
 async function untilCaughtUp(cluster: BenchCluster, late: number): Promise<void> {

@@ -3,7 +3,7 @@
 
 import { capture, median, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25090;
 const KEYS = 100_000;
@@ -12,16 +12,16 @@ const SECONDS = 5;
 const IDLE_SPANS = 3;
 
 export async function measureCompaction(bench: Bench): Promise<Row[]> {
-  const idle = { stock: 0, ours: 0 };
-  const busy = { stock: 0, ours: 0 };
-  for (const kind of ["stock", "ours"] as const satisfies Kind[]) {
+  const idle = { stock: 0, quorate: 0 };
+  const busy = { stock: 0, quorate: 0 };
+  for (const kind of ["stock", "quorate"] as const satisfies ServerKind[]) {
     process.stderr.write(`compaction of ${KEYS * ROUNDS} revisions, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT });
-    const at = `--endpoint=${server.endpoint}`;
-    await capture(bench.tools.load, ["fill", at, `--keys=${KEYS}`, `--rounds=${ROUNDS}`]);
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
+    const target = `--endpoint=${server.endpoint}`;
+    await capture(bench.tools.load, ["fill", target, `--keys=${KEYS}`, `--rounds=${ROUNDS}`]);
     const puts = {
-      program: bench.tools.load,
-      args: ["put", at, "--clients=10", "--conns=10", `--keys=${KEYS}`, `--seconds=${SECONDS}`],
+      binary: bench.tools.load,
+      args: ["put", target, "--clients=10", "--conns=10", `--keys=${KEYS}`, `--seconds=${SECONDS}`],
       requests: 0,
     };
     const p99Ms = async (): Promise<number> => (await runLoad(server, puts)).p99Ms;

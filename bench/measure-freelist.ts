@@ -3,10 +3,10 @@
 
 import { join } from "node:path";
 import { median, runLoad } from "./loads.ts";
-import { onCopies } from "./measure-maintenance.ts";
+import { withDataCopies } from "./measure-maintenance.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 import { spreadPages } from "./spread-pages.ts";
 
 const PORT = 25790;
@@ -17,21 +17,21 @@ const PUTS = 40_000;
 const TYPES = ["map", "array"] as const;
 
 export async function measureFreelist(bench: Bench): Promise<Row[]> {
-  const none = (): Record<Kind, number[]> => ({ stock: [], ours: [] });
-  const started = { map: none(), array: none() };
-  const rates = { map: none(), array: none() };
+  const emptySamples = (): Record<ServerKind, number[]> => ({ stock: [], quorate: [] });
+  const started = { map: emptySamples(), array: emptySamples() };
+  const rates = { map: emptySamples(), array: emptySamples() };
   let freeCount = 0;
-  await onCopies(bench, DATA, async (kind, dataDir) => {
+  await withDataCopies(bench, DATA, async (kind, dataDir) => {
     freeCount = spreadPages(join(dataDir, "data/member/snap/db"), STRIDE);
     for (const type of TYPES) {
       process.stderr.write(`${freeCount} free pages, ${type} freelist, ${kind} …\n`);
       const flags = ["--backend-bbolt-freelist-type", type, "--quota-backend-bytes=-1"];
       const server = await startServer({
         kind,
-        programs: bench.programs,
+        binaries: bench.binaries,
         port: PORT,
         dataDir,
-        flags: kind === "ours" ? [...flags, "--auto-maintenance=off"] : flags,
+        flags: kind === "quorate" ? [...flags, "--auto-maintenance=off"] : flags,
       });
       started[type][kind].push(server.startedAfterMs);
       const load = put(bench.tools, server.endpoint, 100, 10, PUTS);

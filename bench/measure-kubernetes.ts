@@ -8,11 +8,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as pause } from "node:timers/promises";
 import { stockBinaries } from "../tools/stock.ts";
-import { ControlPlane, kubernetesPrograms, kwokStages } from "./control-plane.ts";
+import { ControlPlane, kubernetesBinaries, kwokStages } from "./control-plane.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { cpuSeconds, type Kind, startServer } from "./servers.ts";
+import { cpuSeconds, type ServerKind, startServer } from "./servers.ts";
 
-const PORT: Record<Kind, number> = { stock: 25390, ours: 25490 };
+const PORT: Record<ServerKind, number> = { stock: 25390, quorate: 25490 };
 const PODS = "/api/v1/pods";
 const NAMESPACE = "/apis/apps/v1/namespaces/default/deployments";
 const DEPLOYMENTS = 10;
@@ -29,7 +29,7 @@ interface Size {
 const FULL: Size = { nodes: 200, pods: 2000, seconds: 120 };
 const SMALL: Size = { nodes: 50, pods: 200, seconds: 40 };
 
-interface Figures {
+interface Measurements {
   readonly cpuSeconds: number;
   readonly megabytes: number;
   readonly residentMegabytes: number;
@@ -37,15 +37,15 @@ interface Figures {
   readonly proxySeconds: number;
 }
 
-export async function measureKubernetes(bench: Bench, words: readonly string[]): Promise<Row[]> {
-  const size = words.includes("--small") ? SMALL : FULL;
-  const hasProxy = words.includes("--proxy");
-  const figures = {} as Record<Kind, Figures>;
-  for (const kind of ["stock", "ours"] as const) {
+export async function measureKubernetes(bench: Bench, args: readonly string[]): Promise<Row[]> {
+  const size = args.includes("--small") ? SMALL : FULL;
+  const hasProxy = args.includes("--proxy");
+  const measurements = {} as Record<ServerKind, Measurements>;
+  for (const kind of ["stock", "quorate"] as const) {
     process.stderr.write(`a Kubernetes control plane, ${kind} …\n`);
-    figures[kind] = await measure(bench, kind, size, hasProxy).catch((error: Error) => {
+    measurements[kind] = await measure(bench, kind, size, hasProxy).catch((error: Error) => {
       // With etcd's proxy, the API server's watch caches may never sync.
-      if (kind === "ours" || !hasProxy) throw error;
+      if (kind === "quorate" || !hasProxy) throw error;
       process.stderr.write(`  ${error.message}\n`);
       const memory = { megabytes: NaN, residentMegabytes: NaN, peakMegabytes: NaN };
       return { cpuSeconds: NaN, ...memory, proxySeconds: NaN };
@@ -54,26 +54,31 @@ export async function measureKubernetes(bench: Bench, words: readonly string[]):
   const through = hasProxy ? ", via grpc-proxy" : "";
   const row = rowsFor(`Kubernetes, ${size.nodes} nodes and ${size.pods} pods${through}`);
   const rows = [
-    row("CPU time", "s", (kind) => figures[kind].cpuSeconds),
-    row("anonymous memory", "MB", (kind) => figures[kind].megabytes),
-    row("RSS", "MB", (kind) => figures[kind].residentMegabytes),
-    row("peak RSS", "MB", (kind) => figures[kind].peakMegabytes),
+    row("CPU time", "s", (kind) => measurements[kind].cpuSeconds),
+    row("anonymous memory", "MB", (kind) => measurements[kind].megabytes),
+    row("RSS", "MB", (kind) => measurements[kind].residentMegabytes),
+    row("peak RSS", "MB", (kind) => measurements[kind].peakMegabytes),
   ];
   if (!hasProxy) return rows;
-  return [...rows, row("proxy CPU time", "s", (kind) => figures[kind].proxySeconds)];
+  return [...rows, row("proxy CPU time", "s", (kind) => measurements[kind].proxySeconds)];
 }
 
-async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean): Promise<Figures> {
-  const { programs } = bench;
+async function measure(
+  bench: Bench,
+  kind: ServerKind,
+  size: Size,
+  hasProxy: boolean,
+): Promise<Measurements> {
+  const { binaries } = bench;
   const port = PORT[kind];
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-kubernetes-"));
   // Discard the first run after a build, which uses an extra 20 MB to write the V8 code cache.
-  await (await startServer({ kind, programs, port })).stop();
-  const server = await startServer({ kind, programs, port });
+  await (await startServer({ kind, binaries, port })).stop();
+  const server = await startServer({ kind, binaries, port });
   const proxy = hasProxy ? startProxy(bench, kind, server.endpoint) : undefined;
   const plane = new ControlPlane({
     etcd: `http://127.0.0.1:${hasProxy ? port + 2 : port}`,
-    programs: kubernetesPrograms(),
+    binaries: kubernetesBinaries(),
     kwok: stockBinaries("kwok")["kwok"]!,
     stages: kwokStages(),
     port: port + 3,
@@ -83,7 +88,7 @@ async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean):
     await plane.start();
     const endMs = performance.now() + size.seconds * 1000;
     const before = server.cpuSeconds();
-    await comeAndGo(plane, size);
+    await churnPods(plane, size);
     await pause(Math.max(0, endMs - performance.now()));
     return {
       cpuSeconds: server.cpuSeconds() - before,
@@ -100,17 +105,17 @@ async function measure(bench: Bench, kind: Kind, size: Size, hasProxy: boolean):
   }
 }
 
-function startProxy({ programs }: Bench, kind: Kind, endpoint: string): ChildProcess {
-  const program = kind === "stock" ? programs.stockEtcd : programs.oursEtcd;
+function startProxy({ binaries }: Bench, kind: ServerKind, endpoint: string): ChildProcess {
+  const binary = kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
   const address = `127.0.0.1:${PORT[kind] + 2}`;
   const flags = [`--endpoints=${endpoint}`, `--listen-addr=${address}`];
-  return spawn(program, ["grpc-proxy", "start", ...flags, `--advertise-client-url=${address}`], {
+  return spawn(binary, ["grpc-proxy", "start", ...flags, `--advertise-client-url=${address}`], {
     stdio: "ignore",
   });
 }
 
 /** Creates the nodes and pods, waits until all pods are running, and then deletes the pods. */
-async function comeAndGo(plane: ControlPlane, { nodes, pods }: Size): Promise<void> {
+async function churnPods(plane: ControlPlane, { nodes, pods }: Size): Promise<void> {
   const running = new Set<string>();
   void plane.watch(PODS, (line) => {
     const [, type, name] = /^\{"type":"(\w+)".*?"name":"([^"]+)"/.exec(line) ?? [];
@@ -127,30 +132,30 @@ async function comeAndGo(plane: ControlPlane, { nodes, pods }: Size): Promise<vo
     }
     process.stderr.write(`  ${what}\n`);
   };
-  await inParallel(nodes, (at) => plane.call("POST", "/api/v1/nodes", node(at)));
+  await inParallel(nodes, (index) => plane.call("POST", "/api/v1/nodes", node(index)));
   const perDeployment = pods / DEPLOYMENTS;
-  await inParallel(DEPLOYMENTS, (at) =>
-    plane.call("POST", NAMESPACE, deployment(at, perDeployment)),
+  await inParallel(DEPLOYMENTS, (index) =>
+    plane.call("POST", NAMESPACE, deployment(index, perDeployment)),
   );
   await until(`${pods} pods are running`, pods);
-  await inParallel(DEPLOYMENTS, (at) =>
-    plane.call("PATCH", `${NAMESPACE}/bench-${at}`, { spec: { replicas: 0 } }),
+  await inParallel(DEPLOYMENTS, (index) =>
+    plane.call("PATCH", `${NAMESPACE}/bench-${index}`, { spec: { replicas: 0 } }),
   );
   await until("all pods are deleted", 0);
 }
 
-function node(at: number): object {
+function node(index: number): object {
   const amounts = { cpu: "32", memory: "256Gi", pods: "110" };
   return {
     apiVersion: "v1",
     kind: "Node",
-    metadata: { name: `node-${at}`, labels: { "kubernetes.io/hostname": `node-${at}` } },
+    metadata: { name: `node-${index}`, labels: { "kubernetes.io/hostname": `node-${index}` } },
     status: { allocatable: amounts, capacity: amounts },
   };
 }
 
-function deployment(at: number, replicas: number): object {
-  const name = `bench-${at}`;
+function deployment(index: number, replicas: number): object {
+  const name = `bench-${index}`;
   const labels = { app: name };
   const annotations = { filler: "x".repeat(ANNOTATION_BYTES) };
   const containers = [{ name: "one", image: "none", resources: { requests: { cpu: "10m" } } }];
@@ -166,7 +171,7 @@ function deployment(at: number, replicas: number): object {
   };
 }
 
-async function inParallel(count: number, act: (at: number) => Promise<unknown>): Promise<void> {
+async function inParallel(count: number, act: (index: number) => Promise<unknown>): Promise<void> {
   let next = 0;
   const work = async (): Promise<void> => {
     while (next < count) await act(next++);

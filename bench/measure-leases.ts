@@ -3,7 +3,7 @@
 
 import { capture } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25290;
 const LEASES = 10_000;
@@ -11,24 +11,24 @@ const TTL_SECONDS = 20;
 
 interface Measured {
   readonly before: number;
-  readonly meanwhile: number;
+  readonly during: number;
   readonly took: number;
 }
 
 export async function measureLeases(bench: Bench): Promise<Row[]> {
-  const measured = {} as Record<Kind, Measured>;
-  for (const kind of ["stock", "ours"] as const) {
+  const measured = {} as Record<ServerKind, Measured>;
+  for (const kind of ["stock", "quorate"] as const) {
     process.stderr.write(`expiry of ${LEASES} leases, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT });
-    const shape = [`--total=${LEASES}`, `--ttl=${TTL_SECONDS}`, "--conns=10", "--val-size=64"];
-    const args = ["expire", `--endpoint=${server.endpoint}`, ...shape];
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
+    const loadFlags = [`--total=${LEASES}`, `--ttl=${TTL_SECONDS}`, "--conns=10", "--val-size=64"];
+    const args = ["expire", `--endpoint=${server.endpoint}`, ...loadFlags];
     measured[kind] = JSON.parse(await capture(bench.tools.load, args)) as Measured;
     await server.stop();
   }
-  const increase = (kind: Kind): number => measured[kind].meanwhile / measured[kind].before;
+  const increase = (kind: ServerKind): number => measured[kind].during / measured[kind].before;
   const row = rowsFor("10,000 leases with 10 keys each expire");
   return [
-    row("p99 put latency", "ms", (kind) => measured[kind].meanwhile * 1000),
+    row("p99 put latency", "ms", (kind) => measured[kind].during * 1000),
     row("p99 relative to idle", "×", increase, { max: 3 }),
     row("time to delete all keys", "s", (kind) => measured[kind].took),
   ];

@@ -11,10 +11,10 @@ import { setTimeout as pause } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { median, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { put as putLoad, WARM_REQUESTS } from "./scenarios.ts";
-import { cpuSeconds, type Kind, startServer } from "./servers.ts";
+import { put as putLoad, WARM_UP_REQUESTS } from "./scenarios.ts";
+import { cpuSeconds, type ServerKind, startServer } from "./servers.ts";
 
-const PORT: Record<Kind, number> = { stock: 25190, ours: 25290 };
+const PORT: Record<ServerKind, number> = { stock: 25190, quorate: 25290 };
 const BARE_PORT = 25195;
 const RATES = [20, 200, 1000];
 const SECONDS = 10;
@@ -23,13 +23,13 @@ const VALUE_BYTES = 3000;
 const SETTLE_MS = 3000;
 
 /** CPU time in milliseconds: first per idle second, then per put at each of `RATES`. */
-type Figures = readonly number[];
+type Measurements = readonly number[];
 
-export async function measureCalm(bench: Bench): Promise<Row[]> {
-  const results: Record<Kind, Figures[]> = { stock: [], ours: [] };
-  const bare: Figures[] = [];
+export async function measureLowLoad(bench: Bench): Promise<Row[]> {
+  const results: Record<ServerKind, Measurements[]> = { stock: [], quorate: [] };
+  const bare: Measurements[] = [];
   for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of ["stock", "ours"] as const) {
+    for (const kind of ["stock", "quorate"] as const) {
       process.stderr.write(`low load, ${kind} …\n`);
       results[kind].push(await measure(bench, kind));
     }
@@ -37,11 +37,12 @@ export async function measureCalm(bench: Bench): Promise<Row[]> {
     bare.push(await measureBare());
   }
   return [0, ...RATES].flatMap((rate, index) => {
-    const cpuMs = (runs: Figures[]): number => median(runs.map((figures) => figures[index]!));
-    const both = (kind: Kind): number => cpuMs(results[kind]);
+    const cpuMs = (runs: Measurements[]): number =>
+      median(runs.map((measurements) => measurements[index]!));
+    const both = (kind: ServerKind): number => cpuMs(results[kind]);
     if (rate === 0) return [rowsFor("Idle after a burst of puts")("CPU per second", "ms", both)];
     const row = rowsFor(`Put, 3 KB values at ${rate}/s`);
-    const lowerBound = { stock: Number.NaN, ours: cpuMs(bare) };
+    const lowerBound = { stock: Number.NaN, quorate: cpuMs(bare) };
     return [
       row("CPU per request", "ms", both),
       row("CPU of a bare Node.js server", "ms", lowerBound),
@@ -49,55 +50,55 @@ export async function measureCalm(bench: Bench): Promise<Row[]> {
   });
 }
 
-async function measure(bench: Bench, kind: Kind): Promise<Figures> {
-  const server = await startServer({ kind, programs: bench.programs, port: PORT[kind] });
+async function measure(bench: Bench, kind: ServerKind): Promise<Measurements> {
+  const server = await startServer({ kind, binaries: bench.binaries, port: PORT[kind] });
   const client = new Client({ endpoints: [server.endpoint] });
   const value = new Uint8Array(VALUE_BYTES).fill(120);
   const put = async (n: number): Promise<void> => {
     await client.kv.put({ key: Buffer.from(`calm/${n % 100}`), value });
   };
-  await runLoad(server, putLoad(bench.tools, server.endpoint, 100, 10, WARM_REQUESTS));
-  const figures = await figuresOf(() => server.cpuSeconds(), put);
+  await runLoad(server, putLoad(bench.tools, server.endpoint, 100, 10, WARM_UP_REQUESTS));
+  const measurements = await measureCpu(() => server.cpuSeconds(), put);
   client.close();
   await server.stop();
-  return figures;
+  return measurements;
 }
 
-async function measureBare(): Promise<Figures> {
+async function measureBare(): Promise<Measurements> {
   const directory = mkdtempSync(join(tmpdir(), "quorate-bench-bare-"));
-  const program = new URL("bare-server.ts", import.meta.url);
-  const server = fork(program, [join(directory, "log"), `${BARE_PORT}`]);
+  const binary = new URL("bare-server.ts", import.meta.url);
+  const server = fork(binary, [join(directory, "log"), `${BARE_PORT}`]);
   await once(server, "message");
   const socket = connect({ host: "127.0.0.1", port: BARE_PORT, noDelay: true }).resume();
   const value = new Uint8Array(VALUE_BYTES);
   const put = async (): Promise<void> => void socket.write(value);
   await putAt(RATES.at(-1)!, put);
-  const figures = await figuresOf(() => cpuSeconds(server.pid!), put);
+  const measurements = await measureCpu(() => cpuSeconds(server.pid!), put);
   server.kill();
   socket.destroy();
   rmSync(directory, { recursive: true });
-  return figures;
+  return measurements;
 }
 
-async function figuresOf(
+async function measureCpu(
   usedSeconds: () => number,
   put: (n: number) => Promise<void>,
-): Promise<Figures> {
+): Promise<Measurements> {
   await pause(SETTLE_MS);
-  const figures: number[] = [];
+  const measurements: number[] = [];
   for (const rate of [0, ...RATES]) {
     const before = usedSeconds();
     const count = await putAt(rate, put);
-    figures.push((1000 * (usedSeconds() - before)) / (rate === 0 ? SECONDS : count));
+    measurements.push((1000 * (usedSeconds() - before)) / (rate === 0 ? SECONDS : count));
   }
-  return figures;
+  return measurements;
 }
 
 /** Sends `rate` puts per second for ten seconds, open loop. Returns the number sent. */
 async function putAt(rate: number, put: (n: number) => Promise<void>): Promise<number> {
-  const beganMs = performance.now();
+  const startMs = performance.now();
   const puts: Promise<void>[] = [];
-  for (let nowMs = 0; nowMs < SECONDS * 1000; nowMs = performance.now() - beganMs) {
+  for (let nowMs = 0; nowMs < SECONDS * 1000; nowMs = performance.now() - startMs) {
     while (puts.length < (nowMs * rate) / 1000) puts.push(put(puts.length));
     await pause(rate === 0 ? 1000 : Math.max(1, 1000 / rate));
   }

@@ -7,19 +7,19 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { capture, median, runLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, type Server, startServer } from "./servers.ts";
+import { type Server, type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25590;
-const KINDS = ["stock", "ours"] as const satisfies Kind[];
+const KINDS = ["stock", "quorate"] as const satisfies ServerKind[];
 const STARTS = 3;
 const RANGES = 5;
 const COUNTS = 200;
 const PARALLEL = 100;
 
-type PerKind = Record<Kind, number[]>;
+type PerKind = Record<ServerKind, number[]>;
 
-const none = (): PerKind => ({ stock: [], ours: [] });
-const middle = (values: PerKind) => (kind: Kind) => median(values[kind]);
+const emptySamples = (): PerKind => ({ stock: [], quorate: [] });
+const medianOf = (values: PerKind) => (kind: ServerKind) => median(values[kind]);
 
 interface Data {
   readonly keys: number;
@@ -28,18 +28,18 @@ interface Data {
 }
 
 /** Fills a data directory, and calls `measure` for each kind of server with a fresh copy. */
-export async function onCopies(
+export async function withDataCopies(
   bench: Bench,
   data: Data,
-  measure: (kind: Kind, dataDir: string) => Promise<void>,
+  measure: (kind: ServerKind, dataDir: string) => Promise<void>,
 ): Promise<void> {
   const full = mkdtempSync(join(tmpdir(), "quorate-bench-full-"));
-  const { programs, tools } = bench;
-  const server = await startServer({ kind: "ours", programs, port: PORT, dataDir: full });
+  const { binaries, tools } = bench;
+  const server = await startServer({ kind: "quorate", binaries, port: PORT, dataDir: full });
   const { keys, rounds, valueBytes } = data;
-  const shape = [`--keys=${keys}`, `--rounds=${rounds}`, `--val-size=${valueBytes}`];
-  const at = [`--endpoint=${server.endpoint}`, "--clients=10", "--conns=10"];
-  await capture(tools.load, ["fill", ...at, ...shape]);
+  const loadFlags = [`--keys=${keys}`, `--rounds=${rounds}`, `--val-size=${valueBytes}`];
+  const target = [`--endpoint=${server.endpoint}`, "--clients=10", "--conns=10"];
+  await capture(tools.load, ["fill", ...target, ...loadFlags]);
   await server.stop();
   for (const kind of KINDS) {
     const dataDir = `${full}-${kind}`;
@@ -53,37 +53,41 @@ export async function onCopies(
 
 /** Measures the throughput and memory usage of large ranges. The client only counts bytes. */
 export async function measureReads(bench: Bench): Promise<Row[]> {
-  const rates = none();
-  const withGrpcGo = none();
-  const cpu = none();
-  const resident = none();
-  await onCopies(bench, { keys: 100_000, rounds: 1, valueBytes: 1024 }, async (kind, dataDir) => {
-    process.stderr.write(`range of 100,000 keys of 1 KB, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
-    for (let round = 0; round < RANGES; round++) {
-      const before = server.cpuSeconds();
-      rates[kind].push(await rangeAll(bench, server, "drain"));
-      cpu[kind].push((server.cpuSeconds() - before) * 1000);
-    }
-    for (let round = 0; round < RANGES; round++) {
-      withGrpcGo[kind].push(await rangeAll(bench, server, "range"));
-    }
-    resident[kind].push(server.memoryBytes().resident / 1e6);
-    await server.stop();
-  });
+  const rates = emptySamples();
+  const withGrpcGo = emptySamples();
+  const cpu = emptySamples();
+  const resident = emptySamples();
+  await withDataCopies(
+    bench,
+    { keys: 100_000, rounds: 1, valueBytes: 1024 },
+    async (kind, dataDir) => {
+      process.stderr.write(`range of 100,000 keys of 1 KB, ${kind} …\n`);
+      const server = await startServer({ kind, binaries: bench.binaries, port: PORT, dataDir });
+      for (let round = 0; round < RANGES; round++) {
+        const before = server.cpuSeconds();
+        rates[kind].push(await rangeAll(bench, server, "drain"));
+        cpu[kind].push((server.cpuSeconds() - before) * 1000);
+      }
+      for (let round = 0; round < RANGES; round++) {
+        withGrpcGo[kind].push(await rangeAll(bench, server, "range"));
+      }
+      resident[kind].push(server.memoryBytes().resident / 1e6);
+      await server.stop();
+    },
+  );
   const row = rowsFor("Range of 100,000 keys of 1 KB");
   return [
-    row("throughput", "MB/s", middle(rates), { atLeast: 2 }),
-    row("CPU per request", "ms", middle(cpu)),
-    row("throughput with etcd's Go client", "MB/s", middle(withGrpcGo)),
-    row("RSS after ten requests", "MB", middle(resident)),
+    row("throughput", "MB/s", medianOf(rates), { atLeast: 2 }),
+    row("CPU per request", "ms", medianOf(cpu)),
+    row("throughput with etcd's Go client", "MB/s", medianOf(withGrpcGo)),
+    row("RSS after ten requests", "MB", medianOf(resident)),
   ];
 }
 
 /** Returns megabytes per second. */
 async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): Promise<number> {
-  const at = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1", "--total=1"];
-  const output = await capture(bench.tools.load, [kind, ...at]);
+  const target = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1", "--total=1"];
+  const output = await capture(bench.tools.load, [kind, ...target]);
   const { bytes, p50, failed } = JSON.parse(output) as Record<string, number>;
   if (failed !== 0) throw new Error("a range failed");
   return bytes! / p50! / 1e6;
@@ -92,89 +96,103 @@ async function rangeAll(bench: Bench, server: Server, kind: "drain" | "range"): 
 /** Measures memory usage under concurrent large ranges. Skips etcd, which would need 20 GB. */
 export async function measureParallelReads(bench: Bench): Promise<Row[]> {
   const rows: Row[] = [];
-  await onCopies(bench, { keys: 100_000, rounds: 1, valueBytes: 1024 }, async (kind, dataDir) => {
-    if (kind === "stock") return;
-    process.stderr.write(`${PARALLEL} parallel ranges of 100 MB, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
-    const many = [`--clients=${PARALLEL}`, `--total=${PARALLEL}`, "--conns=1"];
-    const args = ["drain", `--endpoint=${server.endpoint}`, ...many];
-    const { failed } = JSON.parse(await capture(bench.tools.load, args)) as { failed: number };
-    const metrics = await (await fetch(`http://${server.endpoint}/metrics`)).text();
-    const gauge = (name: string): number =>
-      Number(
-        new RegExp(`^quorate_streamed_response_buffer_${name}_bytes (\\S+)`, "m").exec(metrics)![1],
+  await withDataCopies(
+    bench,
+    { keys: 100_000, rounds: 1, valueBytes: 1024 },
+    async (kind, dataDir) => {
+      if (kind === "stock") return;
+      process.stderr.write(`${PARALLEL} parallel ranges of 100 MB, ${kind} …\n`);
+      const server = await startServer({ kind, binaries: bench.binaries, port: PORT, dataDir });
+      const many = [`--clients=${PARALLEL}`, `--total=${PARALLEL}`, "--conns=1"];
+      const args = ["drain", `--endpoint=${server.endpoint}`, ...many];
+      const { failed } = JSON.parse(await capture(bench.tools.load, args)) as { failed: number };
+      const metrics = await (await fetch(`http://${server.endpoint}/metrics`)).text();
+      const gauge = (name: string): number =>
+        Number(
+          new RegExp(`^quorate_streamed_response_buffer_${name}_bytes (\\S+)`, "m").exec(
+            metrics,
+          )![1],
+        );
+      if (failed !== 0) throw new Error(`${failed} ranges failed`);
+      const megabytes = (bytes: number) => ({ stock: Number.NaN, quorate: bytes / 1e6 });
+      const row = rowsFor(`${PARALLEL} concurrent ranges of 100 MB`);
+      rows.push(
+        row("peak response buffers", "MB", megabytes(gauge("peak")), { max: gauge("limit") / 1e6 }),
+        row("peak RSS", "MB", megabytes(server.peakBytes())),
       );
-    if (failed !== 0) throw new Error(`${failed} ranges failed`);
-    const megabytes = (bytes: number) => ({ stock: Number.NaN, ours: bytes / 1e6 });
-    const row = rowsFor(`${PARALLEL} concurrent ranges of 100 MB`);
-    rows.push(
-      row("peak response buffers", "MB", megabytes(gauge("peak")), { max: gauge("limit") / 1e6 }),
-      row("peak RSS", "MB", megabytes(server.peakBytes())),
-    );
-    await server.stop();
-  });
+      await server.stop();
+    },
+  );
   return rows;
 }
 
 /** Measures startup time and count latency with a million keys. */
 export async function measureMillion(bench: Bench): Promise<Row[]> {
-  const started = none();
-  const counted = none();
-  await onCopies(bench, { keys: 1_000_000, rounds: 1, valueBytes: 64 }, async (kind, dataDir) => {
-    process.stderr.write(`1M keys, ${kind} …\n`);
-    for (let start = 0; start < STARTS; start++) {
-      const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
-      started[kind].push(server.startedAfterMs);
-      if (start === STARTS - 1) {
-        const at = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1"];
-        const args = ["count", ...at, `--total=${COUNTS}`];
-        const { p50Ms } = await runLoad(server, {
-          program: bench.tools.load,
-          args,
-          requests: COUNTS,
-        });
-        counted[kind].push(p50Ms);
+  const started = emptySamples();
+  const counted = emptySamples();
+  await withDataCopies(
+    bench,
+    { keys: 1_000_000, rounds: 1, valueBytes: 64 },
+    async (kind, dataDir) => {
+      process.stderr.write(`1M keys, ${kind} …\n`);
+      for (let start = 0; start < STARTS; start++) {
+        const server = await startServer({ kind, binaries: bench.binaries, port: PORT, dataDir });
+        started[kind].push(server.startedAfterMs);
+        if (start === STARTS - 1) {
+          const target = [`--endpoint=${server.endpoint}`, "--clients=1", "--conns=1"];
+          const args = ["count", ...target, `--total=${COUNTS}`];
+          const { p50Ms } = await runLoad(server, {
+            binary: bench.tools.load,
+            args,
+            requests: COUNTS,
+          });
+          counted[kind].push(p50Ms);
+        }
+        await server.stop();
       }
-      await server.stop();
-    }
-  });
+    },
+  );
   const row = rowsFor("1M keys of 64 B");
   return [
-    row("count latency", "ms", middle(counted), { max: 1 }),
-    row("startup time", "ms", middle(started), { atMost: 1 }),
+    row("count latency", "ms", medianOf(counted), { max: 1 }),
+    row("startup time", "ms", medianOf(started), { atMost: 1 }),
   ];
 }
 
 export async function measureRevisions(bench: Bench): Promise<Row[]> {
-  const started = none();
-  await onCopies(bench, { keys: 100_000, rounds: 10, valueBytes: 64 }, async (kind, dataDir) => {
-    process.stderr.write(`1M revisions of 100,000 keys, ${kind} …\n`);
-    for (let start = 0; start < STARTS; start++) {
-      const server = await startServer({ kind, programs: bench.programs, port: PORT, dataDir });
-      started[kind].push(server.startedAfterMs);
-      await server.stop();
-    }
-  });
+  const started = emptySamples();
+  await withDataCopies(
+    bench,
+    { keys: 100_000, rounds: 10, valueBytes: 64 },
+    async (kind, dataDir) => {
+      process.stderr.write(`1M revisions of 100,000 keys, ${kind} …\n`);
+      for (let start = 0; start < STARTS; start++) {
+        const server = await startServer({ kind, binaries: bench.binaries, port: PORT, dataDir });
+        started[kind].push(server.startedAfterMs);
+        await server.stop();
+      }
+    },
+  );
   const row = rowsFor("1M revisions of 100,000 keys");
-  return [row("startup time", "ms", middle(started), { atMost: 1 })];
+  return [row("startup time", "ms", medianOf(started), { atMost: 1 })];
 }
 
 /** Defragments 1 GB offline with etcdutl, and then online with the Defragment RPC. */
 export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
-  const offline = none();
-  const online = none();
+  const offline = emptySamples();
+  const online = emptySamples();
   const data = { keys: 950_000, rounds: 1, valueBytes: 1024 };
-  await onCopies(bench, data, async (kind, dataDir) => {
+  await withDataCopies(bench, data, async (kind, dataDir) => {
     process.stderr.write(`defragmentation of 1 GB, ${kind} …\n`);
-    const { programs } = bench;
-    const program = kind === "stock" ? programs.stockEtcd : programs.oursEtcd;
-    const etcdutl = join(dirname(program), "etcdutl");
-    const beganMs = performance.now();
+    const { binaries } = bench;
+    const binary = kind === "stock" ? binaries.stockEtcd : binaries.quorateEtcd;
+    const etcdutl = join(dirname(binary), "etcdutl");
+    const startMs = performance.now();
     const args = ["defrag", "--data-dir", join(dataDir, "data")];
     const { status, stderr } = spawnSync(etcdutl, args, { encoding: "utf8" });
     if (status !== 0) throw new Error(stderr);
-    offline[kind].push(performance.now() - beganMs);
-    const server = await startServer({ kind, programs, port: PORT, dataDir });
+    offline[kind].push(performance.now() - startMs);
+    const server = await startServer({ kind, binaries, port: PORT, dataDir });
     const startedMs = performance.now();
     const response = await fetch(`http://${server.endpoint}/v3/maintenance/defragment`, {
       method: "POST",
@@ -186,7 +204,7 @@ export async function measureDefragmentation(bench: Bench): Promise<Row[]> {
   });
   const row = rowsFor("Defragmentation of 1 GB");
   return [
-    row("offline duration", "ms", middle(offline), { atMost: 1.2 }),
-    row("online duration", "ms", middle(online), { atMost: 1.2 }),
+    row("offline duration", "ms", medianOf(offline), { atMost: 1.2 }),
+    row("online duration", "ms", medianOf(online), { atMost: 1.2 }),
   ];
 }

@@ -5,17 +5,17 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, startServer } from "./servers.ts";
+import { type ServerKind, startServer } from "./servers.ts";
 
 const KEYS = 1_000_000;
 const PORT = 24990;
 
 export async function measureMemory(bench: Bench): Promise<Row[]> {
-  const resident = { stock: 0, ours: 0 };
-  for (const kind of ["stock", "ours"] as const satisfies Kind[]) {
+  const resident = { stock: 0, quorate: 0 };
+  for (const kind of ["stock", "quorate"] as const satisfies ServerKind[]) {
     process.stderr.write(`memory with ${KEYS} keys, ${kind} …\n`);
     const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-memory-"));
-    const options = { kind, programs: bench.programs, port: PORT, dataDir };
+    const options = { kind, binaries: bench.binaries, port: PORT, dataDir };
     const first = await startServer(options);
     await capture(bench.tools.load, [
       "fill",

@@ -18,7 +18,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Client } from "../src/client/rpc/client.ts";
 import { capture } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, type Server, serverArguments, startServer } from "./servers.ts";
+import { type Server, type ServerKind, serverArguments, startServer } from "./servers.ts";
 
 const PARTS = ["--keys", "--shrink", "--objects"];
 const PORT = 26590;
@@ -29,7 +29,7 @@ const OBJECT_BYTES = 13_000;
 const SHRUNK_RECORD_BYTES = 10_300;
 const FULL_BYTES = 30e9;
 /** Disk space needed per byte of data: two members' databases and their WALs. */
-const ROOM_FACTOR = 2.3;
+const DISK_SPACE_FACTOR = 2.3;
 const RATE = 500;
 /** Writing 30 GB can take 15 minutes. */
 const LOAD_TIMEOUT_MS = 3600_000;
@@ -42,12 +42,12 @@ interface Size {
   readonly seconds: number;
 }
 
-type Both<Figures> = Record<Kind, Figures>;
+type Both<Measurements> = Record<ServerKind, Measurements>;
 
-export async function measureScale(bench: Bench, words: readonly string[]): Promise<Row[]> {
-  const isSmall = words.includes("--small");
+export async function measureScale(bench: Bench, args: readonly string[]): Promise<Row[]> {
+  const isSmall = args.includes("--small");
   const rows: Row[] = [];
-  const named = PARTS.filter((part) => words.includes(part));
+  const named = PARTS.filter((part) => args.includes(part));
   const parts = named.length > 0 ? named : PARTS;
   if (parts.includes("--keys")) {
     rows.push(...(await keyRows(bench, 100_000, 10_000)), ...(await keyRows(bench, 2e6, 64)));
@@ -56,7 +56,9 @@ export async function measureScale(bench: Bench, words: readonly string[]): Prom
   if (parts.includes("--shrink")) rows.push(...(await shrinkRows(bench, isSmall ? 0.35 : 3.5)));
   if (!parts.includes("--objects")) return rows;
   const { bavail, bsize } = statfsSync(tmpdir());
-  const objects = Math.floor(Math.min(FULL_BYTES, (bavail * bsize) / ROOM_FACTOR) / OBJECT_BYTES);
+  const objects = Math.floor(
+    Math.min(FULL_BYTES, (bavail * bsize) / DISK_SPACE_FACTOR) / OBJECT_BYTES,
+  );
   const size = isSmall ? { objects: 55_000, seconds: 20 } : { objects, seconds: 300 };
   return [...rows, ...(await objectRows(bench, size))];
 }
@@ -71,58 +73,66 @@ async function keyRows(bench: Bench, keys: number, valueBytes: number): Promise<
 async function shrinkRows(bench: Bench, gigabytes: number): Promise<Row[]> {
   const keys = Math.round((gigabytes * 1e9) / (2 * SHRUNK_RECORD_BYTES));
   const fill = ["fill", `--keys=${keys}`, "--rounds=2", "--val-size=10000", "--clients=10"];
-  const figures = {} as Both<Shrinking>;
-  for (const kind of ["ours", "stock"] as const) {
-    figures[kind] = await onFilled(bench, fill, (dataDir) => measureShrink(bench, kind, dataDir));
+  const measurements = {} as Both<DefragResult>;
+  for (const kind of ["quorate", "stock"] as const) {
+    measurements[kind] = await onFilled(bench, fill, (dataDir) =>
+      measureDefrag(bench, kind, dataDir),
+    );
   }
-  const row = rowOf(`Online defragmentation of ${gigabytes} GB, half of it free`, figures);
+  const row = rowOf(`Online defragmentation of ${gigabytes} GB, half of it free`, measurements);
   return [
     row("max put latency", "ms", "maxMs"),
     row("duration", "ms", "tookMs"),
-    row("extra disk space", "MB", "moreMegabytes"),
+    row("extra disk space", "MB", "extraMegabytes"),
     row("final file size", "MB", "megabytes"),
   ];
 }
 
-type Shrinking = Record<"tookMs" | "maxMs" | "moreMegabytes" | "megabytes", number>;
+type DefragResult = Record<"tookMs" | "maxMs" | "extraMegabytes" | "megabytes", number>;
 
-async function measureShrink(bench: Bench, kind: Kind, dataDir: string): Promise<Shrinking> {
+async function measureDefrag(
+  bench: Bench,
+  kind: ServerKind,
+  dataDir: string,
+): Promise<DefragResult> {
   // Otherwise Quorate would start defragmenting automatically.
   const server = await start(
     bench,
     kind,
     dataDir,
-    kind === "ours" ? ["--auto-maintenance=off"] : [],
+    kind === "quorate" ? ["--auto-maintenance=off"] : [],
   );
   const client = new Client({ endpoints: [server.endpoint] });
   const directory = join(dataDir, "data/member/snap");
   const sizeBytes = (): number =>
     readdirSync(directory).reduce((sum, name) => sum + fileBytes(join(directory, name)), 0);
   try {
-    const key = Buffer.from("meanwhile");
-    const patient = { timeoutMs: LOAD_TIMEOUT_MS };
+    const key = Buffer.from("during");
+    const longTimeout = { timeoutMs: LOAD_TIMEOUT_MS };
     const { header } = await client.kv.put({ key });
-    await client.kv.compact({ revision: header!.revision, physical: true }, patient);
+    await client.kv.compact({ revision: header!.revision, physical: true }, longTimeout);
     const before = sizeBytes();
-    const beganMs = performance.now();
+    const startMs = performance.now();
     let [peakBytes, maxMs, tookMs] = [before, 0, 0];
-    const ended = client.maintenance.defragment(patient).finally(() => {
-      tookMs = performance.now() - beganMs;
+    const exited = client.maintenance.defragment(longTimeout).finally(() => {
+      tookMs = performance.now() - startMs;
     });
     const write = async (): Promise<void> => {
       for (; tookMs === 0; await sleep(10)) {
         const sentMs = performance.now();
         // Puts to etcd time out while it copies the file.
-        await client.kv.put({ key }, patient).catch((error) => assert.equal(kind, "stock", error));
+        await client.kv
+          .put({ key }, longTimeout)
+          .catch((error) => assert.equal(kind, "stock", error));
         maxMs = Math.max(maxMs, performance.now() - sentMs);
       }
     };
     const look = async (): Promise<void> => {
       for (; tookMs === 0; await sleep(50)) peakBytes = Math.max(peakBytes, sizeBytes());
     };
-    await Promise.all([ended, write(), look()]);
-    const moreMegabytes = (peakBytes - before) / 1e6;
-    return { tookMs, maxMs, moreMegabytes, megabytes: fileBytes(join(directory, "db")) / 1e6 };
+    await Promise.all([exited, write(), look()]);
+    const extraMegabytes = (peakBytes - before) / 1e6;
+    return { tookMs, maxMs, extraMegabytes, megabytes: fileBytes(join(directory, "db")) / 1e6 };
   } finally {
     client.close();
     await server.stop();
@@ -134,22 +144,22 @@ function fileBytes(path: string): number {
 }
 
 async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
-  const beside = { objects: 8000, seconds: Math.min(size.seconds, 40) };
+  const smallStore = { objects: 8000, seconds: Math.min(size.seconds, 40) };
   const few = await onBoth(
     bench,
-    ["objects", `--keys=${beside.objects}`],
+    ["objects", `--keys=${smallStore.objects}`],
     async (kind, dataDir) => {
       const server = await start(bench, kind, dataDir);
-      return measureLife(bench, server, beside).finally(server.stop);
+      return measureChurn(bench, server, smallStore).finally(server.stop);
     },
   );
   const many = await onBoth(bench, ["objects", `--keys=${size.objects}`], async (kind, dataDir) => {
-    forget(dataDir);
+    dropPageCache(dataDir);
     const server = await start(bench, kind, dataDir);
     try {
-      const life = await measureLife(bench, server, size);
+      const churn = await measureChurn(bench, server, size);
       const joining = await measureJoining(bench, server, size);
-      return { coldMs: server.startedAfterMs, ...life, ...joining };
+      return { coldMs: server.startedAfterMs, ...churn, ...joining };
     } finally {
       await server.stop();
     }
@@ -157,7 +167,7 @@ async function objectRows(bench: Bench, size: Size): Promise<Row[]> {
   const gigabytes = ((size.objects * OBJECT_BYTES) / 1e9).toPrecision(2);
   const workload = `${gigabytes} GB of Kubernetes objects`;
   const row = rowOf(workload, many);
-  const slowdown = (kind: Kind): number => many[kind].p99Ms / few[kind].p99Ms;
+  const slowdown = (kind: ServerKind): number => many[kind].p99Ms / few[kind].p99Ms;
   return [
     row("startup time, cold cache", "ms", "coldMs"),
     row("anonymous memory", "MB", "megabytes"),
@@ -176,18 +186,18 @@ function rowOf<Name extends string>(workload: string, both: Both<Record<Name, nu
 }
 
 /** Fills a data directory, and measures first Quorate and then etcd on it. */
-function onBoth<Figures>(
+function onBoth<Measurements>(
   bench: Bench,
   fill: readonly string[],
-  measure: (kind: Kind, dataDir: string) => Promise<Figures>,
-): Promise<Both<Figures>> {
+  measure: (kind: ServerKind, dataDir: string) => Promise<Measurements>,
+): Promise<Both<Measurements>> {
   return onFilled(bench, fill, async (dataDir) => {
-    const figures = {} as Both<Figures>;
-    for (const kind of ["ours", "stock"] as const) {
-      figures[kind] = await measure(kind, dataDir);
-      process.stderr.write(`  ${kind}: ${JSON.stringify(figures[kind])}\n`);
+    const measurements = {} as Both<Measurements>;
+    for (const kind of ["quorate", "stock"] as const) {
+      measurements[kind] = await measure(kind, dataDir);
+      process.stderr.write(`  ${kind}: ${JSON.stringify(measurements[kind])}\n`);
     }
-    return figures;
+    return measurements;
   });
 }
 
@@ -199,7 +209,7 @@ async function onFilled<Result>(
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-bench-scale-"));
   try {
     process.stderr.write(`${fill.join(" ")} …\n`);
-    const server = await start(bench, "ours", dataDir, ["--unsafe-no-fsync"]);
+    const server = await start(bench, "quorate", dataDir, ["--unsafe-no-fsync"]);
     await load(bench, server, fill).finally(server.stop);
     execFileSync("sync");
     return await use(dataDir);
@@ -210,8 +220,8 @@ async function onFilled<Result>(
 
 type Start = Record<"coldMs" | "warmMs" | "megabytes", number>;
 
-async function measureStart(bench: Bench, kind: Kind, dataDir: string): Promise<Start> {
-  forget(dataDir);
+async function measureStart(bench: Bench, kind: ServerKind, dataDir: string): Promise<Start> {
+  dropPageCache(dataDir);
   const cold = await start(bench, kind, dataDir);
   await cold.stop();
   const warm = await start(bench, kind, dataDir);
@@ -233,19 +243,19 @@ function startRows(name: string, starts: Both<Start>): Row[] {
   ];
 }
 
-type Life = Record<"p99Ms" | "maxMs" | "megabytes", number>;
+type ChurnResult = Record<"p99Ms" | "maxMs" | "megabytes", number>;
 
-async function measureLife(bench: Bench, server: Server, size: Size): Promise<Life> {
+async function measureChurn(bench: Bench, server: Server, size: Size): Promise<ChurnResult> {
   // Warm up the JIT compiler.
   await load(bench, server, [...changes({ ...size, seconds: 10 }), "--lists"]);
   const text = await load(bench, server, [...changes(size), "--lists", "--compact=5m"]);
   const { failed, p99, max } = JSON.parse(text) as Record<"failed" | "p99" | "max", number>;
-  if (server.kind === "ours" && failed !== 0) throw new Error(`${failed} writes failed`);
+  if (server.kind === "quorate" && failed !== 0) throw new Error(`${failed} writes failed`);
   return { p99Ms: p99 * 1000, maxMs: max * 1000, megabytes: server.memoryBytes().anonymous / 1e6 };
 }
 
 function changes({ objects, seconds }: Size): string[] {
-  return ["life", `--keys=${objects}`, "--clients=50", `--rate=${RATE}`, `--seconds=${seconds}`];
+  return ["churn", `--keys=${objects}`, "--clients=50", `--rate=${RATE}`, `--seconds=${seconds}`];
 }
 
 /** Adds a learner under write load, waits until it serves reads, and removes it again. */
@@ -264,30 +274,30 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
     "--initial-cluster-state=existing",
     `--initial-cluster=bench=http://127.0.0.1:${PORT + 1},new=${peer}`,
   ];
-  const program = leader.kind === "stock" ? bench.programs.stockEtcd : bench.programs.oursEtcd;
-  const learner = spawn(program, serverArguments({ port, flags }, dataDir), { stdio: "ignore" });
-  const ended = once(learner, "exit");
+  const binary = leader.kind === "stock" ? bench.binaries.stockEtcd : bench.binaries.quorateEtcd;
+  const learner = spawn(binary, serverArguments({ port, flags }, dataDir), { stdio: "ignore" });
+  const exited = once(learner, "exit");
   try {
-    const beganMs = performance.now();
-    let [receivedBytes, lastByteMs] = [0, beganMs];
+    const startMs = performance.now();
+    let [receivedBytes, lastByteMs] = [0, startMs];
     let hasFailed = false;
     while (!(await hasObjects(port))) {
-      const hasEnded = learner.exitCode !== null || learner.signalCode !== null;
-      hasFailed = hasEnded || performance.now() - beganMs > JOINING_TIMEOUT_MS;
-      if (hasFailed && leader.kind === "ours")
+      const hasExited = learner.exitCode !== null || learner.signalCode !== null;
+      hasFailed = hasExited || performance.now() - startMs > JOINING_TIMEOUT_MS;
+      if (hasFailed && leader.kind === "quorate")
         throw new Error("the new member did not become ready");
       if (hasFailed) break;
-      const sizeBytes = arrivingBytes(join(dataDir, "data/member/snap"));
+      const sizeBytes = snapshotBytes(join(dataDir, "data/member/snap"));
       if (sizeBytes > receivedBytes) [receivedBytes, lastByteMs] = [sizeBytes, performance.now()];
       await sleep(50);
     }
     const firstResponseMs = hasFailed ? Number.NaN : performance.now() - lastByteMs;
-    const megabytesPerSecond = receivedBytes / 1000 / (lastByteMs - beganMs);
+    const megabytesPerSecond = receivedBytes / 1000 / (lastByteMs - startMs);
     return { megabytesPerSecond, diskMegabytesPerSecond, firstResponseMs };
   } finally {
     writer.kill();
     learner.kill("SIGKILL");
-    await ended;
+    await exited;
     await client.cluster.memberRemove({ id: member!.id });
     client.close();
     rmSync(dataDir, { recursive: true, force: true });
@@ -297,17 +307,18 @@ async function measureJoining(bench: Bench, leader: Server, size: Size) {
 /** Returns the disk's copy speed in MB/s, measured with direct I/O on the first 2 GB of `file`. */
 function copySpeed(file: string, directory: string): number {
   const copy = join(directory, "copy");
-  const beganMs = performance.now();
+  const startMs = performance.now();
   const how = ["bs=4M", "count=500", "iflag=direct", "oflag=direct", "conv=fdatasync"];
   execFileSync("dd", [`if=${file}`, `of=${copy}`, ...how], { stdio: "ignore" });
-  const speed = statSync(copy).size / 1000 / (performance.now() - beganMs);
+  const speed = statSync(copy).size / 1000 / (performance.now() - startMs);
   rmSync(copy);
   return speed;
 }
 
 /** Returns the current size of the snapshot that a member is receiving into `directory`. */
-function arrivingBytes(directory: string): number {
-  const name = existsSync(directory) && readdirSync(directory).find((one) => one.startsWith("tmp"));
+function snapshotBytes(directory: string): number {
+  const name =
+    existsSync(directory) && readdirSync(directory).find((file) => file.startsWith("tmp"));
   return name ? fileBytes(join(directory, name)) : 0;
 }
 
@@ -320,17 +331,22 @@ async function hasObjects(port: number): Promise<boolean> {
     .catch(() => false);
 }
 
-function start(bench: Bench, kind: Kind, dataDir: string, more: string[] = []): Promise<Server> {
+function start(
+  bench: Bench,
+  kind: ServerKind,
+  dataDir: string,
+  more: string[] = [],
+): Promise<Server> {
   const flags = [...FLAGS, ...more];
-  return startServer({ kind, programs: bench.programs, port: PORT, dataDir, flags });
+  return startServer({ kind, binaries: bench.binaries, port: PORT, dataDir, flags });
 }
 
-function load(bench: Bench, server: Server, words: readonly string[]): Promise<string> {
-  return capture(bench.tools.load, [...words, `--endpoint=${server.endpoint}`], LOAD_TIMEOUT_MS);
+function load(bench: Bench, server: Server, args: readonly string[]): Promise<string> {
+  return capture(bench.tools.load, [...args, `--endpoint=${server.endpoint}`], LOAD_TIMEOUT_MS);
 }
 
 /** Evicts the directory's files from the page cache, as a reboot would. */
-function forget(directory: string): void {
+function dropPageCache(directory: string): void {
   for (const entry of readdirSync(directory, { recursive: true, withFileTypes: true })) {
     if (!entry.isFile()) continue;
     const path = join(entry.parentPath, entry.name);

@@ -3,10 +3,10 @@
 // CPU priority.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { capture, type Load, runLoad, startHelper } from "./loads.ts";
+import { capture, type Load, runLoad, startBackgroundLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor, slowdownRow } from "./rows.ts";
 import { enableAuth, USER } from "./scenarios.ts";
-import { type Certificate, type Kind, startServer } from "./servers.ts";
+import { type Certificate, type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25290;
 const KEYS = 10_000;
@@ -30,7 +30,7 @@ const FLOODS: readonly Flood[] = [
   {
     name: "1,000 failed logins/s",
     hasUser: true,
-    load: (endpoint, tlsFlags) => ["strangers", endpoint, ...tlsFlags, "--rate=1000"],
+    load: (endpoint, tlsFlags) => ["login-flood", endpoint, ...tlsFlags, "--rate=1000"],
   },
   {
     name: "1,000 TLS handshakes/s",
@@ -46,18 +46,18 @@ export async function measureSecurity(bench: Bench, certificate: Certificate): P
 }
 
 async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promise<Row[]> {
-  const idle = { stock: 0, ours: 0 };
-  const busy = { stock: 0, ours: 0 };
+  const idle = { stock: 0, quorate: 0 };
+  const busy = { stock: 0, quorate: 0 };
   const tlsFlags = [`--cacert=${tls.certFile}`];
-  for (const kind of ["stock", "ours"] as const satisfies Kind[]) {
+  for (const kind of ["stock", "quorate"] as const satisfies ServerKind[]) {
     process.stderr.write(`puts during ${flood.name}, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT, tls });
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT, tls });
     const endpoint = `--endpoint=${server.endpoint}`;
     const userFlags = flood.hasUser ? [`--user=${USER}`] : [];
     const clientFlags = [...tlsFlags, ...userFlags];
     if (flood.hasUser) await enableAuth(bench.tools, server.endpoint, clientFlags);
     const puts = (seconds: number): Load => ({
-      program: bench.tools.load,
+      binary: bench.tools.load,
       args: [
         "put",
         endpoint,
@@ -73,10 +73,10 @@ async function measureFlood(bench: Bench, flood: Flood, tls: Certificate): Promi
     idle[kind] = (await runLoad(server, puts(SECONDS))).p99Ms;
     const measured = runLoad(server, puts(SECONDS));
     await sleep(HEAD_START_MS);
-    const strangers = [bench.tools.load, ...flood.load(endpoint, tlsFlags)];
-    const helper = await startHelper("nice", ["-n", "19", ...strangers]);
+    const floodCommand = [bench.tools.load, ...flood.load(endpoint, tlsFlags)];
+    const background = await startBackgroundLoad("nice", ["-n", "19", ...floodCommand]);
     busy[kind] = (await measured).p99Ms;
-    process.stderr.write(`${await helper.end()}`);
+    process.stderr.write(`${await background.end()}`);
     await server.stop();
   }
   const workload = `Puts during ${flood.name}`;

@@ -17,18 +17,18 @@ import { setTimeout as delay } from "node:timers/promises";
 import { encodeLeaseGrantRequest } from "../src/wire/generated/messages/rpc-lease.ts";
 import { Paths } from "../src/wire/generated/services.ts";
 import { BenchCluster } from "./cluster-servers.ts";
-import { applied, type Heavy, LEASE, rounds } from "./heavy-requests.ts";
+import { type HeavyRequest, LEASE, rounds, slowestToApply } from "./heavy-requests.ts";
 import { capture } from "./loads.ts";
 import { RawClient } from "./raw-client.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
-import { type Kind, type Server, startServer } from "./servers.ts";
+import { type Server, type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25690;
 /** Set QUORATE_STALL_KEYS=100000 for a quick run. */
 const KEYS = Number(process.env["QUORATE_STALL_KEYS"] ?? 1_000_000);
 const VALUE_BYTES = 100;
 /** The target for the longest event-loop task. */
-const STEP_MS_MAX = 10;
+const MAX_STEP_MS = 10;
 /** Time allowed for background work that continues after the response. */
 const SETTLE_MS = 300;
 const FLAGS = ["--quota-backend-bytes=8589934592", "--max-request-bytes=1600000"];
@@ -39,13 +39,13 @@ interface Pause {
   readonly stepMs: number;
 }
 
-type Pauses = Map<string, Partial<Record<Kind, Pause>>>;
+type Pauses = Map<string, Partial<Record<ServerKind, Pause>>>;
 
 export async function measureStalls(bench: Bench): Promise<Row[]> {
   const full = mkdtempSync(join(tmpdir(), "quorate-bench-stalls-"));
   await fill(bench, full);
   const pauses: Pauses = new Map();
-  for (const kind of ["ours", "stock"] as const) {
+  for (const kind of ["quorate", "stock"] as const) {
     for (const heavy of rounds(KEYS)) await measureCopy(bench, kind, full, heavy, pauses);
   }
   rmSync(full, { recursive: true });
@@ -55,16 +55,16 @@ export async function measureStalls(bench: Bench): Promise<Row[]> {
 
 async function measureCopy(
   bench: Bench,
-  kind: Kind,
+  kind: ServerKind,
   full: string,
-  heavy: readonly Heavy[],
+  heavy: readonly HeavyRequest[],
   pauses: Pauses,
 ): Promise<void> {
   const dataDir = `${full}-${kind}`;
   cpSync(full, dataDir, { recursive: true });
-  const { programs } = bench;
+  const { binaries } = bench;
   const preload = new URL("cpu-clock.ts", import.meta.url);
-  const server = await startServer({ kind, programs, port: PORT, dataDir, flags: FLAGS, preload });
+  const server = await startServer({ kind, binaries, port: PORT, dataDir, flags: FLAGS, preload });
   await measure(bench, server, heavy, (name, pause) => {
     pauses.set(name, { ...pauses.get(name), [kind]: pause });
   });
@@ -73,26 +73,37 @@ async function measureCopy(
 }
 
 function rowsOf(pauses: Pauses): Row[] {
-  return [...pauses].flatMap(([name, { stock, ours }]) => {
+  return [...pauses].flatMap(([name, { stock, quorate }]) => {
     const row = rowsFor(`${name} (${KEYS.toLocaleString("en")} keys)`);
-    const waitMs = { stock: stock?.waitMs ?? Number.NaN, ours: ours!.waitMs };
-    const stepMs = { stock: Number.NaN, ours: ours!.stepMs };
+    const waitMs = { stock: stock?.waitMs ?? Number.NaN, quorate: quorate!.waitMs };
+    const stepMs = { stock: Number.NaN, quorate: quorate!.stepMs };
     return [
       row("max latency of another client", "ms", waitMs),
-      row("longest event-loop task, upper bound", "ms", stepMs, { max: STEP_MS_MAX }),
+      row("longest event-loop task, upper bound", "ms", stepMs, { max: MAX_STEP_MS }),
     ];
   });
 }
 
 function leaderRow({ before, after }: Terms): Row {
   const row = rowsFor("Slowest requests to apply, 3 members");
-  return row("leader elections", "terms", { stock: Number.NaN, ours: after - before }, { max: 0 });
+  return row(
+    "leader elections",
+    "terms",
+    { stock: Number.NaN, quorate: after - before },
+    { max: 0 },
+  );
 }
 
 async function fill(bench: Bench, dataDir: string): Promise<void> {
   process.stderr.write(`filling a store with ${KEYS} keys …\n`);
-  const { programs } = bench;
-  const server = await startServer({ kind: "ours", programs, port: PORT, dataDir, flags: FLAGS });
+  const { binaries } = bench;
+  const server = await startServer({
+    kind: "quorate",
+    binaries,
+    port: PORT,
+    dataDir,
+    flags: FLAGS,
+  });
   await fillAt(bench, server.endpoint);
   await server.stop();
 }
@@ -102,9 +113,9 @@ async function fillAt(bench: Bench, endpoint: string): Promise<void> {
   const grant = encodeLeaseGrantRequest({ id: LEASE, ttl: 100_000 });
   await client.call(Paths.Lease.LeaseGrant, grant);
   client.close();
-  const shape = [`--keys=${KEYS}`, `--val-size=${VALUE_BYTES}`, `--lease=${LEASE}`];
-  const at = [`--endpoint=${endpoint}`, "--clients=10", "--conns=10"];
-  await capture(bench.tools.load, ["fill", ...at, ...shape]);
+  const loadFlags = [`--keys=${KEYS}`, `--val-size=${VALUE_BYTES}`, `--lease=${LEASE}`];
+  const target = [`--endpoint=${endpoint}`, "--clients=10", "--conns=10"];
+  await capture(bench.tools.load, ["fill", ...target, ...loadFlags]);
 }
 
 interface Terms {
@@ -115,13 +126,13 @@ interface Terms {
 /** Sends the slowest requests to apply to a cluster. Returns the raft term before and after. */
 async function termsOfCluster(bench: Bench): Promise<Terms> {
   process.stderr.write(`filling three members with ${KEYS} keys …\n`);
-  const cluster = await BenchCluster.start("ours", bench.programs, PORT, { flags: FLAGS });
-  const at = await cluster.leaderAt();
+  const cluster = await BenchCluster.start("quorate", bench.binaries, PORT, { flags: FLAGS });
+  const at = await cluster.leaderIndex();
   const endpoint = cluster.endpointOf(at);
   await fillAt(bench, endpoint);
   const { term: before } = await cluster.status(at);
   const client = new RawClient(endpoint);
-  for (const { name, run } of applied()) {
+  for (const { name, run } of slowestToApply()) {
     process.stderr.write(`three members: ${name}\n`);
     await run(client).catch((error: unknown) => process.stderr.write(`${String(error)}\n`));
   }
@@ -135,23 +146,23 @@ async function termsOfCluster(bench: Bench): Promise<Terms> {
 async function measure(
   bench: Bench,
   server: Server,
-  heavy: readonly Heavy[],
-  tell: (name: string, pause: Pause) => void,
+  heavy: readonly HeavyRequest[],
+  record: (name: string, pause: Pause) => void,
 ): Promise<void> {
-  const other = new OtherClient(bench.tools.load, server.endpoint);
+  const other = new LatencyProbe(bench.tools.load, server.endpoint);
   const client = new RawClient(server.endpoint);
-  const idle: Heavy = { name: "No request", run: () => delay(1000) };
+  const idle: HeavyRequest = { name: "No request", run: () => delay(1000) };
   await delay(1000);
-  for (const { name, isOurs, run } of [idle, ...heavy]) {
-    if (isOurs === true && server.kind === "stock") continue;
+  for (const { name, isQuorateOnly, run } of [idle, ...heavy]) {
+    if (isQuorateOnly === true && server.kind === "stock") continue;
     const stepsBefore = await stepsOf(server);
     await other.longestMs();
-    const beganMs = performance.now();
+    const startMs = performance.now();
     let failure = "";
     await run(client).catch((error: unknown) => {
       failure = ` (${String(error)})`;
     });
-    const tookMs = performance.now() - beganMs;
+    const tookMs = performance.now() - startMs;
     await delay(SETTLE_MS);
     const waitMs = await other.longestMs();
     const pause = { waitMs, stepMs: longestStepMs(stepsBefore, await stepsOf(server)) };
@@ -160,7 +171,7 @@ async function measure(
     process.stderr.write(
       `${what}: took ${took}, wait ${waitMs.toFixed(1)} ms, step ${pause.stepMs} ms\n`,
     );
-    tell(name, pause);
+    record(name, pause);
   }
   client.close();
   other.close();
@@ -191,7 +202,7 @@ function longestStepMs(before: Map<number, number>, after: Map<number, number>):
 }
 
 /** Runs `load pauses`, which reads one key continuously from a separate process. */
-class OtherClient {
+class LatencyProbe {
   readonly #child: ChildProcessByStdio<Writable, Readable, null>;
   readonly #lines: AsyncIterator<string>;
 

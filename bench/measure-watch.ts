@@ -2,10 +2,10 @@
 // 100,000 idle watchers on keys that are never written.
 
 import { setTimeout as sleep } from "node:timers/promises";
-import { type Helper, median, runLoad, startHelper } from "./loads.ts";
+import { type BackgroundLoad, median, runLoad, startBackgroundLoad } from "./loads.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { put } from "./scenarios.ts";
-import { type Server, startServer } from "./servers.ts";
+import { type Server, type ServerKind, startServer } from "./servers.ts";
 
 const PORT = 25390;
 const REVISIONS = 500_000;
@@ -21,20 +21,20 @@ export async function measureWatch(bench: Bench): Promise<Row[]> {
 }
 
 async function measureBehind(bench: Bench): Promise<Row[]> {
-  const without = { stock: 0, ours: 0 };
-  const behind = { stock: 0, ours: 0 };
-  for (const kind of ["stock", "ours"] as const) {
+  const without = { stock: 0, quorate: 0 };
+  const behind = { stock: 0, quorate: 0 };
+  for (const kind of ["stock", "quorate"] as const) {
     process.stderr.write(`puts with a watcher ${REVISIONS} revisions behind, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT });
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
     await runLoad(server, put(bench.tools, server.endpoint, 1000, 100, REVISIONS));
     const rates: Record<"without" | "behind", number[]> = { without: [], behind: [] };
     // Run for a fixed time, because a fixed number of puts could take very long when throttled.
     const args = ["put", `--endpoint=${server.endpoint}`, `--seconds=${SECONDS}`];
-    const puts = { program: bench.tools.load, args, requests: 0 };
+    const puts = { binary: bench.tools.load, args, requests: 0 };
     const rate = async (): Promise<number> => (await runLoad(server, puts)).requestsPerSecond;
     for (let round = 0; round < bench.rounds; round++) {
       rates.without.push(await rate());
-      const watcher = await startHelper(bench.tools.load, [
+      const watcher = await startBackgroundLoad(bench.tools.load, [
         "behind",
         `--endpoint=${server.endpoint}`,
         "--conns=1",
@@ -48,7 +48,7 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
     behind[kind] = median(rates.behind);
   }
   const row = rowsFor("Put with a watcher 500,000 revisions behind");
-  const slowdown = (kind: Kind): number => without[kind] / behind[kind];
+  const slowdown = (kind: ServerKind): number => without[kind] / behind[kind];
   return [
     row("throughput", "ops/s", behind),
     row("slowdown caused by the watcher", "×", slowdown, { max: 1.05 }),
@@ -56,22 +56,26 @@ async function measureBehind(bench: Bench): Promise<Row[]> {
 }
 
 async function measureIdle(bench: Bench): Promise<Row[]> {
-  const resident = { stock: 0, ours: 0 };
-  for (const kind of ["stock", "ours"] as const) {
+  const resident = { stock: 0, quorate: 0 };
+  for (const kind of ["stock", "quorate"] as const) {
     process.stderr.write(`${IDLE} idle watchers, ${kind} …\n`);
-    const server = await startServer({ kind, programs: bench.programs, port: PORT });
-    const helper = await openIdle(bench, server);
+    const server = await startServer({ kind, binaries: bench.binaries, port: PORT });
+    const background = await openIdle(bench, server);
     await sleep(SETTLE_MS);
     resident[kind] = server.memoryBytes().resident;
-    await helper.end();
+    await background.end();
     await server.stop();
   }
   const row = rowsFor("100,000 idle watchers on 1,000 streams");
   return [row("RSS", "MB", (kind) => resident[kind] / 1e6, { atMost: 1 })];
 }
 
-function openIdle(bench: Bench, server: Server): Promise<Helper> {
+function openIdle(bench: Bench, server: Server): Promise<BackgroundLoad> {
   // 100 streams per connection. etcd has no limit, but this is its client's default.
-  const shape = [`--streams=${STREAMS}`, `--total=${IDLE}`, "--conns=10"];
-  return startHelper(bench.tools.load, ["idle", `--endpoint=${server.endpoint}`, ...shape]);
+  const loadFlags = [`--streams=${STREAMS}`, `--total=${IDLE}`, "--conns=10"];
+  return startBackgroundLoad(bench.tools.load, [
+    "idle",
+    `--endpoint=${server.endpoint}`,
+    ...loadFlags,
+  ]);
 }

@@ -27,20 +27,20 @@ export class RawClient {
 
   /** Calls a method, waits for the call to complete, and returns the response size in bytes. */
   call(path: string, request: Uint8Array): Promise<number> {
-    return this.#ask(path, request, Number.POSITIVE_INFINITY);
+    return this.#send(path, request, Number.POSITIVE_INFINITY);
   }
 
   /** Calls a method that may block indefinitely, and cancels the call after `timeoutMs`. */
   async callFor(path: string, request: Uint8Array, timeoutMs: number): Promise<void> {
     const signal = AbortSignal.timeout(timeoutMs);
-    await this.#ask(path, request, Number.POSITIVE_INFINITY, signal).catch((error: unknown) => {
+    await this.#send(path, request, Number.POSITIVE_INFINITY, signal).catch((error: unknown) => {
       if (!signal.aborted) throw error;
     });
   }
 
   /** Opens a stream and closes it after receiving `maxBytes` bytes. */
-  listen(path: string, request: Uint8Array, bytesMax: number): Promise<number> {
-    return this.#ask(path, request, bytesMax);
+  listen(path: string, request: Uint8Array, maxBytes: number): Promise<number> {
+    return this.#send(path, request, maxBytes);
   }
 
   /**
@@ -81,31 +81,36 @@ export class RawClient {
     this.#session.destroy();
   }
 
-  #ask(path: string, request: Uint8Array, bytesMax: number, signal?: AbortSignal): Promise<number> {
+  #send(
+    path: string,
+    request: Uint8Array,
+    maxBytes: number,
+    signal?: AbortSignal,
+  ): Promise<number> {
     const frame = frameOf(request);
     return new Promise((resolve, reject) => {
       const options = signal === undefined ? {} : { signal };
       const stream = this.#session.request(headersOf(path), options);
       let bytes = 0;
       let status = "";
-      const note = (fields: Record<string, unknown>): void => {
+      const recordStatus = (fields: Record<string, unknown>): void => {
         if (fields["grpc-status"] === undefined) return;
         status = `${String(fields["grpc-status"])} ${String(fields["grpc-message"] ?? "")}`;
       };
-      stream.on("response", note);
-      stream.on("trailers", note);
+      stream.on("response", recordStatus);
+      stream.on("trailers", recordStatus);
       stream.on("data", (chunk: Buffer) => {
         bytes += chunk.length;
-        if (bytes < bytesMax) return;
+        if (bytes < maxBytes) return;
         stream.close();
         resolve(bytes);
       });
       stream.on("end", () => {
-        if (status.startsWith("0 ") || bytes >= bytesMax) resolve(bytes);
+        if (status.startsWith("0 ") || bytes >= maxBytes) resolve(bytes);
         else reject(new Error(`${path} failed: ${status}`));
       });
       stream.on("error", reject);
-      if (bytesMax === Number.POSITIVE_INFINITY) stream.end(frame);
+      if (maxBytes === Number.POSITIVE_INFINITY) stream.end(frame);
       else stream.write(frame);
     });
   }
@@ -135,18 +140,18 @@ class MessageCounter {
   #reached = (): void => {};
 
   constructor(stream: ClientHttp2Stream) {
-    stream.on("data", (chunk: Buffer) => this.#take(Buffer.concat([this.#rest, chunk])));
+    stream.on("data", (chunk: Buffer) => this.#consume(Buffer.concat([this.#rest, chunk])));
   }
 
   reach(count: number): Promise<void> {
     return new Promise((resolve) => {
       this.#wanted = count;
       this.#reached = resolve;
-      this.#take(this.#rest);
+      this.#consume(this.#rest);
     });
   }
 
-  #take(bytes: Buffer): void {
+  #consume(bytes: Buffer): void {
     let at = 0;
     while (at + PREFIX_BYTES <= bytes.length) {
       const end = at + PREFIX_BYTES + bytes.readUInt32BE(at + 1);

@@ -6,8 +6,14 @@ import { formatResults, mergeResults, parseResults, type StoredRow } from "./res
 import { rowsFor } from "./rows.ts";
 
 /** Returns a row whose baseline is 1. */
-function row(workload: string, metric: string, unit: string, ours: number, target = {}): StoredRow {
-  const measured = rowsFor(workload)(metric, unit, { stock: 1, ours }, target);
+function row(
+  workload: string,
+  metric: string,
+  unit: string,
+  quorate: number,
+  target = {},
+): StoredRow {
+  const measured = rowsFor(workload)(metric, unit, { stock: 1, quorate }, target);
   return { ...measured, group: "put", date: "2026-01-01", commit: "abc1234", environment: "test" };
 }
 

@@ -1,7 +1,7 @@
 // The result type that all benchmarks produce: one metric of one workload, for both servers.
 
 import type { Tools } from "./scenarios.ts";
-import type { Kind, Programs } from "./servers.ts";
+import type { Binaries, ServerKind } from "./servers.ts";
 
 export interface Row {
   readonly workload: string;
@@ -17,7 +17,7 @@ export interface Row {
 }
 
 export interface Bench {
-  readonly programs: Programs;
+  readonly binaries: Binaries;
   readonly tools: Tools;
   readonly rounds: number;
 }
@@ -31,18 +31,18 @@ interface Target {
   readonly max?: number;
 }
 
-type Values = Readonly<Record<Kind, number>>;
+type Values = Readonly<Record<ServerKind, number>>;
 
 /** Returns a function that creates the rows of `workload`. List the primary metric first. */
 export function rowsFor(workload: string) {
   return (
     metric: string,
     unit: string,
-    values: Values | ((kind: Kind) => number),
+    values: Values | ((kind: ServerKind) => number),
     { atLeast, atMost, max }: Target = {},
   ): Row => {
-    const value = typeof values === "function" ? values : (kind: Kind) => values[kind];
-    const [baseline, quorate] = [value("stock"), value("ours")];
+    const value = typeof values === "function" ? values : (kind: ServerKind) => values[kind];
+    const [baseline, quorate] = [value("stock"), value("quorate")];
     const row = (target: string, isMet: boolean): Row => {
       return { workload, metric, unit, baseline, quorate, target, missesTarget: !isMet };
     };

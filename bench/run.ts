@@ -11,7 +11,6 @@ import { ETCD_VERSION } from "../src/base/etcd-version.ts";
 import { stockBinaries } from "../tools/stock.ts";
 import { median, type Result, runLoad } from "./loads.ts";
 import { measureAutoMaintenance } from "./measure-auto-maintenance.ts";
-import { measureCalm } from "./measure-calm.ts";
 import { measureCli } from "./measure-cli.ts";
 import { measureClient } from "./measure-client.ts";
 import { measureCatchUp, measureCluster, measureLatency } from "./measure-cluster.ts";
@@ -20,6 +19,7 @@ import { measureCompaction } from "./measure-compaction.ts";
 import { measureFreelist } from "./measure-freelist.ts";
 import { measureKubernetes } from "./measure-kubernetes.ts";
 import { measureLeases } from "./measure-leases.ts";
+import { measureLowLoad } from "./measure-low-load.ts";
 import {
   measureDefragmentation,
   measureMillion,
@@ -37,14 +37,14 @@ import type { StoredRow } from "./results.ts";
 import { type Bench, type Row, rowsFor } from "./rows.ts";
 import { enableAuth, SCENARIOS, type Scenario, type Tools, USER } from "./scenarios.ts";
 import {
+  type Binaries,
   type Certificate,
-  type Kind,
   makeCertificate,
-  type Programs,
+  type ServerKind,
   startServer,
 } from "./servers.ts";
 
-const PORT: Record<Kind, number> = { stock: 24790, ours: 24890 };
+const PORT: Record<ServerKind, number> = { stock: 24790, quorate: 24890 };
 const root = execFileSync("git", ["rev-parse", "--show-toplevel"]).toString().trim();
 
 /** Arguments that select several groups. */
@@ -75,7 +75,7 @@ function benchmarks(args: readonly string[], certificate: Certificate): Benchmar
     ["replication", measureCluster],
     ["catch-up", measureCatchUp],
     ["latency", measureLatency],
-    ["low-load", measureCalm],
+    ["low-load", measureLowLoad],
     ["cold", measureCold],
     ["cli", measureCli],
     ["client", measureClient],
@@ -134,13 +134,13 @@ function describeRun(): Pick<StoredRow, "date" | "commit" | "environment"> {
   };
 }
 
-function tools(directory: string): { programs: Programs; tools: Tools } {
+function tools(directory: string): { binaries: Binaries; tools: Tools } {
   const load = join(directory, "load");
   execFileSync("go", ["build", "-o", load, "."], { cwd: join(root, "bench", "load") });
   return {
-    programs: {
+    binaries: {
       stockEtcd: stockBinaries("3.7")["etcd"]!,
-      oursEtcd: join(root, "bin", "etcd"),
+      quorateEtcd: join(root, "bin", "etcd"),
     },
     tools: { benchmark: stockBinaries("benchmark")["benchmark"]!, load, clientFlags: [] },
   };
@@ -149,7 +149,7 @@ function tools(directory: string): { programs: Programs; tools: Tools } {
 /** Alternates between the servers in each round, so that drift in host speed affects both. */
 async function compare(bench: Bench, scenario: Scenario, certificate: Certificate): Promise<Row[]> {
   process.stderr.write(`${scenario.name} …\n`);
-  const results: Record<Kind, Result[]> = { stock: [], ours: [] };
+  const results: Record<ServerKind, Result[]> = { stock: [], quorate: [] };
   const { certFile, keyFile } = certificate;
   const hasClientCert = scenario.hasClientCert === true;
   const withTls = scenario.isTls ? { tls: certificate } : {};
@@ -159,9 +159,9 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
   const userFlags = scenario.hasUser === true ? [`--user=${USER}`] : [];
   const tools: Tools = { ...bench.tools, clientFlags: [...tlsFlags, ...userFlags] };
   for (let round = 0; round < bench.rounds; round++) {
-    for (const kind of ["stock", "ours"] as const) {
-      const { programs } = bench;
-      const server = await startServer({ kind, programs, port: PORT[kind], flags, ...withTls });
+    for (const kind of ["stock", "quorate"] as const) {
+      const { binaries } = bench;
+      const server = await startServer({ kind, binaries, port: PORT[kind], flags, ...withTls });
       const endpoint = scenario.isTls ? `https://${server.endpoint}` : server.endpoint;
       if (scenario.hasUser === true)
         await enableAuth(bench.tools, server.endpoint, tools.clientFlags);
@@ -174,20 +174,20 @@ async function compare(bench: Bench, scenario: Scenario, certificate: Certificat
   return rowsOf(scenario, results);
 }
 
-function rowsOf(scenario: Scenario, results: Record<Kind, Result[]>): Row[] {
-  const middle = (kind: Kind, of: (result: Result) => number): number =>
+function rowsOf(scenario: Scenario, results: Record<ServerKind, Result[]>): Row[] {
+  const medianOf = (kind: ServerKind, of: (result: Result) => number): number =>
     median(results[kind].map(of));
   const row = rowsFor(scenario.name);
   const rows: Row[] = [];
   if (scenario.p99AtMost === undefined) {
-    const rate = (kind: Kind): number => middle(kind, (r) => r.requestsPerSecond);
+    const rate = (kind: ServerKind): number => medianOf(kind, (r) => r.requestsPerSecond);
     rows.push(row("throughput", "ops/s", rate, { atLeast: scenario.rateAtLeast }));
   }
   if (scenario.cpuAtMost !== undefined) {
-    const cpu = (kind: Kind): number => middle(kind, (r) => r.cpuMicros);
+    const cpu = (kind: ServerKind): number => medianOf(kind, (r) => r.cpuMicros);
     rows.push(row("CPU per request", "µs", cpu, { atMost: scenario.cpuAtMost }));
   }
-  const p99 = (kind: Kind): number => middle(kind, (r) => r.p99Ms);
+  const p99 = (kind: ServerKind): number => medianOf(kind, (r) => r.p99Ms);
   rows.push(row("p99 latency", "ms", p99, { atMost: scenario.p99AtMost }));
   return rows;
 }

@@ -14,7 +14,7 @@ export interface Scenario {
   /** Loads that run before the measurement, to warm up the JIT compiler and fill the store. */
   readonly warmUp: (tools: Tools, endpoint: string) => Load[];
   readonly load: (tools: Tools, endpoint: string, requests: number) => Load;
-  readonly requests: { readonly stock: number; readonly ours: number };
+  readonly requests: { readonly stock: number; readonly quorate: number };
   /** Targets, as Quorate's result divided by etcd's: throughput, CPU per request, p99 latency. */
   readonly rateAtLeast: number | undefined;
   readonly cpuAtMost: number | undefined;
@@ -39,10 +39,10 @@ export function put(
   conns: number,
   total: number,
 ): Load {
-  const shape = [`--clients=${clients}`, `--conns=${conns}`, `--total=${total}`];
+  const loadFlags = [`--clients=${clients}`, `--conns=${conns}`, `--total=${total}`];
   const keys = ["--key-size=8", "--val-size=256", `--key-space-size=${KEYS}`];
   const args = ["--precise", `--endpoints=${endpoint}`, ...tools.clientFlags, "put"];
-  return { program: tools.benchmark, args: [...args, ...shape, ...keys], requests: total };
+  return { binary: tools.benchmark, args: [...args, ...loadFlags, ...keys], requests: total };
 }
 
 function range(
@@ -53,20 +53,20 @@ function range(
   conns: number,
   total: number,
 ): Load {
-  const shape = [`--clients=${clients}`, `--conns=${conns}`, `--total=${total}`];
+  const loadFlags = [`--clients=${clients}`, `--conns=${conns}`, `--total=${total}`];
   const args = ["--precise", `--endpoints=${endpoint}`, ...tools.clientFlags, "range", "foo"];
   return {
-    program: tools.benchmark,
-    args: [...args, `--consistency=${consistency}`, ...shape],
+    binary: tools.benchmark,
+    args: [...args, `--consistency=${consistency}`, ...loadFlags],
     requests: total,
   };
 }
 
 function txn(tools: Tools, endpoint: string, total: number): Load {
-  const shape = ["--clients=100", "--conns=10", `--total=${total}`, "--keys=10000"];
+  const loadFlags = ["--clients=100", "--conns=10", `--total=${total}`, "--keys=10000"];
   return {
-    program: tools.load,
-    args: ["txn", `--endpoint=${endpoint}`, ...shape],
+    binary: tools.load,
+    args: ["txn", `--endpoint=${endpoint}`, ...loadFlags],
     requests: total,
   };
 }
@@ -75,38 +75,43 @@ function txn(tools: Tools, endpoint: string, total: number): Load {
  * Enough requests for both servers to reach a steady state. etcd slows down as its store fills, and
  * after 30,000 requests Quorate still used 25% more CPU because V8 was still optimizing.
  */
-export const WARM_REQUESTS = 120_000;
+export const WARM_UP_REQUESTS = 120_000;
 
 const warmPut = (tools: Tools, endpoint: string): Load[] => [
-  put(tools, endpoint, 100, 10, WARM_REQUESTS),
+  put(tools, endpoint, 100, 10, WARM_UP_REQUESTS),
 ];
 const warmRange = (tools: Tools, endpoint: string): Load[] => [
   put(tools, endpoint, 10, 10, 2_000),
   range(tools, endpoint, "l", 100, 10, 40_000),
 ];
 
-function putRow(name: string, clients: number, conns: number, more: Partial<Scenario>): Scenario {
+function putScenario(
+  name: string,
+  clients: number,
+  conns: number,
+  more: Partial<Scenario>,
+): Scenario {
   return {
     group: "put",
     name,
     isTls: false,
     warmUp: warmPut,
     load: (tools, endpoint, total) => put(tools, endpoint, clients, conns, total),
-    requests: { stock: 60_000, ours: 150_000 },
+    requests: { stock: 60_000, quorate: 150_000 },
     rateAtLeast: 2.5,
     cpuAtMost: 0.4,
     ...more,
   };
 }
 
-function rangeRow(name: string, consistency: "l" | "s", more: Partial<Scenario>): Scenario {
+function rangeScenario(name: string, consistency: "l" | "s", more: Partial<Scenario>): Scenario {
   return {
     group: "range",
     name,
     isTls: false,
     warmUp: warmRange,
     load: (tools, endpoint, total) => range(tools, endpoint, consistency, 100, 10, total),
-    requests: { stock: 120_000, ours: 300_000 },
+    requests: { stock: 120_000, quorate: 300_000 },
     rateAtLeast: 2.3,
     cpuAtMost: 0.25,
     ...more,
@@ -117,30 +122,30 @@ function rangeRow(name: string, consistency: "l" | "s", more: Partial<Scenario>)
 const WATCHERS = 1_000;
 
 function watch(tools: Tools, endpoint: string, events: number): Load {
-  const shape = ["--streams=10", "--watch-per-stream=100", "--watched-key-total=1"];
+  const loadFlags = ["--streams=10", "--watch-per-stream=100", "--watched-key-total=1"];
   const args = ["--precise", `--endpoints=${endpoint}`, "--clients=10", "--conns=10", "watch"];
   const puts = `--put-total=${events / WATCHERS}`;
-  return { program: tools.benchmark, args: [...args, ...shape, puts], requests: events };
+  return { binary: tools.benchmark, args: [...args, ...loadFlags, puts], requests: events };
 }
 
 function watchLatency(tools: Tools, endpoint: string, puts: number): Load {
   const args = ["--precise", `--endpoints=${endpoint}`, "--clients=10", "--conns=10"];
-  const shape = ["watch-latency", `--put-total=${puts}`, "--put-rate=200"];
-  return { program: tools.benchmark, args: [...args, ...shape], requests: puts };
+  const loadFlags = ["watch-latency", `--put-total=${puts}`, "--put-rate=200"];
+  return { binary: tools.benchmark, args: [...args, ...loadFlags], requests: puts };
 }
 
 function keepAlive(tools: Tools, endpoint: string, total: number): Load {
   const args = ["--precise", `--endpoints=${endpoint}`, "--clients=100", "--conns=10"];
-  const shape = ["lease-keepalive", `--total=${total}`];
-  return { program: tools.benchmark, args: [...args, ...shape], requests: total };
+  const loadFlags = ["lease-keepalive", `--total=${total}`];
+  return { binary: tools.benchmark, args: [...args, ...loadFlags], requests: total };
 }
 
 /** All clients log in as the same user, like the replicas of one application. */
 function login(tools: Tools, endpoint: string, total: number): Load {
-  const shape = ["--clients=16", "--conns=16", `--total=${total}`, `--user=${USER}`];
+  const loadFlags = ["--clients=16", "--conns=16", `--total=${total}`, `--user=${USER}`];
   return {
-    program: tools.load,
-    args: ["login", `--endpoint=${endpoint}`, ...shape],
+    binary: tools.load,
+    args: ["login", `--endpoint=${endpoint}`, ...loadFlags],
     requests: total,
   };
 }
@@ -152,7 +157,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     isTls: false,
     warmUp: (tools, endpoint) => [watchLatency(tools, endpoint, 1_000)],
     load: watchLatency,
-    requests: { stock: 2_000, ours: 2_000 },
+    requests: { stock: 2_000, quorate: 2_000 },
     rateAtLeast: undefined,
     cpuAtMost: undefined,
     p99AtMost: 1,
@@ -163,7 +168,7 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     isTls: false,
     warmUp: (tools, endpoint) => [watch(tools, endpoint, 2_000_000)],
     load: watch,
-    requests: { stock: 2_000_000, ours: 2_000_000 },
+    requests: { stock: 2_000_000, quorate: 2_000_000 },
     rateAtLeast: 1.2,
     cpuAtMost: 0.4,
   },
@@ -171,19 +176,19 @@ const WATCH_SCENARIOS: readonly Scenario[] = [
     group: "lease",
     name: "Lease keep-alive, 100 clients",
     isTls: false,
-    warmUp: (tools, endpoint) => [keepAlive(tools, endpoint, WARM_REQUESTS)],
+    warmUp: (tools, endpoint) => [keepAlive(tools, endpoint, WARM_UP_REQUESTS)],
     load: keepAlive,
-    requests: { stock: 100_000, ours: 200_000 },
+    requests: { stock: 100_000, quorate: 200_000 },
     rateAtLeast: 2.5,
     cpuAtMost: undefined,
   },
 ];
 
 export const SCENARIOS: readonly Scenario[] = [
-  putRow("Put, 100 clients", 100, 10, {}),
-  putRow("Put, 1,000 clients", 1000, 100, {}),
-  putRow("Put, 1 client", 1, 1, {
-    requests: { stock: 6_000, ours: 12_000 },
+  putScenario("Put, 100 clients", 100, 10, {}),
+  putScenario("Put, 1,000 clients", 1000, 100, {}),
+  putScenario("Put, 1 client", 1, 1, {
+    requests: { stock: 6_000, quorate: 12_000 },
     rateAtLeast: 1,
     cpuAtMost: undefined,
   }),
@@ -191,33 +196,33 @@ export const SCENARIOS: readonly Scenario[] = [
     group: "txn",
     name: "Txn (compare and put), 100 clients",
     isTls: false,
-    warmUp: (tools, endpoint) => [txn(tools, endpoint, WARM_REQUESTS)],
+    warmUp: (tools, endpoint) => [txn(tools, endpoint, WARM_UP_REQUESTS)],
     load: txn,
-    requests: { stock: 60_000, ours: 120_000 },
+    requests: { stock: 60_000, quorate: 120_000 },
     rateAtLeast: 2.5,
     cpuAtMost: 0.4,
   },
-  rangeRow("Linearizable range, 100 clients", "l", {}),
-  rangeRow("Serializable range, 100 clients", "s", {}),
-  putRow("Put over TLS, 100 clients", 100, 10, {
+  rangeScenario("Linearizable range, 100 clients", "l", {}),
+  rangeScenario("Serializable range, 100 clients", "s", {}),
+  putScenario("Put over TLS, 100 clients", 100, 10, {
     group: "tls",
     isTls: true,
     rateAtLeast: 4,
-    requests: { stock: 40_000, ours: 150_000 },
+    requests: { stock: 40_000, quorate: 150_000 },
   }),
-  rangeRow("Linearizable range over TLS, 100 clients", "l", {
+  rangeScenario("Linearizable range over TLS, 100 clients", "l", {
     group: "tls",
     isTls: true,
     rateAtLeast: 5,
-    requests: { stock: 60_000, ours: 300_000 },
+    requests: { stock: 60_000, quorate: 300_000 },
   }),
-  putRow("Put over mutual TLS with auth, 100 clients", 100, 10, {
+  putScenario("Put over mutual TLS with auth, 100 clients", 100, 10, {
     group: "security",
     isTls: true,
     hasClientCert: true,
     hasUser: true,
     rateAtLeast: 3,
-    requests: { stock: 40_000, ours: 150_000 },
+    requests: { stock: 40_000, quorate: 150_000 },
   }),
   {
     group: "security",
@@ -226,7 +231,7 @@ export const SCENARIOS: readonly Scenario[] = [
     hasUser: true,
     warmUp: (tools, endpoint) => [login(tools, endpoint, 100)],
     load: login,
-    requests: { stock: 200, ours: 30_000 },
+    requests: { stock: 200, quorate: 30_000 },
     rateAtLeast: 10,
     cpuAtMost: undefined,
   },
@@ -239,5 +244,5 @@ export async function enableAuth(
   endpoint: string,
   clientFlags: readonly string[],
 ): Promise<void> {
-  await capture(load, ["secure", `--endpoint=${endpoint}`, "--conns=1", ...clientFlags]);
+  await capture(load, ["enable-auth", `--endpoint=${endpoint}`, "--conns=1", ...clientFlags]);
 }

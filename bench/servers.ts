@@ -8,11 +8,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { setTimeout as sleep } from "node:timers/promises";
 
-export type Kind = "stock" | "ours";
+export type ServerKind = "stock" | "quorate";
 
-export interface Programs {
+export interface Binaries {
   readonly stockEtcd: string;
-  readonly oursEtcd: string;
+  readonly quorateEtcd: string;
 }
 
 export interface Certificate {
@@ -21,8 +21,8 @@ export interface Certificate {
 }
 
 interface ServerOptions {
-  readonly kind: Kind;
-  readonly programs: Programs;
+  readonly kind: ServerKind;
+  readonly binaries: Binaries;
   readonly port: number;
   readonly dataDir?: string;
   readonly tls?: Certificate;
@@ -32,7 +32,7 @@ interface ServerOptions {
 }
 
 export interface Server {
-  readonly kind: Kind;
+  readonly kind: ServerKind;
   readonly endpoint: string;
   readonly pid: number;
   readonly dataDir: string;
@@ -55,7 +55,8 @@ export async function startServer(options: ServerOptions): Promise<Server> {
   const isTemporary = options.dataDir === undefined;
   const dataDir = options.dataDir ?? mkdtempSync(join(tmpdir(), `quorate-bench-${options.kind}-`));
   const args = serverArguments(options, dataDir);
-  const program = options.kind === "stock" ? options.programs.stockEtcd : options.programs.oursEtcd;
+  const binary =
+    options.kind === "stock" ? options.binaries.stockEtcd : options.binaries.quorateEtcd;
   const startedAt = performance.now();
   // etcd logs errors on every shutdown. Quorate should not, so its errors are shown.
   const stderr = options.kind === "stock" ? "ignore" : "inherit";
@@ -64,7 +65,7 @@ export async function startServer(options: ServerOptions): Promise<Server> {
   const env =
     preload === undefined ? {} : { NODE_OPTIONS: `--import=${register} --import=${preload}` };
   const stdio = ["ignore", "ignore", stderr] as const;
-  const child = spawn(program, args, { stdio: [...stdio], env: { ...process.env, ...env } });
+  const child = spawn(binary, args, { stdio: [...stdio], env: { ...process.env, ...env } });
   await ready(options.port, child, options.tls !== undefined);
   const pid = child.pid!;
   return {

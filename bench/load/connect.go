@@ -36,26 +36,26 @@ func tlsConfig() *tls.Config {
 func connect() {
 	config := tlsConfig()
 	config.NextProtos = []string{"h2"}
-	var begun, secured atomic.Int64
-	over := make(chan struct{})
+	var started, secured atomic.Int64
+	done := make(chan struct{})
 	go func() {
 		_, _ = bufio.NewReader(os.Stdin).ReadString('\n')
-		close(over)
+		close(done)
 	}()
-	fmt.Println("begun")
+	fmt.Println("started")
 	start := time.Now()
 	ticks := time.NewTicker(time.Millisecond)
 	for {
 		select {
-		case <-over:
+		case <-done:
 			took := time.Since(start).Seconds()
-			fmt.Printf(`{"begun":%d,"secured":%d,"rate":%.0f}`+"\n",
-				begun.Load(), secured.Load(), float64(secured.Load())/took)
+			fmt.Printf(`{"started":%d,"secured":%d,"rate":%.0f}`+"\n",
+				started.Load(), secured.Load(), float64(secured.Load())/took)
 			return
 		case <-ticks.C:
 			due := int64(time.Since(start).Seconds() * float64(*rate))
-			for begun.Load() < due {
-				begun.Add(1)
+			for started.Load() < due {
+				started.Add(1)
 				go func() {
 					dialer := &net.Dialer{Timeout: handshakeTimeout}
 					if c, err := tls.DialWithDialer(dialer, "tcp", *endpoint, config); err == nil {

@@ -48,7 +48,7 @@ func drainOnce() (int64, error) {
 	}
 	in := bufio.NewReaderSize(conn, 256<<10)
 	var got, size int64
-	var owed uint32
+	var unacked uint32
 	for {
 		var head [9]byte
 		if _, err := io.ReadFull(in, head[:]); err != nil {
@@ -68,7 +68,7 @@ func drainOnce() (int64, error) {
 				size = 5 + int64(binary.BigEndian.Uint32(prefix[1:]))
 			}
 			got += int64(length)
-			owed += uint32(length)
+			unacked += uint32(length)
 		case kind == frameHead && flags&endStream != 0:
 			if got == 0 || got != size {
 				return got, fmt.Errorf("expected a response of %d bytes, got %d", size, got)
@@ -78,12 +78,12 @@ func drainOnce() (int64, error) {
 		if _, err := in.Discard(length); err != nil {
 			return got, err
 		}
-		if owed >= drainWindow/4 {
-			updates := append(frame(8, 0, 0, number(owed)), frame(8, 0, 1, number(owed))...)
+		if unacked >= drainWindow/4 {
+			updates := append(frame(8, 0, 0, number(unacked)), frame(8, 0, 1, number(unacked))...)
 			if _, err := conn.Write(updates); err != nil {
 				return got, err
 			}
-			owed = 0
+			unacked = 0
 		}
 	}
 }

@@ -19,7 +19,7 @@ func credentials() (name, password string) {
 }
 
 // enableAuth creates --user with the root role and enables authentication.
-func secure(c *clientv3.Client) {
+func enableAuth(c *clientv3.Client) {
 	name, password := credentials()
 	_, err := c.UserAdd(context.Background(), name, password)
 	fail(err)
@@ -31,31 +31,31 @@ func secure(c *clientv3.Client) {
 
 // loginFlood attempts --rate logins per second, each as a different nonexistent user, until it
 // reads a line from stdin. It then prints the number of requests sent and completed.
-func strangers(connections []*clientv3.Client) {
-	var begun, answered atomic.Int64
-	over := make(chan struct{})
+func loginFlood(connections []*clientv3.Client) {
+	var started, completed atomic.Int64
+	done := make(chan struct{})
 	go func() {
 		_, _ = bufio.NewReader(os.Stdin).ReadString('\n')
-		close(over)
+		close(done)
 	}()
-	fmt.Println("begun")
+	fmt.Println("started")
 	start := time.Now()
 	ticks := time.NewTicker(time.Millisecond)
 	for {
 		select {
-		case <-over:
-			fmt.Printf(`{"begun":%d,"answered":%d}`+"\n", begun.Load(), answered.Load())
+		case <-done:
+			fmt.Printf(`{"started":%d,"completed":%d}`+"\n", started.Load(), completed.Load())
 			return
 		case <-ticks.C:
 			due := int64(time.Since(start).Seconds() * float64(*rate))
-			for begun.Load() < due {
-				n := begun.Add(1)
+			for started.Load() < due {
+				n := started.Add(1)
 				go func() {
 					c := connections[int(n)%len(connections)]
 					if _, err := c.Authenticate(context.Background(), fmt.Sprintf("unknown-%d", n), "secret"); err == nil {
 						fail(fmt.Errorf("nonexistent user unknown-%d was authenticated", n))
 					}
-					answered.Add(1)
+					completed.Add(1)
 				}()
 			}
 		}

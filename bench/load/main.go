@@ -67,7 +67,7 @@ func main() {
 		return
 	}
 	config := clientv3.Config{Endpoints: []string{*endpoint}, DialTimeout: 5 * time.Second, TLS: tlsConfig(), Logger: zap.NewNop()}
-	if kind != "secure" && kind != "login" && kind != "strangers" {
+	if kind != "enable-auth" && kind != "login" && kind != "login-flood" {
 		config.Username, config.Password = credentials()
 	}
 	connections := make([]*clientv3.Client, *conns)
@@ -87,14 +87,14 @@ func main() {
 	case "objects":
 		writeObjects(connections)
 		return
-	case "life":
-		live(connections)
+	case "churn":
+		churn(connections)
 		return
-	case "secure":
-		secure(connections[0])
+	case "enable-auth":
+		enableAuth(connections[0])
 		return
-	case "strangers":
-		strangers(connections)
+	case "login-flood":
+		loginFlood(connections)
 		return
 	case "pauses":
 		pauses(connections[0])
@@ -121,7 +121,7 @@ func main() {
 			if kind == "put" && time.Now().After(deadline) || kind != "put" && kind != "fill" && n >= *total || kind == "fill" && n*100 >= *keys**rounds {
 				return
 			}
-			began := time.Now()
+			startedAt := time.Now()
 			var err error
 			switch kind {
 			case "txn":
@@ -151,7 +151,7 @@ func main() {
 			if err != nil {
 				atomic.AddInt64(&failed, 1)
 			}
-			latencies[worker] = append(latencies[worker], time.Since(began).Seconds())
+			latencies[worker] = append(latencies[worker], time.Since(startedAt).Seconds())
 		}
 	}
 	var group sync.WaitGroup

@@ -20,10 +20,10 @@ func pauses(c *clientv3.Client) {
 	var longest atomic.Int64
 	go func() {
 		for {
-			began := time.Now()
+			startedAt := time.Now()
 			_, err := c.Get(context.Background(), "pause", clientv3.WithSerializable())
 			fail(err)
-			took := int64(time.Since(began))
+			took := int64(time.Since(startedAt))
 			if took > longest.Load() {
 				longest.Store(took)
 			}

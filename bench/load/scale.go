@@ -22,19 +22,19 @@ import (
 )
 
 const (
-	objectBytesMin = 2000
-	objectBytesMax = 20000
+	minObjectBytes = 2000
+	maxObjectBytes = 20000
 	leaseBytes     = 300
 	objectPrefix   = "/registry/pods/"
 	pageSize       = 500
 	batchBytes     = 1 << 20
 )
 
-var scaleValue = strings.Repeat("v", objectBytesMax)
+var scaleValue = strings.Repeat("v", maxObjectBytes)
 
 func objectPut(n int) clientv3.Op {
 	// Sizes are uniformly distributed and deterministic, so both servers get the same data.
-	size := objectBytesMin + n*7919%(objectBytesMax-objectBytesMin)
+	size := minObjectBytes + n*7919%(maxObjectBytes-minObjectBytes)
 	return clientv3.OpPut(fmt.Sprintf("%sns-%03d/pod-%08d", objectPrefix, n%100, n), scaleValue[:size])
 }
 
@@ -49,7 +49,7 @@ func writeObjects(connections []*clientv3.Client) {
 		group.Add(1)
 		go func() {
 			defer group.Done()
-			const batch = batchBytes / objectBytesMax
+			const batch = batchBytes / maxObjectBytes
 			for {
 				first := int(atomic.AddInt64(&next, batch) - batch)
 				if first >= *keys {
@@ -70,14 +70,14 @@ func writeObjects(connections []*clientv3.Client) {
 	group.Wait()
 }
 
-func live(connections []*clientv3.Client) {
-	began := time.Now()
+func churn(connections []*clientv3.Client) {
+	startedAt := time.Now()
 	ctx, end := context.WithTimeout(context.Background(), time.Duration(*seconds*float64(time.Second)))
 	defer end()
 	var lists sync.WaitGroup
 	lists.Add(2)
-	go func() { defer lists.Done(); listAgain(ctx, connections[0]) }()
-	go func() { defer lists.Done(); compactAgain(ctx, connections[0]) }()
+	go func() { defer lists.Done(); listLoop(ctx, connections[0]) }()
+	go func() { defer lists.Done(); compactLoop(ctx, connections[0]) }()
 	var failed int64
 	latencies := make([][]float64, *clients)
 	due := make(chan time.Time, *rate)
@@ -99,7 +99,7 @@ func live(connections []*clientv3.Client) {
 		}(connections[worker%len(connections)])
 	}
 	for sent := 0; ctx.Err() == nil; time.Sleep(time.Millisecond) {
-		for ; ctx.Err() == nil && float64(sent) < time.Since(began).Seconds()*float64(*rate); sent++ {
+		for ; ctx.Err() == nil && float64(sent) < time.Since(startedAt).Seconds()*float64(*rate); sent++ {
 			// Open loop: latency includes the time spent queued, to avoid coordinated omission.
 			due <- time.Now()
 		}
@@ -107,10 +107,10 @@ func live(connections []*clientv3.Client) {
 	close(due)
 	group.Wait()
 	lists.Wait()
-	report(time.Since(began).Seconds(), latencies, failed)
+	report(time.Since(startedAt).Seconds(), latencies, failed)
 }
 
-func listAgain(ctx context.Context, c *clientv3.Client) {
+func listLoop(ctx context.Context, c *clientv3.Client) {
 	prefixEnd := clientv3.GetPrefixRangeEnd(objectPrefix)
 	for from := objectPrefix; *listing && ctx.Err() == nil; {
 		page, err := c.Get(ctx, from, clientv3.WithRange(prefixEnd), clientv3.WithLimit(pageSize))
@@ -128,7 +128,7 @@ func listAgain(ctx context.Context, c *clientv3.Client) {
 	}
 }
 
-func compactAgain(ctx context.Context, c *clientv3.Client) {
+func compactLoop(ctx context.Context, c *clientv3.Client) {
 	for wait := time.Duration(0); *compact > 0; wait = *compact {
 		select {
 		case <-ctx.Done():

@@ -36,10 +36,10 @@ func idle(connections []*clientv3.Client, streams, total int) {
 		go func() {
 			defer group.Done()
 			for range each {
-				answer, err := stream.Recv()
+				response, err := stream.Recv()
 				fail(err)
-				if !answer.Created {
-					fail(fmt.Errorf("not created: %v", answer))
+				if !response.Created {
+					fail(fmt.Errorf("not created: %v", response))
 				}
 			}
 		}()
@@ -56,22 +56,22 @@ func idle(connections []*clientv3.Client, streams, total int) {
 // prints its lag in revisions at the start, and again after it reads a line from stdin.
 func behind(c *clientv3.Client, pause time.Duration) {
 	newest := func() int64 {
-		answer, err := c.Get(context.Background(), "\x00")
+		response, err := c.Get(context.Background(), "\x00")
 		fail(err)
-		return answer.Header.Revision
+		return response.Header.Revision
 	}
 	stream := openWatch(c)
 	create(stream, &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: 1})
 	var seen int64
 	go func() {
 		for {
-			answer, err := stream.Recv()
+			response, err := stream.Recv()
 			fail(err)
-			if n := len(answer.Events); n > 0 {
-				if answer.Events[0].Type != mvccpb.PUT {
+			if n := len(response.Events); n > 0 {
+				if response.Events[0].Type != mvccpb.PUT {
 					fail(fmt.Errorf("unexpected event"))
 				}
-				atomic.StoreInt64(&seen, answer.Events[n-1].Kv.ModRevision)
+				atomic.StoreInt64(&seen, response.Events[n-1].Kv.ModRevision)
 			}
 			time.Sleep(pause)
 		}
@@ -107,7 +107,7 @@ func expire(connections []*clientv3.Client, total int, ttl int64, value string) 
 	before := puts(connections, value, func() bool { return time.Until(end) < 2*time.Second })
 	time.Sleep(time.Until(end) - 500*time.Millisecond)
 	var gone atomic.Bool
-	began := time.Now()
+	startedAt := time.Now()
 	go func() {
 		for deadline := end.Add(60 * time.Second); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 			left, err := connections[0].Get(ctx, "/leased/", clientv3.WithPrefix(), clientv3.WithCountOnly())
@@ -118,11 +118,11 @@ func expire(connections []*clientv3.Client, total int, ttl int64, value string) 
 		}
 		gone.Store(true)
 	}()
-	meanwhile := puts(connections, value, gone.Load)
-	took := time.Since(began).Seconds()
+	during := puts(connections, value, gone.Load)
+	took := time.Since(startedAt).Seconds()
 	fail(json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"before": quantile(before, 0.99), "meanwhile": quantile(meanwhile, 0.99), "took": took,
-		"count": len(meanwhile), "max": quantile(meanwhile, 1),
+		"before": quantile(before, 0.99), "during": quantile(during, 0.99), "took": took,
+		"count": len(during), "max": quantile(during, 1),
 	}))
 }
 
