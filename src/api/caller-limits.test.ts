@@ -1,6 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { FakeUnary } from "../../test/simulation/watch/fake-call.ts";
+import { ManualClock } from "../../test/support/manual-clock.ts";
+import { silentLogger } from "../base/log.ts";
+import { SharedBudget } from "../io/shared-budget.ts";
+import { JsonGateway } from "../net/gateway/gateway.ts";
+import { GrpcMetrics } from "../net/grpc/metrics.ts";
+import { ignoreBody } from "../net/http1/exchange.ts";
 import { Admission } from "../server/admission/admission.ts";
 import { CallerLimiter } from "../server/admission/caller-limits.ts";
 import type { CallerLimits } from "../server/options.ts";
@@ -17,7 +23,7 @@ class Limited {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
   readonly limited: CallerLimiter;
-  readonly #methods: ReadonlyMap<string, Method>;
+  readonly methods: ReadonlyMap<string, Method>;
 
   constructor(perConnection: Partial<CallerLimits> = {}, perUser: Partial<CallerLimits> = {}) {
     const handle = (call: UnaryCall): void => void this.calls.push(call);
@@ -42,13 +48,13 @@ class Limited {
     } as never);
     const guard = new Guard({ admission } as never);
     const paths = [Paths.KV.Put, Paths.KV.Range, Paths.KV.DeleteRange];
-    this.#methods = new Map(paths.map((path) => [path, guard.wrap(path, method)]));
+    this.methods = new Map(paths.map((path) => [path, guard.wrap(path, method)]));
   }
 
   /** Returns the error of the call, or "" if its method was called. */
   call(user: string, origin: ClientInfo, sizeBytes = 1, path: string = Paths.KV.Put): string {
     const call = Object.assign(new FakeUnary({ token: user }), { origin });
-    const method = this.#methods.get(path);
+    const method = this.methods.get(path);
     assert.ok(method?.kind === "unary");
     method.handle(call, new Uint8Array(sizeBytes), 0, sizeBytes);
     return call.error?.message ?? "";
@@ -86,4 +92,42 @@ test("a rate allows that many requests at once, and again after a second", () =>
   assert.deepEqual(three(), ["", TOO_MANY, TOO_MANY, TOO_MANY]);
   limited.nowMs = 5000;
   assert.deepEqual(three(), ["", "", "", TOO_MANY]);
+});
+
+test("JSON gateway requests share their connection's limit, even with different user agents", () => {
+  const { methods, calls } = new Limited({ rate: 2 });
+  const clock = new ManualClock();
+  const gateway = new JsonGateway({
+    clock,
+    log: silentLogger,
+    methods,
+    limits: { messageBytesMax: 1000 },
+    metrics: new GrpcMetrics(methods),
+    held: new SharedBudget(clock, 1 << 20),
+  });
+  const statuses: number[] = [];
+  const put = (origin: ClientInfo, agent: string): void => {
+    const exchange = {
+      method: "POST",
+      url: "/v3/kv/put",
+      headers: { "user-agent": agent },
+      origin,
+      network: "127.0.0.1",
+      body: ignoreBody,
+      respond: (status: number) => void statuses.push(status),
+    };
+    gateway.handle(exchange as never);
+    exchange.body.onData(Buffer.from("{}"));
+    exchange.body.onEnd();
+    clock.pass(1);
+  };
+  const connection = here();
+  for (const agent of ["a", "b", "c"]) put(connection, agent);
+  put(here(), "d");
+  assert.deepEqual(statuses, [429]);
+  // Throttles and usage statistics still see each request's own agent.
+  assert.deepEqual(
+    calls.map(({ origin }) => origin.agent),
+    ["a", "b", "d"],
+  );
 });

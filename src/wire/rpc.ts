@@ -12,7 +12,10 @@ import type { RpcError } from "./status.ts";
 /** etcd's maximum message size. Many clients store the length in a signed 32-bit integer. */
 export const MAX_MESSAGE_BYTES: number = 2 ** 31 - 1;
 
-/** Identifies the client on a connection. All calls on the connection share one instance. */
+/**
+ * Identifies the client on a connection. All gRPC calls on the connection share one instance. Each
+ * JSON gateway request has its own, because a reverse proxy mixes user agents on one connection.
+ */
 export class ClientInfo {
   /** "ip:port" of the client. */
   readonly remoteAddress: string;
@@ -25,6 +28,8 @@ export class ClientInfo {
   agent: string;
   /** A slot in which the per-client usage statistics cache their entry for this client. */
   memo: object | null = null;
+  /** The connection's own instance. Use it as the key for per-connection state. */
+  connection: ClientInfo = this;
 
   constructor(remoteAddress: string, commonName = "", agent = "") {
     this.remoteAddress = remoteAddress;

@@ -205,7 +205,9 @@ function gatewayPath(url: string): string | undefined {
 
 /** Keeps the certificate name for throttles and logs. Authentication ignores it, as in etcd. */
 function originOf({ origin, headers }: HttpExchange): ClientInfo {
-  return new ClientInfo(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
+  const info = new ClientInfo(origin.remoteAddress, origin.commonName, headers["user-agent"] ?? "");
+  info.connection = origin;
+  return info;
 }
 
 // The paths of the JSON gateway. Three methods of leases have an older path as well.

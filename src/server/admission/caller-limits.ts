@@ -109,11 +109,11 @@ export class CallerLimiter {
     const { connectionLimits, userLimits } = this.#deps.options;
     const callers: Usage[] = [];
     if (isLimited(connectionLimits)) {
-      const { origin } = call;
-      let usage = this.#connections.get(origin);
+      const { connection } = call.origin;
+      let usage = this.#connections.get(connection);
       if (usage === undefined) {
         usage = new Usage(connectionLimits, nowMs);
-        this.#connections.set(origin, usage);
+        this.#connections.set(connection, usage);
       }
       callers.push(usage);
     }
