@@ -63,7 +63,7 @@ class Bench {
 
   usage(prefix = "", depth = 0) {
     const request = encodeUsageRequest({ prefix: Buffer.from(prefix), depth });
-    // An earlier survey is cached for a few seconds.
+    // Wait until the cached key survey has expired.
     this.world.runFor(6000);
     return this.served.invoke("/quoratepb.Admin/Usage", request, decodeUsageResponse);
   }
@@ -198,7 +198,7 @@ test("the forecast uses the growth of the last hour", () => {
     NOTHING,
     decodeForecastResponse,
   );
-  // 100 KB a minute fill 100 MiB in about seventeen hours.
+  // At 100 KB per minute, 100 MiB lasts about 17 hours.
   const hours = response.exhaustedInMs / 3600_000;
   assert.ok(hours > 10 && hours < 18, `${hours}`);
   const liveHours = response.liveExhaustedInMs / 3600_000;

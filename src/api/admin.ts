@@ -1,7 +1,8 @@
-// quoratepb.Admin: whether the cluster is well, what fills the store, and what auto-maintenance
-// does about it. This is our own service: a Go member answers Unimplemented, and etcd's clients
-// never call it. Every response describes the member that responds; replicated data is the same on
-// all members.
+// The quoratepb.Admin service: cluster health, storage usage and auto-maintenance activity.
+//
+// This service is a Quorate extension. etcd members return Unimplemented, and etcd's clients never
+// call it. Each response describes the responding member, although figures derived from replicated
+// data are the same on all members.
 
 import type { Job } from "../base/job.ts";
 import { latin1, latin1Bytes } from "../base/latin1.ts";
@@ -290,12 +291,12 @@ function sendStatus(member: AdminBackend, call: UnaryCall): void {
   );
 }
 
-// Finds the leases with the most puts, some leases per step, because there may be a million.
 
 const LEASES_PER_STEP = 4000;
 
+/** Finds the leases with the most puts. Runs incrementally, because there may be a million. */
 class BusiestLeases implements Job {
-  /** The leases with the most puts at the front, as far as they were visited. */
+  /** The top leases among those visited so far, busiest first. */
   readonly leases: Lease[] = [];
   readonly #left: Iterator<Lease>;
   readonly #max: number;

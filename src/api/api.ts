@@ -1,6 +1,6 @@
-// Builds the method table of a member. Each service receives only the operations that its interface
-// declares, and every method runs behind the guard. The transport responds to all other methods
-// with Unimplemented.
+// Builds a member's gRPC method table. Each service receives only the operations that its interface
+// declares, and every method is wrapped by the guard. The transport returns Unimplemented for
+// methods that are not in the table.
 
 import type { Logger } from "../base/log.ts";
 import { hashKv } from "../server/health/corruption-check.ts";

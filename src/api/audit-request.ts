@@ -27,9 +27,9 @@ const LOGGED_FIELDS: ReadonlySet<string> = new Set([
 export interface FormatLimits {
   /** Longer keys and strings are truncated, and their size is logged as `<name>_bytes`. */
   readonly textBytes: number;
-  /** The lists of a request whose JSON is longer are split into several parts. */
+  /** A request whose JSON exceeds this length has its lists split across several parts. */
   readonly partCharacters: number;
-  /** A transaction with more compares and operations is not decoded. */
+  /** A transaction with more compares and operations than this is not decoded. */
   readonly txnElements: number;
 }
 

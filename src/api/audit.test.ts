@@ -1,4 +1,4 @@
-// The audit log against clients that choose their bytes. test/integration/security/audit.test.ts
+// Tests the audit log with maliciously crafted requests. test/integration/security/audit.test.ts
 // covers ordinary requests over real connections.
 
 import assert from "node:assert/strict";

@@ -1,5 +1,5 @@
-// The audit log: a line of JSON for each request, with its caller, its keys and its result. A
-// request is written down when it has ended; a stream when it begins, and when it ends.
+// The audit log: one JSON line per request, with its caller, keys and result. A unary request is
+// logged when it completes. A stream is logged when it opens and when it closes.
 //
 //   {"time":"2026-12-01T10:00:00.000Z","user":"ann","certificate":"ann","address":"10.0.0.7:40112",
 //    "method":"/etcdserverpb.KV/Put","request":{"key":"a"},"code":"OK"}
@@ -9,7 +9,7 @@
 // request gets one short line, with "truncated" if something is missing, so that clients without
 // permissions cannot fill the disk or push other lines out of the queue.
 //
-// All methods are wrapped when the log is on, and none when it is off: it costs nothing then.
+// Methods are wrapped only if auditing is enabled, so it has no cost when disabled.
 
 import { assert } from "../base/assert.ts";
 import { isoTime } from "../io/system-clock.ts";
@@ -52,7 +52,7 @@ const REJECTED: ReadonlySet<Code> = new Set([
   Code.InvalidArgument,
 ]);
 
-/** Takes lines without waiting for a disk. */
+/** Accepts log lines without blocking on disk I/O. */
 export interface AuditSink {
   add(line: string): void;
 }
@@ -73,7 +73,7 @@ export class Audit {
     this.#sink.add(`{"time":"${this.#now()}",${caller},"method":"connect",${result}}\n`);
   }
 
-  /** Logs a request and its result. `extra` has further JSON members, each after a comma. */
+  /** Logs a request and its result. `extra` holds more JSON fields, each preceded by a comma. */
   write(request: AuditedRequest, { error, isUnanswered }: Ended, extra = ""): void {
     let result = `"code":"${codeName(error?.code ?? Code.OK)}"`;
     if (error !== null) {
@@ -86,7 +86,7 @@ export class Audit {
     }
   }
 
-  /** Returns a number that the lines of one stream share. */
+  /** Returns a new stream ID, which correlates the lines of one stream. */
   nextStream(): number {
     return ++this.#streams;
   }
@@ -96,10 +96,12 @@ export class Audit {
   }
 }
 
-/** Captures a request for the log. Without bytes, it stands for the call as a whole. */
+/** Captures a request for the log. Without `bytes`, the result represents the whole call. */
 type Capture = (call: Caller, bytes?: Uint8Array, start?: number, end?: number) => AuditedRequest;
 
-/** A request in progress. It is formatted at its end, because the detail depends on the result. */
+/**
+ * An in-flight request. It is formatted on completion, because the result determines the detail.
+ */
 class AuditedRequest {
   readonly #auth: Authentication;
   readonly #path: string;
@@ -123,7 +125,7 @@ class AuditedRequest {
     this.#neededUser = auth.isEnabled;
   }
 
-  /** Returns the JSON members that say who requested what, once for each line. */
+  /** Returns the JSON fields that identify the caller and the request, one string per log line. */
   describe(error: RpcError | null): string[] {
     const call = this.#call;
     // A lagging member admits a call after it has caught up and learned the token.
@@ -154,18 +156,19 @@ function callerText(user: string, commonName: string, address: string): string {
   );
 }
 
-// Wraps all methods so that each request leaves a line in the audit log.
-//
-//   unary          one line, when it is answered
-//   server-stream  "phase":"begin", and "end" with the result
-//   watch          a line for each watcher that begins or ends, with its "watch_id"; the line
-//                  without an id ends all watchers of the "stream"
-//   keep-alive     a line for each lease that is renewed
-//
-// A stream needs no memory for its watchers: lines are connected by "stream" and "watch_id".
-
 const succeeded: Ended = { error: null, isUnanswered: false };
 
+/**
+ * Wraps every method so that its requests are logged:
+ *
+ *     unary          one line, when the response is sent
+ *     server-stream  "phase":"begin", then "phase":"end" with the result
+ *     watch          one line when a watcher is created and one when it is canceled, each with its
+ *                    "watch_id". A line without an ID ends all watchers on that "stream".
+ *     keep-alive     one line per lease renewal
+ *
+ * No per-watcher state is needed, because "stream" and "watch_id" correlate the lines.
+ */
 export function withAudit(methods: MethodTable, audit: Audit, auth: Authentication): MethodTable {
   return new Map(
     [...methods].map(([path, method]) => {
@@ -226,12 +229,12 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
   }
 }
 
-/** Observes a stream whose messages are answered one by one, in their order. */
+/** Audits a stream that sends exactly one response per request, in request order. */
 class AuditedExchange implements StreamObserver {
   readonly #call: StreamCall;
   readonly #audit: Audit;
   readonly #capture: Capture;
-  /** The requests that are not answered yet. The method limits their number. */
+  /** Requests awaiting a response. The method handler bounds their number. */
   readonly #waiting: AuditedRequest[] = [];
 
   constructor(call: StreamCall, audit: Audit, capture: Capture) {
@@ -264,10 +267,7 @@ class AuditedWatch implements StreamObserver {
   readonly #audit: Audit;
   readonly #capture: Capture;
   readonly #stream: string;
-  /**
-   * Watchers that are requested and not created yet, in their order. The method limits their
-   * number.
-   */
+  /** Pending create requests, in arrival order. The method handler bounds their number. */
   readonly #creating: AuditedRequest[] = [];
 
   constructor(call: StreamCall, audit: Audit, capture: Capture) {

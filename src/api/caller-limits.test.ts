@@ -18,7 +18,7 @@ import { Guard } from "./guard.ts";
 const NONE: CallerLimits = { requests: 0, bytes: 0, rate: 0 };
 const TOO_MANY = "etcdserver: too many requests";
 
-/** Methods that never answer by themselves, behind limits. The token of a call is its user. */
+/** Rate-limited methods that never respond on their own. A call's token is its user name. */
 class Limited {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
@@ -51,7 +51,7 @@ class Limited {
     this.methods = new Map(paths.map((path) => [path, guard.wrap(path, method)]));
   }
 
-  /** Returns the error of the call, or "" if its method was called. */
+  /** Returns the call's error message, or "" if it reached the handler. */
   call(user: string, origin: ClientInfo, sizeBytes = 1, path: string = Paths.KV.Put): string {
     const call = Object.assign(new FakeUnary({ token: user }), { origin });
     const method = this.methods.get(path);

@@ -1,4 +1,5 @@
-// etcdserverpb.Cluster: lists and changes the members (server/cluster/membership.ts).
+// The etcdserverpb.Cluster service. Membership changes are implemented in
+// server/cluster/membership.ts.
 
 import { parseEtcdUrl } from "../base/urls.ts";
 import type { LearnerPromotion } from "../server/cluster/learner-promotion.ts";
@@ -61,7 +62,7 @@ const HANDLERS: Readonly<Record<string, Handle>> = {
   [Paths.Cluster.MemberPromote](member, call, bytes, start, end) {
     const { id } = decodeMemberPromoteRequest(bytes, start, end);
     const token = call.metadata("token") ?? call.metadata("authorization");
-    // The leader checks the permission again, but does not see the certificate of this call.
+    // The leader re-authorizes a forwarded promotion, but it cannot see the client's certificate.
     if (token === undefined && member.promotionNeedsToken()) {
       call.fail(Errors.NotLeader);
       return;
@@ -81,7 +82,7 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
   return Object.entries(HANDLERS).map(([path, handle]) => [
     path,
     unary((call, bytes, start, end) => {
-      // A million empty URLs would take long to decode.
+      // Check the size first, because decoding a million empty URLs would stall the event loop.
       if (end - start > REQUEST_BYTES_MAX) call.fail(Errors.MemberBadURLs);
       else handle(member, call, bytes, start, end);
     }),
@@ -117,7 +118,7 @@ function add(
   });
 }
 
-/** Responds with the members. Each method has its own message with the same two fields. */
+/** Returns a callback that sends the member list. All response types share these two fields. */
 function membersFor(
   member: ClusterAdmin,
   call: UnaryCall,
@@ -134,19 +135,17 @@ function toMessage({ id, name, peerUrls, clientUrls, isLearner }: MemberRecord):
   return { id, name, peerURLs: peerUrls, clientURLs: clientUrls, isLearner };
 }
 
-// Validates the peer URLs that a client gives for a member, before they are proposed: all members
-// connect to the URLs in the membership, and Go members exit when one of them is malformed.
-
 /**
- * Limits the total length of one member's URLs. While the member is down, the others try all of
- * them in turn and log them. A real member needs a few dozen characters.
+ * Maximum total length of a member's peer URLs. While the member is down, its peers try and log
+ * every URL. A real member needs a few dozen characters.
  */
 const URLS_LENGTH_MAX = 16 * 1024;
 const REQUEST_BYTES_MAX: number = 2 * URLS_LENGTH_MAX;
 
 /**
- * Returns the URLs as etcd stores them, in the given order; undefined if there are none or one is
- * malformed.
+ * Validates peer URLs and returns them in the given order, normalized as etcd stores them. Returns
+ * undefined if the list is empty or too long, or if a URL is malformed. This must run before the
+ * change is proposed, because etcd members exit if the membership contains a malformed URL.
  */
 export function checkedPeerUrls(urls: readonly string[]): string[] | undefined {
   const length = urls.reduce((sum, url) => sum + url.length, 0);

@@ -1,6 +1,6 @@
-// grpc.health.v1.Health, for the empty service name only, as etcd serves it
-// (github.com/grpc/grpc/blob/master/doc/health-checking.md). A member that answers is serving, so
-// the status never changes.
+// The grpc.health.v1.Health service (github.com/grpc/grpc/blob/master/doc/health-checking.md). As
+// in etcd, only the empty service name is supported. A member that can respond is SERVING, so the
+// status never changes.
 
 import type { MemberStatus } from "../server/member/status.ts";
 import { Errors } from "../wire/errors.ts";
@@ -23,8 +23,8 @@ const encoder: Encoder<HealthCheckResponseInit> = {
 const unknownService = new RpcError(Code.NotFound, "unknown service");
 
 /**
- * Clients ask this way whether a member is of use (client/rpc/member-checks.ts). So the leader must
- * have been heard, too.
+ * Clients use Check to detect unhealthy members (client/rpc/member-checks.ts). If the client
+ * requires a leader, the check therefore also requires recent contact with the leader.
  */
 const check = (member: Pick<MemberStatus, "hearsLeader">): Method =>
   unary((call, bytes, start, end) => {
@@ -35,7 +35,7 @@ const check = (member: Pick<MemberStatus, "hearsLeader">): Method =>
     else send(call, encoder, { status: ServingStatus.SERVING });
   });
 
-/** Sends the status once; the stream then stays open until the client leaves. */
+/** Sends the status once. The stream then stays open until the client cancels it. */
 const watch: Method = {
   kind: "server-stream",
   handle: (call, bytes, start, end) => {

@@ -10,7 +10,7 @@ import { Guard } from "./guard.ts";
 
 const ELECTION_MS = 1000;
 
-/** Notes how many streams end in each turn. */
+/** Records the maximum number of streams closed in one event-loop iteration. */
 class Bench extends ManualClock {
   readonly status = { hasLeader: true };
   readonly errors: RpcError[] = [];

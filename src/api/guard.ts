@@ -1,5 +1,6 @@
-// Wraps every gRPC method: counts the call, passes it through admission control
-// (server/admission/admission.ts), and turns an exception in its handler into an error response.
+// The interceptor around every gRPC method. It counts the call, applies admission control
+// (server/admission/admission.ts), and converts an exception in the handler into an error response,
+// so that no request can crash the member.
 
 import { assert } from "../base/assert.ts";
 import type { Logger } from "../base/log.ts";
@@ -38,8 +39,8 @@ interface GuardDeps {
 /** Label for clients that do not send their version. */
 const UNKNOWN_VERSION = "unknown";
 /**
- * Limits the version labels of the metric. Clients may send any text; real ones use about a dozen
- * versions.
+ * Bounds the metric's label cardinality. Clients may send any string as their version, although
+ * real clients use about a dozen.
  */
 const VERSIONS_MAX = 50;
 
@@ -94,7 +95,7 @@ export class Guard {
     }
   }
 
-  /** The hot path. It contains no closure, so that it allocates nothing. */
+  /** The hot path. It avoids closures so that it does not allocate. */
   #unary(
     policy: MethodPolicy,
     handle: UnaryHandler,
@@ -148,7 +149,7 @@ export class Guard {
     return noStream;
   }
 
-  /** Applies everything that is committed now, checks the call again, and then handles it. */
+  /** Waits for a read barrier, repeats the admission check, and then handles the call. */
   #afterCatchUp<Call extends UnaryCall | StreamCall>(
     policy: MethodPolicy,
     call: Call,
@@ -168,7 +169,7 @@ export class Guard {
     reads.wait({ ready, fail: (error) => call.fail(errorOf(policy.path, error)) });
   }
 
-  /** Ends the stream if its client requires a leader and there has been none for too long. */
+  /** Closes the stream if its client requires a leader and the member stays leaderless. */
   #supervise(call: StreamCall, handler: Cancelable): Cancelable {
     if (call.metadata("hasleader") !== "true") return handler;
     const release = this.#leaderRequired.add(call, handler);
@@ -189,7 +190,7 @@ export class Guard {
     };
   }
 
-  /** Wraps a stream so that an error in one of its messages ends only this stream. */
+  /** Wraps a stream so that an exception while handling a message fails only that stream. */
   #contained(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
     const supervised = this.#superviseBidi(call, handler);
     const giveUp = (error: unknown): void => {
@@ -218,7 +219,7 @@ export class Guard {
     };
   }
 
-  /** Fails the call. A malformed request gets the same error as from grpc-go. */
+  /** Fails the call. A malformed request gets the same error as in grpc-go. */
   #failWith(path: string, call: UnaryCall | StreamCall, error: unknown): void {
     failWith(this.#deps, path, call, error);
   }
@@ -236,7 +237,7 @@ export class Guard {
 
   #count(call: Caller, type: "unary" | "stream"): void {
     const version = call.metadata("client-api-version");
-    // Most calls have the same labels as the previous one, which saves the lookup.
+    // Skip the lookup if the labels are the same as for the previous call, which is typical.
     if (type !== this.#lastType || version !== this.#lastVersion) {
       this.#lastType = type;
       this.#lastVersion = version;
@@ -259,13 +260,9 @@ function releasing(call: UnaryCall, permit: Permit): UnaryCall {
   return new ObservedUnaryCall(call, () => permit.release());
 }
 
-// Streams whose client requires a leader (metadata `hasleader: true`). A watcher without events
-// cannot tell a quiet cluster from a lost one. So these streams end when no leader is known for
-// three election timeouts, and the client tries another member.
-
-/** Consecutive checks without a leader before the streams end. */
+/** Consecutive leaderless checks, one per election timeout, before the streams are closed. */
 const CHECKS_MAX = 3;
-/** Ending so many takes half a millisecond. */
+/** Streams closed per step (about 0.5 ms). */
 const STREAMS_PER_STEP = 200;
 
 interface Stream {
@@ -273,6 +270,12 @@ interface Stream {
   readonly handler: Cancelable;
 }
 
+/**
+ * Tracks streams whose client requires a leader (metadata `hasleader: true`). A watcher that
+ * receives no events cannot distinguish an idle cluster from a partitioned member. These streams
+ * are therefore closed after three election timeouts without a leader, so that the client fails
+ * over.
+ */
 class LeaderRequired {
   readonly #deps: GuardDeps;
   readonly #streams = new Set<Stream>();
@@ -307,13 +310,13 @@ class LeaderRequired {
     });
   }
 
-  /** Returns true when all streams were checked. */
+  /** Checks one batch of streams. Returns true when none remain. */
   #checkSome(left: Iterator<Stream>, isLost: boolean): boolean {
     for (let count = 0; count < STREAMS_PER_STEP; count++) {
       const { value: stream, done } = left.next();
       if (done === true) return true;
       const { call, handler } = stream;
-      // Streams that have ended normally are not reported, so remove them here.
+      // There is no callback for streams that end normally, so they are pruned here.
       if (!isLost && !call.isCanceled) continue;
       this.#streams.delete(stream);
       if (call.isCanceled) continue;

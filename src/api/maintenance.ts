@@ -1,4 +1,5 @@
-// etcdserverpb.Maintenance: operations on a single member, and leadership transfer.
+// The etcdserverpb.Maintenance service: status, hashes, snapshots, defragmentation, alarms,
+// leadership transfer and downgrades.
 
 import { createHash } from "node:crypto";
 import { ETCD_VERSION } from "../base/etcd-version.ts";
@@ -60,8 +61,8 @@ interface MaintenanceBackend extends ServiceContext, Proposer {
 }
 
 /**
- * Limits the alarms in the cluster, because clients may raise them for member ids that do not exist
- * and each status lists all of them. A cluster whose members all have problems has a few dozen.
+ * Maximum active alarms. Clients can raise alarms for nonexistent member IDs, and every Status
+ * response lists them all. A real cluster has at most a few dozen.
  */
 const ALARMS_MAX = 1000;
 
@@ -87,7 +88,7 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
     [
       Paths.Maintenance.Alarm,
       unary((call, bytes, start, end) => {
-        // Every member must be able to decode what is in the log.
+        // Validate first, because every member must be able to decode the log entry.
         const { action } = decodeAlarmRequest(bytes, start, end);
         const isReading = action === AlarmAction.GET;
         const refusal = isReading ? null : member.auth.refuseNonAdminCall(call);
@@ -127,7 +128,7 @@ function sendStatus(member: MaintenanceBackend, call: UnaryCall): void {
   );
 }
 
-/** Returns the errors that etcdctl shows in the column ERRORS. */
+/** Returns the errors that `etcdctl endpoint status` shows in its ERRORS column. */
 function statusErrors(member: MaintenanceBackend, leader: bigint): string[] {
   const errors = leader === 0n ? [Errors.NoLeader.message] : [];
   for (const { memberID, alarm: type } of member.status.alarms) {
@@ -191,16 +192,16 @@ function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWai
   });
 }
 
-// Maintenance.Snapshot: streams the present database in blobs of 32 KiB, and finally a message with
-// the SHA-256 of all of them. The database image is pinned, so writes continue meanwhile. Reading
-// follows the client's speed.
+// Maintenance.Snapshot streams the database in 32 KiB blobs, followed by a message with their
+// SHA-256. It reads from a pinned image, so writes continue meanwhile, and it applies backpressure
+// from the client.
 
 const BLOB_BYTES = 32 * 1024;
 /** Stop reading while more bytes than this are unsent. */
 const QUEUED_BYTES_MAX = 512 * 1024;
 /**
- * Limits the blobs per turn, so that other requests are served in between. Usually they take less
- * than a millisecond. But V8 may collect garbage at each blob.
+ * Blobs sent before yielding to other requests. They usually take under 1 ms, but the deadline is
+ * also checked after each blob, because any of them may trigger a garbage collection.
  */
 const BLOBS_PER_TURN = 16;
 
@@ -228,7 +229,7 @@ class SnapshotStream {
   readonly #member: MaintenanceBackend;
   readonly #call: StreamCall;
   readonly #hash = createHash("sha256");
-  /** Holds one blob at a time. New memory for each would make V8 collect garbage all the time. */
+  /** Reused for every blob, because allocating each would cause constant garbage collection. */
   readonly #buffer = new Uint8Array(BLOB_BYTES);
   readonly #startedAtMs: number;
   #image: BackendSnapshot | undefined;
@@ -246,7 +247,7 @@ class SnapshotStream {
     this.#image = image;
     const fields = { "total-bytes": image.sizeBytes };
     this.#member.log.info("sending database snapshot to client", fields);
-    // One commit may serve many clients.
+    // Start asynchronously, because one backend commit may start the snapshots of many clients.
     this.#member.clock.jobs.clients.take(this.#pump);
   }
 
@@ -260,7 +261,7 @@ class SnapshotStream {
     try {
       this.#sendSome(untilMs);
     } catch (error) {
-      // For example a page that the disk cannot read: the error fails this call only.
+      // An error such as an unreadable page fails only this call.
       this.cancel();
       this.#call.fail(faultOf(this.#member.log, error));
     }
@@ -316,8 +317,8 @@ class SnapshotStream {
   }
 }
 
-// Maintenance.Downgrade: permits going back one minor version. The cluster version then falls, each
-// member updates the version marks in its database, and members of the older version may take over
+// Maintenance.Downgrade allows a rollback by one minor version. Enabling it lowers the cluster
+// version. Each member then updates its storage version, after which an older binary can start on
 // its data (etcd.io/docs/v3.6/downgrades).
 
 const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
@@ -375,8 +376,8 @@ function refuse(
 }
 
 /**
- * Returns the target as "3.6.0" (from "3.6" or "3.6.5") if it is one minor version below the
- * cluster's.
+ * Normalizes the target ("3.6" or "3.6.5" becomes "3.6.0"). Returns an error unless it is exactly
+ * one minor version below the cluster version.
  */
 function checkedTarget(version: string, clusterVersion: string | undefined): string | RpcError {
   const parts = /^(\d+)\.(\d+)(?:\.\d+(?:[-+].*)?)?$/.exec(version);

@@ -1,5 +1,5 @@
-// Calls that report when their method ends them, for the audit log, traces and the limits of
-// callers. They pass everything on to the call that they wrap.
+// Decorators that report when a call completes and otherwise delegate to the wrapped call. They are
+// used by the audit log, tracing and per-client limits.
 
 import { parseWatchRequest } from "../wire/element-limits.ts";
 import { decodeWatchResponse } from "../wire/generated/messages/rpc-watch.ts";
@@ -21,7 +21,7 @@ const canceled: RpcError = new RpcError(Code.Canceled, "context canceled");
 export interface Ended {
   /** null means success. */
   readonly error: RpcError | null;
-  /** The client disconnected before the response. The request may have been carried out. */
+  /** True if the client disconnected before the response. The request may still have executed. */
   readonly isUnanswered: boolean;
 }
 
@@ -50,7 +50,7 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return this.inner.transport;
   }
 
-  /** A method that finds its client disconnected sends no response, so the call ends here. */
+  /** A handler that sees a canceled call sends no response, so completion is reported here. */
   get isCanceled(): boolean {
     const { isCanceled } = this.inner;
     if (isCanceled) this.ended(canceled);
@@ -69,7 +69,7 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
     return this.inner.reserve(sizeBytes);
   }
 
-  /** Reports the end of the call, once. */
+  /** Reports the call's completion. Only the first invocation has an effect. */
   ended(error: RpcError | null): void {
     const onEnded = this.#onEnded;
     if (onEnded === undefined) return;
@@ -84,7 +84,7 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
 
   constructor(inner: UnaryCall, onEnded: OnEnded) {
     super(inner, onEnded);
-    // Methods send in one piece if the transport cannot do more.
+    // Expose the optional methods only if the transport has them, because handlers test for them.
     if (inner.sendChunks !== undefined) {
       this.sendChunks = (pieces, sizeBytes) => {
         this.ended(null);
@@ -116,7 +116,7 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   #start = 0;
   #end = 0;
 
-  /** `onMessage` sees each message before it is sent, except those that are sent in pieces. */
+  /** `onMessage` sees each message before it is sent, except for chunked messages. */
   constructor(
     inner: StreamCall,
     onEnded: OnEnded,
@@ -168,10 +168,10 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   }
 }
 
-/** Sees the messages of a stream before the method and the client do. */
+/** Observes each request before the handler receives it, and each response before it is sent. */
 export interface StreamObserver {
   onRequest(bytes: Uint8Array, start: number, end: number): void;
-  /** Not called for responses that are sent in pieces. */
+  /** Not called for chunked responses. */
   onResponse(bytes: Uint8Array, start: number, end: number): void;
   onEnded(ended: Ended): void;
 }
@@ -205,16 +205,16 @@ export function isCreation(bytes: Uint8Array, start: number, end: number): boole
   try {
     return parseWatchRequest(bytes, start, end).createRequest !== undefined;
   } catch (error) {
-    // The method refuses the request.
+    // The handler will reject the malformed request.
     if (error instanceof ProtoError) return false;
     throw error;
   }
 }
 
-/** The beginning or end of a watcher. One that is refused begins and ends at once. */
+/** A watcher's creation or cancellation. A rejected watcher is both created and canceled. */
 interface WatcherChange {
   readonly watchId: number;
-  /** The answer to the oldest request that creates a watcher. */
+  /** True if this is the response to the oldest pending create request. */
   readonly isCreated: boolean;
   readonly isEnded: boolean;
   readonly error: RpcError | null;
@@ -226,8 +226,8 @@ const CREATED_FIELD = 3;
 const CANCELED_FIELD = 4;
 
 /**
- * Returns what a response on a watch stream says about the life of a watcher, or undefined. Reads
- * only what is before the events, of which there may be megabytes.
+ * Returns the creation or cancellation that a watch response reports, or undefined. It never parses
+ * events, which may be megabytes long.
  */
 export function watcherChange(
   bytes: Uint8Array,
@@ -248,7 +248,7 @@ export function watcherChange(
   return { watchId, isCreated: created, isEnded: canceled, error };
 }
 
-/** Parses the error in the text of a response, such as the reason why a watcher was cancelled. */
+/** Parses a gRPC status from its string form, as found in a watcher's cancel reason. */
 function errorOf(reason: string): RpcError {
   const [, name = "", text = reason] = /^rpc error: code = (\w+) desc = (.*)$/s.exec(reason) ?? [];
   return new RpcError(Code[name as keyof typeof Code] ?? Code.Unknown, text);

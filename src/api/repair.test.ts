@@ -1,4 +1,4 @@
-// The usual script to repair a full store also works if auto-maintenance was faster:
+// The standard NOSPACE recovery script must still work if auto-maintenance has already compacted:
 //
 //   rev=…; etcdctl compact $rev; etcdctl defrag; etcdctl alarm disarm
 
@@ -88,7 +88,7 @@ test("a request without room is refused when its alarm can be listed", () => {
     assert.ok(one.world.runUntil(() => call.isDone, 60_000));
     assert.match(call.error?.message ?? "", /database space exceeded/);
     assert.equal(one.member.status.alarms.length, 1, path);
-    // Later requests need not wait: the alarm is there.
+    // Later requests fail immediately, because the alarm is already active.
     assert.equal(one.call(path, request).isDone, true, path);
   }
 });

@@ -66,7 +66,7 @@ export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
   ];
 }
 
-/** Runs `ready` when the member knows all throttles that were added before the call. */
+/** Runs `ready` after a read barrier, so that all previously added throttles are visible. */
 function afterCatchUp(member: ThrottleAdmin, call: UnaryCall, ready: () => void): void {
   if (member.reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
 }
@@ -110,7 +110,7 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
   call.fail(new RpcError(Code.NotFound, text));
 }
 
-/** Proposes a change of a throttle's key, and responds with the resulting throttles. */
+/** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */
 function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
   const who = member.auth.whoIs(call);
   const fail = (error: RpcError): void => call.fail(error);

@@ -1,5 +1,5 @@
-// Every method rejects malformed requests. In the log, such a request would stop each member that
-// applies it, again at every start.
+// Every method must reject malformed requests. If one reached the Raft log, it could crash-loop the
+// members that apply it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -1,5 +1,5 @@
-// etcdserverpb.Auth: users, roles and tokens. Changes go through the log. Reads are answered from
-// this member's state, once it has applied everything that was committed before the call.
+// The etcdserverpb.Auth service: users, roles and tokens. Changes are proposed to the Raft log.
+// Reads are linearizable and are served from this member's state after a read barrier.
 
 import { IncrementalSort, StepBudget } from "../../base/incremental-sort.ts";
 import { compareUtf8 } from "../../base/utf8-order.ts";
@@ -48,7 +48,7 @@ interface AuthBackend extends ServiceContext, Proposer {
   readonly authStore: AuthStore;
 }
 
-/** The permissions of the role root, whatever was granted to it. */
+/** The root role's effective permission, regardless of what has been granted to it. */
 const EVERYTHING = encodePermission({
   permType: PermissionType.READWRITE,
   key: new Uint8Array(0),
@@ -105,18 +105,18 @@ export function authMethods(member: AuthBackend): [string, Method][] {
   ];
 }
 
-/** Returns the method that answers with all names in the order of the database. */
+/** Returns a method that lists all names in database (UTF-8 byte) order. */
 function listOf(member: AuthBackend, method: string, names: () => string[]): [string, Method] {
   const handle = (call: UnaryCall): void =>
     whenCurrent(member, call, () => sendSorted({ member, call, method }, names()));
   return [method, withoutFields(handle)];
 }
 
-/** Requests that are proposed as the client sent them. */
+/** Returns the methods whose requests are proposed unmodified. */
 function changes(member: AuthBackend): [string, Method][] {
   return ACCOUNT_REQUESTS.map(({ path, field, check }) => {
     const handle: Handle = (call, bytes, start, end) => {
-      // Every member must be able to decode what is in the log.
+      // Validate first, because every member must be able to decode the log entry.
       check(bytes, start, end);
       propose(member, call, field, bytes, start, end);
     };
@@ -138,7 +138,7 @@ function propose(
   member.propose(field, bytes, start, end, response, member.auth.whoIs(call));
 }
 
-/** Proposes the user with a hash; the password itself never enters the log. */
+/** Hashes the password before proposing the user, so that plaintext never enters the Raft log. */
 function addUser(
   member: AuthBackend,
   call: UnaryCall,
@@ -218,7 +218,7 @@ function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
   }
 }
 
-/** Returns an error unless the caller is an administrator or the user that the request is about. */
+/** Returns an error unless the caller is an administrator or the subject of the request. */
 function refuseOthers(
   { auth }: AuthBackend,
   call: UnaryCall,
@@ -228,13 +228,12 @@ function refuseOthers(
   return refusal === null || isAbout(auth.whoIs(call).username) ? null : refusal;
 }
 
-/** Runs `answer` once this member has applied everything that was committed before the call. */
+/** Runs `respond` once this member has applied everything committed before the call. */
 function whenCurrent(member: AuthBackend, call: UnaryCall, answer: () => void): void {
   if (member.reads.confirm({ ready: answer, fail: (error) => call.fail(error) })) answer();
 }
 
-// Requests about users and roles that are proposed as the client sent them.
-
+/** An auth request that is proposed unmodified. */
 interface AccountRequest {
   readonly path: string;
   readonly field: number;
@@ -285,25 +284,25 @@ function checkRoleAdd(bytes: Uint8Array, start: number, end: number): void {
   if (refusal !== null) throw refusal;
 }
 
-// Answers with all users, all roles or all permissions of a role. There may be a hundred thousand,
-// so they are sorted and encoded in steps. Each step makes a message of its own with some of them:
-// protobuf reads messages that follow each other as one, with the items of all.
+// List responses. There may be 100,000 users, roles or permissions, so they are sorted and encoded
+// incrementally. Each step encodes a separate message with some of the items. This works because
+// protobuf parses concatenated messages as one and merges their repeated fields.
 
-/** Limits the size of the items that a step encodes, in less than half a millisecond. */
+/** Bytes encoded per step (under 0.5 ms). */
 const STEP_BYTES = 50_000;
-/** An item costs as much as this many bytes, however small it is. */
+/** Fixed cost of an item, in bytes of the step's budget. */
 const ITEM_BYTES = 50;
-/** Characters that are compared in the time of one move of the sort. */
+/** Comparing this many characters costs as much as one element move in the sort. */
 const CHARACTERS_PER_MOVE = 64;
 
-/** A call of a method that answers with a list. */
+/** A call to a method that returns a list. */
 interface ListCall {
   readonly member: AuthBackend;
   readonly call: UnaryCall;
   readonly method: string;
 }
 
-/** Sends names in the order of the database. */
+/** Sends names in database (UTF-8 byte) order. */
 function sendSorted(to: ListCall, names: readonly string[]): void {
   const effort = new StepBudget();
   const compare = (a: number, b: number): number => {
@@ -319,8 +318,8 @@ function sendSorted(to: ListCall, names: readonly string[]): void {
 }
 
 /**
- * Sends names as they are. Responses with users, with roles and with the roles of a user all have
- * them in the same field.
+ * Sends names in the given order. The UserList, RoleList and UserGet responses use the same field
+ * number, so one encoder serves all three.
  */
 function sendNames(to: ListCall, names: readonly string[]): void {
   const header = encodeAuthRoleListResponse({ header: to.member.headers.at() });

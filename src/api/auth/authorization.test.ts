@@ -1,4 +1,4 @@
-// Access must end when its basis does: most tests change something after access was granted.
+// Revocation must take effect immediately. Most of these tests grant access and then revoke it.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

@@ -18,10 +18,10 @@ test("every method has a handler in its service in src/api/", () => {
   assert.deepEqual(without, []);
 });
 
-/** Users may call these only about themselves, and the test's request names another user. */
+/** Users may call these methods only for themselves, and the test's request names another user. */
 const OTHERS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
 
-/** Returns the error of a method for an empty request. */
+/** Calls a method with an empty request and returns its error. */
 function refusalOf(guarded: GuardedMember, user: string, path: string): RpcError | undefined {
   if (METHODS.get(path)!.kind === "unary") return guarded.call(user, path).error;
   const call = new FakeStream(() => {}, guarded.metadata(user));

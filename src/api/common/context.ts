@@ -4,7 +4,7 @@ import type { MemberOptions } from "../../server/options.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { HeaderTemplate } from "../../wire/kv-responses.ts";
 
-/** What every service needs to respond. Each service's interface adds its own operations. */
+/** The dependencies common to all services. Each service's interface adds its own operations. */
 export interface ServiceContext {
   readonly clock: Clock;
   readonly log: Logger;

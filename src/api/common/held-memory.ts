@@ -1,17 +1,19 @@
-// Limits the memory of responses that must be complete before they can be sent: transactions, and
-// ranges that are not sorted by key. Each can be as large as the store. Above the limit, only the
-// oldest response and those below a fair share continue; the others wait for one to finish.
+// Limits the memory used by responses that must be fully buffered before they are sent:
+// transactions, and ranges that are not sorted by key. Each can be as large as the store.
+//
+// Above the limit, only the oldest response and those below their fair share may grow. The rest
+// wait until a response completes. The oldest always proceeds, so there is no deadlock.
 // io/shared-budget.ts explains how this relates to the other memory limits.
 
 export const HELD_BYTES_MAX: number = 256 * 1024 * 1024;
 
-/** Work that collects a response. */
+/** A job that buffers a response. */
 export interface Holder {
   readonly heldBytes: number;
 }
 
 export class HeldMemory {
-  /** In the order of arrival, with the bytes that are counted. */
+  /** The bytes accounted to each holder, in arrival order. */
   readonly #holders = new Map<Holder, number>();
   readonly #bytesMax: number;
   #usedBytes = 0;
@@ -21,26 +23,26 @@ export class HeldMemory {
     this.#bytesMax = bytesMax;
   }
 
-  /** Called after each slice of the work. */
+  /** Updates the holder's usage. Call this after each slice of its job. */
   count(holder: Holder): void {
     const { heldBytes } = holder;
     this.#usedBytes += heldBytes - (this.#holders.get(holder) ?? 0);
     this.#holders.set(holder, heldBytes);
   }
 
-  /** Reports whether work that was counted may go on. Otherwise it must `wait`. */
+  /** Reports whether a tracked holder may continue. If not, it must `wait`. */
   mayGoOn(holder: Holder): boolean {
     if (this.#usedBytes <= this.#bytesMax) return true;
     const isSmall = holder.heldBytes * this.#holders.size < this.#bytesMax;
     return isSmall || this.#holders.keys().next().value === holder;
   }
 
-  /** Calls `retry` when other work has ended. */
+  /** Calls `retry` when another holder releases its memory. */
   wait(retry: () => void): void {
     this.#waiting.push(retry);
   }
 
-  /** Called once for each holder, when its response is sent or given up. */
+  /** Releases the holder's memory. Call this once, when its response is sent or abandoned. */
   end(holder: Holder): void {
     this.#usedBytes -= this.#holders.get(holder) ?? 0;
     this.#holders.delete(holder);

@@ -1,5 +1,6 @@
-// Puts the job of a call into the member's `JobQueue`, and ties it to the call: its cancellation,
-// its faults, the pages that it waits for, and the memory of its response.
+// Runs long work for an RPC in time slices on the member's `JobQueue`. This ties the job to the
+// call: it handles cancellation and errors, waits for page prefetches, and applies the response
+// memory limit.
 
 import type { Job } from "../../base/job.ts";
 import { fitMemory } from "../../server/options.ts";
@@ -9,22 +10,22 @@ import type { ServiceContext } from "./context.ts";
 import { HELD_BYTES_MAX, HeldMemory, type Holder } from "./held-memory.ts";
 import { failWith } from "./send.ts";
 
-/** The call that waits for the result. `fail` ends it. */
+/** A call that awaits a job's result and can be ended with an error. */
 export interface Awaited extends Caller {
   fail(error: RpcError): void;
 }
 
-/** A job that must be closed, because it may protect a revision from compaction. */
+/** A job that may hold resources, such as a revision pinned against compaction. */
 interface ClosableJob extends Job {
   /** Called once, after the last step. */
   close?(): void;
-  /** For a job that collects a large response. */
+  /** Set by jobs that buffer a large response. */
   readonly heldBytes?: number;
 }
 
 /**
- * Runs the job to its end and then calls `done`, possibly before this returns. The job ends early
- * when the client cancels the call, and when a step fails, which fails the call.
+ * Runs `job` to completion and then calls `done`, possibly synchronously. `done` is not called if
+ * the client cancels the call or a step throws. An exception fails the call.
  */
 export function runForCall(
   member: ServiceContext,
@@ -35,7 +36,7 @@ export function runForCall(
 ): void {
   const memory = heldMemoryOf(member);
   const holder = isHolder(job) ? job : undefined;
-  /** True from the end of a slice until the memory allows the next one. */
+  /** True from the end of a slice until the memory limit admits the next slice. */
   let isHeld = false;
   let fault: { readonly error: unknown } | undefined;
   const step = (): boolean => {
@@ -68,7 +69,7 @@ export function runForCall(
     }
   };
   const purpose = { what: method, peer: call.origin };
-  // The first step may need the request's bytes, which are gone later.
+  // Run the first step synchronously, because it may read the request from the transport's buffer.
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
 }
 

@@ -1,4 +1,4 @@
-// Sends responses outside the hot path.
+// Helpers for sending responses outside the hot path.
 
 import { faultOf } from "../../server/replication/fault.ts";
 import type { Waiter } from "../../server/replication/proposals.ts";
@@ -15,7 +15,7 @@ import {
 import { Code, RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
-/** Responses up to this size are encoded in one step; that takes a fraction of a millisecond. */
+/** Responses up to this size are encoded in a single step (well under 1 ms). */
 export const IN_PLACE_BYTES: number = 256 << 10;
 
 /** The size and write functions that the generator emits for each message. */
@@ -51,7 +51,7 @@ export function sendOne<Init>(call: StreamCall, encoder: Encoder<Init>, message:
   call.sendMessage();
 }
 
-/** Sends a message that is encoded already, such as the response to a rare call. */
+/** Sends a pre-encoded message. This costs a copy, which is fine for infrequent calls. */
 export function sendBytes(call: UnaryCall, message: Uint8Array): void {
   if (!fits(call, message.length)) return;
   const at = call.reserve(message.length);
@@ -59,7 +59,7 @@ export function sendBytes(call: UnaryCall, message: Uint8Array): void {
   call.send();
 }
 
-/** Sends a message that was encoded in pieces; they must not change any more. */
+/** Sends a message that was encoded in chunks. The caller must not modify them afterward. */
 export function sendChunks(call: UnaryCall, pieces: Uint8Array[], sizeBytes: number): void {
   if (!fits(call, sizeBytes)) return;
   if (call.sendChunks !== undefined) {
@@ -74,14 +74,15 @@ export function sendChunks(call: UnaryCall, pieces: Uint8Array[], sizeBytes: num
   call.send();
 }
 
-/** Sends a message of two parts: a few fields, and one that was encoded in steps. */
+/** Sends a message in two parts: its small fields, and a large incrementally encoded field. */
 export function sendTwo(call: UnaryCall, head: Uint8Array, rest: Uint8Array): void {
   sendChunks(call, [head, rest], head.length + rest.length);
 }
 
-// Waits for a proposal in methods outside the hot path: an error fails the call; otherwise a
-// function builds the response.
-
+/**
+ * Waits for a proposal outside the hot path. Fails the call on error, and otherwise passes the
+ * outcome to a callback that sends the response.
+ */
 export class ProposalWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
@@ -103,7 +104,7 @@ export class ProposalWaiter implements Waiter {
   }
 }
 
-/** Fails the call. A malformed request gets the same error as from grpc-go. */
+/** Fails the call with any thrown value. A malformed request gets the same error as in grpc-go. */
 export function failWith(
   member: Pick<ServiceContext, "log">,
   method: string,
@@ -120,9 +121,7 @@ export function failWith(
   }
 }
 
-// Methods whose request has no fields; malformed requests are still rejected.
-
-/** Skips all fields of the request, since none is known, and fails if they are malformed. */
+/** Returns a method whose request type has no fields. Malformed requests are still rejected. */
 export function withoutFields(handle: (call: UnaryCall) => void): Method {
   return unary((call, bytes, start, end) => {
     skipAll(new Reader(bytes, start, end));

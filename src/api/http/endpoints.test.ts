@@ -61,7 +61,7 @@ test("the variables can only be read with GET", () => {
   assert.equal(ask("/debug/vars", "", "POST").status, 405);
 });
 
-/** Returns the page of metrics, which is sent later. */
+/** Returns the body of /metrics, which is rendered asynchronously. */
 async function metricsOf(member: Member): Promise<string> {
   return String((await ask("/metrics", "", "GET", member)).body);
 }

@@ -19,10 +19,10 @@ interface EndpointSource {
   readonly status: Pick<MemberStatus, "raftStatus">;
 }
 
-/** Information about the process, supplied by `cmd/`. */
+/** Information about the process, supplied by the daemon. */
 export interface ProcessFacts {
   readonly commandLine: readonly string[];
-  /** Returns memory figures in the format of Go's runtime.MemStats, as far as they apply. */
+  /** Returns the fields of Go's runtime.MemStats that have an equivalent here. */
   memoryStats(): Readonly<Record<string, number>>;
   fileDescriptorLimit(): number;
 }
@@ -36,7 +36,7 @@ export function clientHttpHandler(parts: {
   readonly metrics: readonly Metric[];
   readonly facts: ProcessFacts;
   readonly hasGateway: boolean;
-  /** Additional pages of the program, such as /debug/pprof/. */
+  /** Handles additional paths, such as /debug/pprof/. */
   readonly more?: HttpHandler | undefined;
 }): HttpHandler {
   const { clock, member } = parts;
@@ -87,14 +87,14 @@ function redirect(request: HttpRequest, path: string): HttpResponse {
 
 const NOT_IN_PATHS = /[^A-Za-z0-9\-._~$&+,/:;=@]/g;
 
-/** Percent-encodes one character; the characters of a request are bytes. */
+/** Percent-encodes one character. Request paths are Latin-1, so each character is one byte. */
 function encodeCharacter(character: string): string {
   return `%${character.charCodeAt(0).toString(16).toUpperCase().padStart(2, "0")}`;
 }
 
 /**
- * Serves `--listen-metrics-urls`: health and metrics only. `readsNames` tells whether everybody who
- * reaches this port may also read the names of keys and clients.
+ * Serves `--listen-metrics-urls`: health and metrics only. `includeNames` reports whether every
+ * client that can reach this port may see key and client names.
  */
 export function metricsHttpHandler(
   clock: Clock,
@@ -108,8 +108,8 @@ export function metricsHttpHandler(
 }
 
 /**
- * Serves health and metrics while the member loads its data. It reports the process as alive,
- * because a restart would only start loading again, and as not ready for traffic.
+ * Serves health and metrics while the member loads its data. It reports the member as not ready but
+ * live, because a restart would only start the load over.
  */
 export function startingHttpHandler(clock: Clock, metrics: readonly Metric[]): HttpHandler {
   const reason = "the member is still reading its data";
@@ -132,7 +132,7 @@ function version(member: EndpointSource): HttpResponse {
   return json(JSON.stringify({ etcdserver: ETCD_VERSION, etcdcluster, storage }));
 }
 
-/** Returns the handler of /metrics. Possible DNS rebinding gets sums instead of names. */
+/** Returns the /metrics handler. Requests that may be DNS rebinding attacks see only totals. */
 function metricsEndpoint(
   clock: Clock,
   metrics: readonly Metric[],
@@ -143,7 +143,7 @@ function metricsEndpoint(
   return (request) => (request.mayBeRebound === true ? redacted : page).answer();
 }
 
-/** Metrics rendered in one step: takes half a millisecond. */
+/** Metrics rendered per step (about 0.5 ms). */
 const METRICS_PER_STEP = 20;
 
 interface Reader {
@@ -152,9 +152,9 @@ interface Reader {
 }
 
 /**
- * The page of metrics. Rendering it takes milliseconds, and hundreds of clients may ask for it at
- * the same moment, without an account. So it is rendered in slices, and all requests that arrive
- * before it is begun share it.
+ * Renders /metrics. A rendering takes milliseconds, and hundreds of unauthenticated clients may
+ * scrape concurrently. It therefore runs in time slices, and requests are coalesced: all that
+ * arrive before a rendering starts share its result.
  */
 class MetricsPage {
   readonly #clock: Clock;
@@ -192,7 +192,7 @@ class MetricsPage {
       }
       return page !== undefined;
     };
-    // Sending it copies it, so each response is a step as well.
+    // Sending copies the body, so each response gets its own step.
     const send = (): boolean => {
       readers.shift()?.resolve(page!);
       return readers.length === 0;
@@ -231,7 +231,7 @@ function debugVars(member: EndpointSource, facts: ProcessFacts): HttpResponse {
   };
 }
 
-// The raft state as etcd shows it in /debug/vars.
+// The Raft status, in the format of etcd's /debug/vars.
 
 const STATE_NAMES: Record<RaftStatus["role"], string> = {
   follower: "StateFollower",

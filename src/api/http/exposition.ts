@@ -1,9 +1,10 @@
-// The Prometheus text format 0.0.4 of counters, gauges and histograms
-// (prometheus.io/docs/instrumenting/exposition_formats). Names are sorted, as Go's client does.
+// Renders metrics in the Prometheus text exposition format, version 0.0.4
+// (prometheus.io/docs/instrumenting/exposition_formats). As in the Go client, they are sorted by
+// name.
 
 import { type Counter, Family, type Gauge, Histogram } from "../../base/metrics.ts";
 
-/** A plain number is read at each scrape. */
+/** Where a metric's value comes from. Functions are evaluated on every scrape. */
 export type MetricSource =
   | (() => number)
   | Counter
@@ -14,7 +15,7 @@ export type MetricSource =
   | Family<Histogram>
   | ((readsNames: boolean) => Iterable<Sample>);
 
-/** One value of a metric whose label values are known only at the scrape. */
+/** One value of a metric whose label values are only known at scrape time. */
 export interface Sample {
   readonly labels: readonly (readonly [string, string])[];
   readonly value: number;
@@ -28,8 +29,8 @@ export interface Metric {
 }
 
 /**
- * Renders metrics, one after the other. `readsNames` tells whether the reader may also ask the API
- * for the names of keys and clients; all others see sums only.
+ * Yields the text of one metric at a time. Set `includeNames` only if the scraper could also get
+ * key and client names from the API. Otherwise those metrics show only totals.
  */
 export function* renderMetrics(
   metrics: readonly Metric[],
@@ -64,7 +65,9 @@ function* samples(name: string, source: MetricSource, readsNames: boolean): Iter
 
 type Labels = readonly (readonly [string, string])[];
 
-/** There are two thousand lines, so the labels of a histogram are printed only once. */
+/**
+ * Formats one series. Labels are formatted once per histogram, because a scrape has 2,000 lines.
+ */
 function one(name: string, labels: Labels, metric: Histogram | { value: number }): string {
   const inner = labels.map(([label, text]) => `${label}="${escapeLabel(text)}"`).join(",");
   const braced = inner === "" ? "" : `{${inner}}`;
@@ -91,8 +94,7 @@ function escapeLabel(text: string): string {
 }
 
 /**
- * Formats a number like Go: the fewest digits for a float64, with a two-digit exponent from 1e+06
- * on.
+ * Formats a number like Go: shortest round-trip digits, with a two-digit exponent from 1e+06 up.
  */
 export function formatNumber(value: number): string {
   if (value === Number.POSITIVE_INFINITY) return "+Inf";
@@ -105,7 +107,7 @@ export function formatNumber(value: number): string {
   return `${mantissa}e${sign}${exponent.replace(/^[+-]/, "").padStart(2, "0")}`;
 }
 
-// Tables of metrics: name → help text and source of the value.
+// Helpers for declaring metrics as tables of name → [help text, source].
 
 type Rows = Readonly<Record<string, readonly [help: string, source: MetricSource]>>;
 

@@ -1,6 +1,6 @@
-// /health, /livez and /readyz of the client port, as etcd 3.7 answers them
-// (etcd.io/docs/v3.6/op-guide/monitoring). /livez tells whether a restart would help, /readyz
-// whether the member can take traffic. /health is the older endpoint for load balancers.
+// The /health, /livez and /readyz endpoints, compatible with etcd 3.7
+// (etcd.io/docs/v3.6/op-guide/monitoring). /livez fails if the member needs a restart, and /readyz
+// fails if it cannot serve traffic. /health is the older endpoint, used by load balancers.
 
 import type { Logger } from "../../base/log.ts";
 import { Counter, Family, Gauge } from "../../base/metrics.ts";
@@ -18,7 +18,7 @@ interface HealthSource {
   readonly reads: Pick<ReadBarrier, "confirm">;
 }
 
-/** Returns null if healthy, else the reason. */
+/** Resolves to null if healthy, and otherwise to the reason. */
 type Check = (member: HealthSource) => Promise<string | null>;
 
 const CHECKS: Record<string, Check> = {
@@ -47,7 +47,7 @@ export class HealthChecks {
     this.#log = log;
   }
 
-  /** Returns undefined if the path is none of these. */
+  /** Returns undefined if the path is not a health endpoint. */
   handle(request: HttpRequest): HttpResponse | Promise<HttpResponse> | undefined {
     const path = request.path;
     if (path === "/health") return this.#health(request);
@@ -119,7 +119,7 @@ export class HealthChecks {
   }
 }
 
-/** Returns the checks to run. If a request has both lists, the allow list is ignored. */
+/** Returns the checks to run. If a request has both lists, the allowlist is ignored. */
 function choose(names: string[], allowed: string[], excluded: string[]): string[] {
   if (allowed.length > 0 && excluded.length === 0) {
     return names.filter((name) => allowed.includes(name));
@@ -139,7 +139,7 @@ function readable(member: HealthSource, isLinearizable: boolean): Promise<string
   });
 }
 
-// Responses of the plain HTTP endpoints in the format of Go's net/http.
+// Plain HTTP responses, in the format of Go's net/http.
 
 /** Returns a text response like Go's http.Error, with content sniffing disabled. */
 export function plainText(status: number, body: string): HttpResponse {

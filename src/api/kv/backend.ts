@@ -25,7 +25,7 @@ export interface KvBackend extends ServiceContext {
     start: number,
     end: number,
   ): RpcError | null;
-  /** Protects a revision that a client has read from automatic compaction for a while. */
+  /** Temporarily protects a revision that a client has read from automatic compaction. */
   noteRead(revision: number): void;
   readonly leaseExists: Leases["exists"];
   isLearner(): boolean;

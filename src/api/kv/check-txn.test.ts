@@ -72,7 +72,7 @@ test("all operations of a request are limited together, however they are nested"
   // The operator may allow more.
   assert.equal(check(list(TXN_OPS_MAX + 1), [], TXN_OPS_MAX + 1), null);
   assert.equal(check(list(TXN_OPS_MAX + 1), [], TXN_OPS_MAX), Errors.TooManyOps);
-  // A level costs as much as all operations below it.
+  // Each nesting level adds to the cost of all operations inside it.
   const deep = (levels: number, ops: RequestOpInit[]): RequestOpInit[] =>
     levels === 0 ? ops : [nested(deep(levels - 1, ops))];
   assert.equal(check(deep(100, list(20))), null);
@@ -80,7 +80,7 @@ test("all operations of a request are limited together, however they are nested"
   assert.equal(check(deep(100, list(2000)), [], 9000), Errors.TooManyOps);
 });
 
-/** etcd's rules, in the plainest code: every put is compared with every other change. */
+/** A naive reference implementation of etcd's rules: every put is compared with every change. */
 const Plain = {
   error({ compare, success, failure }: TxnRequest, opsMax: number): unknown {
     const count = Math.max(compare.length, success.length, failure.length);

@@ -1,6 +1,8 @@
-// etcdserverpb.KV, the hot path. Put and Range read their requests as offsets into the socket's
-// read buffer and write their responses in place; one small object per request keeps the call while
-// it waits. All other methods use the generated codecs.
+// The etcdserverpb.KV service, which is the hot path.
+//
+// Put and Range are zero-copy: they parse requests as offsets into the socket's read buffer and
+// encode responses directly into the output buffer. A request that has to wait allocates one small
+// waiter object. The other methods use the generated codecs.
 
 import type { Waiter } from "../../server/replication/proposals.ts";
 import type { ReadWaiter } from "../../server/replication/reads.ts";
@@ -103,13 +105,13 @@ export class KvService {
     }
   };
 
-  /** Answers a range after the read was confirmed. `bytes` is the request's own copy. */
+  /** Serves a range after its read barrier. `bytes` is a private copy of the request. */
   answerWaitingRange(call: UnaryCall, bytes: Uint8Array): void {
     readRange(bytes, 0, bytes.length, this.#range);
     this.#answerRange(call, bytes, 0, bytes.length, this.#range);
   }
 
-  /** Answers the request `bytes[start … end)`, which `view` describes. */
+  /** Serves the request `bytes[start, end)`, which has been parsed into `view`. */
   #answerRange(
     call: UnaryCall,
     bytes: Uint8Array,
@@ -251,14 +253,15 @@ class RangeWait implements ReadWaiter {
   }
 }
 
-// Sends the response to a DeleteRange. Of a million deleted KeyValues, all but the last ones were
-// encoded while they were deleted.
-
 const encoder: Encoder<DeleteRangeResponseInit> = {
   size: sizeDeleteRangeResponse,
   write: writeDeleteRangeResponse,
 };
 
+/**
+ * Sends a DeleteRange response. For a large delete with prev_kv, most KeyValues were already
+ * encoded during apply, and only the last few remain.
+ */
 function sendDeleted(
   member: KvBackend,
   call: UnaryCall,

@@ -1,6 +1,9 @@
-// Answers a range of several keys; the revision is pinned while that takes several turns. A small
-// response is encoded in place. A large one in key order is sent while it is read
-// (`RangeFlow`). Any other is read in slices, and encoded into pieces meanwhile.
+// Serves Range requests that span multiple keys or need disk reads. The revision stays pinned while
+// the request runs across event-loop iterations. There are three strategies:
+//
+//   small response          encode directly into the output buffer
+//   large, in key order     stream it while reading (`StreamedRange`)
+//   large, any other order  read in time slices, buffering the encoded chunks
 
 import { faultOf } from "../../server/replication/fault.ts";
 import { copyBounds, type KeyBounds } from "../../server/usage/client-activity.ts";
@@ -23,9 +26,9 @@ import { failWith, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 
 const METHOD = Paths.KV.Range;
-/** Keys measured in one step: about half a millisecond, and most ranges are smaller. */
+/** Keys sized in the first step (about 0.5 ms). Most ranges are smaller. */
 const KEYS_MEASURED = 2000;
-/** Keys read in one step: a millisecond, if their pages are in the system's memory. */
+/** Keys read per step (about 1 ms if their pages are in the page cache). */
 const KEYS_PER_STEP = 250;
 
 export class RangeResponder {
@@ -56,7 +59,9 @@ export class RangeResponder {
     this.#read(bytes, view);
   }
 
-  /** Sends a large response while it is read; returns false if the range is not suited for that. */
+  /**
+   * Starts streaming a large response. Returns false if the range is small or cannot be streamed.
+   */
   #flows(bytes: Uint8Array, view: RangeView): boolean {
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
     const sized = new SizedRange(this.#member.mvcc, bytes, view, () => flow.revoke());
@@ -112,19 +117,21 @@ export class RangeResponder {
   }
 }
 
-// Sends a large range while it is read. First the index determines the size of the response; then
-// the KeyValues are encoded part by part, as the client reads them. Memory use does not depend on
-// the size.
-//
-//   head: header │ part │ part │ … │ tail: more, count
-
 const NOTHING = new Uint8Array(0);
-/** Keys measured per step: takes up to half a millisecond. */
+/** Keys sized per step (up to 0.5 ms). */
 const SIZES_PER_STEP = 1000;
 
-/** Called when all is read; `readMs` excludes the time spent waiting for the client. */
+/**
+ * Called when the whole range has been read. `readMs` excludes time spent waiting for the client.
+ */
 type Done = (response: { keys: number; bytes: number; readMs: number }) => void;
 
+/**
+ * Streams a large Range response in constant memory. gRPC needs the message length up front, so the
+ * size is first computed from the index. KeyValues are then encoded as the client consumes them.
+ *
+ *     head: header │ chunk │ chunk │ … │ tail: more, count
+ */
 class RangeFlow implements ResponseSource {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
@@ -143,7 +150,7 @@ class RangeFlow implements ResponseSource {
     this.#readMs = member.clock.monotonicMs() - beganMs;
   }
 
-  /** Measures the rest of the range in later turns, then sends it. */
+  /** Sizes the rest of the range in time slices, and then sends it. */
   measureLater(): void {
     const { clock } = this.#member;
     const job = { step: this.#measure, whenReady: (task: () => void) => this.whenReady(task) };
@@ -186,7 +193,7 @@ class RangeFlow implements ResponseSource {
   /** Aborts the response because a snapshot is about to replace the database. */
   revoke(): void {
     this.close();
-    // While the range is measured nothing has been sent; clients retry a read after this error.
+    // During sizing nothing has been sent yet, so return an error on which clients retry reads.
     if (this.#abandon === undefined) this.#call.fail(Errors.Timeout);
     else this.#abandon();
   }
@@ -231,9 +238,9 @@ class RangeFlow implements ResponseSource {
   }
 }
 
-// Writes the response to a range in place from the records.
-
-/** Sends the response and returns its size in bytes. */
+/**
+ * Encodes the response directly from the stored records, sends it, and returns its size in bytes.
+ */
 export function sendRange(member: KvBackend, call: UnaryCall, result: RangeResult): number {
   const { template: header, term } = member.headers;
   const { revision, kvs, more, total } = result;
@@ -244,7 +251,7 @@ export function sendRange(member: KvBackend, call: UnaryCall, result: RangeResul
   return size;
 }
 
-/** Sends a result with pieces without copying them again, and returns its size in bytes. */
+/** Sends a chunked result without copying its chunks, and returns its size in bytes. */
 function sendRangePieces(member: KvBackend, call: UnaryCall, result: RangeResult): number {
   const { template: header, term } = member.headers;
   const { revision, kvs, more, total } = result;

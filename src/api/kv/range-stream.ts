@@ -1,6 +1,6 @@
-// KV.RangeStream (etcd 3.7): the response of Range in pieces. All pieces have KeyValues; the last
-// one also has the header, `more` and `count`. Merged they equal the response of Range.
-// Backpressure from the client limits how far the member reads ahead.
+// KV.RangeStream (etcd 3.7): a Range response split across several messages. Each message carries
+// KeyValues, and the last also carries the header, `more` and `count`. Merging them yields the
+// Range response. Backpressure from the client limits how far the member reads ahead.
 
 import { writeLatin1 } from "../../base/latin1.ts";
 import { faultOf } from "../../server/replication/fault.ts";
@@ -24,10 +24,10 @@ import { type Encoder, sendOne } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 import { checkRangeView } from "./validate.ts";
 
-/** A piece is sent once it reaches this size; a single large KeyValue may exceed it. */
+/** A chunk is sent once it reaches this size. A single large KeyValue may exceed it. */
 const PIECE_BYTES = 512 * 1024;
 const QUEUED_BYTES_MAX = 1024 * 1024;
-/** Keys read per turn: about a millisecond from cold pages. A KiB of a value counts as one more. */
+/** Keys read per slice (about 1 ms from cold pages). Each KiB of value counts as one more key. */
 const KEYS_PER_SLICE = 1000;
 
 const customSort = new RpcError(
@@ -73,31 +73,31 @@ function unsupported(view: RangeView): RpcError | null {
 }
 
 /**
- * Reads each slice with a new cursor, so that only a key and a revision are kept while the client
- * does not read. Compaction may then remove the revision, which ends the stream as in etcd. While
- * the client keeps reading, a pin protects the revision.
+ * Reads each slice with a new cursor, so that a stalled client holds only a key and a revision. The
+ * revision is pinned only while the client keeps reading. If it is compacted during a stall, the
+ * stream fails, as in etcd.
  */
 class RangeStream {
   readonly #member: KvBackend;
   readonly #call: StreamCall;
   readonly #view: RangeView;
   readonly #result = new RangeResult();
-  /** Reads the present slice; null when all that it has read is in the result. */
+  /** The cursor for the current slice, or null between slices. */
   #cursor: RangeCursor | null = null;
   /**
-   * True for a sort target without an order. etcd then sorts each piece on its own, and this member
-   * the whole range. The result is the same if the range fits into one piece.
+   * True if the request has a sort target but no sort order. etcd then sorts each chunk separately,
+   * whereas we sort the whole range. The results match if the range fits into one chunk.
    */
   readonly #isSorted: boolean;
   #sorter: RangeReader | null = null;
-  /** The key and range end of the part not yet read; `#view` has offsets into it. */
+  /** The key and range end of the unread remainder. `#view` holds offsets into it. */
   #range: Uint8Array;
   #revision = 0;
   #headerRevision = 0;
   #isPinned = false;
   #isComplete = false;
   #isOver = false;
-  /** KeyValues sent from the present slice, and from all earlier ones. */
+  /** KeyValues sent from the current slice and from all earlier slices, respectively. */
   #sent = 0;
   #sentBefore = 0;
   /** Keys that were counted but not sent. */
@@ -181,7 +181,7 @@ class RangeStream {
     mvcc.records.afterPrefetch(() => clock.jobs.clients.take(this.#pump));
   }
 
-  /** Continues after the client has read enough. */
+  /** Resumes after the send queue has drained. */
   readonly #resume = (): void => {
     if (this.#isOver) return;
     if (!this.#isComplete) {
@@ -214,7 +214,7 @@ class RangeStream {
     pins.revocable.delete(this.#unpin);
   };
 
-  /** Reads some more of a range that needs sorting. Returns true when it is complete. */
+  /** Runs one step of reading and sorting the whole range. Returns true when it is complete. */
   #sortAll(): boolean {
     const { mvcc } = this.#member;
     const view = { ...this.#view, revision: this.#revision };
@@ -240,16 +240,16 @@ class RangeStream {
       result.total = this.#sentBefore + counted;
       return;
     }
-    // Large values of an old revision may take several turns until the first of them can be sent.
+    // With large values at an old revision, it may take several steps to produce the first result.
     if (!isCountOnly && result.kvs.count === 0) return;
     if (isCountOnly) this.#counted += result.total;
-    // After the limit the cursor went on to count keys, and the next cursors count them again.
+    // Past the limit, the cursor only counted keys. Rewind, because later cursors count them again.
     const isFull = !isCountOnly && limit > 0 && result.kvs.count === limit - this.#sentBefore;
     this.#setNextKey(isFull ? keyAfter(result.kvs) : this.#cursor.nextKey);
     this.#closeCursor();
   }
 
-  /** True when earlier slices have sent as many KeyValues as the client wants. */
+  /** True if earlier slices have already reached the request's limit. */
   get #isLimitReached(): boolean {
     const { limit } = this.#view;
     return limit > 0 && limit === this.#sentBefore;
@@ -283,7 +283,7 @@ class RangeStream {
     this.#range = range;
   }
 
-  /** Sends the next piece of the slice; returns true if it was the last of the stream. */
+  /** Sends the slice's next chunk. Returns true if it was the last message of the stream. */
   #sendPiece(): boolean {
     const { kvs, more, total } = this.#result;
     const piece: Uint8Array[] = [];
@@ -314,7 +314,7 @@ class RangeStream {
   }
 }
 
-/** The first key behind the last of `kvs`. */
+/** Returns the smallest key that sorts after the last key in `kvs`. */
 function keyAfter({ buffers, starts, ends, count }: KeyValueColumns): string {
   return `${keyOfRecord(buffers[count - 1]!, starts[count - 1]!, ends[count - 1]!)}\0`;
 }

@@ -28,7 +28,7 @@ export class SlowRequests {
     this.#activity = activity;
   }
 
-  /** Updates the cached time. Applied entries do so too, so only reads need to call this. */
+  /** Updates the cached time. Apply also updates it, so only reads need to call this. */
   advance(nowMs: number): void {
     this.#time.nowMs = nowMs;
   }

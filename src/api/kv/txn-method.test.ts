@@ -1,4 +1,4 @@
-// Large transactions are applied and answered in slices, with the results of small ones.
+// Large transactions are applied and encoded in time slices, which must not change their results.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";

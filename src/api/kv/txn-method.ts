@@ -1,8 +1,8 @@
-// etcdserverpb.KV/Txn. The usual kinds of transactions are checked in place and proposed at once.
-// All others are decoded:
+// The KV.Txn method. Common transactions take a fast path that validates them in place and proposes
+// the client's bytes unmodified. All others are decoded:
 //
-//   decode ─► check ─► admission control ─► propose
-//                 └─► only ranges: read
+//   decode ─► validate ─► admission control ─► propose
+//                    └─► read-only: serve locally
 
 import { IntervalTree } from "../../base/interval-tree.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -62,7 +62,7 @@ export function handleTxn(
   if (check.oldestRevision < Number.POSITIVE_INFINITY) {
     member.noteRead(check.oldestRevision);
   }
-  // Every field once and in order: the log must not need a decoder that merges them.
+  // Re-encode in canonical form, so that apply never has to merge duplicated fields.
   const body = encodeTxnRequest(request);
   if (!check.isReadOnly) {
     propose(member, call, body, 0, body.length, txnCostBytes(body, 0, body.length));
@@ -76,7 +76,7 @@ export function handleTxn(
   }
 }
 
-/** `costBytes`: how much the transaction may add to the database. */
+/** `costBytes` is the most that the transaction can add to the database. */
 function propose(
   member: KvBackend,
   call: UnaryCall,
@@ -131,36 +131,37 @@ class TxnWaiter implements Waiter {
   }
 }
 
-// Validates a transaction before it is proposed, and finds out what the member needs to know about
-// it. The rules, and the order in which they are checked, are etcd's; see also `changesOf`.
-
 /**
- * Limits all operations of a request, nested ones included, unless `--max-txn-ops` is higher. etcd
- * limits only those along one path through the nested transactions, which lets 98,000 pass. This
- * many take a few milliseconds.
+ * Maximum total operations per request, including nested ones, unless `--max-txn-ops` is higher.
+ * etcd only limits the operations along each nesting path, which admits 98,000. Validating 10,000
+ * takes a few milliseconds.
  */
 export const TXN_OPS_MAX = 10_000;
-/** `TxnCheck` counts only the longest of three lists, and no operation twice. */
+/** Pre-scan allowance per operation, because `TxnCheck` counts only the longest of three lists. */
 const ELEMENTS_PER_OP = 4;
 /**
- * Operations are compared once for each transaction around them. So those below this many levels
- * count twice, those below twice as many three times.
+ * The conflict check visits an operation once per enclosing transaction. Operations nested deeper
+ * than 4 levels therefore count twice against the limit, deeper than 8 three times, and so on.
  */
 const FREE_LEVELS = 4;
 
+/**
+ * Validates and classifies a decoded transaction before it is proposed. The rules and their order
+ * match etcd's. See also `collectChanges`.
+ */
 export class TxnCheck {
   /** Why the transaction cannot be proposed, or null. */
   readonly error: RpcError | null;
   /** True if the transaction has only ranges and no nested transactions. */
   isReadOnly = true;
-  /** True if all ranges may be answered from the member's own state. */
+  /** True if all ranges are serializable, so that no read barrier is needed. */
   isSerializable = true;
   /** The oldest revision that is read explicitly, or Infinity. */
   oldestRevision: number = Number.POSITIVE_INFINITY;
-  /** How many operations are left of all. */
+  /** The remaining budget of operations for the whole request. */
   #left: number;
 
-  /** `opsMax` is `--max-txn-ops`; nested transactions share it with the outer ones. */
+  /** `maxOps` is `--max-txn-ops`. Nested transactions share it with their parents. */
   constructor(request: TxnRequest, opsMax: number) {
     this.#left = Math.max(TXN_OPS_MAX, opsMax);
     this.error = this.#refuse(request, opsMax, 1);
@@ -218,11 +219,12 @@ interface Changes {
 }
 
 /**
- * Returns what a branch changes. Returns null if it puts a key twice, or deletes and puts it,
- * because the result would depend on an order that the client did not specify. Nested transactions
- * count as part of the branch. Only the two branches of one transaction may change the same key,
- * since just one of them runs. Deletions may overlap; and as in etcd, a nested transaction may
- * delete what an earlier one has put.
+ * Returns the keys that a branch changes, including those in nested transactions. Returns null if
+ * the branch puts a key twice, or both puts and deletes it, because the result would depend on the
+ * order of operations.
+ *
+ * The two branches of a transaction may change the same key, since only one runs. Deletes may
+ * overlap. As in etcd, a nested transaction may delete a key that an earlier one put.
  */
 function changesOf(ops: readonly RequestOp[]): Changes | null {
   const puts = new Set<string>();
@@ -266,10 +268,10 @@ function deletionOf({ key, rangeEnd }: DeleteRangeRequest): Deletion {
   return { from, to: to === "\0" ? undefined : to };
 }
 
-// Checks the most common kind of transaction (Kubernetes' update of an object) in place:
-// comparisons, and in each branch at most one put and some ranges at the current revision. It reads
-// the fields as apply will, without creating an object for each part. All other transactions are
-// decoded. A test compares the two ways.
+// The fast path validates the most common kind of transaction, such as a Kubernetes object update,
+// without allocating: any compares, and per branch at most one put plus ranges at the current
+// revision. It parses fields exactly as apply does. txn-fast-path.test.ts checks that it agrees
+// with the decoding path.
 
 const COMPARE_TAG = (1 << 3) | 2;
 const SUCCESS_TAG = (2 << 3) | 2;
@@ -291,8 +293,8 @@ const success: Branch = { ops: 0, puts: 0, costBytes: 0 };
 const failure: Branch = { ops: 0, puts: 0, costBytes: 0 };
 
 /**
- * Returns how many bytes the TxnRequest `bytes[start … end)` may add to the database if it is
- * valid, of the common kind and changes something. Returns -1 if it must be decoded.
+ * Returns the most bytes that the TxnRequest `bytes[start, end)` can add to the database, if it is
+ * a valid write that qualifies for the fast path. Returns -1 if it must be decoded.
  *
  * @throws ProtoError as decodeTxnRequest would
  */
@@ -325,7 +327,7 @@ export function usualTxnCost(
   return Math.max(success.costBytes, failure.costBytes);
 }
 
-/** Reads one operation; reports whether it is a range or the only put of its branch. */
+/** Parses one operation. Returns true if it is a valid range or its branch's only put. */
 function isUsualOp(r: Reader, branch: Branch): boolean {
   if (r.at === r.end) return false;
   const tag = r.tag();
@@ -349,8 +351,8 @@ function isUsualOp(r: Reader, branch: Branch): boolean {
   return checkPut({ keyLength, valueLength, lease, ignoreValue, ignoreLease }) === null;
 }
 
-// Answers a transaction that changes nothing, which needs no log entry. All its ranges read at one
-// revision, in slices if that takes long; the revision is protected from compaction meanwhile.
+// Read-only transactions bypass the Raft log. All their ranges read at the same revision, which is
+// pinned against compaction if the transaction needs more than one time slice.
 
 const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
@@ -382,7 +384,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
     answer();
     return;
   }
-  // Its later ranges may ask for any revision that is not compacted yet.
+  // Later ranges may read any revision that has not been compacted yet.
   const { compactRevision } = mvcc;
   mvcc.pins.add(compactRevision);
   const pinned = {
@@ -398,15 +400,15 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
   runForCall(member, call, METHOD, pinned, answer);
 }
 
-// Writes the response to a transaction from the records: a small one in place, a large one in
-// slices.
-
 const tooLarge = new RpcError(
   Code.ResourceExhausted,
   `grpc: trying to send message larger than max (more than ${MAX_TXN_READ_BYTES})`,
 );
 
-/** Sends the response, perhaps in a later turn; then calls `sent` with its size in bytes. */
+/**
+ * Sends the response and then calls `sent` with its size in bytes. A small response is encoded
+ * directly into the output buffer, and a large response asynchronously in time slices.
+ */
 function sendTxn(
   member: KvBackend,
   call: UnaryCall,

@@ -1,4 +1,4 @@
-// The in-place check of a transaction gives the same result as decoding it.
+// The Txn fast path must give the same result as decoding the request.
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
@@ -15,9 +15,7 @@ import {
 import { ProtoError } from "../../wire/protobuf/reader.ts";
 import { TxnCheck, usualTxnCost } from "./txn-method.ts";
 
-/**
- * Returns the result of decoding: the cost if the request may be proposed, else -1 or "unreadable".
- */
+/** Returns the cost according to the decoding path, -1 if it proposes nothing, or "unreadable". */
 function decodedCost(bytes: Uint8Array, opsMax: number): number | "unreadable" {
   try {
     const request = decodeTxnRequest(bytes, 0, bytes.length);
@@ -31,7 +29,7 @@ function decodedCost(bytes: Uint8Array, opsMax: number): number | "unreadable" {
   }
 }
 
-/** Reports whether both agree. -1 leaves the decision to the decoder, so it always agrees. */
+/** Asserts that both paths agree. Returns false if the fast path deferred to the decoder. */
 function agrees(bytes: Uint8Array, opsMax: number): boolean {
   let cost: number;
   try {

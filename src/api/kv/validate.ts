@@ -1,5 +1,5 @@
-// Validates requests of the KV service before they are proposed; apply accepts whatever is in the
-// log. Each function returns the error or null.
+// Validates KV requests before they are proposed, because apply accepts whatever is in the log.
+// Each function returns an error or null.
 
 import { Errors } from "../../wire/errors.ts";
 import { SortOrder, SortTarget } from "../../wire/generated/messages/rpc-kv.ts";

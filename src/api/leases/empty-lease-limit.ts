@@ -3,7 +3,8 @@
 // Granting a lease needs no permission, and a lease may live for centuries. A user without any role
 // could therefore fill the member's memory, after which everyone's new keys would be rejected. So
 // once empty leases exceed their share of memory, each caller may only have a small allowance of
-// further ones. Leases that get a key or end no longer count, so ordinary clients never notice.
+// additional leases. A lease stops counting once it gets a key or expires, so ordinary clients are
+// unaffected.
 //
 // Leases have no owner in the replicated state. Each member tracks only the grants that it served,
 // and only while it is above the threshold.

@@ -37,15 +37,15 @@ const TTL_TAG = 3 << 3;
 /** Stop processing requests while more response bytes than this are unsent. */
 const QUEUED_BYTES_MAX = 64 * 1024;
 /**
- * What a queued request costs. It takes 32 bytes, but the garbage collector visits it again and
- * again: a million of them make it pause for some 50 ms.
+ * Memory charged per queued request. A request occupies only 32 bytes, but the garbage collector
+ * traces it repeatedly, and a million of them cause pauses of about 50 ms.
  */
 const WAITING_BYTES = 1024;
 /** Maximum renewals in flight per stream: 10,000 per second with an RTT of 100 ms. */
 const WINDOW_MAX = 2048;
-/** Every stream may have this many renewals in flight, whatever other streams do. */
+/** Every stream may have this many renewals in flight, regardless of other streams. */
 const WINDOW_MIN = 64;
-/** While a member has this many renewals in flight, no window grows beyond `WINDOW_MIN`. */
+/** While a member has this many renewals in flight, no window grows beyond `MIN_WINDOW`. */
 const MEMBER_IN_FLIGHT_MAX = 32_768;
 
 /** Shared by a member's streams. It includes renewals whose stream has been canceled. */
@@ -106,7 +106,9 @@ export class KeepAliveCall implements StreamHandler {
     if (renewal === this.#window.first) this.#pump();
   }
 
-  /** Loops instead of recursing, because a single member completes renewals synchronously. */
+  /**
+   * Loops instead of recursing, because a single-member cluster completes renewals synchronously.
+   */
   #pump(): void {
     if (this.#isPumping) return;
     this.#isPumping = true;
@@ -256,8 +258,8 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   }
 
   /**
-   * Called when the ReadIndex round has completed. If it took long, this member may have been
-   * paused and a new leader may have revoked the lease, so it confirms once more.
+   * Called when the ReadIndex round has completed. If it took an election timeout or longer, this
+   * member may have been paused and a new leader may have revoked the lease, so it confirms again.
    */
   ready(): void {
     const { member } = this.#stream;

@@ -1,5 +1,5 @@
-// etcdserverpb.Lease: grants and revokes go through the log; only the leader knows the remaining
-// time of a lease. See keep-alive.ts for renewals.
+// The etcdserverpb.Lease service. Grants and revocations go through the Raft log. Only the leader
+// tracks remaining TTLs, so followers forward TTL queries. See keep-alive.ts for renewals.
 
 import { IncrementalSort } from "../../base/incremental-sort.ts";
 import type { Job } from "../../base/job.ts";
@@ -63,7 +63,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
     [
       Paths.Lease.LeaseRevoke,
       unary((call, bytes, start, end) => {
-        // Every member must be able to decode what is in the log.
+        // Validate first, because every member must be able to decode the log entry.
         decodeLeaseRevokeRequest(bytes, start, end);
         const response = new ProposalWaiter(call, ({ revision }) => {
           send(call, revokeResponse, { header: member.headers.at(revision) });
@@ -139,9 +139,7 @@ function grant(
   }
 }
 
-/**
- * Answers with the remaining time. Only callers who may read all keys of the lease can list them.
- */
+/** Responds with the remaining TTL. Listing the keys requires read permission on all of them. */
 function timeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!request.keys || !member.auth.isEnabled) {
     timeToLiveNow(member, call, request);
@@ -198,7 +196,7 @@ function answerTimeToLive(
   });
 }
 
-/** Asks the leader, the only member that knows the remaining time. */
+/** Forwards the query to the leader, the only member that knows the remaining TTL. */
 function askForTimeToLive(
   member: Lessor,
   call: UnaryCall,
@@ -215,10 +213,10 @@ function askForTimeToLive(
   });
 }
 
-// Lease.LeaseLeases, and the check whether a user may see a lease: the user must be allowed to read
-// all keys attached to it. There may be millions of keys, so they are checked in slices.
+// Lease.LeaseLeases and lease visibility. A user may see a lease only with read permission on all
+// attached keys. There may be millions of keys, so they are checked in time slices.
 
-/** Keys and leases checked per step: takes half a millisecond. */
+/** Keys and leases checked per step (about 0.5 ms). */
 const KEYS_PER_STEP = 2500;
 
 function listLeases(member: Lessor, call: UnaryCall): void {
@@ -232,7 +230,7 @@ function listLeases(member: Lessor, call: UnaryCall): void {
   });
 }
 
-/** Calls `then` when the caller may read all keys of the leases, otherwise fails the call. */
+/** Calls `then` if the caller may read all keys of the leases. Otherwise fails the call. */
 function checkReadable(
   member: Lessor,
   call: UnaryCall,
@@ -262,7 +260,7 @@ function checkReadable(
   });
 }
 
-/** Yields null after each lease, because a million leases without keys take time as well. */
+/** Yields the keys, plus null after each lease so that empty leases count toward the step limit. */
 function* keysOf(
   leases: Iterable<Lease>,
   keyOf: (slot: number) => string,
@@ -273,14 +271,15 @@ function* keysOf(
   }
 }
 
-// Encodes the ids of all leases, those that expire first at the front, as the field `leases` of a
-// LeaseLeasesResponse: some per step, because there may be a million.
-
-/** Leases collected or written per step: less than half a millisecond. */
+/** Leases collected or encoded per step (under 0.5 ms). */
 const LEASES_PER_STEP = 1000;
 const LEASES_TAG = (2 << 3) | 2;
 const ID_TAG = 1 << 3;
 
+/**
+ * Encodes the `leases` field of a LeaseLeasesResponse, ordered by expiry time. Runs incrementally,
+ * because there may be a million leases.
+ */
 class LeaseList implements Job {
   readonly #left: Iterator<Lease>;
   readonly #expiryMsOf: (lease: Lease) => number;
@@ -291,13 +290,13 @@ class LeaseList implements Job {
   #sizeBytes = 0;
   #target: Uint8Array | undefined;
   #written = 0;
-  /** Where the next lease is written. */
+  /** The output offset of the next lease. */
   #at = 0;
 
   constructor(leases: Pick<Leases, "all" | "count">, expiryMsOf: (lease: Lease) => number) {
     this.#left = leases.all()[Symbol.iterator]();
     this.#expiryMsOf = expiryMsOf;
-    // Leases that are granted meanwhile may be missing.
+    // Leases granted while the job runs may be omitted.
     this.#ids = new BigInt64Array(leases.count);
     this.#expiriesMs = new Float64Array(leases.count);
   }

@@ -15,12 +15,12 @@ export interface Lessor extends ServiceContext {
   readonly auth: Authentication;
   /** The replicated table of leases. */
   readonly leases: Leases;
-  /** The remaining times, which only the leader knows. */
+  /** Tracks remaining TTLs, which only the leader knows. */
   readonly leaseClock: LeaseClock;
   /** Sends renewals and TTL queries to the leader. */
   readonly leaseForwarding: LeaseForwarding;
   readonly emptyLeases: EmptyLeaseLimit;
-  /** Returns a positive ID that no lease has. */
+  /** Returns an unused positive lease ID. */
   nextLeaseId(): bigint;
   /** Proposes the LeaseGrantRequest `bytes[start, end)`. */
   grant(bytes: Uint8Array, start: number, end: number, waiter: Waiter): void;

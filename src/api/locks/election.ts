@@ -1,5 +1,5 @@
-// v3electionpb.Election: a lock whose holder proclaims a value. It uses the queue of lock-queue.ts;
-// the value of the first key is the proclamation.
+// The v3electionpb.Election service. An election is a lock (see lock-queue.ts) whose holder is the
+// leader. The value of the holder's key is the leader's proclamation.
 
 import { latin1Bytes } from "../../base/latin1.ts";
 import { plain } from "../../server/admission/method-policy.ts";
@@ -112,7 +112,7 @@ function proclaim(
   });
 }
 
-/** Gives up leadership. Succeeds without a change if the caller does not lead. */
+/** Gives up leadership. Succeeds as a no-op if the caller is not the leader. */
 function resign(
   member: LockBackend,
   queue: LockQueue,
@@ -134,7 +134,7 @@ function sendLeader(member: LockBackend, call: UnaryCall, prefix: string): void 
   });
 }
 
-/** Calls `then` when a linearizable read of the queue may be served to this caller. */
+/** Calls `then` after a read barrier, if the caller may read the queue. */
 function whenReadable(member: LockBackend, call: Awaited, prefix: string, then: () => void): void {
   const fail = (error: RpcError): void => call.fail(plain(error));
   const ready = (): void => {
@@ -145,10 +145,6 @@ function whenReadable(member: LockBackend, call: Awaited, prefix: string, then: 
   if (member.reads.confirm({ ready, fail })) ready();
 }
 
-// Election.Observe: streams the leader and its proclamations from now on. Each proclamation is a
-// response; when the leader's key is deleted, the next response has the new leader. A slow client
-// may miss intermediate proclamations, but always gets the latest one.
-
 /** Stop sending while more response bytes than this are unsent; resume at half of it. */
 const QUEUED_BYTES_MAX = 256 * 1024;
 
@@ -157,6 +153,11 @@ const encoder: Encoder<LeaderResponseInit> = {
   write: writeLeaderResponse,
 };
 
+/**
+ * Election.Observe: streams the current leader and each later proclamation. When the leader's key
+ * is deleted, the next response carries the new leader. A slow client may miss intermediate
+ * proclamations, but always receives the latest.
+ */
 class ObserveCall extends QueueCall {
   readonly #call: StreamCall;
 

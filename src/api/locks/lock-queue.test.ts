@@ -13,14 +13,14 @@ import { Paths } from "../../wire/generated/services.ts";
 import { ResponseHeaders } from "../common/context.ts";
 import { searchQueue } from "./lock-queue.ts";
 
-/** More keys than one slice looks at. */
+/** More keys than one time slice scans. */
 const KEYS = 10_000;
 const KEYS_PER_TXN = 1000;
 
 const name = Buffer.from("queue");
 const keyOf = (at: number): Buffer => Buffer.from(`queue/${String(at).padStart(6, "0")}`);
 
-/** Creates the keys from the last to the first, one revision per transaction. */
+/** Creates the keys in descending batches, one revision per transaction. */
 function filled() {
   const member = served({ maxTxnOps: KEYS_PER_TXN });
   for (let first = KEYS - KEYS_PER_TXN; first >= 0; first -= KEYS_PER_TXN) {

@@ -1,7 +1,9 @@
-// The member's side of wire/lock-queue.ts: Lock, Campaign and Observe read a queue in the store.
-// A member that was paused may see its client at the front of the queue when the client's lease has
-// ended long ago and another one holds the lock. So a client that has waited gets the lock only
-// after the member has caught up with the cluster.
+// The server side of the lock protocol in wire/lock-queue.ts, shared by Lock, Campaign and Observe.
+// A lock is a queue of keys under a prefix, ordered by create revision. The oldest key holds it.
+//
+// A member that was paused may see its client at the front of the queue even though the client's
+// lease has expired and another client holds the lock. A client that had to wait is therefore
+// granted the lock only after a read barrier.
 
 import { latin1, latin1Bytes } from "../../base/latin1.ts";
 import type { Timer } from "../../io/io.ts";
@@ -47,13 +49,12 @@ import { isLongAgo, type ServiceContext } from "../common/context.ts";
 import { type Awaited, runForCall } from "../common/run-for-call.ts";
 import { sendBytes } from "../common/send.ts";
 
-/** What locks and elections need of a member. */
 /** What the Lock and Election services need from the member. */
 export interface LockBackend extends ServiceContext {
   readonly reads: ReadBarrier;
   readonly admission: WriteAdmission;
   readonly auth: Authentication;
-  /** Returns a positive ID that no lease has. */
+  /** Returns an unused positive lease ID. */
   nextLeaseId(): bigint;
   /** Subscribes to the changes of a key range. */
   readonly listen: WatchableStore["listen"];
@@ -65,22 +66,22 @@ export interface LockBackend extends ServiceContext {
 const SESSION_TTL_SECONDS = 60;
 /** How often to check for clients that have disconnected, to remove them from the queue. */
 const GONE_CHECK_MS = 250;
-/** Waiting calls checked per step: half a millisecond. */
+/** Waiting calls checked per step (about 0.5 ms). */
 const CHECKS_PER_STEP = 5000;
-/** Leaving the queue takes as long as this many checks, because it proposes a deletion. */
+/** The cost of leaving the queue, in checks. It is high because leaving proposes a delete. */
 const CHECKS_PER_LEAVE = 100;
-/** Keys searched per step: about half a millisecond. */
+/** Keys searched per step (about 0.5 ms). */
 const KEYS_PER_STEP = 1000;
 
 interface EnterRequest {
   readonly name: Uint8Array;
-  /** 0n: create a lease. */
+  /** The lease for the key, or 0n to grant a new lease. */
   readonly lease: bigint;
-  /** The value of the key; undefined: empty, and a key that exists keeps its own. */
+  /** The key's value. If undefined, a new key is empty and an existing key keeps its value. */
   readonly value?: Uint8Array;
 }
 
-/** The calls of this member that wait in queues. */
+/** Tracks the calls on this member that are waiting for a lock or an election. */
 export class LockQueue {
   readonly member: LockBackend;
   readonly judged: JudgedCalls;
@@ -93,8 +94,8 @@ export class LockQueue {
   }
 
   /**
-   * Joins at the end of the queue, and calls `granted` when the call is at its front. A lease that
-   * is in the queue already keeps its place.
+   * Appends the call to the queue, and calls `granted` when it reaches the front. A lease that is
+   * already queued keeps its position.
    */
   enter(
     call: UnaryCall,
@@ -142,7 +143,7 @@ export class LockQueue {
     this.proposeEncoded(RequestField.Txn, body, call, then);
   }
 
-  /** Proposes in the caller's name, and calls `then` unless that fails the call. */
+  /** Proposes on the caller's behalf. Calls `then` on success, and otherwise fails the call. */
   proposeEncoded(
     field: number,
     body: Uint8Array,
@@ -178,7 +179,7 @@ export class LockQueue {
     });
   }
 
-  /** Returns true when all were checked. */
+  /** Checks one batch of waiting calls for cancellation. Returns true when none remain. */
   #checkSome(left: Iterator<Contender>): boolean {
     for (let count = 0; count < CHECKS_PER_STEP; count++) {
       const { value: contender, done } = left.next();
@@ -196,7 +197,7 @@ export interface Seen {
   readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
 }
 
-/** A call that reads a queue in the member's store, for as long as its user may. */
+/** A call that reads a queue from the local store. It fails if its user loses read permission. */
 export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   readonly ranges: ReadonlySet<JudgedRange>;
   readonly username: string;
@@ -206,7 +207,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   readonly #prefix: string;
   readonly #stops: (() => void)[] = [];
   #awaited: KeyListener | undefined;
-  /** True if an event has come since the search began, which may take several turns. */
+  /** True if an event has arrived during the search, which may span several time slices. */
   #hasChanged = false;
 
   constructor(queue: LockQueue, call: Awaited, prefix: string) {
@@ -217,7 +218,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
     this.#prefix = prefix;
   }
 
-  /** Reports the key as it is at the end of the search, so the listeners get all later changes. */
+  /** Reports the key's state as of the end of the search, so that listeners miss no change. */
   search(before: number | undefined, then: (seen: Seen) => void): void {
     const { member } = this.queue;
     this.#hasChanged = false;
@@ -250,7 +251,7 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
     this.#call.fail(error);
   }
 
-  /** Stops reading. */
+  /** Stops observing the queue. */
   onCancel(): void {
     this.isOver = true;
     this.queue.judged.delete(this);
@@ -271,20 +272,20 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   };
 }
 
-/** A call with a place in a queue. */
+/** A call that holds a position in a queue. */
 class Contender extends QueueCall {
   readonly call: UnaryCall;
   readonly key: string;
   readonly lease: bigint;
-  /** The fencing token, which grows from holder to holder. */
+  /** The fencing token, which increases with each holder. */
   readonly createRevision: number;
   /** The revision at which the call joined the queue. */
   readonly enteredRevision: number;
-  /** The revision at which it was found at the front. */
+  /** The revision at which the call was found at the front. */
   revision: number;
-  /** True if this call has created the key. */
+  /** True if this call created the key. */
   readonly #isOwn: boolean;
-  /** This member certainly knew everything that the cluster had committed at this time. */
+  /** This member is known to have applied everything that was committed before this time. */
   #knownMs: number;
 
   constructor(
@@ -303,7 +304,7 @@ class Contender extends QueueCall {
     this.#knownMs = sinceMs;
   }
 
-  /** Listens to the key that it finds, and to its own. */
+  /** Finds the predecessor, and listens for changes to both its key and this call's key. */
   override search(before: number | undefined, then: (seen: Seen) => void): void {
     this.stopListening();
     super.search(before, (seen) => {
@@ -331,7 +332,7 @@ class Contender extends QueueCall {
     };
     const fail = (error: RpcError): void => {
       if (this.isOver) return;
-      // While the cluster has no leader, clients go on waiting.
+      // Clients keep waiting while the cluster has no leader.
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
     };
@@ -343,18 +344,18 @@ class Contender extends QueueCall {
     this.call.fail(plain(error));
   }
 
-  /** Removes the key that this call has created, so that those behind it can proceed. */
+  /** Deletes the key if this call created it, so that the next waiter can proceed. */
   leave(): void {
     const { member } = this.queue;
     this.queue.end(this);
     if (!this.#isOwn || !isThere(member.mvcc, this)) return;
     const body = encodeDeleteRangeRequest({ key: latin1Bytes(this.key) });
     const waiter = { settle: () => {}, fail: () => {} };
-    // Deleted in the member's own name, because the caller's token may have expired.
+    // Delete with the member's own permissions, because the caller's token may have expired.
     member.deleteAsRoot(body, waiter);
   }
 
-  /** Ends the call if its key is gone; reports whether it was. */
+  /** Fails the call and returns true if its key has been deleted. */
   #expires(): boolean {
     const isGone = !isThere(this.queue.member.mvcc, this);
     if (isGone) this.fail(SESSION_EXPIRED);
@@ -373,7 +374,7 @@ export function copyOf(bytes: Uint8Array, start: number, end: number): Uint8Arra
   return new Uint8Array(bytes.subarray(start, end));
 }
 
-/** Returns what the keys of a queue begin with. */
+/** Returns the key prefix of the named queue. */
 export function prefixOf(name: Uint8Array): string {
   return `${latin1(name)}/`;
 }
@@ -386,7 +387,7 @@ export function endOfPrefix(prefix: string): string {
   return `${prefix.slice(0, -1)}0`;
 }
 
-/** Returns the creation revision of a key; 0 if it does not exist. */
+/** Returns the key's create revision, or 0 if it does not exist. */
 function createRevisionOf(mvcc: Mvcc, key: string): number {
   const { index } = mvcc;
   const slot = index.findText(key);
@@ -395,7 +396,7 @@ function createRevisionOf(mvcc: Mvcc, key: string): number {
     : 0;
 }
 
-/** Reports whether the key still exists, and was not created again. */
+/** Reports whether the key still exists and has not been recreated. */
 function isThere(
   mvcc: Mvcc,
   { key, createRevision }: Pick<QueueKey, "key" | "createRevision">,
@@ -403,7 +404,7 @@ function isThere(
   return createRevisionOf(mvcc, key) === createRevision;
 }
 
-/** Returns a key that exists, with its KeyValue. */
+/** Returns the current KeyValue of a key, which must exist. */
 function newestOf(mvcc: Mvcc, key: string): Seen["kv"] {
   mvcc.findRecordOf(mvcc.index.findText(key), mvcc.currentRevision);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
@@ -418,10 +419,12 @@ interface QueueKey {
 }
 
 /**
- * Finds the oldest key under the prefix, or the one right before the place that was created at
- * `before`, as etcd's clients do: with a range sorted by creation and a limit of one. Any prefix
- * can be used as a queue, so this runs in slices. Calls `then` once, usually before this returns;
- * the store may have changed since the search began. A client that disconnects ends the search.
+ * Finds the oldest key under `prefix`, or the predecessor of the key created at revision `before`.
+ * Like etcd's clients, it uses a range sorted by create revision with a limit of 1. Any prefix can
+ * be used as a queue, so the search runs in time slices.
+ *
+ * Calls `then` once, usually synchronously, unless the client disconnects. The store may have
+ * changed since the search began.
  */
 export function searchQueue(
   member: ServiceContext,
@@ -448,10 +451,11 @@ function queueKey(kv: Uint8Array): QueueKey {
   return { key: latin1(kv, keyStart, keyEnd), createRevision, kv };
 }
 
-// v3lockpb.Lock: mutual exclusion for clients without a lock library. Lock answers once the caller
-// holds the lock, however long that takes. Deleting its key releases the lock, by Unlock or when
-// the lease expires.
-
+/**
+ * The v3lockpb.Lock service: mutual exclusion for clients without a lock library. Lock blocks until
+ * the caller holds the lock. The lock is released when its key is deleted, by Unlock or lease
+ * expiry.
+ */
 export function lockMethods(member: LockBackend, queue: LockQueue): [string, Method][] {
   return [
     [

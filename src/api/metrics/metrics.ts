@@ -1,6 +1,6 @@
-// Names, types and help texts of all metrics of a member. Names, labels and bucket bounds are those
-// of etcd 3.7, because dashboards and alert rules depend on them (etcd.io/docs/v3.6/metrics); the
-// help texts are ours.
+// Defines all of a member's metrics. The names, labels and bucket bounds of `etcd_*` metrics match
+// etcd 3.7, because dashboards and alert rules depend on them (etcd.io/docs/v3.6/metrics). Metrics
+// named `quorate_*` are extensions.
 
 import { ETCD_VERSION } from "../../base/etcd-version.ts";
 import { Counter, type Family, Gauge } from "../../base/metrics.ts";
@@ -209,10 +209,10 @@ function diskMetrics(member: Member): Metric[] {
   ];
 }
 
-// Metrics of the member itself: identity, raft, requests and health.
+// Server metrics: identity, Raft, requests and health.
 
 interface MetricFacts {
-  /** Such as "node v20.20.2". */
+  /** For example, "node v20.20.2". */
   readonly runtimeVersion: string;
   readonly featureGates: readonly {
     readonly name: string;
@@ -380,7 +380,7 @@ function healthMetrics(health: MetricParts["health"], guard: MetricParts["guard"
   ];
 }
 
-// Metrics of watchers and leases. Names that begin with quorate are ours.
+// Watch and lease metrics.
 
 function watchMetrics({ watch, watchScheduler }: Member): Metric[] {
   const m = watchScheduler.metrics;
@@ -449,11 +449,11 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
   ];
 }
 
-// Metrics of storage accounting and auto-maintenance, under our own name. The number of labels is
-// limited: the largest prefixes two levels deep and the busiest callers, and the sum of all others
-// as "(other)". A reader that may not ask quoratepb.Admin for these names sees only the sums.
+// Storage usage and auto-maintenance metrics. To bound label cardinality, only the largest prefixes
+// (two levels deep) and the busiest clients get their own series, and the rest are summed as
+// "(other)". A scraper that could not get these names from quoratepb.Admin sees only the totals.
 
-/** Limits the series per metric: a dashboard can show no more, and a scrape stays small. */
+/** Series per metric. More would not fit on a dashboard and would inflate every scrape. */
 const PREFIXES_MAX = 20;
 const WRITERS_MAX = 20;
 const DEPTH = 2;
@@ -597,7 +597,7 @@ function backupMetrics(backups: Backups): Metric[] {
 function* prefixSamples({ mvcc }: Member, column: number, readsNames: boolean): Iterable<Sample> {
   const rows = usageOf(mvcc.space, "", DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
-  // Count each directory once: those at the last level, and keys directly in a higher one.
+  // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
   const parts = rows
     .map(({ node, prefix, depth, sums }) => ({
       prefix: prefix === "" ? "(no prefix)" : prefix,
@@ -639,16 +639,16 @@ function* writerSamples({ usage }: Member, readsNames: boolean): Iterable<Sample
   yield { labels, value: writers.writes - shown };
 }
 
-/** Converts a key to a label: keys are bytes, labels are text. */
+/** Replaces non-printable bytes, because keys are binary and labels must be text. */
 function printable(text: string): string {
   return text.replace(/[^\x20-\x7e]/g, "?");
 }
 
-// Metrics of parts that are not implemented yet.
-
 const NOT_YET = "Always 0. Exported for compatibility with etcd dashboards.";
 
-/** Returns these metrics as zero, so that dashboards find them. */
+/**
+ * Returns etcd metrics that do not apply to a Quorate member, so that dashboards still find them.
+ */
 function laterMetrics(): Metric[] {
   const counter = (name: string): Metric => counters({ [name]: [NOT_YET, new Counter()] })[0]!;
   const gauge = (name: string): Metric => gauges({ [name]: [NOT_YET, new Gauge()] })[0]!;

@@ -12,7 +12,7 @@ import { Paths } from "../../wire/generated/services.ts";
 
 const KEYS = 5000;
 
-/** Reads of the history before the one that fails: the second one reads a part of a revision. */
+// `readable` history reads succeed before one fails. The second read starts in mid-revision.
 for (const readable of [0, 1]) {
   test(`history that cannot be read after ${readable} slices ends only its watcher's stream`, () => {
     const member = served({ maxTxnOps: KEYS });

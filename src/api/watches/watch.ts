@@ -1,10 +1,10 @@
-// etcdserverpb.Watch: one stream carries many watchers. This file handles the requests and their
-// responses; state/watch assembles the events and sends them into the same call.
+// The etcdserverpb.Watch service. One stream multiplexes many watchers. This file handles control
+// requests, and state/watch sends the events on the same stream.
 //
-//   create   → created, or created and canceled at once, with the reason and id -1; the user's
-//              permissions are checked here, and again when some are lost (auth/judged-calls.ts)
-//   cancel   → canceled; unknown ids are ignored
-//   progress → the revision up to which all watchers have been sent everything (id -1)
+//   create   → created. A rejected watcher is reported as created and canceled, with ID -1 and a
+//              reason. Permissions are checked here, and again whenever any are revoked.
+//   cancel   → canceled. Unknown IDs are ignored.
+//   progress → the revision up to which all of the stream's watchers are synced (ID -1)
 
 import { Fifo } from "../../base/fifo.ts";
 import { latin1 } from "../../base/latin1.ts";
@@ -45,7 +45,7 @@ interface WatchBackend extends ServiceContext {
   readonly activity: Pick<ClientActivity, "watchCalls">;
 }
 
-/** The id in responses that concern no watcher, or all of them. */
+/** The watch ID in responses that apply to no watcher or to all watchers. */
 const NO_WATCHER = -1;
 
 const EMPTY_RANGE = "mvcc: watcher range is empty";
@@ -55,19 +55,18 @@ const COMPACTED = "etcdserver: mvcc: required revision has been compacted";
 const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: writeWatchResponse };
 
 /**
- * Limits the messages that wait while this member catches up to check a user it does not know yet.
- * Clients create or cancel all their watchers in one burst, so this is far above that number; the
- * memory budget limits the bytes.
+ * Maximum requests queued while a lagging member catches up to authorize a user. Clients create or
+ * cancel all their watchers in one burst, so this is generous. The memory budget limits the bytes.
  */
 const HELD_MAX = 100_000;
-/** What a waiting message costs in addition to its bytes. */
+/** Memory charged per queued request, in addition to its encoded size. */
 export const HELD_OVERHEAD_BYTES = 512;
-/** Waiting messages that are handled per event-loop iteration. */
+/** Queued requests handled per event-loop iteration. */
 const REPLAYED_PER_TURN = 1000;
 
-/** A progress request for a stream with more watchers waits for the end of the turn. */
+/** On streams with more watchers than this, progress requests are coalesced. */
 const FEW_WATCHERS = 100;
-/** Watchers that are notified of their progress in one turn. */
+/** Watchers sent a progress notification per event-loop iteration. */
 const NOTIFIED_PER_TURN = 4000;
 
 export function watchMethods(member: WatchBackend, judged: JudgedCalls): [string, Method][] {
@@ -90,9 +89,9 @@ class WatchCall implements StreamHandler, JudgedCall {
   readonly #judged: JudgedCalls;
   #timer: Timer | undefined;
   #isReportDue = false;
-  /** True if a watcher of the current round of notifications wants them. */
+  /** True if any watcher visited in the current round has requested progress notifications. */
   #isProgressWanted = false;
-  /** Messages queued behind one that waits; undefined if none waits. */
+  /** Requests queued while a create request waits for a read barrier; otherwise undefined. */
   #held: Fifo<HeldRequest> | undefined;
   #heldBytes = 0;
   #isCatchingUp = false;
@@ -107,7 +106,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     judged.add(this);
     member.activity.watchCalls.add(this);
     this.stream = member.watch.openStream(call, (id, compactRevision) => {
-      // Without a revision, as in etcd.
+      // As in etcd, the header has no revision.
       this.#send({ header: member.headers.at(0), watchId: id, canceled: true, compactRevision });
     });
     this.stream.onError = (error) => {
@@ -138,7 +137,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     return this.stream.watchers;
   }
 
-  /** The client sends no more requests but keeps listening. */
+  /** The client has half-closed the stream and still receives events. */
   onEnd(): void {}
 
   onCancel(): void {
@@ -188,7 +187,7 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#member.reads.wait({ ready, fail: resume });
   }
 
-  /** Handles the waiting messages in order, until one of them has to wait again. */
+  /** Handles queued requests in order, until one of them needs another read barrier. */
   #replay(): void {
     for (let count = 0; this.#held !== undefined && !this.#isCatchingUp; count++) {
       if (this.#held.length === 0) this.#held = undefined;
@@ -255,8 +254,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   }
 
   /**
-   * Reports the progress of the stream if all its watchers are in step. A large stream is examined
-   * once for all requests of a turn.
+   * Reports the stream's progress if all its watchers are synced. A stream with many watchers is
+   * checked at most once per event-loop iteration.
    */
   #progress(): void {
     if (this.stream.watchers.size <= FEW_WATCHERS) {
@@ -285,8 +284,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   }
 
   /**
-   * Notifies watchers that asked for progress and have received nothing since the last
-   * notification, some thousand per turn.
+   * Notifies the watchers that requested progress notifications and have received no events since
+   * the last round. Runs in batches.
    */
   #notifyProgress(watchers: Iterator<Watcher>): void {
     const { watch, watchScheduler, clock } = this.#member;
@@ -334,9 +333,7 @@ interface KeyRange {
   readonly to: string | undefined;
 }
 
-/**
- * Returns the watched range; undefined if it is empty. An empty key means from the first key on.
- */
+/** Returns the watched range, or undefined if it is empty. An empty key means the smallest key. */
 function rangeOf(key: Uint8Array, rangeEnd: Uint8Array): KeyRange | undefined {
   const from = key.length === 0 ? "\0" : latin1(key);
   if (rangeEnd.length === 0) return { from, to: from };
