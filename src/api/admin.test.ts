@@ -99,7 +99,7 @@ test("usage reports the space by prefix, the largest values and the most written
       "/quoratepb.Admin/Usage",
       encodeUsageRequest({ prefix: Buffer.from("/registry/pods/p") }),
     ),
-    '5 etcdserver: "/registry/pods/p" has no sums of its own: they are part of those of "/registry/pods/"',
+    '5 etcdserver: usage of "/registry/pods/p" is not tracked separately; it is included in "/registry/pods/"',
   );
 });
 
@@ -126,7 +126,7 @@ test("usage points out many leases without keys, and events that are never delet
     bench.world.runFor(60_000);
     if (minute < 10) {
       const early = bench.usage().findings.map(({ pattern }) => pattern);
-      assert.ok(!early.includes("unexpired-events"), "a store that is filled once is no stream");
+      assert.ok(!early.includes("unexpired-events"), "a one-time import is not an event stream");
     }
   }
   for (let i = 1000n; i <= 1120n; i++) bench.grant(i);
@@ -153,14 +153,14 @@ test("writers reports the clients that write and their leases", () => {
   }
   assert.deepEqual(sums, { puts: 4, deletes: 1, leases: 1 });
   assert.equal(response.writes, 6);
-  assert.equal(response.writers.length, 1, "connections of one caller are one row");
+  assert.equal(response.writers.length, 1, "all connections of a client share one row");
   assert.deepEqual(
     response.leases.map(({ lease, keys, writes }) => [lease, keys, writes]),
     [[5n, 1, 3]],
   );
 });
 
-test("writers counts the writes that the members refused while the alarm NOSPACE was raised", () => {
+test("writers counts the writes rejected during a NOSPACE alarm", () => {
   const bench = new Bench();
   const alarm = { action: AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE };
   bench.served.invoke(
@@ -207,7 +207,7 @@ test("the forecast uses the growth of the last hour", () => {
   assert.equal(response.autoMaintenance, "off");
 });
 
-test("the history has the requests of each step", () => {
+test("the time series reports the requests in each interval", () => {
   const bench = new Bench();
   for (let step = 0; step < 10; step++) {
     if (step < 4) bench.put(`${step}`, "value");
@@ -229,11 +229,11 @@ test("the history has the requests of each step", () => {
       "/quoratepb.Admin/TimeSeries",
       encodeTimeSeriesRequest({ window: "week" }),
     ),
-    /the window is "hour" or "day", not "week"/,
+    /invalid window "week": must be "hour" or "day"/,
   );
 });
 
-test("actions returns what auto-maintenance has done", () => {
+test("the maintenance log lists the actions of auto-maintenance", () => {
   const bench = new Bench({ autoMaintenance: "on", quotaBackendBytes: 2 << 20 });
   for (let i = 0; i < 400; i++) {
     bench.put("key", `${i}`.padEnd(10_000, "v"));
@@ -252,7 +252,7 @@ test("actions returns what auto-maintenance has done", () => {
   assert.match(compaction!.reason, /of the quota is in use/);
 });
 
-test("a write over the quota of a prefix fails with the name of the prefix", () => {
+test("a write that exceeds a prefix quota fails with an error that names the prefix", () => {
   const bench = new Bench();
   bench.put("quorate.io/quotas//jobs/", ":1");
   bench.put("quorate.io/quotas//none/", "all");
@@ -266,7 +266,11 @@ test("a write over the quota of a prefix fails with the name of the prefix", () 
   const { quotas } = bench.served.invoke("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
   assert.deepEqual(
     quotas.map(({ prefix, maxBytes, maxKeys, keys, problem }) => [
-      ...[text(prefix), maxBytes, maxKeys, keys, problem],
+      text(prefix),
+      maxBytes,
+      maxKeys,
+      keys,
+      problem,
     ]),
     [
       ["/jobs/", -1, 1, 1, ""],
@@ -275,7 +279,7 @@ test("a write over the quota of a prefix fails with the name of the prefix", () 
   );
 });
 
-test("metrics have a limited number of labels and sum up the rest", () => {
+test("usage metrics have bounded cardinality and aggregate the remainder", () => {
   const bench = new Bench();
   for (let i = 0; i < 50; i++) bench.put(`/dir-${i}/key`, "x".repeat(i));
   const lines = [...renderMetrics(careMetrics(bench.served.member), true)].join("").split("\n");

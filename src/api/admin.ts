@@ -103,8 +103,8 @@ function sendUsage(
   if (rows === undefined) {
     const known = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
     const text =
-      `${JSON.stringify(prefix)} has no sums of its own: ` +
-      `they are part of those of ${JSON.stringify(known)}`;
+      `usage of ${JSON.stringify(prefix)} is not tracked separately; ` +
+      `it is included in ${JSON.stringify(known)}`;
     call.fail(new RpcError(Code.NotFound, `etcdserver: ${text}`));
     return;
   }

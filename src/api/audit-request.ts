@@ -15,13 +15,40 @@ import type { FieldDescriptor, MessageDescriptor } from "../wire/protobuf/descri
 import { decodeMessage } from "../wire/protobuf/message-codec.ts";
 import { ProtoError } from "../wire/protobuf/reader.ts";
 
-/** Scalar fields that are printed. Nested messages are always entered. */
+/** The scalar fields that are logged. Nested messages are always traversed. */
 const LOGGED_FIELDS: ReadonlySet<string> = new Set([
-  ...["key", "range_end", "prefix", "revision", "lease", "ID"],
-  ...["name", "user", "role", "permType", "no_password"],
-  ...["memberID", "targetID", "peerURLs", "isLearner", "action", "alarm", "version"],
-  ...["watch_id", "start_revision", "service"],
-  ...["certificate_name", "address", "agent", "writes_per_second", "block", "duration_ms"],
+  // Keys and leases
+  "key",
+  "range_end",
+  "prefix",
+  "revision",
+  "lease",
+  "ID",
+  // Users and roles
+  "name",
+  "user",
+  "role",
+  "permType",
+  "no_password",
+  // Membership and maintenance
+  "memberID",
+  "targetID",
+  "peerURLs",
+  "isLearner",
+  "action",
+  "alarm",
+  "version",
+  // Watches and health checks
+  "watch_id",
+  "start_revision",
+  "service",
+  // Throttles
+  "certificate_name",
+  "address",
+  "agent",
+  "writes_per_second",
+  "block",
+  "duration_ms",
 ]);
 
 export interface FormatLimits {

@@ -40,7 +40,7 @@ function repeat(count: number, message: Uint8Array): Uint8Array[] {
   return new Array(count).fill(message);
 }
 
-test("the log names the copy of a repeated field that the server used", () => {
+test("if a field is sent repeatedly, the log shows the value that the server used", () => {
   guarded.put("ann", "a-salaries");
   const deletion = (key: string): Uint8Array => encodeDeleteRangeRequest({ key: bytes(key) });
   const request = Buffer.concat([...repeat(5000, deletion("a-decoy")), deletion("a-salaries")]);
@@ -91,7 +91,7 @@ test("padding cannot push an operation out of the log, and lines stay bounded", 
   assert.ok(logged.every((line) => line.length < 66 * 1024));
 });
 
-test("a rejected request leaves one short line, however large it is", () => {
+test("a rejected request produces one short line regardless of its size", () => {
   const key = new Uint8Array(1024).fill(1);
   const requests = [
     [Paths.KV.Txn, encodeTxnRequest({ compare: new Array(50).fill({ key }) })],

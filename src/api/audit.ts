@@ -172,7 +172,7 @@ const succeeded: Ended = { error: null, isUnanswered: false };
 export function withAudit(methods: MethodTable, audit: Audit, auth: Authentication): MethodTable {
   return new Map(
     [...methods].map(([path, method]) => {
-      assert(METHODS.has(path), "method without a description", path);
+      assert(METHODS.has(path), "method has no descriptor", path);
       // Probes touch no data, and each client with a watch sends three per second.
       if (path === Paths.Health.Check) return [path, method] as const;
       const capture: Capture = (call, bytes = EMPTY_BYTES, start = 0, end = 0) => {

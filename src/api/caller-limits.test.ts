@@ -63,7 +63,7 @@ class Limited {
 
 const here = (): ClientInfo => new ClientInfo("127.0.0.1:1");
 
-test("the requests in progress of a connection are limited, except those that free space", () => {
+test("in-flight requests are limited per connection, except for requests that free space", () => {
   const limited = new Limited({ requests: 2 });
   const [one, other] = [here(), here()];
   assert.deepEqual([limited.call("", one), limited.call("", one)], ["", ""]);
@@ -75,7 +75,7 @@ test("the requests in progress of a connection are limited, except those that fr
   assert.deepEqual([limited.call("", one), limited.call("", one)], ["", TOO_MANY]);
 });
 
-test("a user is limited over all connections, by bytes", () => {
+test("a user's in-flight bytes are limited across connections", () => {
   const limited = new Limited({}, { bytes: 10 });
   assert.equal(limited.call("ann", here(), 50), "");
   assert.equal(limited.call("ann", here(), 1), TOO_MANY);
@@ -84,7 +84,7 @@ test("a user is limited over all connections, by bytes", () => {
   assert.equal(limited.call("", here(), 50), "");
 });
 
-test("a rate allows that many requests at once, and again after a second", () => {
+test("a rate limit allows a one-second burst and refills over time", () => {
   const limited = new Limited({}, { rate: 3 });
   const three = (): string[] => Array.from({ length: 4 }, () => limited.call("ann", here()));
   assert.deepEqual(three(), ["", "", "", TOO_MANY]);

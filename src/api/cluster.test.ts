@@ -20,8 +20,19 @@ const ACCEPTED: Readonly<Record<string, string>> = {
 };
 
 const REFUSED: readonly string[] = [
-  ...["", "bad", "127.0.0.1:1", "http://127.0.0.1", "http://a:1/path", "http://a:1/", "ftp://a:1"],
-  ...["http://a:x", "http://a b:1", "http://::1:2380", "http://[::1", "http://a%41:1", "http:a:1"],
+  "",
+  "bad",
+  "127.0.0.1:1",
+  "http://127.0.0.1",
+  "http://a:1/path",
+  "http://a:1/",
+  "ftp://a:1",
+  "http://a:x",
+  "http://a b:1",
+  "http://::1:2380",
+  "http://[::1",
+  "http://a%41:1",
+  "http:a:1",
   "http://a:1\u0000",
 ];
 
@@ -30,7 +41,7 @@ for (const [url, kept] of Object.entries(ACCEPTED)) {
 }
 
 for (const url of REFUSED) {
-  test(`etcd refuses ${JSON.stringify(url)}`, () => {
+  test(`etcd rejects ${JSON.stringify(url)}`, () => {
     assert.equal(checkedPeerUrls(["http://good:1", url]), undefined);
   });
 }

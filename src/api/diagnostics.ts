@@ -38,7 +38,7 @@ export function diagnosticsMethods(
           respond(call, window || "hour", memberId);
           return;
         }
-        const text = `etcdserver: the window is "hour" or "day", not ${JSON.stringify(window)}`;
+        const text = `etcdserver: invalid window ${JSON.stringify(window)}: must be "hour" or "day"`;
         call.fail(new RpcError(Code.InvalidArgument, text));
       }),
     ],

@@ -49,7 +49,7 @@ class Bench extends ManualClock {
   }
 }
 
-test("streams that require a leader end some time after it is lost, not all in one step", () => {
+test("streams that require a leader are closed in batches after a grace period without one", () => {
   const bench = new Bench();
   bench.open(10_000, "true");
   bench.open(10, "false");
@@ -62,5 +62,5 @@ test("streams that require a leader end some time after it is lost, not all in o
   assert.equal(bench.cancelledCount, 10_000);
   assert.ok(bench.errors.every((error) => error === Errors.NoLeader));
   const { mostInTurn } = bench;
-  assert.ok(mostInTurn > 0 && mostInTurn < 5000, `${mostInTurn} in one turn`);
+  assert.ok(mostInTurn > 0 && mostInTurn < 5000, `${mostInTurn} closed in one iteration`);
 });

@@ -80,7 +80,7 @@ export class Guard {
       case "bidi-stream":
         assert(
           policy.right === "anyone" || policy.right === "messages",
-          "stream does not check the rights for its messages",
+          "a bidirectional stream must check permissions per message",
           path,
         );
         return {

@@ -10,7 +10,7 @@ import { Paths } from "../wire/generated/services.ts";
 const { KV, Maintenance } = Paths;
 const KEYS = 30_000;
 
-test("a hash ends when its client leaves, so that compaction need not wait for it", () => {
+test("a hash stops when its client disconnects, so that it does not block compaction", () => {
   const member = served();
   const { mvcc, backend } = member.member;
   const calls = Array.from({ length: KEYS }, (_, at) =>
@@ -29,7 +29,7 @@ test("a hash ends when its client leaves, so that compaction need not wait for i
   }
 });
 
-test("a page that cannot be read while the store is hashed fails only the call", (t) => {
+test("a read error while hashing the store fails only that call", (t) => {
   const member = served();
   const { mvcc, backend } = member.member;
   const before = backend.readTxCount;
@@ -47,7 +47,7 @@ test("a page that cannot be read while the store is hashed fails only the call",
       path,
     );
     assert.match(call.error!.message, /fault in this member/);
-    assert.equal(mvcc.pins.count, 0, "compaction can go on");
-    assert.equal(backend.readTxCount, before, "freed pages can be used again");
+    assert.equal(mvcc.pins.count, 0, "the revision must be unpinned");
+    assert.equal(backend.readTxCount, before, "the read transaction must be closed");
   }
 });

@@ -49,7 +49,7 @@ function compactAsAutoMaintenance(
 }
 
 for (const physical of [false, true]) {
-  test(`compact succeeds once where only auto-maintenance has compacted, physical: ${physical}`, () => {
+  test(`compact succeeds once at a revision already compacted by auto-maintenance (physical: ${physical})`, () => {
     const one = filled(50);
     const { revision } = one.member.status;
     compactAsAutoMaintenance(one, revision);
@@ -64,7 +64,7 @@ for (const physical of [false, true]) {
   });
 }
 
-test("defrag frees what was compacted, also when the disk is full", () => {
+test("defrag reclaims compacted space even when the disk is full", () => {
   const one = filled(500);
   const { member } = one;
   one.world.machine(1n).disk.roomBytes = 1000;
@@ -73,10 +73,10 @@ test("defrag frees what was compacted, also when the disk is full", () => {
   const response = one.invoke(DEFRAGMENT, NOTHING, decodeDefragmentResponse);
   assert.deepEqual(response, { header: undefined });
   const { sizeBytes } = member.backend;
-  assert.ok(sizeBytes < 150_000, `nearly nothing is left of 2 MB: ${sizeBytes}`);
+  assert.ok(sizeBytes < 150_000, `${sizeBytes} of 2 MB remain`);
 });
 
-test("a request without room is refused when its alarm can be listed", () => {
+test("a write over the quota is rejected only after the NOSPACE alarm is visible", () => {
   for (const [path, request] of [
     ["/etcdserverpb.KV/Put", encodePutRequest({ key: Buffer.from("key") })],
     ["/etcdserverpb.Lease/LeaseGrant", encodeLeaseGrantRequest({ ttl: 60 })],

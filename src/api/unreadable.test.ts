@@ -9,17 +9,17 @@ import { ProtoError } from "../wire/protobuf/reader.ts";
 import { Code } from "../wire/status.ts";
 
 const UNREADABLE: readonly (readonly [string, Uint8Array])[] = [
-  ["a number that is cut", Uint8Array.of(0x08)],
-  ["a number of eleven bytes", Uint8Array.of(0x08, ...Array<number>(10).fill(0xff), 1)],
-  ["an overflowing number", Uint8Array.of(0x08, ...Array<number>(9).fill(0xff), 2)],
-  ["bytes that are cut", Uint8Array.of(0x0a, 5, 1)],
+  ["a truncated varint", Uint8Array.of(0x08)],
+  ["an 11-byte varint", Uint8Array.of(0x08, ...Array<number>(10).fill(0xff), 1)],
+  ["an overflowing varint", Uint8Array.of(0x08, ...Array<number>(9).fill(0xff), 2)],
+  ["a truncated bytes field", Uint8Array.of(0x0a, 5, 1)],
   ["a group", Uint8Array.of(0x0b)],
   ["field number zero", Uint8Array.of(0x00, 1)],
-  ["an unknown field that is cut", Uint8Array.of(0xba, 0x3e, 9)],
+  ["a truncated unknown field", Uint8Array.of(0xba, 0x3e, 9)],
 ];
 
 for (const [what, message] of UNREADABLE) {
-  test(`refused by all methods: ${what}`, () => {
+  test(`all unary methods reject ${what}`, () => {
     const bench = served();
     for (const [path, method] of bench.methods) {
       if (method.kind !== "unary") continue;

@@ -10,14 +10,14 @@ import {
 import { Paths } from "../../wire/generated/services.ts";
 import { Code } from "../../wire/status.ts";
 
-test("a client with a user name learns that authentication is not enabled", () => {
+test("Authenticate returns etcd's exact error while authentication is disabled", () => {
   const request = encodeAuthenticateRequest({ name: "root", password: "x" });
   const refusal = served().invokeForError(Paths.Auth.Authenticate, request);
   // Clients continue without a token only if the message is exactly this one.
   assert.equal(refusal, `${Code.FailedPrecondition} etcdserver: authentication is not enabled`);
 });
 
-test("a user name that would crash Go members is rejected before it enters the log", () => {
+test("a name long enough to crash etcd members is rejected before it is proposed", () => {
   const bench = served();
   const name = "x".repeat(32_769);
   const { appliedIndex } = bench.member.status;
@@ -30,7 +30,7 @@ test("a user name that would crash Go members is rejected before it enters the l
   assert.equal(bench.member.status.appliedIndex, appliedIndex);
 });
 
-test("AuthStatus returns the revision of users and roles", () => {
+test("AuthStatus returns the auth revision", () => {
   const nothing = new Uint8Array(0);
   const status = served().invoke(Paths.Auth.AuthStatus, nothing, decodeAuthStatusResponse);
   assert.equal(status.enabled, false);

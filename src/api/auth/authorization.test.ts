@@ -34,7 +34,7 @@ const revokePermission = (key: string, rangeEnd: string): Uint8Array =>
     rangeEnd: bytes(rangeEnd),
   });
 
-test("a watch ends however its user loses the permission", () => {
+test("a watch is canceled by every kind of permission revocation", () => {
   for (const [path, request] of [
     [Auth.UserRevokeRole, encodeAuthUserRevokeRoleRequest({ name: "ann", role: "ann" })],
     [Auth.RoleDelete, encodeAuthRoleDeleteRequest({ role: "ann" })],
@@ -48,7 +48,7 @@ test("a watch ends however its user loses the permission", () => {
   }
 });
 
-test("installing a snapshot ends all tokens, and watches that lost their permission", () => {
+test("installing a snapshot invalidates all tokens and cancels unauthorized watches", () => {
   const guarded = new GuardedMember();
   const { call } = guarded.watch("ann", { key: bytes("a") });
   const { authStore } = guarded.served.member.state;
@@ -131,14 +131,14 @@ function withLease(count: number): GuardedMember {
   return guarded;
 }
 
-test("a lease cannot be revoked if its last key is forbidden, however many keys it has", () => {
+test("a lease cannot be revoked without permission on its last key, regardless of key count", () => {
   for (const count of [2, 1500]) {
     const request = encodeLeaseRevokeRequest({ id: LEASE });
     assert.equal(withLease(count).refusal("ann", Lease.LeaseRevoke, request), DENIED, `${count}`);
   }
 });
 
-test("the cached check of a lease's keys ends with the permission", () => {
+test("revoking a permission invalidates the cached check of a lease's keys", () => {
   const guarded = withLease(100);
   guarded.permit("ann", PermissionType.READWRITE, ["z", "zz"]);
   assert.equal(guarded.put("ann", "a", { lease: LEASE }), "");

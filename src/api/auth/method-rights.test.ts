@@ -40,7 +40,7 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
   }
 });
 
-test("an invalid token is rejected by all methods except those for anyone", () => {
+test("an invalid token is rejected by all methods that require authentication", () => {
   const guarded = new GuardedMember();
   guarded.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
   for (const [path, right] of METHOD_RIGHTS) {
@@ -50,7 +50,7 @@ test("an invalid token is rejected by all methods except those for anyone", () =
   }
 });
 
-test("streams that anyone may open check the rights for each message", () => {
+test("streams that open without authentication check permissions on each message", () => {
   const guarded = new GuardedMember();
   const { responses } = guarded.watch("", { key: Buffer.from("a") });
   assert.equal(responses[0]!.canceled, true);

@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { HeldMemory } from "./held-memory.ts";
 
-test("above the limit only the oldest large response grows, and all are completed", () => {
+test("above the limit only the oldest large response grows, and all responses complete", () => {
   const memory = new HeldMemory(1000);
   const jobs = Array.from({ length: 10 }, () => ({ heldBytes: 0 }));
   let running = [...jobs];

@@ -57,7 +57,7 @@ test("an unclean path is redirected, as Go's ServeMux does", () => {
   assert.deepEqual(ask("/v3", "x=1", "POST").headers, [["Location", "/v3/?x=1"]]);
 });
 
-test("the variables can only be read with GET", () => {
+test("/debug/vars only accepts GET", () => {
   assert.equal(ask("/debug/vars", "", "POST").status, 405);
 });
 
@@ -66,7 +66,7 @@ async function metricsOf(member: Member): Promise<string> {
   return String((await ask("/metrics", "", "GET", member)).body);
 }
 
-test("with authentication or possible DNS rebinding, the metrics name no keys and no clients", async () => {
+test("metrics omit key and client names with authentication or possible DNS rebinding", async () => {
   const request = encodePutRequest({ key: Buffer.from("api/x"), value: Buffer.from("1") });
   const open = served();
   open.call(Paths.KV.Put, request);
@@ -83,7 +83,7 @@ test("with authentication or possible DNS rebinding, the metrics name no keys an
   assert.doesNotMatch(sums, /api|address="(?!\(other)/);
 });
 
-test("a page of metrics is rendered in slices, and answers all that had asked before", async () => {
+test("/metrics is rendered in slices, and waiting requests share one rendering", async () => {
   const clock = new ManualClock();
   let count = 0;
   const source = (): number => ++count;
@@ -106,7 +106,7 @@ test("a page of metrics is rendered in slices, and answers all that had asked be
   assert.equal(second!.body, third!.body);
 });
 
-test("a metric that cannot be read fails the request, and the next page is rendered", async () => {
+test("a metric that throws fails only the current scrape", async () => {
   let isBroken = true;
   const source = (): number => {
     if (isBroken) throw new Error("broken");

@@ -112,7 +112,7 @@ export function metricsHttpHandler(
  * live, because a restart would only start the load over.
  */
 export function startingHttpHandler(clock: Clock, metrics: readonly Metric[]): HttpHandler {
-  const reason = "the member is still reading its data";
+  const reason = "the member is still loading its data";
   const page = new MetricsPage(clock, metrics, () => false);
   return (request) => {
     const { path } = request;

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { Counter, Family, Gauge, Histogram } from "../../base/metrics.ts";
 import { formatNumber, renderMetrics } from "./exposition.ts";
 
-test("numbers are formatted like Go's client does", () => {
+test("numbers are formatted as in the Go Prometheus client", () => {
   const cases: [number, string][] = [
     [0, "0"],
     [1, "1"],
@@ -20,7 +20,7 @@ test("numbers are formatted like Go's client does", () => {
   for (const [value, text] of cases) assert.equal(formatNumber(value), text);
 });
 
-test("counters, labelled families and histograms are printed in the text format", () => {
+test("counters, labeled families and histograms are printed in the text format", () => {
   const requests = new Counter();
   requests.add(3);
   const family = new Family(["type"], () => new Gauge());

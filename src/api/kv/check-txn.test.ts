@@ -27,7 +27,7 @@ function check(success: RequestOpInit[], failure: RequestOpInit[] = [], opsMax =
   return new TxnCheck(decodeTxnRequest(encodeTxnRequest({ success, failure })), opsMax).error;
 }
 
-test("a key may be put once in a branch, deletes may overlap", () => {
+test("a branch may put a key only once, but its deletes may overlap", () => {
   assert.equal(check([put("a"), put("b")]), null);
   assert.equal(check([put("a"), put("a")]), Errors.DuplicateKey);
   assert.equal(check([put("a")], [put("a")]), null);
@@ -56,13 +56,13 @@ test("the number of operations is limited, including those of nested transaction
   assert.equal(check([nested([put("a")])], [], 2), null);
 });
 
-test("an operation without content, or with an empty key, is refused", () => {
+test("an empty operation or an empty key is rejected", () => {
   assert.equal(check([{}]), Errors.KeyNotFound);
   assert.equal(check([put("")]), Errors.EmptyKey);
   assert.equal(check([nested([remove("")])]), Errors.EmptyKey);
 });
 
-test("all operations of a request are limited together, however they are nested", () => {
+test("the total number of operations is limited regardless of nesting", () => {
   const list = (count: number, prefix = ""): RequestOpInit[] =>
     Array.from({ length: count }, (_, at) => put(`${prefix}${at}`));
   const groups = Array.from({ length: 100 }, (_, group) => nested(list(99, `${group} `)));
@@ -147,7 +147,7 @@ const { ops } = fc.letrec<{ ops: RequestOpInit[]; op: RequestOpInit }>((tie) => 
   ops: fc.array(tie("op"), { maxLength: 3 }),
 }));
 
-test("random transactions get the result of etcd's rules", () => {
+test("random transactions get the same result as the reference implementation", () => {
   const seen = new Map<unknown, number>();
   const property = fc.property(
     ops,

@@ -40,7 +40,7 @@ function large(): TxnRequestInit {
 
 const nestedOf = ({ responseTxn }: ResponseOp): ResponseOp[] => responseTxn!.responses;
 
-test("a large transaction is answered like the small ones in it", () => {
+test("a large transaction returns the correct result for each nested transaction", () => {
   const member = served();
   const old = encodePutRequest({ key: keyOf(7), value: bytes("old") });
   const putCall = member.call(Paths.KV.Put, old);
@@ -65,7 +65,7 @@ test("a large transaction is answered like the small ones in it", () => {
   assert.equal(second!.header!.revision, first!.header!.revision + 1);
 });
 
-test("a transaction with repeated fields is proposed with each field once, and in order", () => {
+test("a transaction with duplicated protobuf fields is normalized before it is proposed", () => {
   const member = served();
   const part = (key: string): Uint8Array =>
     encodeTxnRequest({ success: [{ requestPut: { key: bytes(key), value: bytes("1") } }] });
@@ -81,7 +81,7 @@ test("a transaction with repeated fields is proposed with each field once, and i
   assert.deepEqual(found!.value, bytes("2"));
 });
 
-test("a transaction with too many operations is refused, whoever else sends one", () => {
+test("oversized transactions are rejected without affecting concurrent ones", () => {
   const member = served();
   const put = (at: number): RequestOpInit => ({ requestPut: { key: keyOf(at) } });
   const group = (from: number): RequestOpInit => ({

@@ -8,7 +8,7 @@ import { Paths } from "../../wire/generated/services.ts";
 const KEYS = 8;
 const RANGES = 100;
 
-test("a transaction stops reading when its response could not be sent", () => {
+test("a transaction stops reading once its response exceeds the message size limit", () => {
   const member = served();
   const value = Buffer.alloc(1_000_000, "x");
   for (let at = 0; at < KEYS; at++) {
@@ -33,5 +33,5 @@ test("a transaction stops reading when its response could not be sent", () => {
     assert.match(call.error?.message ?? "", /larger than max/);
     assert.ok(reads <= 300, `${reads} values read`);
   }
-  assert.equal(member.member.status.revision, before + 1, "the change was made all the same");
+  assert.equal(member.member.status.revision, before + 1, "the write must still be applied");
 });

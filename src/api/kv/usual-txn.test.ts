@@ -52,7 +52,7 @@ const update: TxnRequestInit = {
   failure: [get],
 };
 
-test("the in-place check agrees with decoding for random valid and damaged transactions", () => {
+test("the fast path agrees with decoding for random valid and corrupted transactions", () => {
   const damage = fc.record({
     at: fc.nat(),
     byte: fc.nat(255),
@@ -81,7 +81,7 @@ test("the in-place check agrees with decoding for random valid and damaged trans
   );
 });
 
-test("the transactions of Kubernetes are checked in place", () => {
+test("Kubernetes transactions take the fast path", () => {
   assert.ok(agrees(encodeTxnRequest(update), 128));
   assert.ok(agrees(encodeTxnRequest({ ...update, failure: [] }), 128));
   assert.ok(agrees(encodeTxnRequest({ success: [get, put] }), 128));

@@ -33,11 +33,11 @@ function filled() {
   return member;
 }
 
-test("a long queue is searched in slices, and its holder may leave meanwhile", () => {
+test("a long queue is searched in slices, even if the holder leaves during the search", () => {
   const member = filled();
   const oldest = KEYS - KEYS_PER_TXN;
   const call = member.call(Paths.Election.Leader, encodeLeaderRequest({ name }));
-  assert.equal(member.member.mvcc.pins.count, 1, "the search goes on in a later turn");
+  assert.equal(member.member.mvcc.pins.count, 1, "the search must still be running");
   const deletion = encodeDeleteRangeRequest({ key: keyOf(oldest) });
   const gone = member.call(Paths.KV.DeleteRange, deletion);
   member.world.runUntil(() => call.isDone && gone.isDone, 60_000);
@@ -53,14 +53,14 @@ test("a long queue is searched in slices, and its holder may leave meanwhile", (
   assert.equal(member.member.mvcc.pins.count, 0);
 });
 
-test("a lock is acquired even if the key before it is deleted during the search", () => {
+test("a lock is acquired even if its predecessor's key is deleted during the search", () => {
   const member = filled();
   const call = member.call(Paths.Lock.Lock, encodeLockRequest({ name }));
   member.world.runUntil(() => member.member.mvcc.pins.count === 1, 60_000);
   const all = { key: keyOf(0), rangeEnd: keyOf(KEYS) };
   member.call(Paths.KV.DeleteRange, encodeDeleteRangeRequest(all));
   member.world.runUntil(() => call.isDone, 10_000);
-  assert.ok(call.response !== undefined, call.error?.message ?? "it waits for a deleted key");
+  assert.ok(call.response !== undefined, call.error?.message ?? "still waiting for a deleted key");
 });
 
 test("a client that disconnects during the search leaves the queue", () => {

@@ -439,7 +439,7 @@ export function searchQueue(
   const result = new RangeResult();
   const reader = openRange(mvcc, bytes, view, result, mvcc.currentRevision);
   const job = { step: () => reader.step(KEYS_PER_STEP), close: () => reader.close() };
-  runForCall(member, call, "search of a lock's queue", job, () => {
+  runForCall(member, call, "lock queue search", job, () => {
     then(result.kvs.count === 0 ? undefined : queueKey(result.kvs.at(0)));
   });
 }

@@ -14,7 +14,7 @@ const KEYS = 5000;
 
 // `readable` history reads succeed before one fails. The second read starts in mid-revision.
 for (const readable of [0, 1]) {
-  test(`history that cannot be read after ${readable} slices ends only its watcher's stream`, () => {
+  test(`a history read error after ${readable} slices fails only the affected stream`, () => {
     const member = served({ maxTxnOps: KEYS });
     const { mvcc, watch } = member.member;
     const success = Array.from({ length: KEYS }, (_, at) => {
