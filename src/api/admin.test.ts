@@ -32,12 +32,12 @@ import {
 } from "../wire/generated/messages/rpc-maintenance.ts";
 import { encodeTxnRequest } from "../wire/generated/messages/rpc-txn.ts";
 import { renderMetrics } from "./http/exposition.ts";
-import { careMetrics } from "./metrics/metrics.ts";
+import { usageMetrics } from "./metrics/metrics.ts";
 
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString();
 
-class Bench {
+class Harness {
   readonly world = new SimWorld(1);
   readonly served: ServedMember;
 
@@ -70,11 +70,11 @@ class Bench {
 }
 
 test("usage reports the space by prefix, the largest values and the most written keys", () => {
-  const bench = new Bench();
-  for (let i = 0; i < 5; i++) bench.put(`/registry/pods/p${i}`, "x".repeat(100 * (i + 1)));
-  for (let i = 0; i < 20; i++) bench.put("/status", `${i}`);
-  bench.delete("/registry/pods/p0");
-  const all = bench.usage();
+  const harness = new Harness();
+  for (let i = 0; i < 5; i++) harness.put(`/registry/pods/p${i}`, "x".repeat(100 * (i + 1)));
+  for (let i = 0; i < 20; i++) harness.put("/status", `${i}`);
+  harness.delete("/registry/pods/p0");
+  const all = harness.usage();
   const rows = new Map(all.prefixes.map((row) => [text(row.prefix), row]));
   assert.deepEqual([...rows.keys()], ["", "/", "/registry/", "/registry/pods/"]);
   const pods = rows.get("/registry/pods/")!;
@@ -92,10 +92,10 @@ test("usage reports the space by prefix, the largest values and the most written
   assert.equal(text(all.largest[0]!.key), "/registry/pods/p4");
   assert.equal(text(all.mostWritten[0]!.key), "/status");
   assert.equal(all.mostWritten[0]!.version, 20);
-  assert.equal(bench.usage("", 1).prefixes.length, 2);
-  assert.equal(bench.usage("/registry/").prefixes[0]!.keys, 4);
+  assert.equal(harness.usage("", 1).prefixes.length, 2);
+  assert.equal(harness.usage("/registry/").prefixes[0]!.keys, 4);
   assert.equal(
-    bench.served.invokeForError(
+    harness.served.invokeForError(
       "/quoratepb.Admin/Usage",
       encodeUsageRequest({ prefix: Buffer.from("/registry/pods/p") }),
     ),
@@ -104,14 +104,14 @@ test("usage reports the space by prefix, the largest values and the most written
 });
 
 test("usage points out a polled lock and a key that is rewritten often", () => {
-  const bench = new Bench();
-  bench.grant(0x6f1an);
+  const harness = new Harness();
+  harness.grant(0x6f1an);
   for (let i = 0; i < 150; i++) {
-    bench.put("my-lock/6f1a", "", 0x6f1an);
-    bench.delete("my-lock/6f1a");
+    harness.put("my-lock/6f1a", "", 0x6f1an);
+    harness.delete("my-lock/6f1a");
   }
-  for (let i = 0; i < 1100; i++) bench.put("/service/batman/status", `${i}`);
-  const found = bench.usage().findings.map(({ pattern, subject }) => [pattern, text(subject)]);
+  for (let i = 0; i < 1100; i++) harness.put("/service/batman/status", `${i}`);
+  const found = harness.usage().findings.map(({ pattern, subject }) => [pattern, text(subject)]);
   assert.deepEqual(found, [
     ["rewritten-key", "/service/batman/status"],
     ["polled-lock", "my-lock/"],
@@ -119,18 +119,18 @@ test("usage points out a polled lock and a key that is rewritten often", () => {
 });
 
 test("usage points out many leases without keys, and events that are never deleted", () => {
-  const bench = new Bench();
-  for (let i = 1n; i <= 120n; i++) bench.grant(i);
+  const harness = new Harness();
+  for (let i = 1n; i <= 120n; i++) harness.grant(i);
   for (let minute = 0; minute < 50; minute++) {
-    for (let i = 0; i < 30; i++) bench.put(`/events/e${minute}.${i}`, "event");
-    bench.world.runFor(60_000);
+    for (let i = 0; i < 30; i++) harness.put(`/events/e${minute}.${i}`, "event");
+    harness.world.runFor(60_000);
     if (minute < 10) {
-      const early = bench.usage().findings.map(({ pattern }) => pattern);
+      const early = harness.usage().findings.map(({ pattern }) => pattern);
       assert.ok(!early.includes("unexpired-events"), "a one-time import is not an event stream");
     }
   }
-  for (let i = 1000n; i <= 1120n; i++) bench.grant(i);
-  const found = bench.usage().findings.map(({ pattern, subject }) => [pattern, text(subject)]);
+  for (let i = 1000n; i <= 1120n; i++) harness.grant(i);
+  const found = harness.usage().findings.map(({ pattern, subject }) => [pattern, text(subject)]);
   assert.deepEqual(found, [
     ["unexpired-events", "/events/"],
     ["empty-leases", ""],
@@ -138,20 +138,20 @@ test("usage points out many leases without keys, and events that are never delet
 });
 
 test("writers reports the clients that write and their leases", () => {
-  const bench = new Bench();
-  bench.grant(5n);
-  for (let i = 0; i < 3; i++) bench.put("a", "value", 5n);
-  bench.put("b", "value");
-  bench.delete("b");
-  const response = bench.served.invoke("/quoratepb.Admin/Writers", NOTHING, decodeWritersResponse);
-  const sums = { puts: 0, deletes: 0, leases: 0 };
+  const harness = new Harness();
+  harness.grant(5n);
+  for (let i = 0; i < 3; i++) harness.put("a", "value", 5n);
+  harness.put("b", "value");
+  harness.delete("b");
+  const response = harness.served.invoke("/quoratepb.Admin/Writers", EMPTY, decodeWritersResponse);
+  const totals = { puts: 0, deletes: 0, leases: 0 };
   for (const { address, puts, deletes, leases } of response.writers) {
     assert.equal(address, "127.0.0.1");
-    sums.puts += puts;
-    sums.deletes += deletes;
-    sums.leases += leases;
+    totals.puts += puts;
+    totals.deletes += deletes;
+    totals.leases += leases;
   }
-  assert.deepEqual(sums, { puts: 4, deletes: 1, leases: 1 });
+  assert.deepEqual(totals, { puts: 4, deletes: 1, leases: 1 });
   assert.equal(response.writes, 6);
   assert.equal(response.writers.length, 1, "all connections of a client share one row");
   assert.deepEqual(
@@ -161,9 +161,9 @@ test("writers reports the clients that write and their leases", () => {
 });
 
 test("writers counts the writes rejected during a NOSPACE alarm", () => {
-  const bench = new Bench();
+  const harness = new Harness();
   const alarm = { action: AlarmAction.ACTIVATE, alarm: AlarmType.NOSPACE };
-  bench.served.invoke(
+  harness.served.invoke(
     "/etcdserverpb.Maintenance/Alarm",
     encodeAlarmRequest(alarm),
     decodeAlarmResponse,
@@ -174,11 +174,11 @@ test("writers counts the writes rejected during a NOSPACE alarm", () => {
     "/etcdserverpb.KV/Txn": encodeTxnRequest({ success: [{ requestPut: put }] }),
   };
   for (const [path, request] of Object.entries(requests)) {
-    assert.match(bench.served.invokeForError(path, request), /database space exceeded/);
+    assert.match(harness.served.invokeForError(path, request), /database space exceeded/);
   }
-  const { writers } = bench.served.invoke(
+  const { writers } = harness.served.invoke(
     "/quoratepb.Admin/Writers",
-    NOTHING,
+    EMPTY,
     decodeWritersResponse,
   );
   assert.deepEqual(
@@ -188,14 +188,14 @@ test("writers counts the writes rejected during a NOSPACE alarm", () => {
 });
 
 test("the forecast uses the growth of the last hour", () => {
-  const bench = new Bench({ quotaBackendBytes: 100 << 20 });
+  const harness = new Harness({ quotaBackendBytes: 100 << 20 });
   for (let minute = 0; minute < 30; minute++) {
-    for (let i = 0; i < 10; i++) bench.put(`/data/${minute}.${i}`, "x".repeat(10_000));
-    bench.world.runFor(60_000);
+    for (let i = 0; i < 10; i++) harness.put(`/data/${minute}.${i}`, "x".repeat(10_000));
+    harness.world.runFor(60_000);
   }
-  const response = bench.served.invoke(
+  const response = harness.served.invoke(
     "/quoratepb.Admin/Forecast",
-    NOTHING,
+    EMPTY,
     decodeForecastResponse,
   );
   // At 100 KB per minute, 100 MiB lasts about 17 hours.
@@ -208,24 +208,24 @@ test("the forecast uses the growth of the last hour", () => {
 });
 
 test("the time series reports the requests in each interval", () => {
-  const bench = new Bench();
+  const harness = new Harness();
   for (let step = 0; step < 10; step++) {
-    if (step < 4) bench.put(`${step}`, "value");
-    bench.world.runFor(10_000);
+    if (step < 4) harness.put(`${step}`, "value");
+    harness.world.runFor(10_000);
   }
-  const of = (window: string) => {
+  const timeSeries = (window: string) => {
     const request = encodeTimeSeriesRequest({ window });
-    return bench.served.invoke("/quoratepb.Admin/TimeSeries", request, decodeTimeSeriesResponse);
+    return harness.served.invoke("/quoratepb.Admin/TimeSeries", request, decodeTimeSeriesResponse);
   };
-  const { series, stepMs } = of("hour");
-  const values = (name: string) => series.find((one) => one.name === name)!.values;
+  const { series, stepMs } = timeSeries("hour");
+  const values = (name: string) => series.find((entry) => entry.name === name)!.values;
   assert.equal(stepMs, 10_000);
   assert.deepEqual(values("puts").slice(0, 7), [-1, 1, 1, 1, 1, 0, 0]);
   assert.ok(values("put_p99_us")[1]! > 0 && values("put_p99_us")[6] === -1);
   assert.ok(values("live_bytes").at(-1)! > 0);
-  assert.equal(of("day").series[0]!.values.length, 1);
+  assert.equal(timeSeries("day").series[0]!.values.length, 1);
   assert.match(
-    bench.served.invokeForError(
+    harness.served.invokeForError(
       "/quoratepb.Admin/TimeSeries",
       encodeTimeSeriesRequest({ window: "week" }),
     ),
@@ -234,15 +234,15 @@ test("the time series reports the requests in each interval", () => {
 });
 
 test("the maintenance log lists the actions of auto-maintenance", () => {
-  const bench = new Bench({ autoMaintenance: "on", quotaBackendBytes: 2 << 20 });
+  const harness = new Harness({ autoMaintenance: "on", quotaBackendBytes: 2 << 20 });
   for (let i = 0; i < 400; i++) {
-    bench.put("key", `${i}`.padEnd(10_000, "v"));
-    bench.world.runFor(50);
+    harness.put("key", `${i}`.padEnd(10_000, "v"));
+    harness.world.runFor(50);
   }
-  bench.world.runFor(60_000);
-  const response = bench.served.invoke(
+  harness.world.runFor(60_000);
+  const response = harness.served.invoke(
     "/quoratepb.Admin/MaintenanceLog",
-    NOTHING,
+    EMPTY,
     decodeMaintenanceLogResponse,
   );
   assert.equal(response.autoMaintenance, "on");
@@ -253,17 +253,17 @@ test("the maintenance log lists the actions of auto-maintenance", () => {
 });
 
 test("a write that exceeds a prefix quota fails with an error that names the prefix", () => {
-  const bench = new Bench();
-  bench.put("quorate.io/quotas//jobs/", ":1");
-  bench.put("quorate.io/quotas//none/", "all");
-  bench.put("/jobs/1", "");
+  const harness = new Harness();
+  harness.put("quorate.io/quotas//jobs/", ":1");
+  harness.put("quorate.io/quotas//none/", "all");
+  harness.put("/jobs/1", "");
   const request = encodePutRequest({ key: Buffer.from("/jobs/2") });
   assert.equal(
-    bench.served.invokeForError("/etcdserverpb.KV/Put", request),
+    harness.served.invokeForError("/etcdserverpb.KV/Put", request),
     '8 etcdserver: quota of prefix "/jobs/" exceeded: 1 of 1 keys',
   );
-  bench.put("/other", "");
-  const { quotas } = bench.served.invoke("/quoratepb.Admin/Quotas", NOTHING, decodeQuotasResponse);
+  harness.put("/other", "");
+  const { quotas } = harness.served.invoke("/quoratepb.Admin/Quotas", EMPTY, decodeQuotasResponse);
   assert.deepEqual(
     quotas.map(({ prefix, maxBytes, maxKeys, keys, problem }) => [
       text(prefix),
@@ -280,9 +280,9 @@ test("a write that exceeds a prefix quota fails with an error that names the pre
 });
 
 test("usage metrics have bounded cardinality and aggregate the remainder", () => {
-  const bench = new Bench();
-  for (let i = 0; i < 50; i++) bench.put(`/dir-${i}/key`, "x".repeat(i));
-  const lines = [...renderMetrics(careMetrics(bench.served.member), true)].join("").split("\n");
+  const harness = new Harness();
+  for (let i = 0; i < 50; i++) harness.put(`/dir-${i}/key`, "x".repeat(i));
+  const lines = [...renderMetrics(usageMetrics(harness.served.member), true)].join("").split("\n");
   const keys = lines.filter((line) => line.startsWith("quorate_prefix_keys{"));
   assert.equal(keys.length, 21);
   const sum = keys.reduce((total, line) => total + Number(line.split(" ").at(-1)), 0);

@@ -44,7 +44,7 @@ import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { runForCall } from "./common/run-for-call.ts";
-import { sendBytes, withoutFields } from "./common/send.ts";
+import { emptyRequestMethod, sendBytes } from "./common/send.ts";
 
 /** What the Admin service needs from the member. See throttles.ts for its throttle methods. */
 interface AdminBackend extends ServiceContext {
@@ -59,8 +59,8 @@ interface AdminBackend extends ServiceContext {
   canAuthenticate(): boolean;
 }
 
-const WRITERS_DEFAULT = 20;
-const LEASES_MAX = 20;
+const DEFAULT_WRITER_LIMIT = 20;
+const MAX_LEASES = 20;
 const HOUR_MS = 3600_000;
 
 export function adminMethods(member: AdminBackend): [string, Method][] {
@@ -77,16 +77,16 @@ export function adminMethods(member: AdminBackend): [string, Method][] {
       Paths.Admin.Writers,
       unary((call, bytes, start, end) => {
         const { limit } = decodeWritersRequest(bytes, start, end);
-        const busiest = new BusiestLeases(member.state.leases.all(), LEASES_MAX);
+        const busiest = new BusiestLeases(member.state.leases.all(), MAX_LEASES);
         runForCall(member, call, Paths.Admin.Writers, busiest, () => {
           sendWriters(member, call, limit, busiest.leases);
         });
       }),
     ],
-    [Paths.Admin.Forecast, withoutFields((call) => sendForecast(member, call))],
-    [Paths.Admin.MaintenanceLog, withoutFields((call) => sendMaintenanceLog(member, call))],
-    [Paths.Admin.Quotas, withoutFields((call) => sendQuotas(member, call))],
-    [Paths.Admin.Status, withoutFields((call) => sendStatus(member, call))],
+    [Paths.Admin.Forecast, emptyRequestMethod((call) => sendForecast(member, call))],
+    [Paths.Admin.MaintenanceLog, emptyRequestMethod((call) => sendMaintenanceLog(member, call))],
+    [Paths.Admin.Quotas, emptyRequestMethod((call) => sendQuotas(member, call))],
+    [Paths.Admin.Status, emptyRequestMethod((call) => sendStatus(member, call))],
   ];
 }
 
@@ -98,13 +98,13 @@ function sendUsage(
   survey: KeySurvey,
 ): void {
   const { mvcc, backend, usage } = member;
-  const depthMax = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
-  const rows = usageOf(mvcc.space, prefix, depthMax, survey);
+  const maxDepth = depth <= 0 ? Number.POSITIVE_INFINITY : depth;
+  const rows = usageOf(mvcc.space, prefix, maxDepth, survey);
   if (rows === undefined) {
-    const known = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
+    const trackedPrefix = mvcc.space.tree.pathOf(mvcc.space.tree.find(prefix));
     const text =
       `usage of ${JSON.stringify(prefix)} is not tracked separately; ` +
-      `it is included in ${JSON.stringify(known)}`;
+      `it is included in ${JSON.stringify(trackedPrefix)}`;
     call.fail(new RpcError(Code.NotFound, `etcdserver: ${text}`));
     return;
   }
@@ -127,19 +127,19 @@ function sendUsage(
 }
 
 function prefixUsage(row: PrefixRow): PrefixUsageInit {
-  const of = (column: number): number => row.sums[column]!;
+  const total = (column: number): number => row.sums[column]!;
   return {
     prefix: latin1Bytes(row.prefix),
     depth: row.depth,
-    keys: of(Column.Keys),
-    liveBytes: of(Column.LiveBytes),
-    historyBytes: of(Column.HistoryBytes),
-    historyRecords: of(Column.HistoryRecords),
-    tombstones: of(Column.Tombstones),
-    creates: of(Column.Creates),
-    updates: of(Column.Updates),
-    deletes: of(Column.Deletes),
-    writtenBytes: of(Column.WrittenBytes),
+    keys: total(Column.Keys),
+    liveBytes: total(Column.LiveBytes),
+    historyBytes: total(Column.HistoryBytes),
+    historyRecords: total(Column.HistoryRecords),
+    tombstones: total(Column.Tombstones),
+    creates: total(Column.Creates),
+    updates: total(Column.Updates),
+    deletes: total(Column.Deletes),
+    writtenBytes: total(Column.WrittenBytes),
     largestBytes: row.largestBytes,
     largestKey: latin1Bytes(row.largestKey),
     truncated: row.isCoarse,
@@ -171,7 +171,7 @@ function sendWriters(
 ): void {
   const { usage, state } = member;
   const nowMs = member.clock.monotonicMs();
-  const rows = usage.writers.top(limit > 0 ? limit : WRITERS_DEFAULT);
+  const rows = usage.writers.top(limit > 0 ? limit : DEFAULT_WRITER_LIMIT);
   sendBytes(
     call,
     encodeWritersResponse({
@@ -291,24 +291,23 @@ function sendStatus(member: AdminBackend, call: UnaryCall): void {
   );
 }
 
-
 const LEASES_PER_STEP = 4000;
 
 /** Finds the leases with the most puts. Runs incrementally, because there may be a million. */
 class BusiestLeases implements Job {
   /** The top leases among those visited so far, busiest first. */
   readonly leases: Lease[] = [];
-  readonly #left: Iterator<Lease>;
+  readonly #iterator: Iterator<Lease>;
   readonly #max: number;
 
   constructor(leases: Iterable<Lease>, max: number) {
-    this.#left = leases[Symbol.iterator]();
+    this.#iterator = leases[Symbol.iterator]();
     this.#max = max;
   }
 
   step(): boolean {
-    for (let left = LEASES_PER_STEP; left > 0; left--) {
-      const { value: lease, done } = this.#left.next();
+    for (let remaining = LEASES_PER_STEP; remaining > 0; remaining--) {
+      const { value: lease, done } = this.#iterator.next();
       if (done === true) return true;
       const last = this.leases[this.#max - 1];
       if (lease.writes > (last?.writes ?? 0)) this.#insert(lease);

@@ -95,7 +95,8 @@ function toJson({ declared }: MessageDescriptor, message: Json, textBytes: numbe
     if (value === undefined || (type !== "message" && !LOGGED_FIELDS.has(name))) continue;
     if (field.repeated) {
       const list = value as unknown[];
-      if (list.length > 0) json[name] = list.map((one) => valueToJson(field, one, textBytes));
+      if (list.length > 0)
+        json[name] = list.map((element) => valueToJson(field, element, textBytes));
     } else if (type === "bytes" || type === "string") {
       addText(json, name, value as Uint8Array | string, textBytes);
     } else if (value || type === "enum") {

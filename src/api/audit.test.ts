@@ -23,7 +23,7 @@ const audit = new Audit({ add: (line) => void logged.push(line) }, () => 0);
 const audited = withAudit(methods, audit, member.auth);
 
 /** Calls a method and returns its audit lines, which are also left in `logged`. */
-function linesOf(user: string, path: string, request: Uint8Array) {
+function auditLines(user: string, path: string, request: Uint8Array) {
   logged = [];
   const call = new FakeUnary(guarded.metadata(user));
   const method = audited.get(path);
@@ -44,32 +44,32 @@ test("if a field is sent repeatedly, the log shows the value that the server use
   guarded.put("ann", "a-salaries");
   const deletion = (key: string): Uint8Array => encodeDeleteRangeRequest({ key: bytes(key) });
   const request = Buffer.concat([...repeat(5000, deletion("a-decoy")), deletion("a-salaries")]);
-  const [line] = linesOf("ann", Paths.KV.DeleteRange, request);
+  const [line] = auditLines("ann", Paths.KV.DeleteRange, request);
   assert.deepEqual([line.request, line.code], [{ key: "a-salaries" }, "OK"]);
 
   const decoy = encodeAuthUserGrantRoleRequest({ user: "root", role: "root" });
   guarded.addUser("eve", "password", undefined, "root");
   const real = encodeAuthUserGrantRoleRequest({ user: "eve", role: "ann" });
   const grant = Buffer.concat([...repeat(5000, decoy), real]);
-  const [granted] = linesOf("root", Paths.Auth.UserGrantRole, grant);
+  const [granted] = auditLines("root", Paths.Auth.UserGrantRole, grant);
   assert.deepEqual([granted.request, granted.code], [{ user: "eve", role: "ann" }, "OK"]);
 });
 
 test("an operation with two members of its oneof is logged as the one that ran", () => {
   // success { request_range { key: "a" } request_delete_range { key: "aa" } }
   const request = Buffer.from("120b0a030a01611a040a026161", "hex");
-  const [line] = linesOf("ann", Paths.KV.Txn, request);
+  const [line] = auditLines("ann", Paths.KV.Txn, request);
   assert.deepEqual(line.request, { success: [{ request_delete_range: { key: "aa" } }] });
 });
 
 test("a transaction of the default maximum size is logged completely on one line", () => {
-  const keys = Array.from({ length: 128 }, (_, at) => bytes(`a/${at}`));
+  const keys = Array.from({ length: 128 }, (_, index) => bytes(`a/${index}`));
   const request = encodeTxnRequest({
     compare: keys.map((key) => ({ key })),
     success: keys.map((key) => ({ requestPut: { key } })),
     failure: keys.map((key) => ({ requestRange: { key } })),
   });
-  const [line, ...more] = linesOf("ann", Paths.KV.Txn, request);
+  const [line, ...more] = auditLines("ann", Paths.KV.Txn, request);
   const { compare, success, failure } = line.request;
   assert.deepEqual([compare.length, success.length, failure.length, more], [128, 128, 128, []]);
 });
@@ -80,13 +80,13 @@ test("padding cannot push an operation out of the log, and lines stay bounded", 
   const nested = [padding, padding, padding, [deletion]].map((success) => ({
     requestTxn: { success },
   }));
-  const lines = linesOf("ann", Paths.KV.Txn, encodeTxnRequest({ success: nested }));
+  const lines = auditLines("ann", Paths.KV.Txn, encodeTxnRequest({ success: nested }));
   const operations = lines.flatMap(({ request }) => request.success);
   assert.equal(operations.length, 181);
   assert.deepEqual(operations.at(-1), { request_delete_range: { key: "a-hidden" } });
   assert.deepEqual(
     lines.map(({ part, parts, code }) => [part, parts, code]),
-    lines.map((_, at) => [at + 1, lines.length, "OK"]),
+    lines.map((_, index) => [index + 1, lines.length, "OK"]),
   );
   assert.ok(logged.every((line) => line.length < 66 * 1024));
 });
@@ -101,7 +101,7 @@ test("a rejected request produces one short line regardless of its size", () => 
   ] as const;
   for (const user of ["", "ann"]) {
     for (const [path, request] of requests) {
-      const [line, ...more] = linesOf(user, path, request);
+      const [line, ...more] = auditLines(user, path, request);
       assert.notEqual(line.code, "OK");
       assert.equal(line.truncated, path === Paths.KV.Txn ? true : undefined);
       assert.deepEqual(more, []);
@@ -109,18 +109,18 @@ test("a rejected request produces one short line regardless of its size", () => 
     }
   }
   const put = encodePutRequest({ key: bytes("secret"), value: new Uint8Array(100_000) });
-  const [denied] = linesOf("ann", Paths.KV.Put, put);
+  const [denied] = auditLines("ann", Paths.KV.Put, put);
   assert.deepEqual([denied.request, denied.code], [{ key: "secret" }, "PermissionDenied"]);
 });
 
 test("the user is logged even if this member learns of the token only after the call began", (t) => {
   t.mock.method(member.auth, "identify", () => Errors.InvalidAuthToken, { times: 1 });
-  const [line] = linesOf("ann", Paths.KV.Put, encodePutRequest({ key: bytes("a") }));
+  const [line] = auditLines("ann", Paths.KV.Put, encodePutRequest({ key: bytes("a") }));
   assert.deepEqual([line.user, line.code], ["ann", "OK"]);
 });
 
 test("a throttle is logged with its client and its rate", () => {
   const request = { selector: { address: "10.0.0.7" }, writesPerSecond: 5 };
-  const [line] = linesOf("root", Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(request));
+  const [line] = auditLines("root", Paths.Admin.ThrottleAdd, encodeThrottleAddRequest(request));
   assert.deepEqual(line.request, { selector: { address: "10.0.0.7" }, writes_per_second: "5" });
 });

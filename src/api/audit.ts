@@ -21,8 +21,8 @@ import { Code, type RpcError } from "../wire/status.ts";
 import { codeName } from "../wire/status-text.ts";
 import { type FormatLimits, formatRequest } from "./audit-request.ts";
 import {
-  type Ended,
-  isCreation,
+  type CallResult,
+  isCreateRequest,
   ObservedStreamCall,
   ObservedUnaryCall,
   observeStream,
@@ -41,9 +41,9 @@ const FAILED: FormatLimits = { ...COMPLETE, txnElements: 40_000 };
 /** For rejected requests and unauthenticated clients. Only the first part is logged. */
 const BRIEF: FormatLimits = { textBytes: 256, partCharacters: 2048, txnElements: 1024 };
 /** The server does not decode an unauthenticated request, so the log decodes only small ones. */
-const ANONYMOUS_BYTES_MAX = 16 * 1024;
+const MAX_ANONYMOUS_BYTES = 16 * 1024;
 /** Error messages may quote the request. */
-const ERROR_CHARACTERS_MAX = 512;
+const MAX_ERROR_CHARACTERS = 512;
 
 /** Errors which guarantee that the request had no effect. */
 const REJECTED: ReadonlySet<Code> = new Set([
@@ -67,22 +67,22 @@ export class Audit {
     this.#wallMs = wallMs;
   }
 
-  connectionRefused({ remoteAddress, commonName, reason }: RejectedConnection): void {
-    const caller = callerText("", commonName, remoteAddress);
+  connectionRejected({ remoteAddress, commonName, reason }: RejectedConnection): void {
+    const caller = formatCaller("", commonName, remoteAddress);
     const result = `"code":"${codeName(Code.Unauthenticated)}","error":${JSON.stringify(reason)}`;
     this.#sink.add(`{"time":"${this.#now()}",${caller},"method":"connect",${result}}\n`);
   }
 
   /** Logs a request and its result. `extra` holds more JSON fields, each preceded by a comma. */
-  write(request: AuditedRequest, { error, isUnanswered }: Ended, extra = ""): void {
+  write(request: AuditedRequest, { error, isUnanswered }: CallResult, extra = ""): void {
     let result = `"code":"${codeName(error?.code ?? Code.OK)}"`;
     if (error !== null) {
-      result += `,"error":${JSON.stringify(error.message.slice(0, ERROR_CHARACTERS_MAX))}`;
+      result += `,"error":${JSON.stringify(error.message.slice(0, MAX_ERROR_CHARACTERS))}`;
     }
     if (isUnanswered) result += `,"unanswered":true`;
     const time = this.#now();
-    for (const about of request.describe(error)) {
-      this.#sink.add(`{"time":"${time}",${about}${extra},${result}}\n`);
+    for (const fields of request.describe(error)) {
+      this.#sink.add(`{"time":"${time}",${fields}${extra},${result}}\n`);
     }
   }
 
@@ -109,7 +109,7 @@ class AuditedRequest {
   /** The encoded request, or its JSON if it has been formatted already. */
   readonly #request: Uint8Array | readonly string[];
   readonly #user: string;
-  readonly #neededUser: boolean;
+  readonly #wasAuthEnabled: boolean;
 
   constructor(
     auth: Authentication,
@@ -122,7 +122,7 @@ class AuditedRequest {
     this.#call = call;
     this.#request = request;
     this.#user = auth.whoIs(call).username;
-    this.#neededUser = auth.isEnabled;
+    this.#wasAuthEnabled = auth.isEnabled;
   }
 
   /** Returns the JSON fields that identify the caller and the request, one string per log line. */
@@ -130,33 +130,35 @@ class AuditedRequest {
     const call = this.#call;
     // A lagging member admits a call after it has caught up and learned the token.
     const user = this.#user || this.#auth.whoIs(call).username;
-    const caller = callerText(user, call.origin.commonName, call.remoteAddress);
+    const caller = formatCaller(user, call.origin.commonName, call.remoteAddress);
     const via = call.transport === "gateway" ? `,"via":"gateway"` : "";
     const prefix = `${caller}${via},"method":"${this.#path}","request":`;
 
-    const isAnonymous = user === "" && this.#neededUser && this.#auth.isEnabled;
+    const isAnonymous = user === "" && this.#wasAuthEnabled && this.#auth.isEnabled;
     const isBrief = isAnonymous || (error !== null && REJECTED.has(error.code));
     const limits = isBrief ? BRIEF : error === null ? COMPLETE : FAILED;
     const request = this.#request;
     let parts: readonly string[] | undefined;
     if (!(request instanceof Uint8Array)) parts = request;
-    else if (!isAnonymous || request.length <= ANONYMOUS_BYTES_MAX) {
+    else if (!isAnonymous || request.length <= MAX_ANONYMOUS_BYTES) {
       parts = formatRequest(this.#path, request, limits);
     }
     if (parts?.length === 1) return [prefix + parts[0]];
     if (parts === undefined || isBrief) return [`${prefix}${parts?.[0] ?? "{}"},"truncated":true`];
-    return parts.map((part, at) => `${prefix}${part},"part":${at + 1},"parts":${parts.length}`);
+    return parts.map(
+      (part, index) => `${prefix}${part},"part":${index + 1},"parts":${parts.length}`,
+    );
   }
 }
 
-function callerText(user: string, commonName: string, address: string): string {
+function formatCaller(user: string, commonName: string, address: string): string {
   return (
     `"user":${JSON.stringify(user)},"certificate":${JSON.stringify(commonName)},` +
     `"address":${JSON.stringify(address)}`
   );
 }
 
-const succeeded: Ended = { error: null, isUnanswered: false };
+const succeeded: CallResult = { error: null, isUnanswered: false };
 
 /**
  * Wraps every method so that its requests are logged:
@@ -195,7 +197,7 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
         kind: "unary",
         handle(call, bytes, start, end) {
           const request = capture(call, bytes, start, end);
-          const onEnded = (ended: Ended): void => audit.write(request, ended);
+          const onEnded = (ended: CallResult): void => audit.write(request, ended);
           method.handle(new ObservedUnaryCall(call, onEnded), bytes, start, end);
         },
       };
@@ -212,7 +214,7 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
           const handler = method.handle(wrapped, bytes, start, end);
           return {
             onCancel() {
-              wrapped.cancelled();
+              wrapped.markCanceled();
               handler.onCancel();
             },
           };
@@ -222,7 +224,7 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
       return {
         kind: "bidi-stream",
         open(call) {
-          const Audited = path === Paths.Watch.Watch ? AuditedWatch : AuditedExchange;
+          const Audited = path === Paths.Watch.Watch ? AuditedWatch : AuditedRequestStream;
           return observeStream(method.open, call, new Audited(call, audit, capture));
         },
       };
@@ -230,12 +232,12 @@ function audited(method: Method, audit: Audit, capture: Capture, path: string): 
 }
 
 /** Audits a stream that sends exactly one response per request, in request order. */
-class AuditedExchange implements StreamObserver {
+class AuditedRequestStream implements StreamObserver {
   readonly #call: StreamCall;
   readonly #audit: Audit;
   readonly #capture: Capture;
   /** Requests awaiting a response. The method handler bounds their number. */
-  readonly #waiting: AuditedRequest[] = [];
+  readonly #pending: AuditedRequest[] = [];
 
   constructor(call: StreamCall, audit: Audit, capture: Capture) {
     this.#call = call;
@@ -244,21 +246,21 @@ class AuditedExchange implements StreamObserver {
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {
-    this.#waiting.push(this.#capture(this.#call, bytes, start, end));
+    this.#pending.push(this.#capture(this.#call, bytes, start, end));
   }
 
   onResponse(): void {
-    const request = this.#waiting.shift();
+    const request = this.#pending.shift();
     if (request !== undefined) this.#audit.write(request, succeeded);
   }
 
-  onEnded(ended: Ended): void {
-    const request = this.#waiting.shift();
+  onEnded(ended: CallResult): void {
+    const request = this.#pending.shift();
     if (request !== undefined) this.#audit.write(request, ended);
     else if (ended.error !== null && ended.error.code !== Code.Canceled) {
       this.#audit.write(this.#capture(this.#call), ended);
     }
-    this.#waiting.length = 0;
+    this.#pending.length = 0;
   }
 }
 
@@ -278,7 +280,7 @@ class AuditedWatch implements StreamObserver {
   }
 
   onRequest(bytes: Uint8Array, start: number, end: number): void {
-    if (!isCreation(bytes, start, end)) return;
+    if (!isCreateRequest(bytes, start, end)) return;
     this.#creating.push(this.#capture(this.#call, bytes, start, end));
   }
 
@@ -295,7 +297,7 @@ class AuditedWatch implements StreamObserver {
     }
   }
 
-  onEnded(ended: Ended): void {
+  onEnded(ended: CallResult): void {
     this.#audit.write(this.#capture(this.#call), ended, `${this.#stream},"phase":"end"`);
   }
 }

@@ -19,7 +19,7 @@ const NONE: CallerLimits = { requests: 0, bytes: 0, rate: 0 };
 const TOO_MANY = "etcdserver: too many requests";
 
 /** Rate-limited methods that never respond on their own. A call's token is its user name. */
-class Limited {
+class Harness {
   nowMs = 0;
   readonly calls: UnaryCall[] = [];
   readonly limited: CallerLimiter;
@@ -61,41 +61,42 @@ class Limited {
   }
 }
 
-const here = (): ClientInfo => new ClientInfo("127.0.0.1:1");
+const newConnection = (): ClientInfo => new ClientInfo("127.0.0.1:1");
 
 test("in-flight requests are limited per connection, except for requests that free space", () => {
-  const limited = new Limited({ requests: 2 });
-  const [one, other] = [here(), here()];
-  assert.deepEqual([limited.call("", one), limited.call("", one)], ["", ""]);
-  assert.equal(limited.call("", one), TOO_MANY);
-  assert.equal(limited.call("", one, 1, Paths.KV.DeleteRange), "");
-  assert.equal(limited.call("", other), "");
+  const limited = new Harness({ requests: 2 });
+  const [first, second] = [newConnection(), newConnection()];
+  assert.deepEqual([limited.call("", first), limited.call("", first)], ["", ""]);
+  assert.equal(limited.call("", first), TOO_MANY);
+  assert.equal(limited.call("", first, 1, Paths.KV.DeleteRange), "");
+  assert.equal(limited.call("", second), "");
   limited.calls[0]!.send();
   limited.calls[0]!.send();
-  assert.deepEqual([limited.call("", one), limited.call("", one)], ["", TOO_MANY]);
+  assert.deepEqual([limited.call("", first), limited.call("", first)], ["", TOO_MANY]);
 });
 
 test("a user's in-flight bytes are limited across connections", () => {
-  const limited = new Limited({}, { bytes: 10 });
-  assert.equal(limited.call("ann", here(), 50), "");
-  assert.equal(limited.call("ann", here(), 1), TOO_MANY);
-  assert.equal(limited.call("ben", here(), 5), "");
-  assert.equal(limited.call("ben", here(), 5), "");
-  assert.equal(limited.call("", here(), 50), "");
+  const limited = new Harness({}, { bytes: 10 });
+  assert.equal(limited.call("ann", newConnection(), 50), "");
+  assert.equal(limited.call("ann", newConnection(), 1), TOO_MANY);
+  assert.equal(limited.call("ben", newConnection(), 5), "");
+  assert.equal(limited.call("ben", newConnection(), 5), "");
+  assert.equal(limited.call("", newConnection(), 50), "");
 });
 
 test("a rate limit allows a one-second burst and refills over time", () => {
-  const limited = new Limited({}, { rate: 3 });
-  const three = (): string[] => Array.from({ length: 4 }, () => limited.call("ann", here()));
-  assert.deepEqual(three(), ["", "", "", TOO_MANY]);
+  const limited = new Harness({}, { rate: 3 });
+  const burst = (): string[] =>
+    Array.from({ length: 4 }, () => limited.call("ann", newConnection()));
+  assert.deepEqual(burst(), ["", "", "", TOO_MANY]);
   limited.nowMs = 400;
-  assert.deepEqual(three(), ["", TOO_MANY, TOO_MANY, TOO_MANY]);
+  assert.deepEqual(burst(), ["", TOO_MANY, TOO_MANY, TOO_MANY]);
   limited.nowMs = 5000;
-  assert.deepEqual(three(), ["", "", "", TOO_MANY]);
+  assert.deepEqual(burst(), ["", "", "", TOO_MANY]);
 });
 
 test("JSON gateway requests share their connection's limit, even with different user agents", () => {
-  const { methods, calls } = new Limited({ rate: 2 });
+  const { methods, calls } = new Harness({ rate: 2 });
   const clock = new ManualClock();
   const gateway = new JsonGateway({
     clock,
@@ -121,9 +122,9 @@ test("JSON gateway requests share their connection's limit, even with different 
     exchange.body.onEnd();
     clock.pass(1);
   };
-  const connection = here();
+  const connection = newConnection();
   for (const agent of ["a", "b", "c"]) put(connection, agent);
-  put(here(), "d");
+  put(newConnection(), "d");
   assert.deepEqual(statuses, [429]);
   // Throttles and usage statistics still see each request's own agent.
   assert.deepEqual(

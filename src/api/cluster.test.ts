@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { checkedPeerUrls } from "./cluster.ts";
+import { validatePeerUrls } from "./cluster.ts";
 
 // Results of types.NewURLs in etcd 3.7.4 with Go 1.26.
 const ACCEPTED: Readonly<Record<string, string>> = {
@@ -19,7 +19,7 @@ const ACCEPTED: Readonly<Record<string, string>> = {
   "unixs:m.sock": "unixs:m.sock",
 };
 
-const REFUSED: readonly string[] = [
+const REJECTED: readonly string[] = [
   "",
   "bad",
   "127.0.0.1:1",
@@ -36,18 +36,18 @@ const REFUSED: readonly string[] = [
   "http://a:1\u0000",
 ];
 
-for (const [url, kept] of Object.entries(ACCEPTED)) {
-  test(`etcd accepts ${url}`, () => assert.deepEqual(checkedPeerUrls([url]), [kept]));
+for (const [url, normalized] of Object.entries(ACCEPTED)) {
+  test(`etcd accepts ${url}`, () => assert.deepEqual(validatePeerUrls([url]), [normalized]));
 }
 
-for (const url of REFUSED) {
+for (const url of REJECTED) {
   test(`etcd rejects ${JSON.stringify(url)}`, () => {
-    assert.equal(checkedPeerUrls(["http://good:1", url]), undefined);
+    assert.equal(validatePeerUrls(["http://good:1", url]), undefined);
   });
 }
 
 test("peer URLs keep their order, and an empty or overlong list is rejected", () => {
-  assert.equal(checkedPeerUrls([]), undefined);
-  assert.deepEqual(checkedPeerUrls(["http://b:1", "http://a:1"]), ["http://b:1", "http://a:1"]);
-  assert.equal(checkedPeerUrls(Array<string>(2000).fill("http://a:1")), undefined);
+  assert.equal(validatePeerUrls([]), undefined);
+  assert.deepEqual(validatePeerUrls(["http://b:1", "http://a:1"]), ["http://b:1", "http://a:1"]);
+  assert.equal(validatePeerUrls(Array<string>(2000).fill("http://a:1")), undefined);
 });

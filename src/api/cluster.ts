@@ -49,12 +49,12 @@ const HANDLERS: Readonly<Record<string, Handle>> = {
   [Paths.Cluster.MemberAdd]: add,
   [Paths.Cluster.MemberRemove](member, call, bytes, start, end) {
     const { id } = decodeMemberRemoveRequest(bytes, start, end);
-    member.remove(id, membersFor(member, call, encodeMemberRemoveResponse));
+    member.remove(id, memberListResponder(member, call, encodeMemberRemoveResponse));
   },
   [Paths.Cluster.MemberUpdate](member, call, bytes, start, end) {
     const { id, peerURLs } = decodeMemberUpdateRequest(bytes, start, end);
-    const urls = checkedPeerUrls(peerURLs);
-    const done = membersFor(member, call, encodeMemberUpdateResponse);
+    const urls = validatePeerUrls(peerURLs);
+    const done = memberListResponder(member, call, encodeMemberUpdateResponse);
     if (urls !== undefined) member.update(id, urls, done);
     else if (member.members.find(id) === undefined) call.fail(Errors.MemberNotFound);
     else call.fail(Errors.MemberBadURLs);
@@ -67,12 +67,12 @@ const HANDLERS: Readonly<Record<string, Handle>> = {
       call.fail(Errors.NotLeader);
       return;
     }
-    const done = membersFor(member, call, encodeMemberPromoteResponse);
+    const done = memberListResponder(member, call, encodeMemberPromoteResponse);
     member.promote(id, done, token);
   },
   [Paths.Cluster.MemberList](member, call, bytes, start, end) {
     const { linearizable } = decodeMemberListRequest(bytes, start, end);
-    const done = membersFor(member, call, encodeMemberListResponse);
+    const done = memberListResponder(member, call, encodeMemberListResponse);
     const ready = (): void => done(member.members.all());
     if (!linearizable || member.reads.confirm({ ready, fail: done })) ready();
   },
@@ -83,7 +83,7 @@ export function clusterMethods(member: ClusterAdmin): [string, Method][] {
     path,
     unary((call, bytes, start, end) => {
       // Check the size first, because decoding a million empty URLs would stall the event loop.
-      if (end - start > REQUEST_BYTES_MAX) call.fail(Errors.MemberBadURLs);
+      if (end - start > MAX_REQUEST_BYTES) call.fail(Errors.MemberBadURLs);
       else handle(member, call, bytes, start, end);
     }),
   ]);
@@ -97,7 +97,7 @@ function add(
   end: number,
 ): void {
   const { peerURLs, isLearner } = decodeMemberAddRequest(bytes, start, end);
-  const urls = checkedPeerUrls(peerURLs);
+  const urls = validatePeerUrls(peerURLs);
   if (urls === undefined) {
     call.fail(Errors.MemberBadURLs);
     return;
@@ -119,7 +119,7 @@ function add(
 }
 
 /** Returns a callback that sends the member list. All response types share these two fields. */
-function membersFor(
+function memberListResponder(
   member: ClusterAdmin,
   call: UnaryCall,
   encode: (message: MemberListResponseInit) => Uint8Array,
@@ -139,17 +139,17 @@ function toMessage({ id, name, peerUrls, clientUrls, isLearner }: MemberRecord):
  * Maximum total length of a member's peer URLs. While the member is down, its peers try and log
  * every URL. A real member needs a few dozen characters.
  */
-const URLS_LENGTH_MAX = 16 * 1024;
-const REQUEST_BYTES_MAX: number = 2 * URLS_LENGTH_MAX;
+const MAX_URLS_LENGTH = 16 * 1024;
+const MAX_REQUEST_BYTES: number = 2 * MAX_URLS_LENGTH;
 
 /**
  * Validates peer URLs and returns them in the given order, normalized as etcd stores them. Returns
  * undefined if the list is empty or too long, or if a URL is malformed. This must run before the
  * change is proposed, because etcd members exit if the membership contains a malformed URL.
  */
-export function checkedPeerUrls(urls: readonly string[]): string[] | undefined {
+export function validatePeerUrls(urls: readonly string[]): string[] | undefined {
   const length = urls.reduce((sum, url) => sum + url.length, 0);
-  if (urls.length === 0 || length > URLS_LENGTH_MAX) return undefined;
+  if (urls.length === 0 || length > MAX_URLS_LENGTH) return undefined;
   try {
     return urls.map((url) => parseEtcdUrl(url).text);
   } catch {

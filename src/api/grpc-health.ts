@@ -14,7 +14,7 @@ import {
 import { Paths } from "../wire/generated/services.ts";
 import { type Method, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
-import { type Encoder, send, sendOne } from "./common/send.ts";
+import { type Encoder, send, sendStreamMessage } from "./common/send.ts";
 
 const encoder: Encoder<HealthCheckResponseInit> = {
   size: sizeHealthCheckResponse,
@@ -41,7 +41,7 @@ const watch: Method = {
   handle: (call, bytes, start, end) => {
     const { service } = decodeHealthCheckRequest(bytes, start, end);
     const status = service === "" ? ServingStatus.SERVING : ServingStatus.SERVICE_UNKNOWN;
-    sendOne(call, encoder, { status });
+    sendStreamMessage(call, encoder, { status });
     return { onCancel() {} };
   },
 };

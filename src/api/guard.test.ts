@@ -11,21 +11,21 @@ import { Guard } from "./guard.ts";
 const ELECTION_MS = 1000;
 
 /** Records the maximum number of streams closed in one event-loop iteration. */
-class Bench extends ManualClock {
+class Harness extends ManualClock {
   readonly status = { hasLeader: true };
   readonly errors: RpcError[] = [];
-  cancelledCount = 0;
-  mostInTurn = 0;
+  canceledCount = 0;
+  maxPerIteration = 0;
   #before = 0;
 
   override endOfTurn(task: () => void): void {
-    this.mostInTurn = Math.max(this.mostInTurn, this.errors.length - this.#before);
+    this.maxPerIteration = Math.max(this.maxPerIteration, this.errors.length - this.#before);
     this.#before = this.errors.length;
     super.endOfTurn(task);
   }
 
   open(count: number, hasLeader: string): void {
-    const onCancel = (): void => void this.cancelledCount++;
+    const onCancel = (): void => void this.canceledCount++;
     const guard = new Guard({
       clock: this,
       log: silentLogger,
@@ -50,17 +50,17 @@ class Bench extends ManualClock {
 }
 
 test("streams that require a leader are closed in batches after a grace period without one", () => {
-  const bench = new Bench();
-  bench.open(10_000, "true");
-  bench.open(10, "false");
-  bench.pass(10 * ELECTION_MS);
-  bench.status.hasLeader = false;
-  bench.pass(2 * ELECTION_MS);
-  assert.equal(bench.errors.length, 0);
-  bench.pass(2 * ELECTION_MS);
-  assert.equal(bench.errors.length, 10_000);
-  assert.equal(bench.cancelledCount, 10_000);
-  assert.ok(bench.errors.every((error) => error === Errors.NoLeader));
-  const { mostInTurn } = bench;
+  const harness = new Harness();
+  harness.open(10_000, "true");
+  harness.open(10, "false");
+  harness.pass(10 * ELECTION_MS);
+  harness.status.hasLeader = false;
+  harness.pass(2 * ELECTION_MS);
+  assert.equal(harness.errors.length, 0);
+  harness.pass(2 * ELECTION_MS);
+  assert.equal(harness.errors.length, 10_000);
+  assert.equal(harness.canceledCount, 10_000);
+  assert.ok(harness.errors.every((error) => error === Errors.NoLeader));
+  const { maxPerIteration: mostInTurn } = harness;
   assert.ok(mostInTurn > 0 && mostInTurn < 5000, `${mostInTurn} closed in one iteration`);
 });

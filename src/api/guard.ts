@@ -42,23 +42,23 @@ const UNKNOWN_VERSION = "unknown";
  * Bounds the metric's label cardinality. Clients may send any string as their version, although
  * real clients use about a dozen.
  */
-const VERSIONS_MAX = 50;
+const MAX_VERSION_LABELS = 50;
 
 export class Guard {
   readonly clientRequests: Family<Counter> = new Family(
     ["type", "client_api_version"],
     () => new Counter(),
-    VERSIONS_MAX,
+    MAX_VERSION_LABELS,
   );
   readonly #deps: GuardDeps;
-  readonly #leaderRequired: LeaderRequired;
+  readonly #leaderMonitor: RequireLeaderMonitor;
   #lastType: "unary" | "stream" = "unary";
   #lastVersion: string | undefined;
   #lastCounter: Counter;
 
   constructor(deps: GuardDeps) {
     this.#deps = deps;
-    this.#leaderRequired = new LeaderRequired(deps);
+    this.#leaderMonitor = new RequireLeaderMonitor(deps);
     this.#lastCounter = this.clientRequests.with("unary", UNKNOWN_VERSION);
   }
 
@@ -86,9 +86,9 @@ export class Guard {
         return {
           kind: "bidi-stream",
           open: (call) => {
-            const refusal = this.#admit(policy, call, "stream");
-            if (refusal === null) return this.#contained(path, call, method.open(call));
-            call.fail(refusal);
+            const rejection = this.#admit(policy, call, "stream");
+            if (rejection === null) return this.#isolateErrors(path, call, method.open(call));
+            call.fail(rejection);
             return { ...noStream, onMessage() {}, onEnd() {} };
           },
         };
@@ -99,19 +99,19 @@ export class Guard {
   #unary(
     policy: MethodPolicy,
     handle: UnaryHandler,
-    given: UnaryCall,
+    original: UnaryCall,
     bytes: Uint8Array,
     start: number,
     end: number,
   ): void {
-    stallMeter.about(policy.path, given.origin);
+    stallMeter.about(policy.path, original.origin);
     const permit = this.#deps.admission.newPermit(policy, end - start);
-    const call = permit === undefined ? given : releasing(given, permit);
+    const call = permit === undefined ? original : releaseOnCompletion(original, permit);
     try {
-      const refusal = this.#admit(policy, call, "unary", permit);
-      if (refusal === null) handle(call, bytes, start, end);
-      else if (refusal !== CATCH_UP_FIRST) call.fail(refusal);
-      else this.#afterCatchUp(policy, call, bytes.slice(start, end), handle);
+      const rejection = this.#admit(policy, call, "unary", permit);
+      if (rejection === null) handle(call, bytes, start, end);
+      else if (rejection !== CATCH_UP_FIRST) call.fail(rejection);
+      else this.#afterReadBarrier(policy, call, bytes.slice(start, end), handle);
     } catch (error) {
       this.#failWith(policy.path, call, error);
     }
@@ -127,12 +127,12 @@ export class Guard {
   ): Cancelable {
     stallMeter.about(policy.path, call.origin);
     try {
-      const refusal = this.#admit(policy, call, "stream");
-      if (refusal === null) return this.#supervise(call, handle(call, bytes, start, end));
-      if (refusal === CATCH_UP_FIRST) {
+      const rejection = this.#admit(policy, call, "stream");
+      if (rejection === null) return this.#supervise(call, handle(call, bytes, start, end));
+      if (rejection === CATCH_UP_FIRST) {
         let stream: Cancelable | undefined;
         let isCanceled = false;
-        this.#afterCatchUp(policy, call, bytes.slice(start, end), (...request) => {
+        this.#afterReadBarrier(policy, call, bytes.slice(start, end), (...request) => {
           if (!isCanceled) stream = handle(...request);
         });
         return this.#supervise(call, {
@@ -142,7 +142,7 @@ export class Guard {
           },
         });
       }
-      call.fail(refusal);
+      call.fail(rejection);
     } catch (error) {
       this.#failWith(policy.path, call, error);
     }
@@ -150,7 +150,7 @@ export class Guard {
   }
 
   /** Waits for a read barrier, repeats the admission check, and then handles the call. */
-  #afterCatchUp<Call extends UnaryCall | StreamCall>(
+  #afterReadBarrier<Call extends UnaryCall | StreamCall>(
     policy: MethodPolicy,
     call: Call,
     request: Uint8Array,
@@ -159,9 +159,9 @@ export class Guard {
     const { admission, reads } = this.#deps;
     const ready = (): void => {
       try {
-        const refusal = admission.recheckCall(policy, call);
-        if (refusal === null) handle(call, request, 0, request.length);
-        else call.fail(refusal);
+        const rejection = admission.recheckCall(policy, call);
+        if (rejection === null) handle(call, request, 0, request.length);
+        else call.fail(rejection);
       } catch (error) {
         this.#failWith(policy.path, call, error);
       }
@@ -172,7 +172,7 @@ export class Guard {
   /** Closes the stream if its client requires a leader and the member stays leaderless. */
   #supervise(call: StreamCall, handler: Cancelable): Cancelable {
     if (call.metadata("hasleader") !== "true") return handler;
-    const release = this.#leaderRequired.add(call, handler);
+    const release = this.#leaderMonitor.add(call, handler);
     return {
       onCancel() {
         release();
@@ -191,9 +191,9 @@ export class Guard {
   }
 
   /** Wraps a stream so that an exception while handling a message fails only that stream. */
-  #contained(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
+  #isolateErrors(path: string, call: StreamCall, handler: StreamHandler): StreamHandler {
     const supervised = this.#superviseBidi(call, handler);
-    const giveUp = (error: unknown): void => {
+    const abort = (error: unknown): void => {
       // The transport reports malformed messages itself.
       if (error instanceof ProtoError) throw error;
       this.#failWith(path, call, error);
@@ -205,14 +205,14 @@ export class Guard {
         try {
           supervised.onMessage(bytes, start, end);
         } catch (error) {
-          giveUp(error);
+          abort(error);
         }
       },
       onEnd() {
         try {
           supervised.onEnd();
         } catch (error) {
-          giveUp(error);
+          abort(error);
         }
       },
       onCancel: () => supervised.onCancel(),
@@ -230,9 +230,9 @@ export class Guard {
     type: "unary" | "stream",
     permit?: Permit,
   ): RpcError | null {
-    const refusal = this.#deps.admission.checkCall(policy, call, permit);
+    const rejection = this.#deps.admission.checkCall(policy, call, permit);
     if (permit === undefined || permit.isGranted) this.#count(call, type);
-    return refusal;
+    return rejection;
   }
 
   #count(call: Caller, type: "unary" | "stream"): void {
@@ -256,12 +256,12 @@ type ServerStreamHandler = Extract<Method, { kind: "server-stream" }>["handle"];
 const noStream: Cancelable = { onCancel() {} };
 
 /** Returns a call that releases the permit when it ends. */
-function releasing(call: UnaryCall, permit: Permit): UnaryCall {
+function releaseOnCompletion(call: UnaryCall, permit: Permit): UnaryCall {
   return new ObservedUnaryCall(call, () => permit.release());
 }
 
 /** Consecutive leaderless checks, one per election timeout, before the streams are closed. */
-const CHECKS_MAX = 3;
+const MAX_LEADERLESS_CHECKS = 3;
 /** Streams closed per step (about 0.5 ms). */
 const STREAMS_PER_STEP = 200;
 
@@ -276,7 +276,7 @@ interface Stream {
  * are therefore closed after three election timeouts without a leader, so that the client fails
  * over.
  */
-class LeaderRequired {
+class RequireLeaderMonitor {
   readonly #deps: GuardDeps;
   readonly #streams = new Set<Stream>();
   #timer: Timer | undefined;
@@ -299,25 +299,29 @@ class LeaderRequired {
     const { clock, options } = this.#deps;
     this.#timer = clock.after(options.electionMs, () => {
       this.#leaderlessChecks = this.#deps.status.hasLeader ? 0 : this.#leaderlessChecks + 1;
-      const isLost = this.#leaderlessChecks >= CHECKS_MAX;
-      if (isLost) this.#leaderlessChecks = 0;
-      const left = this.#streams.values();
+      const isLeaderLost = this.#leaderlessChecks >= MAX_LEADERLESS_CHECKS;
+      if (isLeaderLost) this.#leaderlessChecks = 0;
+      const remaining = this.#streams.values();
       const purpose = { what: "streams that require a leader", peer: null };
-      clock.jobs.clients.run({ step: () => this.#checkSome(left, isLost) }, purpose, () => {
-        this.#timer = undefined;
-        this.#schedule();
-      });
+      clock.jobs.clients.run(
+        { step: () => this.#checkBatch(remaining, isLeaderLost) },
+        purpose,
+        () => {
+          this.#timer = undefined;
+          this.#schedule();
+        },
+      );
     });
   }
 
   /** Checks one batch of streams. Returns true when none remain. */
-  #checkSome(left: Iterator<Stream>, isLost: boolean): boolean {
+  #checkBatch(remaining: Iterator<Stream>, isLeaderLost: boolean): boolean {
     for (let count = 0; count < STREAMS_PER_STEP; count++) {
-      const { value: stream, done } = left.next();
+      const { value: stream, done } = remaining.next();
       if (done === true) return true;
       const { call, handler } = stream;
       // There is no callback for streams that end normally, so they are pruned here.
-      if (!isLost && !call.isCanceled) continue;
+      if (!isLeaderLost && !call.isCanceled) continue;
       this.#streams.delete(stream);
       if (call.isCanceled) continue;
       handler.onCancel();

@@ -42,7 +42,13 @@ import { Code, RpcError } from "../wire/status.ts";
 import { alarmName } from "./common/alarm-name.ts";
 import type { ServiceContext } from "./common/context.ts";
 import { runForCall } from "./common/run-for-call.ts";
-import { type Encoder, ProposalWaiter, sendBytes, sendOne, withoutFields } from "./common/send.ts";
+import {
+  type Encoder,
+  emptyRequestMethod,
+  ProposalWaiter,
+  sendBytes,
+  sendStreamMessage,
+} from "./common/send.ts";
 
 /** What the Maintenance service needs from the member. */
 interface MaintenanceBackend extends ServiceContext, Proposer {
@@ -64,19 +70,19 @@ interface MaintenanceBackend extends ServiceContext, Proposer {
  * Maximum active alarms. Clients can raise alarms for nonexistent member IDs, and every Status
  * response lists them all. A real cluster has at most a few dozen.
  */
-const ALARMS_MAX = 1000;
+const MAX_ALARMS = 1000;
 
 export function maintenanceMethods(member: MaintenanceBackend): [string, Method][] {
   return [
-    [Paths.Maintenance.Status, withoutFields((call) => sendStatus(member, call))],
-    [Paths.Maintenance.Hash, withoutFields((call) => sendHash(member, call))],
+    [Paths.Maintenance.Status, emptyRequestMethod((call) => sendStatus(member, call))],
+    [Paths.Maintenance.Hash, emptyRequestMethod((call) => sendHash(member, call))],
     [
       Paths.Maintenance.HashKV,
       unary((call, bytes, start, end) =>
         sendHashKv(member, call, decodeHashKVRequest(bytes, start, end).revision),
       ),
     ],
-    [Paths.Maintenance.Defragment, withoutFields((call) => runDefragment(member, call))],
+    [Paths.Maintenance.Defragment, emptyRequestMethod((call) => runDefragment(member, call))],
     [Paths.Maintenance.Snapshot, snapshotMethod(member)],
     [Paths.Maintenance.Downgrade, downgradeMethod(member)],
     [
@@ -91,12 +97,12 @@ export function maintenanceMethods(member: MaintenanceBackend): [string, Method]
         // Validate first, because every member must be able to decode the log entry.
         const { action } = decodeAlarmRequest(bytes, start, end);
         const isReading = action === AlarmAction.GET;
-        const refusal = isReading ? null : member.auth.refuseNonAdminCall(call);
-        if (refusal !== null) {
-          call.fail(refusal);
+        const rejection = isReading ? null : member.auth.refuseNonAdminCall(call);
+        if (rejection !== null) {
+          call.fail(rejection);
           return;
         }
-        if (action === AlarmAction.ACTIVATE && member.state.alarms.count >= ALARMS_MAX) {
+        if (action === AlarmAction.ACTIVATE && member.state.alarms.count >= MAX_ALARMS) {
           call.fail(Errors.RequestTooManyRequests);
           return;
         }
@@ -146,7 +152,7 @@ function sendHash(member: MaintenanceBackend, call: UnaryCall): void {
 }
 
 function sendHashKv(member: MaintenanceBackend, call: UnaryCall, revision: number): void {
-  const answer = (result: KeyValueHash | RpcError): void => {
+  const respond = (result: KeyValueHash | RpcError): void => {
     if (result instanceof RpcError) call.fail(result);
     else {
       sendBytes(
@@ -160,7 +166,7 @@ function sendHashKv(member: MaintenanceBackend, call: UnaryCall, revision: numbe
       );
     }
   };
-  member.hashKv(revision, answer, () => call.isCanceled);
+  member.hashKv(revision, respond, () => call.isCanceled);
 }
 
 function moveLeader(member: MaintenanceBackend, call: UnaryCall, to: bigint): void {
@@ -198,12 +204,12 @@ function alarmResponse(member: MaintenanceBackend, call: UnaryCall): ProposalWai
 
 const BLOB_BYTES = 32 * 1024;
 /** Stop reading while more bytes than this are unsent. */
-const QUEUED_BYTES_MAX = 512 * 1024;
+const MAX_QUEUED_BYTES = 512 * 1024;
 /**
  * Blobs sent before yielding to other requests. They usually take under 1 ms, but the deadline is
  * also checked after each blob, because any of them may trigger a garbage collection.
  */
-const BLOBS_PER_TURN = 16;
+const BLOBS_PER_SLICE = 16;
 
 const encoder: Encoder<SnapshotResponseInit> = {
   size: sizeSnapshotResponse,
@@ -259,7 +265,7 @@ class SnapshotStream {
 
   readonly #pump = (untilMs = this.#member.clock.monotonicMs() + SLICE_MS): void => {
     try {
-      this.#sendSome(untilMs);
+      this.#sendBatch(untilMs);
     } catch (error) {
       // An error such as an unreadable page fails only this call.
       this.cancel();
@@ -267,12 +273,12 @@ class SnapshotStream {
     }
   };
 
-  #sendSome(untilMs: number): void {
+  #sendBatch(untilMs: number): void {
     const image = this.#image;
     if (image === undefined) return;
-    for (let blobs = 0; blobs < BLOBS_PER_TURN; blobs++) {
-      if (this.#call.queuedBytes > QUEUED_BYTES_MAX) {
-        this.#call.whenDrained(QUEUED_BYTES_MAX / 2, () => this.#pump());
+    for (let blobs = 0; blobs < BLOBS_PER_SLICE; blobs++) {
+      if (this.#call.queuedBytes > MAX_QUEUED_BYTES) {
+        this.#call.whenDrained(MAX_QUEUED_BYTES / 2, () => this.#pump());
         return;
       }
       if (this.#sentBytes === image.sizeBytes) {
@@ -298,12 +304,12 @@ class SnapshotStream {
     this.#hash.update(blob);
     this.#sentBytes += blob.length;
     const remainingBytes = image.sizeBytes - this.#sentBytes;
-    sendOne(this.#call, encoder, { remainingBytes, blob, version: this.#version });
+    sendStreamMessage(this.#call, encoder, { remainingBytes, blob, version: this.#version });
   }
 
   #finish(image: BackendSnapshot): void {
     const blob = this.#hash.digest();
-    sendOne(this.#call, encoder, { remainingBytes: 0, blob, version: this.#version });
+    sendStreamMessage(this.#call, encoder, { remainingBytes: 0, blob, version: this.#version });
     this.#call.end();
     this.#image = undefined;
     image.close();
@@ -326,15 +332,20 @@ const unknownAction = new RpcError(Code.Unknown, "etcdserver: unknown method");
 function downgradeMethod(member: MaintenanceBackend): Method {
   return unary((call, bytes, start, end) => {
     const { action, version } = decodeDowngradeRequest(bytes, start, end);
-    const ready = (): void => run(member, call, action, version);
+    const ready = (): void => runDowngrade(member, call, action, version);
     const fail = (error: RpcError): void => call.fail(error);
     if (member.reads.confirm({ ready, fail })) ready();
   });
 }
 
-function run(member: MaintenanceBackend, call: UnaryCall, action: number, version: string): void {
+function runDowngrade(
+  member: MaintenanceBackend,
+  call: UnaryCall,
+  action: number,
+  version: string,
+): void {
   const { clusterVersion, downgrade } = member.state.members;
-  const answer = (): void =>
+  const respond = (): void =>
     sendBytes(
       call,
       encodeDowngradeResponse({
@@ -344,11 +355,11 @@ function run(member: MaintenanceBackend, call: UnaryCall, action: number, versio
     );
   if (action === DowngradeAction.CANCEL) {
     // If there was nothing to cancel, etcd reports that in its log but not to the client.
-    if (downgrade.enabled) setDowngrade(member, call, { enabled: false, ver: "" }, answer);
+    if (downgrade.enabled) setDowngrade(member, call, { enabled: false, ver: "" }, respond);
     else {
       const error = Errors.NoInflightDowngrade.message;
       member.log.warn("failed to cancel downgrade", { error });
-      answer();
+      respond();
     }
     return;
   }
@@ -356,14 +367,14 @@ function run(member: MaintenanceBackend, call: UnaryCall, action: number, versio
     call.fail(unknownAction);
     return;
   }
-  const target = checkedTarget(version, clusterVersion);
-  if (target instanceof RpcError) refuse(member, call, action, target);
-  else if (downgrade.enabled) refuse(member, call, action, Errors.DowngradeInProcess);
-  else if (action === DowngradeAction.VALIDATE) answer();
-  else setDowngrade(member, call, { enabled: true, ver: target }, answer);
+  const target = validateTarget(version, clusterVersion);
+  if (target instanceof RpcError) rejectDowngrade(member, call, action, target);
+  else if (downgrade.enabled) rejectDowngrade(member, call, action, Errors.DowngradeInProcess);
+  else if (action === DowngradeAction.VALIDATE) respond();
+  else setDowngrade(member, call, { enabled: true, ver: target }, respond);
 }
 
-function refuse(
+function rejectDowngrade(
   member: MaintenanceBackend,
   call: UnaryCall,
   action: number,
@@ -379,7 +390,7 @@ function refuse(
  * Normalizes the target ("3.6" or "3.6.5" becomes "3.6.0"). Returns an error unless it is exactly
  * one minor version below the cluster version.
  */
-function checkedTarget(version: string, clusterVersion: string | undefined): string | RpcError {
+function validateTarget(version: string, clusterVersion: string | undefined): string | RpcError {
   const parts = /^(\d+)\.(\d+)(?:\.\d+(?:[-+].*)?)?$/.exec(version);
   if (parts === null) return Errors.WrongDowngradeVersionFormat;
   if (clusterVersion === undefined) return Errors.ClusterVersionUnavailable;
@@ -392,10 +403,10 @@ function setDowngrade(
   member: MaintenanceBackend,
   call: UnaryCall,
   request: { readonly enabled: boolean; readonly ver: string },
-  answer: () => void,
+  respond: () => void,
 ): void {
   const body = encodeDowngradeInfoSetRequest(request);
   // The version monitor lowers the cluster version at its next check.
-  const waiter = new ProposalWaiter(call, answer);
+  const waiter = new ProposalWaiter(call, respond);
   member.propose(RequestField.DowngradeInfoSet, body, 0, body.length, waiter);
 }

@@ -18,14 +18,14 @@ import { Code, RpcError } from "../wire/status.ts";
 
 const canceled: RpcError = new RpcError(Code.Canceled, "context canceled");
 
-export interface Ended {
+export interface CallResult {
   /** null means success. */
   readonly error: RpcError | null;
   /** True if the client disconnected before the response. The request may still have executed. */
   readonly isUnanswered: boolean;
 }
 
-type OnEnded = (ended: Ended) => void;
+type OnEnded = (ended: CallResult) => void;
 
 abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
   implements Caller, ResponseBuffer
@@ -79,16 +79,16 @@ abstract class ObservedCall<Inner extends Caller & ResponseBuffer>
 }
 
 export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryCall {
-  readonly sendChunks?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
+  readonly sendChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly sendFrom?: (sizeBytes: number, source: ResponseSource) => ResponseStream;
 
   constructor(inner: UnaryCall, onEnded: OnEnded) {
     super(inner, onEnded);
     // Expose the optional methods only if the transport has them, because handlers test for them.
     if (inner.sendChunks !== undefined) {
-      this.sendChunks = (pieces, sizeBytes) => {
+      this.sendChunks = (chunks, sizeBytes) => {
         this.ended(null);
-        inner.sendChunks!(pieces, sizeBytes);
+        inner.sendChunks!(chunks, sizeBytes);
       };
     }
     if (inner.sendFrom !== undefined) {
@@ -111,7 +111,7 @@ export class ObservedUnaryCall extends ObservedCall<UnaryCall> implements UnaryC
 }
 
 export class ObservedStreamCall extends ObservedCall<StreamCall> implements StreamCall {
-  readonly sendMessageChunks?: (pieces: readonly Uint8Array[], sizeBytes: number) => void;
+  readonly sendMessageChunks?: (chunks: readonly Uint8Array[], sizeBytes: number) => void;
   readonly #onMessage: ((bytes: Uint8Array, start: number, end: number) => void) | undefined;
   #start = 0;
   #end = 0;
@@ -125,7 +125,7 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
     super(inner, onEnded);
     this.#onMessage = onMessage;
     if (inner.sendMessageChunks !== undefined) {
-      this.sendMessageChunks = (pieces, sizeBytes) => inner.sendMessageChunks!(pieces, sizeBytes);
+      this.sendMessageChunks = (chunks, sizeBytes) => inner.sendMessageChunks!(chunks, sizeBytes);
     }
   }
 
@@ -163,7 +163,7 @@ export class ObservedStreamCall extends ObservedCall<StreamCall> implements Stre
   }
 
   /** Called when the client has disconnected. */
-  cancelled(): void {
+  markCanceled(): void {
     this.ended(canceled);
   }
 }
@@ -173,7 +173,7 @@ export interface StreamObserver {
   onRequest(bytes: Uint8Array, start: number, end: number): void;
   /** Not called for chunked responses. */
   onResponse(bytes: Uint8Array, start: number, end: number): void;
-  onEnded(ended: Ended): void;
+  onEnded(ended: CallResult): void;
 }
 
 export function observeStream(
@@ -194,14 +194,14 @@ export function observeStream(
     },
     onEnd: () => handler.onEnd(),
     onCancel() {
-      observed.cancelled();
+      observed.markCanceled();
       handler.onCancel();
     },
   };
 }
 
 /** Reports whether a request on a watch stream creates a watcher. */
-export function isCreation(bytes: Uint8Array, start: number, end: number): boolean {
+export function isCreateRequest(bytes: Uint8Array, start: number, end: number): boolean {
   try {
     return parseWatchRequest(bytes, start, end).createRequest !== undefined;
   } catch (error) {
@@ -244,12 +244,12 @@ export function watcherChange(
   }
   if (r.at >= r.end) return undefined;
   const { watchId, created, canceled, cancelReason } = decodeWatchResponse(bytes, start, end);
-  const error = cancelReason === "" ? null : errorOf(cancelReason);
+  const error = cancelReason === "" ? null : parseStatus(cancelReason);
   return { watchId, isCreated: created, isEnded: canceled, error };
 }
 
 /** Parses a gRPC status from its string form, as found in a watcher's cancel reason. */
-function errorOf(reason: string): RpcError {
+function parseStatus(reason: string): RpcError {
   const [, name = "", text = reason] = /^rpc error: code = (\w+) desc = (.*)$/s.exec(reason) ?? [];
   return new RpcError(Code[name as keyof typeof Code] ?? Code.Unknown, text);
 }

@@ -46,9 +46,9 @@ class Harness {
     this.cluster = SmallCluster.started(1, size);
   }
 
-  call(path: string, request: Uint8Array, origin = OPERATOR, at = 1): FakeUnary {
+  call(path: string, request: Uint8Array, origin = OPERATOR, memberId = 1): FakeUnary {
     const call = Object.assign(new FakeUnary(), { origin });
-    const method = new Api(this.cluster.member(at), silentLogger).methods.get(path);
+    const method = new Api(this.cluster.member(memberId), silentLogger).methods.get(path);
     assert.ok(method?.kind === "unary");
     method.handle(call, request, 0, request.length);
     assert.ok(this.cluster.until(() => call.isDone));
@@ -56,8 +56,8 @@ class Harness {
   }
 
   /** These three return the error message, or "" on success. */
-  put(origin: ClientInfo, at = 1): string {
-    return this.call(Paths.KV.Put, PUT, origin, at).error?.message ?? "";
+  put(origin: ClientInfo, memberId = 1): string {
+    return this.call(Paths.KV.Put, PUT, origin, memberId).error?.message ?? "";
   }
 
   add(request: ThrottleAddRequestInit): string {
@@ -66,13 +66,13 @@ class Harness {
     );
   }
 
-  remove(selector: ClientSelectorInit, origin = OPERATOR, at = 1): string {
+  remove(selector: ClientSelectorInit, origin = OPERATOR, memberId = 1): string {
     const request = encodeThrottleRemoveRequest({ selector });
-    return this.call(Paths.Admin.ThrottleRemove, request, origin, at).error?.message ?? "";
+    return this.call(Paths.Admin.ThrottleRemove, request, origin, memberId).error?.message ?? "";
   }
 
-  list(at = 1) {
-    const { response } = this.call(Paths.Admin.ThrottleList, EMPTY, OPERATOR, at);
+  list(memberId = 1) {
+    const { response } = this.call(Paths.Admin.ThrottleList, EMPTY, OPERATOR, memberId);
     return decodeThrottleResponse(response!).throttles;
   }
 }
@@ -85,15 +85,18 @@ test("a throttle applies on all members, survives a restart, and is removed thro
   cluster.stop(3);
   cluster.start(3);
   assert.ok(cluster.awaitReady());
-  for (const at of [1, 2, 3]) {
-    assert.equal(harness.list(at).length, 1);
-    assert.deepEqual([harness.put(RUNAWAY, at), harness.put(OPERATOR, at)], [TOO_MANY, ""]);
-    assert.equal(harness.list(at)[0]!.rejected, 1);
+  for (const memberId of [1, 2, 3]) {
+    assert.equal(harness.list(memberId).length, 1);
+    assert.deepEqual(
+      [harness.put(RUNAWAY, memberId), harness.put(OPERATOR, memberId)],
+      [TOO_MANY, ""],
+    );
+    assert.equal(harness.list(memberId)[0]!.rejected, 1);
   }
   // An operator who matches the throttle is not locked out.
   assert.equal(harness.remove(selector, RUNAWAY, 2), "");
   assert.ok(cluster.awaitEqual());
-  for (const at of [1, 2, 3]) assert.equal(harness.put(RUNAWAY, at), "");
+  for (const memberId of [1, 2, 3]) assert.equal(harness.put(RUNAWAY, memberId), "");
 });
 
 test("a throttle expires after an hour by default, and its key is deleted", () => {
@@ -152,9 +155,9 @@ test("a throttle covers every way of writing, and no read", () => {
 test("a throttle selects an authenticated user, and expires while authentication is enabled", () => {
   const server = served();
   const call = (path: string, request: Uint8Array, token?: string): FakeUnary => {
-    const made = server.call(path, request, new FakeUnary(token === undefined ? {} : { token }));
-    assert.ok(server.world.runUntil(() => made.isDone, MINUTE_MS));
-    return made;
+    const pending = server.call(path, request, new FakeUnary(token === undefined ? {} : { token }));
+    assert.ok(server.world.runUntil(() => pending.isDone, MINUTE_MS));
+    return pending;
   };
   const users = ["root", "alice"];
   for (const name of users) {

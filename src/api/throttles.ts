@@ -28,7 +28,7 @@ import { RequestField } from "../wire/internal-raft-request.ts";
 import { type Method, type UnaryCall, unary } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import type { ServiceContext } from "./common/context.ts";
-import { sendBytes, withoutFields } from "./common/send.ts";
+import { emptyRequestMethod, sendBytes } from "./common/send.ts";
 
 /** What the throttle RPCs need from the member. */
 interface ThrottleAdmin extends ServiceContext, Proposer {
@@ -56,18 +56,20 @@ export function throttleMethods(member: ThrottleAdmin): [string, Method][] {
       unary((call, bytes, start, end) => {
         const selector = normalize(decodeThrottleRemoveRequest(bytes, start, end).selector);
         if (selector instanceof RpcError) call.fail(selector);
-        else afterCatchUp(member, call, () => remove(member, call, selector));
+        else afterReadBarrier(member, call, () => remove(member, call, selector));
       }),
     ],
     [
       Paths.Admin.ThrottleList,
-      withoutFields((call) => afterCatchUp(member, call, () => sendThrottles(member, call))),
+      emptyRequestMethod((call) =>
+        afterReadBarrier(member, call, () => sendThrottles(member, call)),
+      ),
     ],
   ];
 }
 
 /** Runs `ready` after a read barrier, so that all previously added throttles are visible. */
-function afterCatchUp(member: ThrottleAdmin, call: UnaryCall, ready: () => void): void {
+function afterReadBarrier(member: ThrottleAdmin, call: UnaryCall, ready: () => void): void {
   if (member.reads.confirm({ ready, fail: (error) => call.fail(error) })) ready();
 }
 
@@ -112,13 +114,13 @@ function remove(member: ThrottleAdmin, call: UnaryCall, selector: ClientSelector
 
 /** Proposes a write to a throttle's key, and responds with the resulting list of throttles. */
 function propose(member: ThrottleAdmin, call: UnaryCall, field: number, body: Uint8Array): void {
-  const who = member.auth.whoIs(call);
+  const authInfo = member.auth.whoIs(call);
   const fail = (error: RpcError): void => call.fail(error);
   const settle = ({ error }: { error: RpcError | null }): void => {
     if (error === null) sendThrottles(member, call);
     else fail(error);
   };
-  member.propose(field, body, 0, body.length, { settle, fail }, who);
+  member.propose(field, body, 0, body.length, { settle, fail }, authInfo);
 }
 
 function sendThrottles(member: ThrottleAdmin, call: UnaryCall): void {

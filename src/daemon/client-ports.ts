@@ -161,7 +161,7 @@ export class ClientPorts {
     const grpcMetrics = new GrpcMetrics(api.methods, config.metrics === "extensive");
     this.#grpcMetrics = grpcMetrics;
     pushAll(this.#metrics, [
-      ...memberMetrics({ member, health: api.health, guard: api.guard, facts }),
+      ...memberMetrics({ member, health: api.health, guard: api.guard, serverInfo: facts }),
       ...memoryRows(member.mvcc, this.held),
       ...peerMetricRows(peerMetrics),
       ...grpcMetricRows(grpcMetrics),
@@ -179,8 +179,8 @@ export class ClientPorts {
       member,
       health: api.health,
       metrics: this.#metrics,
-      more,
-      facts: processFacts(),
+      extraHandler: more,
+      processInfo: processFacts(),
       hasGateway: config.enableGrpcGateway,
     });
     const http: HttpHandler = (request) =>
@@ -294,7 +294,7 @@ export class ClientPorts {
       held: this.held,
       onClientCertificate: (socket: TLSSocket, certificate: X509Certificate) =>
         security.expiry.trackClient(socket, certificate),
-      onRefused: (refused: RejectedConnection) => this.#audit?.connectionRefused(refused),
+      onRefused: (refused: RejectedConnection) => this.#audit?.connectionRejected(refused),
     };
     const server = new ClientServer({ ...common, ...options });
     this.#servers.push(server);

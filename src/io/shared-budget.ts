@@ -4,8 +4,9 @@
 //
 //   SharedBudget  evicts   Memory that only a client can release: partial requests, unread
 //                          responses, open streams. Clients cannot exhaust memory by stalling.
-//   HeldMemory    delays   Responses under construction (api/common/held-memory.ts). They finish
-//                          without the client, so they are serialized rather than failed.
+//   ResponseMemoryLimiter
+//                 delays   Responses under construction (api/common/response-memory.ts). They
+//                          finish without the client, so they are serialized rather than failed.
 //   MemoryRoom    rejects  Keys and leases (server/admission/memory-room.ts), which cannot be
 //                          evicted. Prevents an OOM crash loop. It shrinks this budget first.
 //

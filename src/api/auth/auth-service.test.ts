@@ -12,27 +12,27 @@ import { Code } from "../../wire/status.ts";
 
 test("Authenticate returns etcd's exact error while authentication is disabled", () => {
   const request = encodeAuthenticateRequest({ name: "root", password: "x" });
-  const refusal = served().invokeForError(Paths.Auth.Authenticate, request);
+  const error = served().invokeForError(Paths.Auth.Authenticate, request);
   // Clients continue without a token only if the message is exactly this one.
-  assert.equal(refusal, `${Code.FailedPrecondition} etcdserver: authentication is not enabled`);
+  assert.equal(error, `${Code.FailedPrecondition} etcdserver: authentication is not enabled`);
 });
 
 test("a name long enough to crash etcd members is rejected before it is proposed", () => {
-  const bench = served();
+  const server = served();
   const name = "x".repeat(32_769);
-  const { appliedIndex } = bench.member.status;
+  const { appliedIndex } = server.member.status;
   for (const [path, request] of [
     [Paths.Auth.RoleAdd, encodeAuthRoleAddRequest({ name })],
     [Paths.Auth.UserAdd, encodeAuthUserAddRequest({ name, options: { noPassword: true } })],
   ] as const) {
-    assert.match(bench.invokeForError(path, request), /request is too large/);
+    assert.match(server.invokeForError(path, request), /request is too large/);
   }
-  assert.equal(bench.member.status.appliedIndex, appliedIndex);
+  assert.equal(server.member.status.appliedIndex, appliedIndex);
 });
 
 test("AuthStatus returns the auth revision", () => {
-  const nothing = new Uint8Array(0);
-  const status = served().invoke(Paths.Auth.AuthStatus, nothing, decodeAuthStatusResponse);
+  const empty = new Uint8Array(0);
+  const status = served().invoke(Paths.Auth.AuthStatus, empty, decodeAuthStatusResponse);
   assert.equal(status.enabled, false);
   assert.equal(status.authRevision, 1);
   assert.equal(status.header?.revision, 1);

@@ -38,7 +38,7 @@ import type { Method, UnaryCall } from "../../wire/rpc.ts";
 import { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "../common/context.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import { ProposalWaiter, sendBytes, sendChunks, withoutFields } from "../common/send.ts";
+import { emptyRequestMethod, ProposalWaiter, sendBytes, sendChunks } from "../common/send.ts";
 
 /** What the Auth service needs from the member. */
 interface AuthBackend extends ServiceContext, Proposer {
@@ -49,7 +49,7 @@ interface AuthBackend extends ServiceContext, Proposer {
 }
 
 /** The root role's effective permission, regardless of what has been granted to it. */
-const EVERYTHING = encodePermission({
+const ROOT_PERMISSION = encodePermission({
   permType: PermissionType.READWRITE,
   key: new Uint8Array(0),
   rangeEnd: new Uint8Array(1),
@@ -61,7 +61,7 @@ export function authMethods(member: AuthBackend): [string, Method][] {
   const unary = (handle: Handle): Method => ({ kind: "unary", handle });
   const { authStore } = member;
   return [
-    ...changes(member),
+    ...passthroughMethods(member),
     [Paths.Auth.UserAdd, unary((call, ...request) => addUser(member, call, ...request))],
     [
       Paths.Auth.UserChangePassword,
@@ -70,8 +70,8 @@ export function authMethods(member: AuthBackend): [string, Method][] {
     [Paths.Auth.Authenticate, unary((call, ...request) => authenticate(member, call, ...request))],
     [
       Paths.Auth.AuthStatus,
-      withoutFields((call) =>
-        whenCurrent(member, call, () => {
+      emptyRequestMethod((call) =>
+        afterReadBarrier(member, call, () => {
           const { isEnabled: enabled, revision: authRevision } = authStore;
           sendBytes(
             call,
@@ -80,16 +80,16 @@ export function authMethods(member: AuthBackend): [string, Method][] {
         }),
       ),
     ],
-    listOf(member, Paths.Auth.UserList, () => authStore.userNames),
-    listOf(member, Paths.Auth.RoleList, () => authStore.roleNames),
+    listMethod(member, Paths.Auth.UserList, () => authStore.userNames),
+    listMethod(member, Paths.Auth.RoleList, () => authStore.roleNames),
     [
       Paths.Auth.UserGet,
       unary((call, bytes, start, end) => {
         const { name } = decodeAuthUserGetRequest(bytes, start, end);
-        whenCurrent(member, call, () => {
-          const refusal = refuseOthers(member, call, (username) => username === name);
+        afterReadBarrier(member, call, () => {
+          const error = checkAdminOrSelf(member, call, (username) => username === name);
           const user = authStore.user(name);
-          if (refusal !== null) call.fail(refusal);
+          if (error !== null) call.fail(error);
           else if (user === undefined) call.fail(Errors.UserNotFound);
           else sendNames({ member, call, method: Paths.Auth.UserGet }, user.roles);
         });
@@ -99,22 +99,22 @@ export function authMethods(member: AuthBackend): [string, Method][] {
       Paths.Auth.RoleGet,
       unary((call, bytes, start, end) => {
         const { role } = decodeAuthRoleGetRequest(bytes, start, end);
-        whenCurrent(member, call, () => sendRole(member, call, role));
+        afterReadBarrier(member, call, () => sendRole(member, call, role));
       }),
     ],
   ];
 }
 
 /** Returns a method that lists all names in database (UTF-8 byte) order. */
-function listOf(member: AuthBackend, method: string, names: () => string[]): [string, Method] {
+function listMethod(member: AuthBackend, method: string, names: () => string[]): [string, Method] {
   const handle = (call: UnaryCall): void =>
-    whenCurrent(member, call, () => sendSorted({ member, call, method }, names()));
-  return [method, withoutFields(handle)];
+    afterReadBarrier(member, call, () => sendSorted({ member, call, method }, names()));
+  return [method, emptyRequestMethod(handle)];
 }
 
 /** Returns the methods whose requests are proposed unmodified. */
-function changes(member: AuthBackend): [string, Method][] {
-  return ACCOUNT_REQUESTS.map(({ path, field, check }) => {
+function passthroughMethods(member: AuthBackend): [string, Method][] {
+  return PASSTHROUGH_REQUESTS.map(({ path, field, check }) => {
     const handle: Handle = (call, bytes, start, end) => {
       // Validate first, because every member must be able to decode the log entry.
       check(bytes, start, end);
@@ -147,9 +147,9 @@ function addUser(
   end: number,
 ): void {
   const { name, password, options } = decodeAuthUserAddRequest(bytes, start, end);
-  const refusal = checkName(name);
-  if (refusal !== null) {
-    call.fail(refusal);
+  const error = checkName(name);
+  if (error !== null) {
+    call.fail(error);
     return;
   }
   const add = (hashedPassword: string | RpcError): void => {
@@ -192,7 +192,7 @@ function authenticate(
   end: number,
 ): void {
   const { name, password } = decodeAuthenticateRequest(bytes, start, end);
-  whenCurrent(member, call, () => {
+  afterReadBarrier(member, call, () => {
     member.auth.logIn(call, name, password, (result) => {
       if (result instanceof RpcError) call.fail(result);
       else {
@@ -205,36 +205,36 @@ function authenticate(
 
 function sendRole(member: AuthBackend, call: UnaryCall, name: string): void {
   const { authStore } = member;
-  const refusal = refuseOthers(member, call, (username) => {
+  const error = checkAdminOrSelf(member, call, (username) => {
     return authStore.user(username)?.roles.includes(name) === true;
   });
   const role = authStore.role(name);
-  if (refusal !== null) call.fail(refusal);
+  if (error !== null) call.fail(error);
   else if (role === undefined) call.fail(Errors.RoleNotFound);
   else {
     const permissions = role.permissions.map(({ message }) => message);
-    const to = { member, call, method: Paths.Auth.RoleGet };
-    sendPermissions(to, name === ROOT ? [EVERYTHING] : permissions);
+    const listCall = { member, call, method: Paths.Auth.RoleGet };
+    sendPermissions(listCall, name === ROOT ? [ROOT_PERMISSION] : permissions);
   }
 }
 
 /** Returns an error unless the caller is an administrator or the subject of the request. */
-function refuseOthers(
+function checkAdminOrSelf(
   { auth }: AuthBackend,
   call: UnaryCall,
-  isAbout: (username: string) => boolean,
+  isSubject: (username: string) => boolean,
 ): RpcError | null {
-  const refusal = auth.refuseNonAdminCall(call);
-  return refusal === null || isAbout(auth.whoIs(call).username) ? null : refusal;
+  const error = auth.refuseNonAdminCall(call);
+  return error === null || isSubject(auth.whoIs(call).username) ? null : error;
 }
 
 /** Runs `respond` once this member has applied everything committed before the call. */
-function whenCurrent(member: AuthBackend, call: UnaryCall, answer: () => void): void {
-  if (member.reads.confirm({ ready: answer, fail: (error) => call.fail(error) })) answer();
+function afterReadBarrier(member: AuthBackend, call: UnaryCall, respond: () => void): void {
+  if (member.reads.confirm({ ready: respond, fail: (error) => call.fail(error) })) respond();
 }
 
 /** An auth request that is proposed unmodified. */
-interface AccountRequest {
+interface PassthroughRequest {
   readonly path: string;
   readonly field: number;
   /** @throws ProtoError, RpcError for a request that must not enter the log */
@@ -243,7 +243,7 @@ interface AccountRequest {
 
 const { Auth } = Paths;
 
-const ACCOUNT_REQUESTS: readonly AccountRequest[] = [
+const PASSTHROUGH_REQUESTS: readonly PassthroughRequest[] = [
   { path: Auth.AuthEnable, field: RequestField.AuthEnable, check: decodeAuthEnableRequest },
   { path: Auth.AuthDisable, field: RequestField.AuthDisable, check: decodeAuthDisableRequest },
   {
@@ -280,8 +280,8 @@ const ACCOUNT_REQUESTS: readonly AccountRequest[] = [
 ];
 
 function checkRoleAdd(bytes: Uint8Array, start: number, end: number): void {
-  const refusal = checkName(decodeAuthRoleAddRequest(bytes, start, end).name);
-  if (refusal !== null) throw refusal;
+  const error = checkName(decodeAuthRoleAddRequest(bytes, start, end).name);
+  if (error !== null) throw error;
 }
 
 // List responses. There may be 100,000 users, roles or permissions, so they are sorted and encoded
@@ -303,17 +303,17 @@ interface ListCall {
 }
 
 /** Sends names in database (UTF-8 byte) order. */
-function sendSorted(to: ListCall, names: readonly string[]): void {
-  const effort = new StepBudget();
+function sendSorted(listCall: ListCall, names: readonly string[]): void {
+  const budget = new StepBudget();
   const compare = (a: number, b: number): number => {
-    const [one, other] = [names[a]!, names[b]!];
-    effort.remaining -= Math.min(one.length, other.length) / CHARACTERS_PER_MOVE;
-    return compareUtf8(one, other);
+    const [left, right] = [names[a]!, names[b]!];
+    budget.remaining -= Math.min(left.length, right.length) / CHARACTERS_PER_MOVE;
+    return compareUtf8(left, right);
   };
-  const sort = new IncrementalSort(names.length, compare, effort);
-  runForCall(to.member, to.call, to.method, sort, () => {
-    const sorted = Array.from(sort.order, (at) => names[at]!);
-    sendNames(to, sorted);
+  const sort = new IncrementalSort(names.length, compare, budget);
+  runForCall(listCall.member, listCall.call, listCall.method, sort, () => {
+    const sorted = Array.from(sort.order, (index) => names[index]!);
+    sendNames(listCall, sorted);
   });
 }
 
@@ -321,15 +321,15 @@ function sendSorted(to: ListCall, names: readonly string[]): void {
  * Sends names in the given order. The UserList, RoleList and UserGet responses use the same field
  * number, so one encoder serves all three.
  */
-function sendNames(to: ListCall, names: readonly string[]): void {
-  const header = encodeAuthRoleListResponse({ header: to.member.headers.at() });
-  sendList(to, header, names, (roles) => encodeAuthRoleListResponse({ roles }));
+function sendNames(listCall: ListCall, names: readonly string[]): void {
+  const header = encodeAuthRoleListResponse({ header: listCall.member.headers.at() });
+  sendList(listCall, header, names, (roles) => encodeAuthRoleListResponse({ roles }));
 }
 
 /** Sends encoded permissions. */
-function sendPermissions(to: ListCall, permissions: readonly Uint8Array[]): void {
-  const header = encodeAuthRoleGetResponse({ header: to.member.headers.at() });
-  sendList(to, header, permissions, (perm) => encodeAuthRoleGetResponse({ perm }));
+function sendPermissions(listCall: ListCall, permissions: readonly Uint8Array[]): void {
+  const header = encodeAuthRoleGetResponse({ header: listCall.member.headers.at() });
+  sendList(listCall, header, permissions, (perm) => encodeAuthRoleGetResponse({ perm }));
 }
 
 function sendList<Item extends { readonly length: number }>(
@@ -338,7 +338,7 @@ function sendList<Item extends { readonly length: number }>(
   items: readonly Item[],
   encode: (items: readonly Item[]) => Uint8Array,
 ): void {
-  const pieces = [header];
+  const chunks = [header];
   let sizeBytes = header.length;
   let next = 0;
   const step = (): boolean => {
@@ -346,10 +346,10 @@ function sendList<Item extends { readonly length: number }>(
     for (let left = STEP_BYTES; left > 0 && next < items.length; next++) {
       left -= ITEM_BYTES + items[next]!.length;
     }
-    const piece = encode(items.slice(start, next));
-    pieces.push(piece);
-    sizeBytes += piece.length;
+    const chunk = encode(items.slice(start, next));
+    chunks.push(chunk);
+    sizeBytes += chunk.length;
     return next === items.length;
   };
-  runForCall(member, call, method, { step }, () => sendChunks(call, pieces, sizeBytes));
+  runForCall(member, call, method, { step }, () => sendChunks(call, chunks, sizeBytes));
 }

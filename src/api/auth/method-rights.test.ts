@@ -8,21 +8,21 @@ import { METHODS, Paths } from "../../wire/generated/services.ts";
 import type { RpcError } from "../../wire/status.ts";
 
 test("every method has a row in method-rights.ts", () => {
-  const without = [...METHODS.keys()].filter((path) => !METHOD_RIGHTS.has(path));
-  assert.deepEqual(without, []);
+  const missing = [...METHODS.keys()].filter((path) => !METHOD_RIGHTS.has(path));
+  assert.deepEqual(missing, []);
 });
 
 test("every method has a handler in its service in src/api/", () => {
   const { methods } = new GuardedMember().served;
-  const without = [...METHODS.keys()].filter((path) => !methods.has(path));
-  assert.deepEqual(without, []);
+  const missing = [...METHODS.keys()].filter((path) => !methods.has(path));
+  assert.deepEqual(missing, []);
 });
 
 /** Users may call these methods only for themselves, and the test's request names another user. */
-const OTHERS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
+const SELF_ONLY_METHODS: ReadonlySet<string> = new Set([Paths.Auth.UserGet, Paths.Auth.RoleGet]);
 
 /** Calls a method with an empty request and returns its error. */
-function refusalOf(guarded: GuardedMember, user: string, path: string): RpcError | undefined {
+function callForError(guarded: GuardedMember, user: string, path: string): RpcError | undefined {
   if (METHODS.get(path)!.kind === "unary") return guarded.call(user, path).error;
   const call = new FakeStream(() => {}, guarded.metadata(user));
   guarded.served.listen(path, new Uint8Array(0), call);
@@ -34,9 +34,13 @@ test("anonymous callers cannot call user methods, and users cannot call admin me
   const guarded = new GuardedMember();
   for (const [path, right] of METHOD_RIGHTS) {
     if (right === "messages") continue;
-    const [anonymous, user] = ["", "ann"].map((name) => refusalOf(guarded, name, path));
+    const [anonymous, user] = ["", "ann"].map((name) => callForError(guarded, name, path));
     assert.equal(anonymous?.message === Errors.UserEmpty.message, right !== "anyone", path);
-    assert.equal(user === Errors.PermissionDenied, right === "admin" || OTHERS.has(path), path);
+    assert.equal(
+      user === Errors.PermissionDenied,
+      right === "admin" || SELF_ONLY_METHODS.has(path),
+      path,
+    );
   }
 });
 
@@ -45,8 +49,8 @@ test("an invalid token is rejected by all methods that require authentication", 
   guarded.metadata = () => ({ authorization: "Bearer abcdefghijklmnop.12" });
   for (const [path, right] of METHOD_RIGHTS) {
     if (right === "messages") continue;
-    const refusal = refusalOf(guarded, "", path);
-    assert.equal(refusal?.message === Errors.InvalidAuthToken.message, right !== "anyone", path);
+    const error = callForError(guarded, "", path);
+    assert.equal(error?.message === Errors.InvalidAuthToken.message, right !== "anyone", path);
   }
 });
 

@@ -45,6 +45,9 @@ export class ResponseHeaders {
  * can become leader, and a lease that was just renewed cannot expire. After it, for example because
  * the process was paused, check again before granting anything.
  */
-export function isLongAgo({ clock, options }: ServiceContext, sinceMs: number): boolean {
+export function hasElectionTimeoutElapsed(
+  { clock, options }: ServiceContext,
+  sinceMs: number,
+): boolean {
   return clock.monotonicMs() - sinceMs >= options.electionMs;
 }

@@ -7,11 +7,15 @@ import { fitMemory } from "../../server/options.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
-import { HELD_BYTES_MAX, HeldMemory, type Holder } from "./held-memory.ts";
+import {
+  MAX_RESPONSE_MEMORY_BYTES,
+  type MemoryHolder,
+  ResponseMemoryLimiter,
+} from "./response-memory.ts";
 import { failWith } from "./send.ts";
 
 /** A call that awaits a job's result and can be ended with an error. */
-export interface Awaited extends Caller {
+export interface FailableCall extends Caller {
   fail(error: RpcError): void;
 }
 
@@ -29,40 +33,40 @@ interface ClosableJob extends Job {
  */
 export function runForCall(
   member: ServiceContext,
-  call: Awaited,
+  call: FailableCall,
   method: string,
   job: ClosableJob,
   done: () => void,
 ): void {
-  const memory = heldMemoryOf(member);
+  const memory = limiterFor(member);
   const holder = isHolder(job) ? job : undefined;
   /** True from the end of a slice until the memory limit admits the next slice. */
-  let isHeld = false;
-  let fault: { readonly error: unknown } | undefined;
+  let needsAdmission = false;
+  let failure: { readonly error: unknown } | undefined;
   const step = (): boolean => {
     if (call.isCanceled) return true;
-    isHeld &&= !memory.mayGoOn(holder!);
+    needsAdmission &&= !memory.canProceed(holder!);
     try {
-      return !isHeld && job.step();
+      return !needsAdmission && job.step();
     } catch (error) {
-      fault = { error };
+      failure = { error };
       return true;
     }
   };
   const whenReady = (task: () => void): void => {
-    if (isHeld) {
+    if (needsAdmission) {
       memory.wait(task);
       return;
     }
-    if (holder !== undefined) memory.count(holder);
-    isHeld = holder !== undefined;
+    if (holder !== undefined) memory.update(holder);
+    needsAdmission = holder !== undefined;
     member.mvcc.records.afterPrefetch(task);
   };
   const end = (): void => {
     job.close?.();
-    if (holder !== undefined) memory.end(holder);
+    if (holder !== undefined) memory.release(holder);
     try {
-      if (fault !== undefined) throw fault.error;
+      if (failure !== undefined) throw failure.error;
       if (!call.isCanceled) done();
     } catch (error) {
       failWith(member, method, call, error);
@@ -73,17 +77,17 @@ export function runForCall(
   member.clock.jobs.clients.run({ step, whenReady }, purpose, end, true);
 }
 
-function isHolder(job: ClosableJob): job is Holder & ClosableJob {
+function isHolder(job: ClosableJob): job is MemoryHolder & ClosableJob {
   return job.heldBytes !== undefined;
 }
 
-const memories = new WeakMap<ServiceContext, HeldMemory>();
+const limiters = new WeakMap<ServiceContext, ResponseMemoryLimiter>();
 
-function heldMemoryOf(member: ServiceContext): HeldMemory {
-  let memory = memories.get(member);
+function limiterFor(member: ServiceContext): ResponseMemoryLimiter {
+  let memory = limiters.get(member);
   if (memory === undefined) {
-    memory = new HeldMemory(fitMemory(member.options, HELD_BYTES_MAX));
-    memories.set(member, memory);
+    memory = new ResponseMemoryLimiter(fitMemory(member.options, MAX_RESPONSE_MEMORY_BYTES));
+    limiters.set(member, memory);
   }
   return memory;
 }

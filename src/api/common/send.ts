@@ -16,7 +16,7 @@ import { Code, RpcError } from "../../wire/status.ts";
 import type { ServiceContext } from "./context.ts";
 
 /** Responses up to this size are encoded in a single step (well under 1 ms). */
-export const IN_PLACE_BYTES: number = 256 << 10;
+export const MAX_IN_PLACE_BYTES: number = 256 << 10;
 
 /** The size and write functions that the generator emits for each message. */
 export interface Encoder<Init> {
@@ -28,7 +28,7 @@ export interface Encoder<Init> {
  * Fails the call and returns false if the response is too large for one message. Call this before
  * reserving memory: a transaction may read the whole store a hundred times.
  */
-export function fits(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
+export function checkResponseSize(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
   if (sizeBytes <= MAX_MESSAGE_BYTES) return true;
   const text = `grpc: trying to send message larger than max (${sizeBytes} vs. ${MAX_MESSAGE_BYTES})`;
   call.fail(new RpcError(Code.ResourceExhausted, text));
@@ -37,15 +37,19 @@ export function fits(call: UnaryCall | StreamCall, sizeBytes: number): boolean {
 
 export function send<Init>(call: UnaryCall, encoder: Encoder<Init>, message: Init): void {
   const sizeBytes = encoder.size(message);
-  if (!fits(call, sizeBytes)) return;
+  if (!checkResponseSize(call, sizeBytes)) return;
   const at = call.reserve(sizeBytes);
   encoder.write(message, call.buffer, at);
   call.send();
 }
 
-export function sendOne<Init>(call: StreamCall, encoder: Encoder<Init>, message: Init): void {
+export function sendStreamMessage<Init>(
+  call: StreamCall,
+  encoder: Encoder<Init>,
+  message: Init,
+): void {
   const sizeBytes = encoder.size(message);
-  if (!fits(call, sizeBytes)) return;
+  if (!checkResponseSize(call, sizeBytes)) return;
   const at = call.reserve(sizeBytes);
   encoder.write(message, call.buffer, at);
   call.sendMessage();
@@ -53,29 +57,29 @@ export function sendOne<Init>(call: StreamCall, encoder: Encoder<Init>, message:
 
 /** Sends a pre-encoded message. This costs a copy, which is fine for infrequent calls. */
 export function sendBytes(call: UnaryCall, message: Uint8Array): void {
-  if (!fits(call, message.length)) return;
+  if (!checkResponseSize(call, message.length)) return;
   const at = call.reserve(message.length);
   call.buffer.set(message, at);
   call.send();
 }
 
 /** Sends a message that was encoded in chunks. The caller must not modify them afterward. */
-export function sendChunks(call: UnaryCall, pieces: Uint8Array[], sizeBytes: number): void {
-  if (!fits(call, sizeBytes)) return;
+export function sendChunks(call: UnaryCall, chunks: Uint8Array[], sizeBytes: number): void {
+  if (!checkResponseSize(call, sizeBytes)) return;
   if (call.sendChunks !== undefined) {
-    call.sendChunks(pieces, sizeBytes);
+    call.sendChunks(chunks, sizeBytes);
     return;
   }
   let at = call.reserve(sizeBytes);
-  for (const piece of pieces) {
-    call.buffer.set(piece, at);
-    at += piece.length;
+  for (const chunk of chunks) {
+    call.buffer.set(chunk, at);
+    at += chunk.length;
   }
   call.send();
 }
 
 /** Sends a message in two parts: its small fields, and a large incrementally encoded field. */
-export function sendTwo(call: UnaryCall, head: Uint8Array, rest: Uint8Array): void {
+export function sendHeadAndRest(call: UnaryCall, head: Uint8Array, rest: Uint8Array): void {
   sendChunks(call, [head, rest], head.length + rest.length);
 }
 
@@ -87,16 +91,16 @@ export class ProposalWaiter implements Waiter {
   proposedAtMs = 0;
   entryBytes = 0;
   readonly #call: UnaryCall;
-  readonly #answer: (outcome: ApplyOutcome) => void;
+  readonly #respond: (outcome: ApplyOutcome) => void;
 
-  constructor(call: UnaryCall, answer: (outcome: ApplyOutcome) => void) {
+  constructor(call: UnaryCall, respond: (outcome: ApplyOutcome) => void) {
     this.#call = call;
-    this.#answer = answer;
+    this.#respond = respond;
   }
 
   settle(outcome: ApplyOutcome): void {
     if (outcome.error !== null) this.#call.fail(outcome.error);
-    else this.#answer(outcome);
+    else this.#respond(outcome);
   }
 
   fail(error: RpcError): void {
@@ -122,7 +126,7 @@ export function failWith(
 }
 
 /** Returns a method whose request type has no fields. Malformed requests are still rejected. */
-export function withoutFields(handle: (call: UnaryCall) => void): Method {
+export function emptyRequestMethod(handle: (call: UnaryCall) => void): Method {
   return unary((call, bytes, start, end) => {
     skipAll(new Reader(bytes, start, end));
     handle(call);

@@ -7,13 +7,13 @@ import type { Member } from "../../server/member/member.ts";
 import { encodePutRequest } from "../../wire/generated/messages/rpc-kv.ts";
 import { Paths } from "../../wire/generated/services.ts";
 import type { HttpRequest, HttpResponse } from "../../wire/rpc.ts";
-import { careMetrics } from "../metrics/metrics.ts";
+import { usageMetrics } from "../metrics/metrics.ts";
 import { clientHttpHandler, startingHttpHandler } from "./endpoints.ts";
 import type { Metric } from "./exposition.ts";
 
 const { member: idle } = served();
 
-function ask(
+function fetchPath(
   path: string,
   query = "",
   method = "GET",
@@ -23,10 +23,10 @@ function ask(
   const handler = clientHttpHandler({
     clock: member.clock,
     hasGateway: true,
-    metrics: careMetrics(member),
+    metrics: usageMetrics(member),
     member,
     health: undefined as never,
-    facts: undefined as never,
+    processInfo: undefined as never,
   });
   const request: HttpRequest = {
     method,
@@ -40,30 +40,30 @@ function ask(
 }
 
 test("an unclean path is redirected, as Go's ServeMux does", () => {
-  const moved: Record<string, string> = {
+  const redirects: Record<string, string> = {
     "/a//../b": "/b",
     "//evil.example/": "/evil.example/",
     "/a//b'&c": "/a/b%27&c",
     '/a//b"><script>x</script>': "/a/b%22%3E%3Cscript%3Ex%3C/script%3E",
     "/a//\xe9\x7f": "/a/%E9%7F",
   };
-  for (const [path, location] of Object.entries(moved)) {
-    const { status, headers, body } = ask(path);
+  for (const [path, location] of Object.entries(redirects)) {
+    const { status, headers, body } = fetchPath(path);
     assert.equal(status, 307);
     assert.deepEqual(headers[0], ["Location", location]);
     const href = location.replace("&", "&amp;");
     assert.equal(body, `<a href="${href}">Temporary Redirect</a>.\n\n`);
   }
-  assert.deepEqual(ask("/v3", "x=1", "POST").headers, [["Location", "/v3/?x=1"]]);
+  assert.deepEqual(fetchPath("/v3", "x=1", "POST").headers, [["Location", "/v3/?x=1"]]);
 });
 
 test("/debug/vars only accepts GET", () => {
-  assert.equal(ask("/debug/vars", "", "POST").status, 405);
+  assert.equal(fetchPath("/debug/vars", "", "POST").status, 405);
 });
 
 /** Returns the body of /metrics, which is rendered asynchronously. */
-async function metricsOf(member: Member): Promise<string> {
-  return String((await ask("/metrics", "", "GET", member)).body);
+async function scrape(member: Member): Promise<string> {
+  return String((await fetchPath("/metrics", "", "GET", member)).body);
 }
 
 test("metrics omit key and client names with authentication or possible DNS rebinding", async () => {
@@ -71,16 +71,16 @@ test("metrics omit key and client names with authentication or possible DNS rebi
   const open = served();
   open.call(Paths.KV.Put, request);
   open.world.runFor(1000);
-  const all = await metricsOf(open.member);
+  const all = await scrape(open.member);
   assert.match(all, /^quorate_prefix_keys\{prefix="api\/"\} 1$/m);
   assert.match(all, /^quorate_client_writes_total\{[^}]*address="(?!\(other)[^}]*\} 1$/m);
-  const rebound = await ask("/metrics", "", "GET", open.member, true);
+  const rebound = await fetchPath("/metrics", "", "GET", open.member, true);
   assert.doesNotMatch(String(rebound.body), /api|address="(?!\(other)/);
   const guarded = new GuardedMember();
   guarded.done("ann", Paths.KV.Put, request);
-  const sums = await metricsOf(guarded.served.member);
-  assert.match(sums, /^quorate_prefix_keys\{prefix="\(other\)"\} 1$/m);
-  assert.doesNotMatch(sums, /api|address="(?!\(other)/);
+  const redacted = await scrape(guarded.served.member);
+  assert.match(redacted, /^quorate_prefix_keys\{prefix="\(other\)"\} 1$/m);
+  assert.doesNotMatch(redacted, /api|address="(?!\(other)/);
 });
 
 test("/metrics is rendered in slices, and waiting requests share one rendering", async () => {
@@ -93,11 +93,11 @@ test("/metrics is rendered in slices, and waiting requests share one rendering",
   const handler = startingHttpHandler(clock, metrics);
   const header = (): undefined => undefined;
   const request = { method: "GET", path: "/metrics", query: new URLSearchParams(), header };
-  const ask = (): Promise<HttpResponse> =>
+  const fetchPath = (): Promise<HttpResponse> =>
     handler({ ...request, remoteAddress: "" }) as Promise<HttpResponse>;
-  const first = ask();
+  const first = fetchPath();
   assert.ok(count > 0 && count < 500, `${count} in the first slice`);
-  const later = [ask(), ask()];
+  const later = [fetchPath(), fetchPath()];
   clock.pass(1);
   const page = await first;
   const [second, third] = await Promise.all(later);
@@ -114,11 +114,11 @@ test("a metric that throws fails only the current scrape", async () => {
   };
   const metrics: Metric[] = [{ name: "n", kind: "gauge", help: "", source }];
   const handler = startingHttpHandler(new ManualClock(), metrics);
-  const ask = async (): Promise<HttpResponse | undefined> => {
+  const fetchPath = async (): Promise<HttpResponse | undefined> => {
     const query = new URLSearchParams();
     return handler({ method: "GET", path: "/metrics", query, header() {}, remoteAddress: "" });
   };
-  await assert.rejects(ask(), /broken/);
+  await assert.rejects(fetchPath(), /broken/);
   isBroken = false;
-  assert.match(String((await ask())?.body), /^n 7$/m);
+  assert.match(String((await fetchPath())?.body), /^n 7$/m);
 });

@@ -20,7 +20,7 @@ interface EndpointSource {
 }
 
 /** Information about the process, supplied by the daemon. */
-export interface ProcessFacts {
+export interface ProcessInfo {
   readonly commandLine: readonly string[];
   /** Returns the fields of Go's runtime.MemStats that have an equivalent here. */
   memoryStats(): Readonly<Record<string, number>>;
@@ -34,10 +34,10 @@ export function clientHttpHandler(parts: {
   readonly member: EndpointSource;
   readonly health: HealthChecks;
   readonly metrics: readonly Metric[];
-  readonly facts: ProcessFacts;
+  readonly processInfo: ProcessInfo;
   readonly hasGateway: boolean;
   /** Handles additional paths, such as /debug/pprof/. */
-  readonly more?: HttpHandler | undefined;
+  readonly extraHandler?: HttpHandler | undefined;
 }): HttpHandler {
   const { clock, member } = parts;
   // With authentication, only administrators may read the names of keys and clients.
@@ -53,9 +53,11 @@ export function clientHttpHandler(parts: {
       case "/v3":
         return parts.hasGateway ? redirect(request, "/v3/") : notFound();
       case "/debug/vars":
-        return request.method === "GET" ? debugVars(member, parts.facts) : methodNotAllowed("GET");
+        return request.method === "GET"
+          ? debugVars(member, parts.processInfo)
+          : methodNotAllowed("GET");
       default:
-        return parts.more?.(request) ?? parts.health.handle(request);
+        return parts.extraHandler?.(request) ?? parts.health.handle(request);
     }
   };
 }
@@ -75,7 +77,7 @@ function cleanPath(path: string): string {
 function redirect(request: HttpRequest, path: string): HttpResponse {
   const query = request.query.size > 0 ? `?${request.query}` : "";
   // The client's input ends up in a header and an HTML page, so escape it.
-  const location = path.replace(NOT_IN_PATHS, encodeCharacter) + query;
+  const location = path.replace(UNSAFE_PATH_CHARACTERS, encodeCharacter) + query;
   const headers: [string, string][] = [["Location", location]];
   if (request.method !== "GET" && request.method !== "HEAD") {
     return { status: 307, headers, body: "" };
@@ -85,7 +87,7 @@ function redirect(request: HttpRequest, path: string): HttpResponse {
   return { status: 307, headers, body: `<a href="${href}">Temporary Redirect</a>.\n\n` };
 }
 
-const NOT_IN_PATHS = /[^A-Za-z0-9\-._~$&+,/:;=@]/g;
+const UNSAFE_PATH_CHARACTERS = /[^A-Za-z0-9\-._~$&+,/:;=@]/g;
 
 /** Percent-encodes one character. Request paths are Latin-1, so each character is one byte. */
 function encodeCharacter(character: string): string {
@@ -100,9 +102,9 @@ export function metricsHttpHandler(
   clock: Clock,
   health: HealthChecks,
   metrics: readonly Metric[],
-  readsNames: () => boolean,
+  includeNames: () => boolean,
 ): HttpHandler {
-  const serveMetrics = metricsEndpoint(clock, metrics, readsNames);
+  const serveMetrics = metricsEndpoint(clock, metrics, includeNames);
   return (request) =>
     request.path === "/metrics" ? serveMetrics(request) : health.handle(request);
 }
@@ -116,7 +118,7 @@ export function startingHttpHandler(clock: Clock, metrics: readonly Metric[]): H
   const page = new MetricsPage(clock, metrics, () => false);
   return (request) => {
     const { path } = request;
-    if (path === "/metrics") return page.answer();
+    if (path === "/metrics") return page.request();
     if (path === "/health") {
       return plainText(503, `${JSON.stringify({ health: "false", reason })}\n`);
     }
@@ -136,17 +138,17 @@ function version(member: EndpointSource): HttpResponse {
 function metricsEndpoint(
   clock: Clock,
   metrics: readonly Metric[],
-  readsNames: () => boolean,
+  includeNames: () => boolean,
 ): (request: HttpRequest) => Promise<HttpResponse> {
-  const page = new MetricsPage(clock, metrics, readsNames);
+  const page = new MetricsPage(clock, metrics, includeNames);
   const redacted = new MetricsPage(clock, metrics, () => false);
-  return (request) => (request.mayBeRebound === true ? redacted : page).answer();
+  return (request) => (request.mayBeRebound === true ? redacted : page).request();
 }
 
 /** Metrics rendered per step (about 0.5 ms). */
 const METRICS_PER_STEP = 20;
 
-interface Reader {
+interface Scraper {
   resolve(response: HttpResponse): void;
   reject(error: unknown): void;
 }
@@ -159,17 +161,17 @@ interface Reader {
 class MetricsPage {
   readonly #clock: Clock;
   readonly #metrics: readonly Metric[];
-  readonly #readsNames: () => boolean;
-  #waiting: Reader[] = [];
+  readonly #includeNames: () => boolean;
+  #waiting: Scraper[] = [];
   #isBusy = false;
 
-  constructor(clock: Clock, metrics: readonly Metric[], readsNames: () => boolean) {
+  constructor(clock: Clock, metrics: readonly Metric[], includeNames: () => boolean) {
     this.#clock = clock;
     this.#metrics = metrics;
-    this.#readsNames = readsNames;
+    this.#includeNames = includeNames;
   }
 
-  answer(): Promise<HttpResponse> {
+  request(): Promise<HttpResponse> {
     return new Promise((resolve, reject) => {
       this.#waiting.push({ resolve, reject });
       this.#render();
@@ -179,8 +181,8 @@ class MetricsPage {
   #render(): void {
     if (this.#isBusy || this.#waiting.length === 0) return;
     this.#isBusy = true;
-    const readers = this.#waiting.splice(0);
-    const texts = renderMetrics(this.#metrics, this.#readsNames());
+    const scrapers = this.#waiting.splice(0);
+    const texts = renderMetrics(this.#metrics, this.#includeNames());
     const headers = [["Content-Type", METRICS_CONTENT_TYPE]] as const;
     let text = "";
     let page: HttpResponse | undefined;
@@ -194,19 +196,19 @@ class MetricsPage {
     };
     // Sending copies the body, so each response gets its own step.
     const send = (): boolean => {
-      readers.shift()?.resolve(page!);
-      return readers.length === 0;
+      scrapers.shift()?.resolve(page!);
+      return scrapers.length === 0;
     };
     const { step } = Job.of([render, send]);
-    const contained = (): boolean => {
+    const safeStep = (): boolean => {
       try {
         return step();
       } catch (error) {
-        for (const reader of readers) reader.reject(error);
+        for (const scraper of scrapers) scraper.reject(error);
         return true;
       }
     };
-    this.#clock.jobs.clients.run({ step: contained }, { what: "/metrics", peer: null }, () => {
+    this.#clock.jobs.clients.run({ step: safeStep }, { what: "/metrics", peer: null }, () => {
       this.#isBusy = false;
       this.#render();
     });
@@ -214,11 +216,11 @@ class MetricsPage {
 }
 
 /** Returns the variables in the format of Go's expvar: an object with one line per variable. */
-function debugVars(member: EndpointSource, facts: ProcessFacts): HttpResponse {
+function debugVars(member: EndpointSource, processInfo: ProcessInfo): HttpResponse {
   const variables: [string, unknown][] = [
-    ["cmdline", facts.commandLine],
-    ["file_descriptor_limit", facts.fileDescriptorLimit()],
-    ["memstats", facts.memoryStats()],
+    ["cmdline", processInfo.commandLine],
+    ["file_descriptor_limit", processInfo.fileDescriptorLimit()],
+    ["memstats", processInfo.memoryStats()],
     ["raft.status", raftStatus(member.status.raftStatus())],
   ];
   const lines = variables.map(

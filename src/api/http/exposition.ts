@@ -13,7 +13,7 @@ export type MetricSource =
   | Family<Counter>
   | Family<Gauge>
   | Family<Histogram>
-  | ((readsNames: boolean) => Iterable<Sample>);
+  | ((includeNames: boolean) => Iterable<Sample>);
 
 /** One value of a metric whose label values are only known at scrape time. */
 export interface Sample {
@@ -34,32 +34,32 @@ export interface Metric {
  */
 export function* renderMetrics(
   metrics: readonly Metric[],
-  readsNames: boolean,
+  includeNames: boolean,
 ): Generator<string, void, undefined> {
   const sorted = [...metrics].sort((a, b) => (a.name < b.name ? -1 : 1));
-  for (const metric of sorted) yield renderMetric(metric, readsNames);
+  for (const metric of sorted) yield renderMetric(metric, includeNames);
 }
 
-function renderMetric(metric: Metric, readsNames: boolean): string {
-  const lines = [...samples(metric.name, metric.source, readsNames)];
+function renderMetric(metric: Metric, includeNames: boolean): string {
+  const lines = [...samples(metric.name, metric.source, includeNames)];
   if (lines.length === 0) return "";
   return `# HELP ${metric.name} ${metric.help}\n# TYPE ${metric.name} ${metric.kind}\n${lines.join("")}`;
 }
 
-function* samples(name: string, source: MetricSource, readsNames: boolean): Iterable<string> {
+function* samples(name: string, source: MetricSource, includeNames: boolean): Iterable<string> {
   if (source instanceof Family) {
     const children: string[] = [];
     for (const { values, metric } of source.children()) {
-      const labels = source.labels.map((label, at) => [label, values[at] ?? ""] as const);
-      children.push(one(name, labels, metric));
+      const labels = source.labels.map((label, index) => [label, values[index] ?? ""] as const);
+      children.push(formatSeries(name, labels, metric));
     }
     yield* children.sort();
   } else if (typeof source === "function") {
-    const value = source(readsNames);
-    if (typeof value === "number") yield one(name, [], { value });
-    else yield* Array.from(value, (sample) => one(name, sample.labels, sample)).sort();
+    const value = source(includeNames);
+    if (typeof value === "number") yield formatSeries(name, [], { value });
+    else yield* Array.from(value, (sample) => formatSeries(name, sample.labels, sample)).sort();
   } else {
-    yield one(name, [], source);
+    yield formatSeries(name, [], source);
   }
 }
 
@@ -68,15 +68,15 @@ type Labels = readonly (readonly [string, string])[];
 /**
  * Formats one series. Labels are formatted once per histogram, because a scrape has 2,000 lines.
  */
-function one(name: string, labels: Labels, metric: Histogram | { value: number }): string {
+function formatSeries(name: string, labels: Labels, metric: Histogram | { value: number }): string {
   const inner = labels.map(([label, text]) => `${label}="${escapeLabel(text)}"`).join(",");
   const braced = inner === "" ? "" : `{${inner}}`;
   if (!(metric instanceof Histogram)) return `${name}${braced} ${formatNumber(metric.value)}\n`;
   const bucket = `${name}_bucket{${inner}${inner === "" ? "" : ","}le="`;
   let lines = "";
   let cumulative = 0;
-  for (const [at, bound] of metric.bounds.entries()) {
-    cumulative += metric.counts[at]!;
+  for (const [index, bound] of metric.bounds.entries()) {
+    cumulative += metric.counts[index]!;
     lines += `${bucket}${formatNumber(bound)}"} ${formatNumber(cumulative)}\n`;
   }
   return (

@@ -27,8 +27,8 @@ const CHECKS: Record<string, Check> = {
     const hasAlarm = member.status.alarms.some(({ alarm }) => alarm === AlarmType.CORRUPT);
     return hasAlarm ? "alarm activated: CORRUPT" : null;
   },
-  serializable_read: async (member) => readable(member, false),
-  linearizable_read: async (member) => readable(member, true),
+  serializable_read: async (member) => checkRead(member, false),
+  linearizable_read: async (member) => checkRead(member, true),
   non_learner: async (member) => (member.status.isLearner ? "not supported for learner" : null),
 };
 const LIVEZ = ["serializable_read"];
@@ -55,10 +55,10 @@ export class HealthChecks {
     if (kind === "") return undefined;
     const names = kind === "livez" ? LIVEZ : READYZ;
     const rest = path.slice(kind.length + 1);
-    if (rest === "") return this.#several(request, kind, names);
+    if (rest === "") return this.#runChecks(request, kind, names);
     const name = rest.slice(1);
     if (!rest.startsWith("/") || !names.includes(name)) return notFound();
-    return this.#several(request, kind, [name]);
+    return this.#runChecks(request, kind, [name]);
   }
 
   async #health(request: HttpRequest): Promise<HttpResponse> {
@@ -86,20 +86,20 @@ export class HealthChecks {
       this.#log.warn("serving /health false; no leader");
       return "RAFT NO LEADER";
     }
-    const error = await readable(this.#member, !isSerializable);
+    const error = await checkRead(this.#member, !isSerializable);
     if (error === null) return "";
     this.#log.warn("serving /health false; Range fails", { error });
     return `RANGE ERROR:${error}`;
   }
 
-  async #several(request: HttpRequest, kind: string, names: string[]): Promise<HttpResponse> {
+  async #runChecks(request: HttpRequest, kind: string, names: string[]): Promise<HttpResponse> {
     if (request.method !== "GET") return methodNotAllowed("GET");
     const allowed = request.query.getAll("allowlist").filter((name) => name !== "");
     const excluded = request.query.getAll("exclude").filter((name) => name !== "");
-    const chosen = choose(names, allowed, excluded);
+    const selected = selectChecks(names, allowed, excluded);
     const lines: string[] = [];
     let hasFailed = false;
-    for (const name of chosen) {
+    for (const name of selected) {
       const error = await CHECKS[name]!(this.#member);
       this.check.with(kind, name).set(error === null ? 1 : 0);
       this.checks.with(kind, name, error === null ? "success" : "error").add();
@@ -120,14 +120,14 @@ export class HealthChecks {
 }
 
 /** Returns the checks to run. If a request has both lists, the allowlist is ignored. */
-function choose(names: string[], allowed: string[], excluded: string[]): string[] {
+function selectChecks(names: string[], allowed: string[], excluded: string[]): string[] {
   if (allowed.length > 0 && excluded.length === 0) {
     return names.filter((name) => allowed.includes(name));
   }
   return names.filter((name) => !excluded.includes(name));
 }
 
-function readable(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
+function checkRead(member: HealthSource, isLinearizable: boolean): Promise<string | null> {
   if (!isLinearizable) return Promise.resolve(null);
   if (member.status.isQuarantined) return Promise.resolve(quarantined.message);
   return new Promise((resolve) => {

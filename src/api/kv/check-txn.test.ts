@@ -10,7 +10,7 @@ import {
   type RequestOpInit,
   type TxnRequest,
 } from "../../wire/generated/messages/rpc-txn.ts";
-import { TXN_OPS_MAX, TxnCheck } from "./txn-method.ts";
+import { MAX_TOTAL_TXN_OPS, TxnCheck } from "./txn-method.ts";
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, "latin1");
 const put = (key: string): RequestOpInit => ({
@@ -23,8 +23,8 @@ const nested = (success: RequestOpInit[], failure: RequestOpInit[] = []): Reques
   requestTxn: { success, failure },
 });
 
-function check(success: RequestOpInit[], failure: RequestOpInit[] = [], opsMax = 128): unknown {
-  return new TxnCheck(decodeTxnRequest(encodeTxnRequest({ success, failure })), opsMax).error;
+function check(success: RequestOpInit[], failure: RequestOpInit[] = [], maxOps = 128): unknown {
+  return new TxnCheck(decodeTxnRequest(encodeTxnRequest({ success, failure })), maxOps).error;
 }
 
 test("a branch may put a key only once, but its deletes may overlap", () => {
@@ -68,10 +68,10 @@ test("the total number of operations is limited regardless of nesting", () => {
   const groups = Array.from({ length: 100 }, (_, group) => nested(list(99, `${group} `)));
   assert.equal(check(groups, [], 1000), null);
   assert.equal(check([...groups, put("one more")], [], 1000), Errors.TooManyOps);
-  assert.equal(check(list(TXN_OPS_MAX), list(TXN_OPS_MAX), TXN_OPS_MAX), null);
+  assert.equal(check(list(MAX_TOTAL_TXN_OPS), list(MAX_TOTAL_TXN_OPS), MAX_TOTAL_TXN_OPS), null);
   // The operator may allow more.
-  assert.equal(check(list(TXN_OPS_MAX + 1), [], TXN_OPS_MAX + 1), null);
-  assert.equal(check(list(TXN_OPS_MAX + 1), [], TXN_OPS_MAX), Errors.TooManyOps);
+  assert.equal(check(list(MAX_TOTAL_TXN_OPS + 1), [], MAX_TOTAL_TXN_OPS + 1), null);
+  assert.equal(check(list(MAX_TOTAL_TXN_OPS + 1), [], MAX_TOTAL_TXN_OPS), Errors.TooManyOps);
   // Each nesting level adds to the cost of all operations inside it.
   const deep = (levels: number, ops: RequestOpInit[]): RequestOpInit[] =>
     levels === 0 ? ops : [nested(deep(levels - 1, ops))];
@@ -81,17 +81,17 @@ test("the total number of operations is limited regardless of nesting", () => {
 });
 
 /** A naive reference implementation of etcd's rules: every put is compared with every change. */
-const Plain = {
-  error({ compare, success, failure }: TxnRequest, opsMax: number): unknown {
+const Reference = {
+  error({ compare, success, failure }: TxnRequest, maxOps: number): unknown {
     const count = Math.max(compare.length, success.length, failure.length);
-    if (count > opsMax) return Errors.TooManyOps;
+    if (count > maxOps) return Errors.TooManyOps;
     if (compare.some(({ key }) => key.length === 0)) return Errors.EmptyKey;
     for (const op of [...success, ...failure]) {
       const { requestRange, requestPut, requestDeleteRange, requestTxn } = op;
-      const one = requestRange ?? requestPut ?? requestDeleteRange;
-      if (one === undefined && requestTxn === undefined) return Errors.KeyNotFound;
-      if (one?.key.length === 0) return Errors.EmptyKey;
-      const error = requestTxn && Plain.error(requestTxn, opsMax - count);
+      const operation = requestRange ?? requestPut ?? requestDeleteRange;
+      if (operation === undefined && requestTxn === undefined) return Errors.KeyNotFound;
+      if (operation?.key.length === 0) return Errors.EmptyKey;
+      const error = requestTxn && Reference.error(requestTxn, maxOps - count);
       if (error) return error;
     }
     return null;
@@ -102,10 +102,10 @@ const Plain = {
     const deletes = ops.flatMap((op) => op.requestDeleteRange ?? []);
     const puts: string[] = [];
     const isTaken = (key: string): boolean =>
-      puts.includes(key) || deletes.some((one) => covers(one, key));
+      puts.includes(key) || deletes.some((operation) => covers(operation, key));
     for (const { requestTxn } of ops) {
       if (requestTxn === undefined) continue;
-      const [taken, other] = [requestTxn.success, requestTxn.failure].map(Plain.changes);
+      const [taken, other] = [requestTxn.success, requestTxn.failure].map(Reference.changes);
       if (!taken || !other) return null;
       const both = [...taken.puts, ...other.puts];
       if (both.some(isTaken)) return null;
@@ -155,10 +155,11 @@ test("random transactions get the same result as the reference implementation", 
     fc.integer({ min: 2, max: 12 }),
     (success, failure, max) => {
       const request = decodeTxnRequest(encodeTxnRequest({ success, failure }));
-      const isFree = [success, failure].every((_, at) =>
-        Plain.changes(at === 0 ? request.success : request.failure),
+      const isConflictFree = [success, failure].every((_, at) =>
+        Reference.changes(at === 0 ? request.success : request.failure),
       );
-      const expected = Plain.error(request, max) ?? (isFree ? null : Errors.DuplicateKey);
+      const expected =
+        Reference.error(request, max) ?? (isConflictFree ? null : Errors.DuplicateKey);
       seen.set(expected, (seen.get(expected) ?? 0) + 1);
       assert.equal(new TxnCheck(request, max).error, expected);
     },

@@ -95,24 +95,24 @@ export class KvService {
   ): void => {
     const view = this.#range;
     readRange(bytes, start, end, view);
-    const error = checkRangeView(view) ?? this.#refuseOnLearner(view.serializable);
+    const error = checkRangeView(view) ?? this.#checkLearner(view.serializable);
     if (error !== null) call.fail(error);
     else if (view.serializable || this.#member.reads.isReady) {
-      this.#answerRange(call, bytes, start, end, view);
+      this.#serveRange(call, bytes, start, end, view);
     } else {
       const copy = bytes.slice(start, end);
-      this.#member.reads.wait(new RangeWait(this, call, copy));
+      this.#member.reads.wait(new RangeWaiter(this, call, copy));
     }
   };
 
   /** Serves a range after its read barrier. `bytes` is a private copy of the request. */
-  answerWaitingRange(call: UnaryCall, bytes: Uint8Array): void {
+  serveWaitingRange(call: UnaryCall, bytes: Uint8Array): void {
     readRange(bytes, 0, bytes.length, this.#range);
-    this.#answerRange(call, bytes, 0, bytes.length, this.#range);
+    this.#serveRange(call, bytes, 0, bytes.length, this.#range);
   }
 
   /** Serves the request `bytes[start, end)`, which has been parsed into `view`. */
-  #answerRange(
+  #serveRange(
     call: UnaryCall,
     bytes: Uint8Array,
     start: number,
@@ -120,15 +120,15 @@ export class KvService {
     view: RangeView,
   ): void {
     const member = this.#member;
-    const refusal = member.authorizeRead(call, RequestField.Range, bytes, start, end);
-    if (refusal !== null) {
-      call.fail(refusal);
+    const rejection = member.authorizeRead(call, RequestField.Range, bytes, start, end);
+    if (rejection !== null) {
+      call.fail(rejection);
       return;
     }
     if (view.revision > 0) member.noteRead(view.revision);
     const { metrics, clock, mvcc } = member;
     const result = this.#result;
-    const beganMs = clock.monotonicMs();
+    const startMs = clock.monotonicMs();
     let error: RpcError | null = null;
     const readKey = (): void => {
       error = range(mvcc, bytes, view, result);
@@ -141,11 +141,11 @@ export class KvService {
     else
       member.activity.addResponse(call.origin, result.kvs.count, sendRange(member, call, result));
     const seconds = error === null ? metrics.rangeSeconds : metrics.rangeFamily.with("false");
-    seconds.observe((clock.monotonicMs() - beganMs) / 1000);
+    seconds.observe((clock.monotonicMs() - startMs) / 1000);
     result.clear();
   }
 
-  #refuseOnLearner(isSerializable: boolean): RpcError | null {
+  #checkLearner(isSerializable: boolean): RpcError | null {
     return this.#member.isLearner() && !isSerializable ? Errors.NotSupportedForLearner : null;
   }
 
@@ -178,9 +178,9 @@ export class KvService {
     const { physical } = decodeCompactionRequest(bytes, start, end);
     member.compact(bytes, start, end, {
       settle: ({ error, revision, compaction: job }) => {
-        const answer = error === null ? () => finish(revision) : () => call.fail(error);
-        if (!physical || job === null) answer();
-        else job.whenDone(() => member.commit(answer));
+        const respond = error === null ? () => finish(revision) : () => call.fail(error);
+        if (!physical || job === null) respond();
+        else job.whenDone(() => member.commit(respond));
       },
       fail: (error) => call.fail(error),
     });
@@ -233,7 +233,7 @@ class PutWaiter implements Waiter {
   }
 }
 
-class RangeWait implements ReadWaiter {
+class RangeWaiter implements ReadWaiter {
   readonly #service: KvService;
   readonly #call: UnaryCall;
   readonly #bytes: Uint8Array;
@@ -245,7 +245,7 @@ class RangeWait implements ReadWaiter {
   }
 
   ready(): void {
-    this.#service.answerWaitingRange(this.#call, this.#bytes);
+    this.#service.serveWaitingRange(this.#call, this.#bytes);
   }
 
   fail(error: RpcError): void {

@@ -22,12 +22,12 @@ import {
 } from "../../wire/kv-responses.ts";
 import type { ResponseSource, UnaryCall } from "../../wire/rpc.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import { failWith, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
+import { failWith, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 
 const METHOD = Paths.KV.Range;
 /** Keys sized in the first step (about 0.5 ms). Most ranges are smaller. */
-const KEYS_MEASURED = 2000;
+const KEYS_SIZED_INITIALLY = 2000;
 /** Keys read per step (about 1 ms if their pages are in the page cache). */
 const KEYS_PER_STEP = 250;
 
@@ -35,7 +35,7 @@ export class RangeResponder {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #result = new RangeResult();
-  #beganMs = 0;
+  #startMs = 0;
   #requestBytes = 0;
   #bounds: KeyBounds | undefined;
 
@@ -48,33 +48,33 @@ export class RangeResponder {
   start(bytes: Uint8Array, view: RangeView): void {
     this.#bounds = copyBounds(bytes, view);
     this.#requestBytes = view.rangeEndEnd - view.keyStart;
-    this.#beganMs = this.#member.clock.monotonicMs();
+    this.#startMs = this.#member.clock.monotonicMs();
     const error = this.#member.mvcc.revisionError(view.revision);
     if (error !== null) {
       this.#call.fail(error);
       this.#member.metrics.rangeFamily.with("false").observe(0);
       return;
     }
-    if (this.#flows(bytes, view)) return;
+    if (this.#tryStream(bytes, view)) return;
     this.#read(bytes, view);
   }
 
   /**
    * Starts streaming a large response. Returns false if the range is small or cannot be streamed.
    */
-  #flows(bytes: Uint8Array, view: RangeView): boolean {
+  #tryStream(bytes: Uint8Array, view: RangeView): boolean {
     if (this.#call.sendFrom === undefined || !SizedRange.supports(view)) return false;
-    const sized = new SizedRange(this.#member.mvcc, bytes, view, () => flow.revoke());
-    const isMeasured = sized.measure(KEYS_MEASURED);
-    if (isMeasured && sized.sizeBytes <= IN_PLACE_BYTES) {
+    const sized = new SizedRange(this.#member.mvcc, bytes, view, () => streamed.revoke());
+    const isMeasured = sized.measure(KEYS_SIZED_INITIALLY);
+    if (isMeasured && sized.sizeBytes <= MAX_IN_PLACE_BYTES) {
       sized.close();
       return false;
     }
-    const flow = new RangeFlow(this.#member, this.#call, sized, this.#beganMs, (response) =>
+    const streamed = new StreamedRange(this.#member, this.#call, sized, this.#startMs, (response) =>
       this.#observe(response.keys, response.bytes, response.readMs),
     );
-    if (isMeasured) flow.send();
-    else flow.measureLater();
+    if (isMeasured) streamed.send();
+    else streamed.measureLater();
     return true;
   }
 
@@ -87,12 +87,12 @@ export class RangeResponder {
 
   #send(): void {
     const member = this.#member;
-    const { count: keptCount, chunks: pieces } = this.#result.kvs;
-    const count = (pieces?.count ?? 0) + keptCount;
-    const send = pieces === null ? sendRange : sendRangePieces;
+    const { count: unencodedCount, chunks } = this.#result.kvs;
+    const count = (chunks?.count ?? 0) + unencodedCount;
+    const send = chunks === null ? sendRange : sendRangeChunks;
     const sizeBytes = send(member, this.#call, this.#result);
     member.slowRequests.advance(member.clock.monotonicMs());
-    this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#beganMs);
+    this.#observe(count, sizeBytes, member.slowRequests.nowMs - this.#startMs);
   }
 
   #observe(responseCount: number, responseBytes: number, readMs: number): void {
@@ -117,7 +117,7 @@ export class RangeResponder {
   }
 }
 
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 /** Keys sized per step (up to 0.5 ms). */
 const SIZES_PER_STEP = 1000;
 
@@ -132,22 +132,22 @@ type Done = (response: { keys: number; bytes: number; readMs: number }) => void;
  *
  *     head: header │ chunk │ chunk │ … │ tail: more, count
  */
-class RangeFlow implements ResponseSource {
+class StreamedRange implements ResponseSource {
   readonly #member: KvBackend;
   readonly #call: UnaryCall;
   readonly #range: SizedRange;
   readonly #done: Done;
-  #abandon: (() => void) | undefined;
+  #abort: (() => void) | undefined;
   #head: Uint8Array | undefined;
   #sizeBytes = 0;
   #readMs: number;
 
-  constructor(member: KvBackend, call: UnaryCall, range: SizedRange, beganMs: number, done: Done) {
+  constructor(member: KvBackend, call: UnaryCall, range: SizedRange, startMs: number, done: Done) {
     this.#member = member;
     this.#call = call;
     this.#range = range;
     this.#done = done;
-    this.#readMs = member.clock.monotonicMs() - beganMs;
+    this.#readMs = member.clock.monotonicMs() - startMs;
   }
 
   /** Sizes the rest of the range in time slices, and then sends it. */
@@ -163,14 +163,14 @@ class RangeFlow implements ResponseSource {
 
   readonly #measure = (): boolean => {
     const { clock } = this.#member;
-    const beganMs = clock.monotonicMs();
+    const startMs = clock.monotonicMs();
     try {
       if (this.#call.isCanceled) {
         this.close();
         return true;
       }
       const isMeasured = this.#range.measure(SIZES_PER_STEP);
-      this.#readMs += clock.monotonicMs() - beganMs;
+      this.#readMs += clock.monotonicMs() - startMs;
       if (!isMeasured) return false;
       this.send();
     } catch (error) {
@@ -187,15 +187,15 @@ class RangeFlow implements ResponseSource {
     header.write(head, 0, headerRevision, term);
     this.#head = head;
     this.#sizeBytes = head.length + sizeBytes + sizeRangeEnd(more, total);
-    this.#abandon = this.#call.sendFrom!(this.#sizeBytes, this).abort;
+    this.#abort = this.#call.sendFrom!(this.#sizeBytes, this).abort;
   }
 
   /** Aborts the response because a snapshot is about to replace the database. */
   revoke(): void {
     this.close();
     // During sizing nothing has been sent yet, so return an error on which clients retry reads.
-    if (this.#abandon === undefined) this.#call.fail(Errors.Timeout);
-    else this.#abandon();
+    if (this.#abort === undefined) this.#call.fail(Errors.Timeout);
+    else this.#abort();
   }
 
   next(maxBytes: number): Uint8Array {
@@ -206,24 +206,24 @@ class RangeFlow implements ResponseSource {
     }
     const range = this.#range;
     if (range.isSent) return this.#tail();
-    const beganMs = this.#member.clock.monotonicMs();
-    let part: Uint8Array;
+    const startMs = this.#member.clock.monotonicMs();
+    let chunk: Uint8Array;
     try {
-      part = range.next(maxBytes);
+      chunk = range.next(maxBytes);
     } catch (error) {
       // The head has been sent already, so the only way to report the error is to abort the
       // response.
       faultOf(this.#member.log, error);
       this.revoke();
-      return NOTHING;
+      return EMPTY;
     }
     const nowMs = this.#member.clock.monotonicMs();
-    this.#readMs += nowMs - beganMs;
+    this.#readMs += nowMs - startMs;
     if (range.isSent) {
       this.#member.slowRequests.advance(nowMs);
       this.#done({ keys: range.keyCount, bytes: this.#sizeBytes, readMs: this.#readMs });
     }
-    return part;
+    return chunk;
   }
 
   close(): void {
@@ -252,15 +252,15 @@ export function sendRange(member: KvBackend, call: UnaryCall, result: RangeResul
 }
 
 /** Sends a chunked result without copying its chunks, and returns its size in bytes. */
-function sendRangePieces(member: KvBackend, call: UnaryCall, result: RangeResult): number {
+function sendRangeChunks(member: KvBackend, call: UnaryCall, result: RangeResult): number {
   const { template: header, term } = member.headers;
   const { revision, kvs, more, total } = result;
   const head = new Uint8Array(header.size(revision, term));
   header.write(head, 0, revision, term);
   const tail = new Uint8Array(sizeKeyValues(kvs, 0, kvs.count) + sizeRangeEnd(more, total));
   writeRangeEnd(tail, writeKeyValues(tail, 0, kvs, 0, kvs.count), more, total);
-  const { chunks: pieces, sizeBytes: piecesBytes } = kvs.chunks!;
-  const sizeBytes = head.length + piecesBytes + tail.length;
-  sendChunks(call, [head, ...pieces, tail], sizeBytes);
+  const { chunks, sizeBytes: chunksBytes } = kvs.chunks!;
+  const sizeBytes = head.length + chunksBytes + tail.length;
+  sendChunks(call, [head, ...chunks, tail], sizeBytes);
   return sizeBytes;
 }

@@ -20,13 +20,13 @@ import { RangeView, readRange } from "../../wire/kv-requests.ts";
 import type { KeyValueColumns } from "../../wire/kv-responses.ts";
 import type { Method, StreamCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { type Encoder, sendOne } from "../common/send.ts";
+import { type Encoder, sendStreamMessage } from "../common/send.ts";
 import type { KvBackend } from "./backend.ts";
 import { checkRangeView } from "./validate.ts";
 
 /** A chunk is sent once it reaches this size. A single large KeyValue may exceed it. */
-const PIECE_BYTES = 512 * 1024;
-const QUEUED_BYTES_MAX = 1024 * 1024;
+const CHUNK_BYTES = 512 * 1024;
+const MAX_QUEUED_BYTES = 1024 * 1024;
 /** Keys read per slice (about 1 ms from cold pages). Each KiB of value counts as one more key. */
 const KEYS_PER_SLICE = 1000;
 
@@ -96,7 +96,7 @@ class RangeStream {
   #headerRevision = 0;
   #isPinned = false;
   #isComplete = false;
-  #isOver = false;
+  #isClosed = false;
   /** KeyValues sent from the current slice and from all earlier slices, respectively. */
   #sent = 0;
   #sentBefore = 0;
@@ -117,19 +117,19 @@ class RangeStream {
   readonly start = (): void => {
     const { mvcc } = this.#member;
     const range = this.#range;
-    const refusal = this.#member.authorizeRead(
+    const rejection = this.#member.authorizeRead(
       this.#call,
       RequestField.Range,
       range,
       0,
       range.length,
     );
-    if (refusal !== null) {
-      this.#call.fail(refusal);
+    if (rejection !== null) {
+      this.#call.fail(rejection);
       return;
     }
     const { revision } = this.#view;
-    if (this.#failsAt(revision)) return;
+    if (this.#failIfUnreadable(revision)) return;
     this.#headerRevision = mvcc.readRevision;
     this.#revision = revision > 0 ? revision : this.#headerRevision;
     this.#pin();
@@ -137,40 +137,40 @@ class RangeStream {
   };
 
   readonly cancel = (): void => {
-    this.#isOver = true;
+    this.#isClosed = true;
     this.#closeCursor();
     this.#unpin();
   };
 
   readonly #pump = (): void => {
     try {
-      this.#sendSome();
+      this.#step();
     } catch (error) {
       this.cancel();
       this.#call.fail(faultOf(this.#member.log, error));
     }
   };
 
-  #sendSome(): void {
-    if (this.#isOver) return;
-    if (this.#call.queuedBytes > QUEUED_BYTES_MAX) {
+  #step(): void {
+    if (this.#isClosed) return;
+    if (this.#call.queuedBytes > MAX_QUEUED_BYTES) {
       this.#closeCursor();
       this.#unpin();
-      this.#call.whenDrained(QUEUED_BYTES_MAX / 2, this.#resume);
+      this.#call.whenDrained(MAX_QUEUED_BYTES / 2, this.#resume);
       return;
     }
     const { kvs } = this.#result;
     if ((this.#sent === kvs.count || this.#isSorted) && !this.#isComplete) {
       // Without a pin, the revision may have been compacted or a snapshot may have replaced the
       // database.
-      if (!this.#isPinned && this.#failsAt(this.#revision)) return;
+      if (!this.#isPinned && this.#failIfUnreadable(this.#revision)) return;
       if (!this.#isSorted) this.#readSlice();
       else if (!this.#sortAll()) {
         this.#pumpLater();
         return;
       }
     }
-    if (this.#sendPiece()) {
+    if (this.#sendChunk()) {
       this.cancel();
       this.#call.end();
     } else this.#pumpLater();
@@ -183,15 +183,15 @@ class RangeStream {
 
   /** Resumes after the send queue has drained. */
   readonly #resume = (): void => {
-    if (this.#isOver) return;
+    if (this.#isClosed) return;
     if (!this.#isComplete) {
-      if (this.#failsAt(this.#revision)) return;
+      if (this.#failIfUnreadable(this.#revision)) return;
       this.#pin();
     }
     this.#pump();
   };
 
-  #failsAt(revision: number): boolean {
+  #failIfUnreadable(revision: number): boolean {
     const error = this.#member.mvcc.revisionError(revision);
     if (error === null) return false;
     this.cancel();
@@ -231,12 +231,12 @@ class RangeStream {
     this.#sent = 0;
     this.#cursor ??= this.#openCursor();
     this.#isComplete = this.#cursor.step(KEYS_PER_SLICE);
-    const isUsedUp = this.#isLimitReached;
-    const isCountOnly = this.#view.countOnly || isUsedUp;
+    const isLimitReached = this.#isLimitReached;
+    const isCountOnly = this.#view.countOnly || isLimitReached;
     if (this.#isComplete) {
       this.#cursor = null;
       const counted = this.#counted + result.total;
-      result.more ||= isUsedUp && counted > 0;
+      result.more ||= isLimitReached && counted > 0;
       result.total = this.#sentBefore + counted;
       return;
     }
@@ -284,14 +284,14 @@ class RangeStream {
   }
 
   /** Sends the slice's next chunk. Returns true if it was the last message of the stream. */
-  #sendPiece(): boolean {
+  #sendChunk(): boolean {
     const { kvs, more, total } = this.#result;
-    const piece: Uint8Array[] = [];
+    const chunk: Uint8Array[] = [];
     let size = 0;
-    while (this.#sent < kvs.count && size < PIECE_BYTES) {
-      const one = viewOf(kvs, this.#sent++);
-      size += one.length;
-      piece.push(one);
+    while (this.#sent < kvs.count && size < CHUNK_BYTES) {
+      const kv = viewOf(kvs, this.#sent++);
+      size += kv.length;
+      chunk.push(kv);
     }
     this.#sentBytes += size;
     const isLast = this.#isComplete && this.#sent === kvs.count;
@@ -305,10 +305,10 @@ class RangeStream {
         durationMs: 0,
       });
       const header = this.#member.headers.at(this.#headerRevision);
-      const rangeResponse = { header, kvs: piece, more, count: total };
-      sendOne(this.#call, encoder, { rangeResponse });
-    } else if (piece.length > 0) {
-      sendOne(this.#call, encoder, { rangeResponse: { kvs: piece } });
+      const rangeResponse = { header, kvs: chunk, more, count: total };
+      sendStreamMessage(this.#call, encoder, { rangeResponse });
+    } else if (chunk.length > 0) {
+      sendStreamMessage(this.#call, encoder, { rangeResponse: { kvs: chunk } });
     }
     return isLast;
   }

@@ -8,7 +8,7 @@ import { Paths } from "../../wire/generated/services.ts";
 import type { Caller } from "../../wire/rpc.ts";
 import type { ServiceContext } from "../common/context.ts";
 
-interface RequestFacts {
+interface RequestStats {
   /** The full path, such as "/etcdserverpb.KV/Put". */
   readonly method: string;
   readonly startedMs: number;
@@ -42,10 +42,10 @@ export class SlowRequests {
     return this.#time.nowMs - startedMs > this.#context.options.warningUnaryRequestMs;
   }
 
-  warn(caller: Caller, facts: RequestFacts): void {
+  warn(caller: Caller, stats: RequestStats): void {
     const { clock, log } = this.#context;
-    const tookMs = clock.monotonicMs() - facts.startedMs;
-    const { method, requestBytes: bytes } = facts;
+    const tookMs = clock.monotonicMs() - stats.startedMs;
+    const { method, requestBytes: bytes } = stats;
     // Ranges report themselves, because they are also recorded when they are merely large.
     if (method !== Paths.KV.Range) {
       this.#activity.recordSlowWrite(caller.origin, { method, keys: 0, bytes, durationMs: tookMs });
@@ -55,11 +55,11 @@ export class SlowRequests {
       "start time": start,
       "time spent": `${tookMs.toFixed(3)}ms`,
       remote: caller.remoteAddress,
-      "response type": facts.method,
+      "response type": stats.method,
       "request count": 1,
-      "request size": facts.requestBytes,
-      "response count": facts.responseCount,
-      "response size": facts.responseBytes,
+      "request size": stats.requestBytes,
+      "response count": stats.responseCount,
+      "response size": stats.responseBytes,
     });
   }
 }

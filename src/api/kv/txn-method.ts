@@ -29,7 +29,7 @@ import { Reader } from "../../wire/protobuf/reader.ts";
 import type { UnaryCall } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import { fits, IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
+import { checkResponseSize, MAX_IN_PLACE_BYTES, sendChunks } from "../common/send.ts";
 import { failWrite, type KvBackend } from "./backend.ts";
 import { checkPut, checkRange, checkRangeView } from "./validate.ts";
 
@@ -43,12 +43,12 @@ export function handleTxn(
   end: number,
 ): void {
   const { maxTxnOps } = member.options;
-  const usualCost = usualTxnCost(bytes, start, end, maxTxnOps);
-  if (usualCost >= 0) {
-    propose(member, call, bytes, start, end, usualCost);
+  const fastPathCost = fastPathTxnCost(bytes, start, end, maxTxnOps);
+  if (fastPathCost >= 0) {
+    propose(member, call, bytes, start, end, fastPathCost);
     return;
   }
-  if (isLargeTxn(bytes, start, end, ELEMENTS_PER_OP * Math.max(TXN_OPS_MAX, maxTxnOps))) {
+  if (isLargeTxn(bytes, start, end, ELEMENTS_PER_OP * Math.max(MAX_TOTAL_TXN_OPS, maxTxnOps))) {
     call.fail(Errors.TooManyOps);
     return;
   }
@@ -136,7 +136,7 @@ class TxnWaiter implements Waiter {
  * etcd only limits the operations along each nesting path, which admits 98,000. Validating 10,000
  * takes a few milliseconds.
  */
-export const TXN_OPS_MAX = 10_000;
+export const MAX_TOTAL_TXN_OPS = 10_000;
 /** Pre-scan allowance per operation, because `TxnCheck` counts only the longest of three lists. */
 const ELEMENTS_PER_OP = 4;
 /**
@@ -159,29 +159,30 @@ export class TxnCheck {
   /** The oldest revision that is read explicitly, or Infinity. */
   oldestRevision: number = Number.POSITIVE_INFINITY;
   /** The remaining budget of operations for the whole request. */
-  #left: number;
+  #remainingOps: number;
 
   /** `maxOps` is `--max-txn-ops`. Nested transactions share it with their parents. */
-  constructor(request: TxnRequest, opsMax: number) {
-    this.#left = Math.max(TXN_OPS_MAX, opsMax);
-    this.error = this.#refuse(request, opsMax, 1);
+  constructor(request: TxnRequest, maxOps: number) {
+    this.#remainingOps = Math.max(MAX_TOTAL_TXN_OPS, maxOps);
+    this.error = this.#validate(request, maxOps, 1);
     if (this.error !== null || this.isReadOnly) return;
-    const isClear = changesOf(request.success) !== null && changesOf(request.failure) !== null;
-    if (!isClear) this.error = Errors.DuplicateKey;
+    const isConflictFree =
+      collectChanges(request.success) !== null && collectChanges(request.failure) !== null;
+    if (!isConflictFree) this.error = Errors.DuplicateKey;
   }
 
-  #refuse(request: TxnRequest, opsMax: number, level: number): RpcError | null {
+  #validate(request: TxnRequest, maxOps: number, level: number): RpcError | null {
     const { compare, success, failure } = request;
     const count = Math.max(compare.length, success.length, failure.length);
-    this.#left -= count * Math.ceil(level / FREE_LEVELS);
-    if (count > opsMax || this.#left < 0) return Errors.TooManyOps;
+    this.#remainingOps -= count * Math.ceil(level / FREE_LEVELS);
+    if (count > maxOps || this.#remainingOps < 0) return Errors.TooManyOps;
     for (const { key } of compare) if (key.length === 0) return Errors.EmptyKey;
     for (const branch of [success, failure]) {
       for (const op of branch) {
         const error =
           op.requestTxn === undefined
-            ? this.#refuseOp(op)
-            : this.#refuse(op.requestTxn, opsMax - count, level + 1);
+            ? this.#validateOp(op)
+            : this.#validate(op.requestTxn, maxOps - count, level + 1);
         if (error !== null) return error;
       }
     }
@@ -189,7 +190,7 @@ export class TxnCheck {
     return null;
   }
 
-  #refuseOp({ requestRange, requestPut, requestDeleteRange }: RequestOp): RpcError | null {
+  #validateOp({ requestRange, requestPut, requestDeleteRange }: RequestOp): RpcError | null {
     if (requestRange !== undefined) {
       const { key, sortOrder, sortTarget, serializable, revision } = requestRange;
       this.isSerializable &&= serializable;
@@ -226,7 +227,7 @@ interface Changes {
  * The two branches of a transaction may change the same key, since only one runs. Deletes may
  * overlap. As in etcd, a nested transaction may delete a key that an earlier one put.
  */
-function changesOf(ops: readonly RequestOp[]): Changes | null {
+function collectChanges(ops: readonly RequestOp[]): Changes | null {
   const puts = new Set<string>();
   const deletions: Deletion[] = [];
   const tree = new IntervalTree<null>();
@@ -242,7 +243,7 @@ function changesOf(ops: readonly RequestOp[]): Changes | null {
     if (requestTxn === undefined) continue;
     const branches: Changes[] = [];
     for (const branch of [requestTxn.success, requestTxn.failure]) {
-      const changes = changesOf(branch);
+      const changes = collectChanges(branch);
       if (changes === null) return null;
       for (const key of changes.puts) if (isChanged(key)) return null;
       branches.push(changes);
@@ -298,11 +299,11 @@ const failure: Branch = { ops: 0, puts: 0, costBytes: 0 };
  *
  * @throws ProtoError as decodeTxnRequest would
  */
-export function usualTxnCost(
+export function fastPathTxnCost(
   bytes: Uint8Array,
   start: number,
   end: number,
-  opsMax: number,
+  maxOps: number,
 ): number {
   success.ops = success.puts = success.costBytes = 0;
   failure.ops = failure.puts = failure.costBytes = 0;
@@ -318,17 +319,17 @@ export function usualTxnCost(
       compares++;
     } else if (tag === SUCCESS_TAG || tag === FAILURE_TAG) {
       const outer = r.enter();
-      if (!isUsualOp(r, tag === SUCCESS_TAG ? success : failure)) return -1;
+      if (!isFastPathOp(r, tag === SUCCESS_TAG ? success : failure)) return -1;
       r.leave(outer);
     } else return -1;
   }
   if (success.puts + failure.puts === 0) return -1;
-  if (Math.max(compares, success.ops, failure.ops) > opsMax) return -1;
+  if (Math.max(compares, success.ops, failure.ops) > maxOps) return -1;
   return Math.max(success.costBytes, failure.costBytes);
 }
 
 /** Parses one operation. Returns true if it is a valid range or its branch's only put. */
-function isUsualOp(r: Reader, branch: Branch): boolean {
+function isFastPathOp(r: Reader, branch: Branch): boolean {
   if (r.at === r.end) return false;
   const tag = r.tag();
   if (tag !== PUT_TAG && tag !== RANGE_TAG) return false;
@@ -358,9 +359,9 @@ const OPTIONS: TxnOptions = { isAwaited: true, isReadOnly: true };
 
 /** Runs the transaction if the caller may read its keys. `bytes` must not change meanwhile. */
 function readTxn(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
-  const refusal = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
-  if (refusal === null) read(member, call, bytes);
-  else call.fail(refusal);
+  const rejection = member.authorizeRead(call, RequestField.Txn, bytes, 0, bytes.length);
+  if (rejection === null) read(member, call, bytes);
+  else call.fail(rejection);
 }
 
 function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
@@ -376,12 +377,12 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
     });
   };
   const job = new TxnJob(mvcc, member.leaseExists, bytes, 0, bytes.length, OPTIONS);
-  const answer = (): void => {
+  const respond = (): void => {
     if (job.result instanceof RpcError) call.fail(job.result);
     else sendTxn(member, call, job.result, record);
   };
   if (job.step()) {
-    answer();
+    respond();
     return;
   }
   // Later ranges may read any revision that has not been compacted yet.
@@ -397,7 +398,7 @@ function read(member: KvBackend, call: UnaryCall, bytes: Uint8Array): void {
       mvcc.pins.remove(compactRevision);
     },
   };
-  runForCall(member, call, METHOD, pinned, answer);
+  runForCall(member, call, METHOD, pinned, respond);
 }
 
 const tooLarge = new RpcError(
@@ -422,7 +423,7 @@ function sendTxn(
   const { template: header, term } = member.headers;
   const headBytes = header.size(result.revision, term);
   const body = new TxnResponseEncoder(result);
-  if (body.size() && body.sizeBytes <= IN_PLACE_BYTES) {
+  if (body.size() && body.sizeBytes <= MAX_IN_PLACE_BYTES) {
     const at = call.reserve(headBytes + body.sizeBytes);
     writeTxnBody(result, call.buffer, header.write(call.buffer, at, result.revision, term));
     call.send();
@@ -431,7 +432,7 @@ function sendTxn(
   }
   runForCall(member, call, METHOD, { step: () => body.size() }, () => {
     const sizeBytes = headBytes + body.sizeBytes;
-    if (!fits(call, sizeBytes)) return;
+    if (!checkResponseSize(call, sizeBytes)) return;
     runForCall(member, call, METHOD, body, () => {
       const head = new Uint8Array(headBytes);
       header.write(head, 0, result.revision, term);

@@ -7,7 +7,7 @@ import type { RangeView } from "../../wire/kv-requests.ts";
 import type { RpcError } from "../../wire/status.ts";
 
 /** The fields of a put that are validated, common to its in-place and decoded forms. */
-interface PutFacts {
+interface PutFields {
   readonly keyLength: number;
   readonly valueLength: number;
   readonly lease: bigint;
@@ -15,7 +15,7 @@ interface PutFacts {
   readonly ignoreLease: boolean;
 }
 
-export function checkPut(put: PutFacts): RpcError | null {
+export function checkPut(put: PutFields): RpcError | null {
   if (put.keyLength === 0) return Errors.EmptyKey;
   if (put.ignoreValue && put.valueLength !== 0) return Errors.ValueProvided;
   if (put.ignoreLease && put.lease !== 0n) return Errors.LeaseProvided;

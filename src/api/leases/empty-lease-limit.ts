@@ -58,7 +58,7 @@ export class EmptyLeaseLimit {
     const caller = auth.whoIs(call).username || hostOf(call.remoteAddress);
     let grants = this.#grants.get(caller) ?? [];
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) {
-      grants = grants.filter((one) => one.isPending || leases.find(one.id)?.slots.size === 0);
+      grants = grants.filter((grant) => grant.isPending || leases.find(grant.id)?.slots.size === 0);
     }
     this.#grants.set(caller, grants);
     if (grants.length >= EMPTY_LEASE_ALLOWANCE) return undefined;

@@ -27,7 +27,7 @@ import { Paths } from "../../wire/generated/services.ts";
 import { sizeBig, sizeNumber, writeBig, writeNumber } from "../../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { isLongAgo } from "../common/context.ts";
+import { hasElectionTimeoutElapsed } from "../common/context.ts";
 import { runForCall } from "../common/run-for-call.ts";
 import type { Lessor } from "./lessor.ts";
 
@@ -35,18 +35,18 @@ const ID_TAG = 2 << 3;
 const TTL_TAG = 3 << 3;
 
 /** Stop processing requests while more response bytes than this are unsent. */
-const QUEUED_BYTES_MAX = 64 * 1024;
+const MAX_QUEUED_BYTES = 64 * 1024;
 /**
  * Memory charged per queued request. A request occupies only 32 bytes, but the garbage collector
  * traces it repeatedly, and a million of them cause pauses of about 50 ms.
  */
-const WAITING_BYTES = 1024;
+const QUEUED_REQUEST_BYTES = 1024;
 /** Maximum renewals in flight per stream: 10,000 per second with an RTT of 100 ms. */
-const WINDOW_MAX = 2048;
+const MAX_WINDOW = 2048;
 /** Every stream may have this many renewals in flight, regardless of other streams. */
-const WINDOW_MIN = 64;
+const MIN_WINDOW = 64;
 /** While a member has this many renewals in flight, no window grows beyond `MIN_WINDOW`. */
-const MEMBER_IN_FLIGHT_MAX = 32_768;
+const MAX_MEMBER_IN_FLIGHT = 32_768;
 
 /** Shared by a member's streams. It includes renewals whose stream has been canceled. */
 interface RenewalsInFlight {
@@ -67,7 +67,7 @@ export class KeepAliveCall implements StreamHandler {
   #chargedCount = 0;
   #isPumping = false;
   #isDraining = false;
-  #isReviewing = false;
+  #isCheckingKeys = false;
   #hasEnded = false;
 
   constructor(member: Lessor, call: StreamCall, inFlight: RenewalsInFlight) {
@@ -125,13 +125,13 @@ export class KeepAliveCall implements StreamHandler {
 
   /** Returns false if no queued request can start now. */
   #startNext(): boolean {
-    const windowMax = this.#inFlight.count < MEMBER_IN_FLIGHT_MAX ? WINDOW_MAX : WINDOW_MIN;
-    if (this.#queued.length === 0 || this.#window.length >= windowMax || this.#isDraining) {
+    const maxWindow = this.#inFlight.count < MAX_MEMBER_IN_FLIGHT ? MAX_WINDOW : MIN_WINDOW;
+    if (this.#queued.length === 0 || this.#window.length >= maxWindow || this.#isDraining) {
       return false;
     }
-    if (this.call.queuedBytes > QUEUED_BYTES_MAX) {
+    if (this.call.queuedBytes > MAX_QUEUED_BYTES) {
       this.#isDraining = true;
-      this.call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
+      this.call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
         this.#isDraining = false;
         this.#pump();
       });
@@ -156,27 +156,27 @@ export class KeepAliveCall implements StreamHandler {
   /** Handles the result of the oldest renewal. Returns false if there is none yet. */
   #respondToFirst(): boolean {
     const renewal = this.#window.first;
-    if (renewal?.result === undefined || this.#isReviewing) return false;
+    if (renewal?.result === undefined || this.#isCheckingKeys) return false;
     const { result } = renewal;
     if (result instanceof LeaseCheckJob) {
-      this.#review(result);
+      this.#checkKeys(result);
     } else if (typeof result !== "number") {
       this.onCancel();
       this.call.fail(result);
     } else {
       const nowMs = this.member.clock.monotonicMs();
-      if (renewal.isUsedUp(nowMs)) this.#restart((other) => other.isUsedUp(nowMs));
+      if (renewal.isStale(nowMs)) this.#restart((other) => other.isStale(nowMs));
       else this.#respond(this.#window.shift(), renewal.remainingSeconds(nowMs));
     }
     return true;
   }
 
   /** Checks the user's permissions on a lease with many keys, one lease per stream at a time. */
-  #review(review: LeaseCheckJob): void {
-    this.#isReviewing = true;
-    runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, review, () => {
+  #checkKeys(job: LeaseCheckJob): void {
+    this.#isCheckingKeys = true;
+    runForCall(this.member, this.call, Paths.Lease.LeaseKeepAlive, job, () => {
       this.#restart(({ result }) => result instanceof LeaseCheckJob);
-      this.#isReviewing = false;
+      this.#isCheckingKeys = false;
       this.#pump();
     });
   }
@@ -191,7 +191,7 @@ export class KeepAliveCall implements StreamHandler {
     const count = this.#queued.length + this.#window.length;
     const change = count - this.#chargedCount;
     this.#chargedCount = count;
-    if (change !== 0) this.call.charge?.(change * WAITING_BYTES);
+    if (change !== 0) this.call.charge?.(change * QUEUED_REQUEST_BYTES);
   }
 
   #respond({ id, revision }: PipelinedRenewal, ttlSeconds: number): void {
@@ -241,7 +241,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
   }
 
   /** True if the response was held back for the whole TTL, so that the lease's state is unknown. */
-  isUsedUp(nowMs: number): boolean {
+  isStale(nowMs: number): boolean {
     return typeof this.result === "number" && this.result > 0 && this.remainingSeconds(nowMs) === 0;
   }
 
@@ -265,7 +265,7 @@ class PipelinedRenewal implements Renewal, RemoteRenewal, ReadWaiter {
     const { member } = this.#stream;
     if (!member.leaseClock.isPrimary) {
       this.#forward(true);
-    } else if (isLongAgo(member, this.#confirmationRequestedMs)) {
+    } else if (hasElectionTimeoutElapsed(member, this.#confirmationRequestedMs)) {
       this.#confirmationRequestedMs = Number.POSITIVE_INFINITY;
       member.reads.wait(this);
     } else {

@@ -32,7 +32,13 @@ import { sizeBig, sizeDelimited, writeBig, writeUint32 } from "../../wire/protob
 import { type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
 import { runForCall } from "../common/run-for-call.ts";
-import { type Encoder, ProposalWaiter, send, sendTwo, withoutFields } from "../common/send.ts";
+import {
+  type Encoder,
+  emptyRequestMethod,
+  ProposalWaiter,
+  send,
+  sendHeadAndRest,
+} from "../common/send.ts";
 import { type Grant, tooManyEmptyLeases } from "./empty-lease-limit.ts";
 import { KeepAliveCall } from "./keep-alive.ts";
 import type { Lessor } from "./lessor.ts";
@@ -77,7 +83,7 @@ export function leaseMethods(member: Lessor): [string, Method][] {
         timeToLive(member, call, decodeLeaseTimeToLiveRequest(bytes, start, end));
       }),
     ],
-    [Paths.Lease.LeaseLeases, withoutFields((call) => listLeases(member, call))],
+    [Paths.Lease.LeaseLeases, emptyRequestMethod((call) => listLeases(member, call))],
     [
       Paths.Lease.LeaseKeepAlive,
       { kind: "bidi-stream", open: (call) => new KeepAliveCall(member, call, renewalsInFlight) },
@@ -142,39 +148,39 @@ function grant(
 /** Responds with the remaining TTL. Listing the keys requires read permission on all of them. */
 function timeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!request.keys || !member.auth.isEnabled) {
-    timeToLiveNow(member, call, request);
+    serveTimeToLive(member, call, request);
     return;
   }
   const ready = (): void => {
     const lease = member.leases.find(request.id);
     const leases = lease === undefined ? [] : [lease];
     checkReadable(member, call, Paths.Lease.LeaseTimeToLive, leases, () => {
-      timeToLiveNow(member, call, request);
+      serveTimeToLive(member, call, request);
     });
   };
   if (member.reads.confirm({ ready, fail: call.fail.bind(call) })) ready();
 }
 
-function timeToLiveNow(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
+function serveTimeToLive(member: Lessor, call: UnaryCall, request: LeaseTimeToLiveRequest): void {
   if (!member.leaseClock.isPrimary) {
-    askForTimeToLive(member, call, request);
+    forwardTimeToLive(member, call, request);
     return;
   }
   const waiter = {
-    ready: () => answerTimeToLive(member, call, request),
+    ready: () => sendTimeToLive(member, call, request),
     fail: call.fail.bind(call),
   };
   if (member.reads.confirm(waiter)) waiter.ready();
 }
 
-function answerTimeToLive(
+function sendTimeToLive(
   member: Lessor,
   call: UnaryCall,
   { id, keys: wantsKeys }: LeaseTimeToLiveRequest,
 ): void {
   const { leaseClock } = member;
   if (!leaseClock.isPrimary) {
-    askForTimeToLive(member, call, { id, keys: wantsKeys });
+    forwardTimeToLive(member, call, { id, keys: wantsKeys });
     return;
   }
   const header = member.headers.at();
@@ -192,22 +198,22 @@ function answerTimeToLive(
   const keys = new LeaseKeysEncoder(member.mvcc.index, lease, 0);
   const job = { step: () => keys.step() };
   runForCall(member, call, Paths.Lease.LeaseTimeToLive, job, () => {
-    sendTwo(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
+    sendHeadAndRest(call, encodeLeaseTimeToLiveResponse(response), keys.bytes);
   });
 }
 
 /** Forwards the query to the leader, the only member that knows the remaining TTL. */
-function askForTimeToLive(
+function forwardTimeToLive(
   member: Lessor,
   call: UnaryCall,
   { id, keys }: LeaseTimeToLiveRequest,
 ): void {
   member.leaseForwarding.timeToLive(id, keys, call.remoteAddress, {
-    here: () => timeToLiveNow(member, call, { id, keys }),
+    here: () => serveTimeToLive(member, call, { id, keys }),
     answered: (response) => {
       const header = member.headers.at();
       if (response === undefined) send(call, timeToLiveResponse, { header, id, ttl: NO_LEASE_TTL });
-      else sendTwo(call, encodeLeaseTimeToLiveResponse({ header }), response);
+      else sendHeadAndRest(call, encodeLeaseTimeToLiveResponse({ header }), response);
     },
     fail: call.fail.bind(call),
   });
@@ -225,7 +231,7 @@ function listLeases(member: Lessor, call: UnaryCall): void {
   const method = Paths.Lease.LeaseLeases;
   checkReadable(member, call, method, member.leases.all(), () => {
     runForCall(member, call, method, list, () => {
-      sendTwo(call, encodeLeaseLeasesResponse({ header: member.headers.at() }), list.bytes);
+      sendHeadAndRest(call, encodeLeaseLeasesResponse({ header: member.headers.at() }), list.bytes);
     });
   });
 }
@@ -244,19 +250,19 @@ function checkReadable(
     return;
   }
   const keys = keysOf(leases, (slot) => member.mvcc.index.keyOf(slot));
-  let refusal: RpcError | null = null;
+  let rejection: RpcError | null = null;
   const step = (): boolean => {
     for (let count = 0; count < KEYS_PER_STEP; count++) {
       const { value: key, done } = keys.next();
       if (done === true) return true;
-      refusal = key === null ? null : auth.refuseKeys(call, "read", key, "");
-      if (refusal !== null) return true;
+      rejection = key === null ? null : auth.refuseKeys(call, "read", key, "");
+      if (rejection !== null) return true;
     }
     return false;
   };
   runForCall(member, call, method, { step }, () => {
-    if (refusal === null) then();
-    else call.fail(refusal);
+    if (rejection === null) then();
+    else call.fail(rejection);
   });
 }
 
@@ -281,7 +287,7 @@ const ID_TAG = 1 << 3;
  * because there may be a million leases.
  */
 class LeaseList implements Job {
-  readonly #left: Iterator<Lease>;
+  readonly #iterator: Iterator<Lease>;
   readonly #expiryMsOf: (lease: Lease) => number;
   readonly #ids: BigInt64Array;
   readonly #expiriesMs: Float64Array;
@@ -294,7 +300,7 @@ class LeaseList implements Job {
   #at = 0;
 
   constructor(leases: Pick<Leases, "all" | "count">, expiryMsOf: (lease: Lease) => number) {
-    this.#left = leases.all()[Symbol.iterator]();
+    this.#iterator = leases.all()[Symbol.iterator]();
     this.#expiryMsOf = expiryMsOf;
     // Leases granted while the job runs may be omitted.
     this.#ids = new BigInt64Array(leases.count);
@@ -315,7 +321,7 @@ class LeaseList implements Job {
 
   #collect(): void {
     for (let left = LEASES_PER_STEP; left > 0; left--) {
-      const lease = this.#count < this.#ids.length ? this.#left.next().value : undefined;
+      const lease = this.#count < this.#ids.length ? this.#iterator.next().value : undefined;
       if (lease === undefined) {
         const expiriesMs = this.#expiriesMs;
         this.#sort = new IncrementalSort(this.#count, (a, b) => expiriesMs[a]! - expiriesMs[b]!);

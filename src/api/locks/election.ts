@@ -28,17 +28,17 @@ import {
 } from "../../wire/lock-queue.ts";
 import { type Method, type StreamCall, type UnaryCall, unary } from "../../wire/rpc.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import type { Awaited } from "../common/run-for-call.ts";
-import { type Encoder, sendBytes, sendOne } from "../common/send.ts";
+import type { FailableCall } from "../common/run-for-call.ts";
+import { type Encoder, sendBytes, sendStreamMessage } from "../common/send.ts";
 import {
+  authorizeQueueRead,
   copyOf,
   endOfPrefix,
   type LockBackend,
   type LockQueue,
   prefixOf,
   QueueCall,
-  refuseQueue,
-  type Seen,
+  type QueueObservation,
   searchQueue,
 } from "./lock-queue.ts";
 
@@ -135,18 +135,23 @@ function sendLeader(member: LockBackend, call: UnaryCall, prefix: string): void 
 }
 
 /** Calls `then` after a read barrier, if the caller may read the queue. */
-function whenReadable(member: LockBackend, call: Awaited, prefix: string, then: () => void): void {
+function whenReadable(
+  member: LockBackend,
+  call: FailableCall,
+  prefix: string,
+  then: () => void,
+): void {
   const fail = (error: RpcError): void => call.fail(plain(error));
   const ready = (): void => {
-    const refusal = refuseQueue(member, call, prefix);
-    if (refusal === null) then();
-    else fail(refusal);
+    const rejection = authorizeQueueRead(member, call, prefix);
+    if (rejection === null) then();
+    else fail(rejection);
   };
   if (member.reads.confirm({ ready, fail })) ready();
 }
 
 /** Stop sending while more response bytes than this are unsent; resume at half of it. */
-const QUEUED_BYTES_MAX = 256 * 1024;
+const MAX_QUEUED_BYTES = 256 * 1024;
 
 const encoder: Encoder<LeaderResponseInit> = {
   size: sizeLeaderResponse,
@@ -165,21 +170,21 @@ class ObserveCall extends QueueCall {
     super(queue, call, prefix);
     this.#call = call;
     whenReadable(queue.member, call, prefix, () => {
-      if (this.isOver) return;
+      if (this.isClosed) return;
       queue.judged.add(this);
       this.listen(prefix, endOfPrefix(prefix));
       awaitLeader(this, undefined, this.#send);
     });
   }
 
-  readonly #send = (leader: Seen): void => {
+  readonly #send = (leader: QueueObservation): void => {
     const call = this.#call;
-    if (call.queuedBytes > QUEUED_BYTES_MAX) {
-      call.whenDrained(QUEUED_BYTES_MAX / 2, () => awaitLeader(this, undefined, this.#send));
+    if (call.queuedBytes > MAX_QUEUED_BYTES) {
+      call.whenDrained(MAX_QUEUED_BYTES / 2, () => awaitLeader(this, undefined, this.#send));
       return;
     }
     const header = this.queue.member.headers.at(leader.revision);
-    sendOne(call, encoder, { header, kv: leader.kv!.kv });
+    sendStreamMessage(call, encoder, { header, kv: leader.kv!.kv });
     awaitLeader(this, leader, this.#send);
   };
 }

@@ -45,8 +45,8 @@ import {
 } from "../../wire/lock-queue.ts";
 import { type Caller, type Method, type UnaryCall, unary } from "../../wire/rpc.ts";
 import type { RpcError } from "../../wire/status.ts";
-import { isLongAgo, type ServiceContext } from "../common/context.ts";
-import { type Awaited, runForCall } from "../common/run-for-call.ts";
+import { hasElectionTimeoutElapsed, type ServiceContext } from "../common/context.ts";
+import { type FailableCall, runForCall } from "../common/run-for-call.ts";
 import { sendBytes } from "../common/send.ts";
 
 /** What the Lock and Election services need from the member. */
@@ -65,7 +65,7 @@ export interface LockBackend extends ServiceContext {
 /** TTL of a lease that is created for the caller. */
 const SESSION_TTL_SECONDS = 60;
 /** How often to check for clients that have disconnected, to remove them from the queue. */
-const GONE_CHECK_MS = 250;
+const DISCONNECT_CHECK_MS = 250;
 /** Waiting calls checked per step (about 0.5 ms). */
 const CHECKS_PER_STEP = 5000;
 /** The cost of leaving the queue, in checks. It is high because leaving proposes a delete. */
@@ -106,9 +106,9 @@ export class LockQueue {
     const sinceMs = member.clock.monotonicMs();
     const prefix = prefixOf(name);
     // The caller can observe the whole queue, so it must be allowed to read it.
-    const refusal = refuseQueue(member, call, prefix);
-    if (refusal !== null) {
-      call.fail(refusal);
+    const rejection = authorizeQueueRead(member, call, prefix);
+    if (rejection !== null) {
+      call.fail(rejection);
       return;
     }
     this.withLease(lease, call, (lease) => {
@@ -118,7 +118,7 @@ export class LockQueue {
         if (call.isCanceled) return contender.leave();
         this.#waiting.add(contender);
         this.judged.add(contender);
-        this.#watchCalls();
+        this.#scheduleDisconnectCheck();
         awaitLock(contender, contender, () => {
           this.end(contender);
           granted(contender);
@@ -166,23 +166,23 @@ export class LockQueue {
     contender.onCancel();
   }
 
-  #watchCalls(): void {
+  #scheduleDisconnectCheck(): void {
     if (this.#timer !== undefined) return;
     const { clock } = this.member;
-    this.#timer = clock.after(GONE_CHECK_MS, () => {
-      const left = this.#waiting.values();
+    this.#timer = clock.after(DISCONNECT_CHECK_MS, () => {
+      const remaining = this.#waiting.values();
       const purpose = { what: "waiting for a lock", peer: null };
-      clock.jobs.clients.run({ step: () => this.#checkSome(left) }, purpose, () => {
+      clock.jobs.clients.run({ step: () => this.#checkBatch(remaining) }, purpose, () => {
         this.#timer = undefined;
-        if (this.#waiting.size > 0) this.#watchCalls();
+        if (this.#waiting.size > 0) this.#scheduleDisconnectCheck();
       });
     });
   }
 
   /** Checks one batch of waiting calls for cancellation. Returns true when none remain. */
-  #checkSome(left: Iterator<Contender>): boolean {
+  #checkBatch(remaining: Iterator<Contender>): boolean {
     for (let count = 0; count < CHECKS_PER_STEP; count++) {
-      const { value: contender, done } = left.next();
+      const { value: contender, done } = remaining.next();
       if (done === true) return true;
       if (!contender.call.isCanceled) continue;
       contender.leave();
@@ -192,25 +192,25 @@ export class LockQueue {
   }
 }
 
-export interface Seen {
+export interface QueueObservation {
   readonly revision: number;
   readonly kv: { readonly key: string; readonly kv: Uint8Array } | undefined;
 }
 
 /** A call that reads a queue from the local store. It fails if its user loses read permission. */
-export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
+export abstract class QueueCall implements JudgedCall, QueueReader<QueueObservation> {
   readonly ranges: ReadonlySet<JudgedRange>;
   readonly username: string;
-  protected isOver = false;
+  protected isClosed = false;
   protected readonly queue: LockQueue;
-  readonly #call: Awaited;
+  readonly #call: FailableCall;
   readonly #prefix: string;
-  readonly #stops: (() => void)[] = [];
+  readonly #unsubscribers: (() => void)[] = [];
   #awaited: KeyListener | undefined;
   /** True if an event has arrived during the search, which may span several time slices. */
   #hasChanged = false;
 
-  constructor(queue: LockQueue, call: Awaited, prefix: string) {
+  constructor(queue: LockQueue, call: FailableCall, prefix: string) {
     this.ranges = new Set([{ from: prefix, to: endOfPrefix(prefix) }]);
     this.username = queue.member.auth.whoIs(call).username;
     this.queue = queue;
@@ -219,18 +219,19 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
   }
 
   /** Reports the key's state as of the end of the search, so that listeners miss no change. */
-  search(before: number | undefined, then: (seen: Seen) => void): void {
+  search(before: number | undefined, then: (seen: QueueObservation) => void): void {
     const { member } = this.queue;
     this.#hasChanged = false;
     searchQueue(member, this.#call, { prefix: this.#prefix, before }, (found) => {
-      if (this.isOver) return;
+      if (this.isClosed) return;
       const { mvcc } = member;
-      if (found === undefined ? this.#hasChanged : !isThere(mvcc, found)) this.search(before, then);
-      else then({ revision: mvcc.currentRevision, kv: found && newestOf(mvcc, found.key) });
+      if (found === undefined ? this.#hasChanged : !stillExists(mvcc, found))
+        this.search(before, then);
+      else then({ revision: mvcc.currentRevision, kv: found && currentKeyValue(mvcc, found.key) });
     });
   }
 
-  awaitChange({ revision, kv }: Seen, then: (seen: Seen) => void): void {
+  awaitChange({ revision, kv }: QueueObservation, then: (seen: QueueObservation) => void): void {
     const key = kv?.key;
     this.#awaited = (event) => {
       if (event !== null) {
@@ -253,17 +254,17 @@ export abstract class QueueCall implements JudgedCall, QueueReader<Seen> {
 
   /** Stops observing the queue. */
   onCancel(): void {
-    this.isOver = true;
+    this.isClosed = true;
     this.queue.judged.delete(this);
     this.stopListening();
   }
 
   protected listen(from: string, to: string, listener: KeyListener = this.#onEvent): void {
-    this.#stops.push(this.queue.member.listen(from, to, listener));
+    this.#unsubscribers.push(this.queue.member.listen(from, to, listener));
   }
 
   protected stopListening(): void {
-    for (const stop of this.#stops.splice(0)) stop();
+    for (const stop of this.#unsubscribers.splice(0)) stop();
   }
 
   readonly #onEvent: KeyListener = (event) => {
@@ -284,9 +285,9 @@ class Contender extends QueueCall {
   /** The revision at which the call was found at the front. */
   revision: number;
   /** True if this call created the key. */
-  readonly #isOwn: boolean;
+  readonly #createdKey: boolean;
   /** This member is known to have applied everything that was committed before this time. */
-  #knownMs: number;
+  #caughtUpMs: number;
 
   constructor(
     queue: LockQueue,
@@ -300,38 +301,38 @@ class Contender extends QueueCall {
     this.lease = lease;
     this.createRevision = createRevisionOf(queue.member.mvcc, this.key);
     this.revision = this.enteredRevision = joined.revision;
-    this.#isOwn = joined.txn!.succeeded;
-    this.#knownMs = sinceMs;
+    this.#createdKey = joined.txn!.succeeded;
+    this.#caughtUpMs = sinceMs;
   }
 
   /** Finds the predecessor, and listens for changes to both its key and this call's key. */
-  override search(before: number | undefined, then: (seen: Seen) => void): void {
+  override search(before: number | undefined, then: (seen: QueueObservation) => void): void {
     this.stopListening();
     super.search(before, (seen) => {
-      if (this.#expires()) return;
+      if (this.#failIfExpired()) return;
       then(seen);
       if (seen.kv === undefined) return;
-      this.#knownMs = Number.NEGATIVE_INFINITY;
+      this.#caughtUpMs = Number.NEGATIVE_INFINITY;
       this.listen(seen.kv.key, seen.kv.key);
-      this.listen(this.key, this.key, () => this.#expires());
+      this.listen(this.key, this.key, () => this.#failIfExpired());
     });
   }
 
   confirm(then: (createRevision: number) => void): void {
     const { member } = this.queue;
-    if (!isLongAgo(member, this.#knownMs)) {
+    if (!hasElectionTimeoutElapsed(member, this.#caughtUpMs)) {
       then(createRevisionOf(member.mvcc, this.key));
       return;
     }
-    const askedMs = member.clock.monotonicMs();
+    const requestedMs = member.clock.monotonicMs();
     const ready = (): void => {
-      if (this.isOver) return;
-      this.#knownMs = askedMs;
+      if (this.isClosed) return;
+      this.#caughtUpMs = requestedMs;
       this.revision = member.mvcc.currentRevision;
       this.confirm(then);
     };
     const fail = (error: RpcError): void => {
-      if (this.isOver) return;
+      if (this.isClosed) return;
       // Clients keep waiting while the cluster has no leader.
       if (error === Errors.Stopped) this.fail(error);
       else this.confirm(then);
@@ -348,7 +349,7 @@ class Contender extends QueueCall {
   leave(): void {
     const { member } = this.queue;
     this.queue.end(this);
-    if (!this.#isOwn || !isThere(member.mvcc, this)) return;
+    if (!this.#createdKey || !stillExists(member.mvcc, this)) return;
     const body = encodeDeleteRangeRequest({ key: latin1Bytes(this.key) });
     const waiter = { settle: () => {}, fail: () => {} };
     // Delete with the member's own permissions, because the caller's token may have expired.
@@ -356,17 +357,21 @@ class Contender extends QueueCall {
   }
 
   /** Fails the call and returns true if its key has been deleted. */
-  #expires(): boolean {
-    const isGone = !isThere(this.queue.member.mvcc, this);
-    if (isGone) this.fail(SESSION_EXPIRED);
-    return isGone;
+  #failIfExpired(): boolean {
+    const isDeleted = !stillExists(this.queue.member.mvcc, this);
+    if (isDeleted) this.fail(SESSION_EXPIRED);
+    return isDeleted;
   }
 }
 
 /** Returns why the caller may not read the queue under `prefix`, or null. */
-export function refuseQueue({ auth }: LockBackend, call: Caller, prefix: string): RpcError | null {
-  const refusal = auth.refuseKeys(call, "read", prefix, endOfPrefix(prefix));
-  return refusal === null ? null : plain(refusal);
+export function authorizeQueueRead(
+  { auth }: LockBackend,
+  call: Caller,
+  prefix: string,
+): RpcError | null {
+  const rejection = auth.refuseKeys(call, "read", prefix, endOfPrefix(prefix));
+  return rejection === null ? null : plain(rejection);
 }
 
 /** Copies bytes for a request that waits; a view would keep the whole read buffer in memory. */
@@ -397,7 +402,7 @@ function createRevisionOf(mvcc: Mvcc, key: string): number {
 }
 
 /** Reports whether the key still exists and has not been recreated. */
-function isThere(
+function stillExists(
   mvcc: Mvcc,
   { key, createRevision }: Pick<QueueKey, "key" | "createRevision">,
 ): boolean {
@@ -405,7 +410,7 @@ function isThere(
 }
 
 /** Returns the current KeyValue of a key, which must exist. */
-function newestOf(mvcc: Mvcc, key: string): Seen["kv"] {
+function currentKeyValue(mvcc: Mvcc, key: string): QueueObservation["kv"] {
   mvcc.findRecordOf(mvcc.index.findText(key), mvcc.currentRevision);
   const { foundBytes, foundStart, foundEnd } = mvcc.records;
   return { key, kv: foundBytes.subarray(foundStart, foundEnd) };
@@ -428,7 +433,7 @@ interface QueueKey {
  */
 export function searchQueue(
   member: ServiceContext,
-  call: Awaited,
+  call: FailableCall,
   { prefix, before }: { readonly prefix: string; readonly before?: number | undefined },
   then: (found: QueueKey | undefined) => void,
 ): void {

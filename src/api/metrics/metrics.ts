@@ -23,7 +23,7 @@ import {
 } from "../http/exposition.ts";
 import type { HealthChecks } from "../http/health-checks.ts";
 
-export function memberMetrics(parts: MetricParts): Metric[] {
+export function memberMetrics(parts: MetricDeps): Metric[] {
   const { member } = parts;
   return [
     ...serverMetrics(parts),
@@ -33,10 +33,10 @@ export function memberMetrics(parts: MetricParts): Metric[] {
     ...watchMetrics(member),
     ...leaseMetrics(member),
     ...integrityMetrics(member),
-    ...careMetrics(member),
+    ...usageMetrics(member),
     ...statusMetrics(member),
     ...jobMetrics(member),
-    ...laterMetrics(),
+    ...placeholderMetrics(),
   ];
 }
 
@@ -211,7 +211,7 @@ function diskMetrics(member: Member): Metric[] {
 
 // Server metrics: identity, Raft, requests and health.
 
-interface MetricFacts {
+interface ServerInfo {
   /** For example, "node v20.20.2". */
   readonly runtimeVersion: string;
   readonly featureGates: readonly {
@@ -221,47 +221,50 @@ interface MetricFacts {
   }[];
 }
 
-interface MetricParts {
+interface MetricDeps {
   readonly member: Member;
   readonly health: HealthChecks;
   readonly guard: { readonly clientRequests: Family<Counter> };
-  readonly facts: MetricFacts;
+  readonly serverInfo: ServerInfo;
 }
 
-function serverMetrics({ member, health, guard, facts }: MetricParts): Metric[] {
+function serverMetrics({ member, health, guard, serverInfo: facts }: MetricDeps): Metric[] {
   return [
     ...identityMetrics(member, facts),
-    ...agreementMetrics(member),
+    ...raftMetrics(member),
     ...healthMetrics(health, guard),
   ];
 }
 
-function identityMetrics(member: Member, facts: MetricFacts): Metric[] {
+function identityMetrics(member: Member, serverInfo: ServerInfo): Metric[] {
   const id = idText(member.id);
-  const one = (label: string, text: () => string): MetricSource => {
+  const infoMetric = (label: string, text: () => string): MetricSource => {
     return () => [{ labels: [[label, text()]] as const, value: 1 }];
   };
   return [
     ...gauges({
       etcd_cluster_version: [
         "Always 1. The label holds the cluster version.",
-        one("cluster_version", () =>
+        infoMetric("cluster_version", () =>
           (member.members.clusterVersion ?? "3.0.0").replace(/\.\d+$/, ""),
         ),
       ],
       etcd_server_version: [
         "Always 1. The label holds the etcd version that this member implements.",
-        one("server_version", () => ETCD_VERSION),
+        infoMetric("server_version", () => ETCD_VERSION),
       ],
       etcd_server_go_version: [
         "Always 1. The label holds the JavaScript runtime's version. Named for etcd compatibility.",
-        one("server_go_version", () => facts.runtimeVersion),
+        infoMetric("server_go_version", () => serverInfo.runtimeVersion),
       ],
-      etcd_server_id: ["Always 1. The label holds this member's ID.", one("server_id", () => id)],
+      etcd_server_id: [
+        "Always 1. The label holds this member's ID.",
+        infoMetric("server_id", () => id),
+      ],
       etcd_server_feature_enabled: [
         "1 for an enabled feature gate, 0 for a disabled one.",
         () =>
-          facts.featureGates.map(({ name, stage, isEnabled }) => ({
+          serverInfo.featureGates.map(({ name, stage, isEnabled }) => ({
             labels: [
               ["name", name],
               ["stage", stage],
@@ -284,7 +287,7 @@ function identityMetrics(member: Member, facts: MetricFacts): Metric[] {
   ];
 }
 
-function agreementMetrics(member: Member): Metric[] {
+function raftMetrics(member: Member): Metric[] {
   const m = member.metrics;
   return [
     ...gauges({
@@ -357,7 +360,7 @@ function agreementMetrics(member: Member): Metric[] {
   ];
 }
 
-function healthMetrics(health: MetricParts["health"], guard: MetricParts["guard"]): Metric[] {
+function healthMetrics(health: MetricDeps["health"], guard: MetricDeps["guard"]): Metric[] {
   return [
     ...counters({
       etcd_server_client_requests_total: [
@@ -454,12 +457,12 @@ function leaseMetrics({ leaseClock: { metrics: m } }: Member): Metric[] {
 // "(other)". A scraper that could not get these names from quoratepb.Admin sees only the totals.
 
 /** Series per metric. More would not fit on a dashboard and would inflate every scrape. */
-const PREFIXES_MAX = 20;
-const WRITERS_MAX = 20;
+const MAX_PREFIX_SERIES = 20;
+const MAX_CLIENT_SERIES = 20;
 const DEPTH = 2;
 const OTHER = "(other)";
 
-export function careMetrics(member: Member): Metric[] {
+export function usageMetrics(member: Member): Metric[] {
   const { backups, throttles, maintenance } = member;
   return [
     ...(backups === undefined ? [] : backupMetrics(backups)),
@@ -467,25 +470,25 @@ export function careMetrics(member: Member): Metric[] {
       quorate_throttles_active: ["Number of active throttles.", () => throttles.active.length],
       quorate_prefix_live_bytes: [
         "Size of the latest revisions of the keys under a prefix.",
-        (readsNames) => prefixSamples(member, Column.LiveBytes, readsNames),
+        (includeNames) => prefixSamples(member, Column.LiveBytes, includeNames),
       ],
       quorate_prefix_history_bytes: [
         "Size of the superseded revisions and tombstones under a prefix.",
-        (readsNames) => prefixSamples(member, Column.HistoryBytes, readsNames),
+        (includeNames) => prefixSamples(member, Column.HistoryBytes, includeNames),
       ],
       quorate_prefix_keys: [
         "Number of keys under a prefix.",
-        (readsNames) => prefixSamples(member, Column.Keys, readsNames),
+        (includeNames) => prefixSamples(member, Column.Keys, includeNames),
       ],
     }),
     ...counters({
       quorate_prefix_written_bytes_total: [
         "Total bytes written under a prefix.",
-        (readsNames) => prefixSamples(member, Column.WrittenBytes, readsNames),
+        (includeNames) => prefixSamples(member, Column.WrittenBytes, includeNames),
       ],
       quorate_client_writes_total: [
         "Total write requests, by client.",
-        (readsNames) => writerSamples(member, readsNames),
+        (includeNames) => writerSamples(member, includeNames),
       ],
       quorate_throttled_requests_total: ["Writes rejected by a throttle.", throttles.rejected],
       quorate_auto_maintenance_actions_total: [
@@ -506,8 +509,8 @@ const MEMORY_PRESSURE = { normal: 0, high: 1, exhausted: 2 } as const;
 function statusMetrics(member: Member): Metric[] {
   const { health, members, memory } = member;
   /** Resources for which `read` returns a negative value are omitted. */
-  const samples = (readsNames: boolean, read: (resource: Resource) => number): Sample[] =>
-    health.resources(readsNames).flatMap((resource) => {
+  const samples = (includeNames: boolean, read: (resource: Resource) => number): Sample[] =>
+    health.resources(includeNames).flatMap((resource) => {
       const value = read(resource);
       const labels = [
         ["kind", resource.kind],
@@ -521,11 +524,11 @@ function statusMetrics(member: Member): Metric[] {
   return gauges({
     quorate_resource_usage_ratio: [
       "Usage of a resource as a fraction of its limit.",
-      (readsNames) => samples(readsNames, ({ used, limit }) => (limit > 0 ? used / limit : -1)),
+      (includeNames) => samples(includeNames, ({ used, limit }) => (limit > 0 ? used / limit : -1)),
     ],
     quorate_resource_exhaustion_seconds: [
       "Projected seconds until a resource is exhausted. Absent if that is more than a year away.",
-      (readsNames) => samples(readsNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
+      (includeNames) => samples(includeNames, ({ exhaustedInMs }) => exhaustedInMs / 1000),
     ],
     quorate_memory_pressure: [
       "0 if normal, 1 if memory is nearly exhausted, 2 if new keys and leases are being rejected.",
@@ -594,7 +597,7 @@ function backupMetrics(backups: Backups): Metric[] {
   ];
 }
 
-function* prefixSamples({ mvcc }: Member, column: number, readsNames: boolean): Iterable<Sample> {
+function* prefixSamples({ mvcc }: Member, column: number, includeNames: boolean): Iterable<Sample> {
   const rows = usageOf(mvcc.space, "", DEPTH, undefined)!;
   const total = rows[0]!.sums[column]!;
   // Avoid double counting: use subtree totals at the deepest level, and only direct keys above it.
@@ -605,7 +608,7 @@ function* prefixSamples({ mvcc }: Member, column: number, readsNames: boolean): 
     }))
     .filter(({ value }) => value > 0)
     .sort((a, b) => b.value - a.value)
-    .slice(0, readsNames ? PREFIXES_MAX : 0);
+    .slice(0, includeNames ? MAX_PREFIX_SERIES : 0);
   let shown = 0;
   for (const { prefix, value } of parts) {
     shown += value;
@@ -614,10 +617,10 @@ function* prefixSamples({ mvcc }: Member, column: number, readsNames: boolean): 
   yield { labels: [["prefix", OTHER]], value: total - shown };
 }
 
-function* writerSamples({ usage }: Member, readsNames: boolean): Iterable<Sample> {
+function* writerSamples({ usage }: Member, includeNames: boolean): Iterable<Sample> {
   const { writers } = usage;
   let shown = 0;
-  for (const row of writers.top(readsNames ? WRITERS_MAX : 0)) {
+  for (const row of writers.top(includeNames ? MAX_CLIENT_SERIES : 0)) {
     shown += row.writes;
     const { user, certificateName, address, agent, writes } = row;
     yield {
@@ -644,14 +647,15 @@ function printable(text: string): string {
   return text.replace(/[^\x20-\x7e]/g, "?");
 }
 
-const NOT_YET = "Always 0. Exported for compatibility with etcd dashboards.";
+const PLACEHOLDER_HELP = "Always 0. Exported for compatibility with etcd dashboards.";
 
 /**
  * Returns etcd metrics that do not apply to a Quorate member, so that dashboards still find them.
  */
-function laterMetrics(): Metric[] {
-  const counter = (name: string): Metric => counters({ [name]: [NOT_YET, new Counter()] })[0]!;
-  const gauge = (name: string): Metric => gauges({ [name]: [NOT_YET, new Gauge()] })[0]!;
+function placeholderMetrics(): Metric[] {
+  const counter = (name: string): Metric =>
+    counters({ [name]: [PLACEHOLDER_HELP, new Counter()] })[0]!;
+  const gauge = (name: string): Metric => gauges({ [name]: [PLACEHOLDER_HELP, new Gauge()] })[0]!;
   return [
     counter("etcd_debugging_store_expires_total"),
     counter("etcd_debugging_store_watch_requests_total"),

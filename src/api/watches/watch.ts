@@ -33,7 +33,7 @@ import type { ClientInfo, Method, StreamCall, StreamHandler } from "../../wire/r
 import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
 import type { ServiceContext } from "../common/context.ts";
-import { type Encoder, sendOne } from "../common/send.ts";
+import { type Encoder, sendStreamMessage } from "../common/send.ts";
 
 /** What the Watch service needs from the member. */
 interface WatchBackend extends ServiceContext {
@@ -58,23 +58,23 @@ const encoder: Encoder<WatchResponseInit> = { size: sizeWatchResponse, write: wr
  * Maximum requests queued while a lagging member catches up to authorize a user. Clients create or
  * cancel all their watchers in one burst, so this is generous. The memory budget limits the bytes.
  */
-const HELD_MAX = 100_000;
+const MAX_QUEUED_REQUESTS = 100_000;
 /** Memory charged per queued request, in addition to its encoded size. */
-export const HELD_OVERHEAD_BYTES = 512;
+export const QUEUED_REQUEST_OVERHEAD_BYTES = 512;
 /** Queued requests handled per event-loop iteration. */
-const REPLAYED_PER_TURN = 1000;
+const REPLAY_BATCH_SIZE = 1000;
 
 /** On streams with more watchers than this, progress requests are coalesced. */
-const FEW_WATCHERS = 100;
+const PROGRESS_COALESCING_THRESHOLD = 100;
 /** Watchers sent a progress notification per event-loop iteration. */
-const NOTIFIED_PER_TURN = 4000;
+const PROGRESS_BATCH_SIZE = 4000;
 
 export function watchMethods(member: WatchBackend, judged: JudgedCalls): [string, Method][] {
   const open = (call: StreamCall): StreamHandler => new WatchCall(member, call, judged);
   return [[Paths.Watch.Watch, { kind: "bidi-stream", open }]];
 }
 
-interface HeldRequest {
+interface QueuedRequest {
   readonly request: WatchRequest;
   readonly sizeBytes: number;
   /** How many catch-ups had been started when the request arrived. */
@@ -92,8 +92,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   /** True if any watcher visited in the current round has requested progress notifications. */
   #isProgressWanted = false;
   /** Requests queued while a create request waits for a read barrier; otherwise undefined. */
-  #held: Fifo<HeldRequest> | undefined;
-  #heldBytes = 0;
+  #queued: Fifo<QueuedRequest> | undefined;
+  #queuedBytes = 0;
   #isCatchingUp = false;
   #catchUpCount = 0;
   /** The value of `#catchUpCount` for the last catch-up that succeeded. */
@@ -116,16 +116,16 @@ class WatchCall implements StreamHandler, JudgedCall {
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
-    const beganMs = this.#member.clock.monotonicMs();
-    if (this.#held === undefined) this.#handle(parseWatchRequest(bytes, start, end));
-    else if (this.#held.length === HELD_MAX) this.fail(Errors.RequestTooManyRequests);
+    const startMs = this.#member.clock.monotonicMs();
+    if (this.#queued === undefined) this.#handle(parseWatchRequest(bytes, start, end));
+    else if (this.#queued.length === MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
     else {
       const request = parseWatchRequest(bytes.slice(start, end));
-      const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
-      this.#held.push({ request, sizeBytes, catchUpCount: this.#catchUpCount });
+      const sizeBytes = end - start + QUEUED_REQUEST_OVERHEAD_BYTES;
+      this.#queued.push({ request, sizeBytes, catchUpCount: this.#catchUpCount });
       this.#charge(sizeBytes);
     }
-    const tookMs = this.#member.clock.monotonicMs() - beganMs;
+    const tookMs = this.#member.clock.monotonicMs() - startMs;
     this.#member.watchScheduler.metrics.controlSeconds.observe(tookMs / 1000);
   }
 
@@ -141,8 +141,8 @@ class WatchCall implements StreamHandler, JudgedCall {
   onEnd(): void {}
 
   onCancel(): void {
-    this.#held = undefined;
-    this.#charge(-this.#heldBytes);
+    this.#queued = undefined;
+    this.#charge(-this.#queuedBytes);
     this.#timer?.cancel();
     this.#judged.delete(this);
     this.#member.activity.watchCalls.delete(this);
@@ -159,10 +159,10 @@ class WatchCall implements StreamHandler, JudgedCall {
   #handle(request: WatchRequest, isCaughtUp = false): void {
     const { createRequest, cancelRequest } = request;
     if (createRequest !== undefined) {
-      const refusal = this.#refuse(createRequest);
-      if (refusal !== null && !isCaughtUp && this.#member.reads.mayBeStale)
+      const rejection = this.#authorize(createRequest);
+      if (rejection !== null && !isCaughtUp && this.#member.reads.mayBeStale)
         this.#catchUp(createRequest);
-      else this.#create(createRequest, refusal);
+      else this.#create(createRequest, rejection);
     } else if (cancelRequest !== undefined) this.#cancel(cancelRequest.watchId);
     else if (request.progressRequest !== undefined) this.#progress();
   }
@@ -171,13 +171,13 @@ class WatchCall implements StreamHandler, JudgedCall {
     // Copy the key, because the decoded request refers to the read buffer.
     request.key = request.key.slice();
     request.rangeEnd = request.rangeEnd.slice();
-    this.#held ??= new Fifo();
+    this.#queued ??= new Fifo();
     this.#isCatchingUp = true;
     this.#catchUpCount++;
     const resume = (): void => {
       this.#isCatchingUp = false;
       if (this.stream.isClosed) return;
-      this.#create(request, this.#refuse(request));
+      this.#create(request, this.#authorize(request));
       this.#replay();
     };
     const ready = (): void => {
@@ -189,13 +189,13 @@ class WatchCall implements StreamHandler, JudgedCall {
 
   /** Handles queued requests in order, until one of them needs another read barrier. */
   #replay(): void {
-    for (let count = 0; this.#held !== undefined && !this.#isCatchingUp; count++) {
-      if (this.#held.length === 0) this.#held = undefined;
-      else if (count === REPLAYED_PER_TURN) {
+    for (let count = 0; this.#queued !== undefined && !this.#isCatchingUp; count++) {
+      if (this.#queued.length === 0) this.#queued = undefined;
+      else if (count === REPLAY_BATCH_SIZE) {
         this.#member.clock.jobs.clients.take(() => this.#replay());
         return;
       } else {
-        const { request, sizeBytes, catchUpCount } = this.#held.shift();
+        const { request, sizeBytes, catchUpCount } = this.#queued.shift();
         this.#charge(-sizeBytes);
         this.#handle(request, catchUpCount < this.#caughtUpCount);
       }
@@ -203,27 +203,27 @@ class WatchCall implements StreamHandler, JudgedCall {
   }
 
   #charge(bytes: number): void {
-    this.#heldBytes += bytes;
+    this.#queuedBytes += bytes;
     this.#call.charge?.(bytes);
   }
 
   /** Returns why the stream's user may not read the range of a new watcher, or null. */
-  #refuse({ key, rangeEnd }: WatchCreateRequest): RpcError | null {
+  #authorize({ key, rangeEnd }: WatchCreateRequest): RpcError | null {
     const { auth, permissions } = this.#member;
     if (!auth.isEnabled) return null;
-    const who = auth.identify(this.#call);
-    if (who instanceof RpcError) return who;
-    this.username = who.username;
+    const authInfo = auth.identify(this.#call);
+    if (authInfo instanceof RpcError) return authInfo;
+    this.username = authInfo.username;
     const from = key.length === 0 ? "\0" : latin1(key);
     const to = latin1(rangeEnd);
-    return auth.refuseAnonymous(who) ?? permissions.checkKeys(who, "read", from, to);
+    return auth.refuseAnonymous(authInfo) ?? permissions.checkKeys(authInfo, "read", from, to);
   }
 
-  #create(request: WatchCreateRequest, forbidden: RpcError | null): void {
+  #create(request: WatchCreateRequest, authError: RpcError | null): void {
     const range = rangeOf(request.key, request.rangeEnd);
-    const refusal = this.#refusal(request, range, forbidden);
-    if (refusal !== undefined) {
-      this.#answer(NO_WATCHER, { created: true, canceled: true, cancelReason: refusal });
+    const rejection = this.#rejectionReason(request, range, authError);
+    if (rejection !== undefined) {
+      this.#respond(NO_WATCHER, { created: true, canceled: true, cancelReason: rejection });
       return;
     }
     const watcher = this.#member.watch.create(this.stream, {
@@ -237,20 +237,20 @@ class WatchCall implements StreamHandler, JudgedCall {
     if (request.progressNotify && this.#timer === undefined) this.#scheduleProgress();
   }
 
-  #refusal(
+  #rejectionReason(
     request: WatchCreateRequest,
     range: KeyRange | undefined,
-    forbidden: RpcError | null,
+    authError: RpcError | null,
   ): string | undefined {
     if (request.startRevision < 0) return COMPACTED;
-    if (forbidden !== null) return statusText(forbidden);
+    if (authError !== null) return statusText(authError);
     if (range === undefined) return EMPTY_RANGE;
     const isTaken = request.watchId !== 0 && this.stream.watchers.has(request.watchId);
     return isTaken ? DUPLICATE_ID : undefined;
   }
 
   #cancel(id: number): void {
-    if (this.#member.watch.cancel(this.stream, id)) this.#answer(id, { canceled: true });
+    if (this.#member.watch.cancel(this.stream, id)) this.#respond(id, { canceled: true });
   }
 
   /**
@@ -258,7 +258,7 @@ class WatchCall implements StreamHandler, JudgedCall {
    * checked at most once per event-loop iteration.
    */
   #progress(): void {
-    if (this.stream.watchers.size <= FEW_WATCHERS) {
+    if (this.stream.watchers.size <= PROGRESS_COALESCING_THRESHOLD) {
       this.#reportStream();
     } else if (!this.#isReportDue) {
       this.#isReportDue = true;
@@ -289,15 +289,15 @@ class WatchCall implements StreamHandler, JudgedCall {
    */
   #notifyProgress(watchers: Iterator<Watcher>): void {
     const { watch, watchScheduler, clock } = this.#member;
-    const beganMs = clock.monotonicMs();
+    const startMs = clock.monotonicMs();
     watch.flush();
     let isDone = false;
-    for (let left = NOTIFIED_PER_TURN; left > 0 && !isDone; left--) {
+    for (let left = PROGRESS_BATCH_SIZE; left > 0 && !isDone; left--) {
       const next = watchers.next();
       if (next.done === true) isDone = true;
       else this.#notify(next.value);
     }
-    watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - beganMs) / 1000);
+    watchScheduler.metrics.progressSeconds.observe((clock.monotonicMs() - startMs) / 1000);
     if (!isDone) {
       clock.jobs.clients.take(() => this.#notifyProgress(watchers));
       return;
@@ -319,12 +319,12 @@ class WatchCall implements StreamHandler, JudgedCall {
     this.#send({ header: this.#member.headers.at(watch.sentRevision), watchId });
   }
 
-  #answer(watchId: number, rest: WatchResponseInit): void {
+  #respond(watchId: number, rest: WatchResponseInit): void {
     this.#send({ header: this.#member.headers.at(), watchId, ...rest });
   }
 
   #send(response: WatchResponseInit): void {
-    sendOne(this.#call, encoder, response);
+    sendStreamMessage(this.#call, encoder, response);
   }
 }
 

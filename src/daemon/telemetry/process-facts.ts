@@ -5,7 +5,7 @@ import { stat, statfs } from "node:fs/promises";
 import { resolve } from "node:path";
 import { getHeapStatistics, setFlagsFromString } from "node:v8";
 import { runInNewContext } from "node:vm";
-import type { ProcessFacts } from "../../api/http/endpoints.ts";
+import type { ProcessInfo } from "../../api/http/endpoints.ts";
 import type { Metric, Sample } from "../../api/http/exposition.ts";
 import { redactSecrets } from "../../cli/redact.ts";
 import { trimMemory } from "../../io/libc.ts";
@@ -16,7 +16,7 @@ import type { ProcessStats } from "../../server/health/resources.ts";
 const CLOCK_TICKS_PER_SECOND = 100;
 const PAGE_BYTES = 4096;
 
-export function processFacts(): ProcessFacts {
+export function processFacts(): ProcessInfo {
   return {
     commandLine: redactSecrets(process.argv.slice(1)),
     fileDescriptorLimit: openFilesLimit,

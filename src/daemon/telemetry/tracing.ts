@@ -33,8 +33,8 @@ import {
   TracerProvider,
 } from "@opentelemetry/sdk-trace";
 import {
-  type Ended,
-  isCreation,
+  type CallResult,
+  isCreateRequest,
   ObservedStreamCall,
   ObservedUnaryCall,
   observeStream,
@@ -167,7 +167,7 @@ export class Tracing {
             const handler = method.handle(observed, bytes, start, end);
             return {
               onCancel() {
-                observed.cancelled();
+                observed.markCanceled();
                 handler.onCancel();
               },
             };
@@ -187,7 +187,7 @@ export class Tracing {
     const isWatch = path === Paths.Watch.Watch;
     return observeStream(open, call, {
       onRequest: (bytes, start, end) => {
-        if (isWatch && !isCreation(bytes, start, end)) return;
+        if (isWatch && !isCreateRequest(bytes, start, end)) return;
         pending.push(this.#begin(span, path, bytes, start, end));
       },
       onResponse(bytes, start, end) {
@@ -250,7 +250,7 @@ const FAULTS: ReadonlySet<Code> = new Set([
   ...[Code.Internal, Code.Unavailable, Code.DataLoss],
 ]);
 
-function close(span: Span, { error }: Ended): void {
+function close(span: Span, { error }: CallResult): void {
   span.setAttribute("rpc.response.status_code", conventionalName(error));
   if (error !== null && FAULTS.has(error.code)) {
     span.setStatus({ code: SpanStatusCode.ERROR, message: error.message });

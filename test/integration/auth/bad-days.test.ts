@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HELD_OVERHEAD_BYTES } from "../../../src/api/watches/watch.ts";
+import { QUEUED_REQUEST_OVERHEAD_BYTES } from "../../../src/api/watches/watch.ts";
 import { DEFAULT_AUTH } from "../../../src/server/options.ts";
 import { PermissionType } from "../../../src/wire/generated/messages/auth.ts";
 import {
@@ -292,7 +292,7 @@ test("what a stream sends while its user is checked is charged to it", () => {
   const stream = served.open(Watch.Watch, call);
   const request = encodeWatchRequest({ createRequest: { key: bytes("s".repeat(1000)) } });
   for (let count = 0; count < 10; count++) stream.onMessage(request, 0, request.length);
-  const sizeBytes = request.length + HELD_OVERHEAD_BYTES;
+  const sizeBytes = request.length + QUEUED_REQUEST_OVERHEAD_BYTES;
   assert.equal(call.heldBytes, 9 * sizeBytes);
   waiters[0]!.ready();
   assert.equal(call.heldBytes, 8 * sizeBytes, "the second one waits now");

@@ -8,7 +8,7 @@ import { decodePutResponse, encodePutRequest } from "../wire/generated/messages/
 import { ProtoError } from "../wire/protobuf/reader.ts";
 import { Code } from "../wire/status.ts";
 
-const UNREADABLE: readonly (readonly [string, Uint8Array])[] = [
+const MALFORMED: readonly (readonly [string, Uint8Array])[] = [
   ["a truncated varint", Uint8Array.of(0x08)],
   ["an 11-byte varint", Uint8Array.of(0x08, ...Array<number>(10).fill(0xff), 1)],
   ["an overflowing varint", Uint8Array.of(0x08, ...Array<number>(9).fill(0xff), 2)],
@@ -18,23 +18,23 @@ const UNREADABLE: readonly (readonly [string, Uint8Array])[] = [
   ["a truncated unknown field", Uint8Array.of(0xba, 0x3e, 9)],
 ];
 
-for (const [what, message] of UNREADABLE) {
+for (const [what, message] of MALFORMED) {
   test(`all unary methods reject ${what}`, () => {
-    const bench = served();
-    for (const [path, method] of bench.methods) {
+    const server = served();
+    for (const [path, method] of server.methods) {
       if (method.kind !== "unary") continue;
-      let refusal: string;
+      let rejection: string;
       try {
-        refusal = bench.invokeForError(path, message);
+        rejection = server.invokeForError(path, message);
       } catch (error) {
         // The transport converts this error to a response.
         assert.ok(error instanceof ProtoError, `${path}: ${error}`);
         continue;
       }
-      assert.match(refusal, new RegExp(`^${Code.Internal} .*unmarshalling`), path);
+      assert.match(rejection, new RegExp(`^${Code.Internal} .*unmarshalling`), path);
     }
     const put = encodePutRequest({ key: Buffer.from("k") });
-    const { header } = bench.invoke("/etcdserverpb.KV/Put", put, decodePutResponse);
+    const { header } = server.invoke("/etcdserverpb.KV/Put", put, decodePutResponse);
     assert.equal(header?.revision, 2);
   });
 }

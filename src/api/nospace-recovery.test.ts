@@ -19,17 +19,17 @@ import type { RpcError } from "../wire/status.ts";
 
 const COMPACT = "/etcdserverpb.KV/Compact";
 const DEFRAGMENT = "/etcdserverpb.Maintenance/Defragment";
-const NOTHING = new Uint8Array(0);
+const EMPTY = new Uint8Array(0);
 
 /** Creates a member with `count` revisions of a large key. */
 function filled(count: number) {
-  const one = served();
+  const server = served();
   const value = Buffer.alloc(4000, "v");
   for (let i = 0; i < count; i++) {
     const request = encodePutRequest({ key: Buffer.from("key"), value });
-    one.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
+    server.invoke("/etcdserverpb.KV/Put", request, decodePutResponse);
   }
-  return one;
+  return server;
 }
 
 function compactAsAutoMaintenance(
@@ -50,27 +50,27 @@ function compactAsAutoMaintenance(
 
 for (const physical of [false, true]) {
   test(`compact succeeds once at a revision already compacted by auto-maintenance (physical: ${physical})`, () => {
-    const one = filled(50);
-    const { revision } = one.member.status;
-    compactAsAutoMaintenance(one, revision);
+    const server = filled(50);
+    const { revision } = server.member.status;
+    compactAsAutoMaintenance(server, revision);
     const request = encodeCompactionRequest({ revision, physical });
-    const { header } = one.invoke(COMPACT, request, decodeCompactionResponse);
+    const { header } = server.invoke(COMPACT, request, decodeCompactionResponse);
     assert.equal(header?.revision, revision);
-    if (physical) assert.equal(one.member.state.compaction.current, undefined);
+    if (physical) assert.equal(server.member.state.compaction.current, undefined);
     assert.equal(
-      one.invokeForError(COMPACT, request),
+      server.invokeForError(COMPACT, request),
       "11 etcdserver: mvcc: required revision has been compacted",
     );
   });
 }
 
 test("defrag reclaims compacted space even when the disk is full", () => {
-  const one = filled(500);
-  const { member } = one;
-  one.world.machine(1n).disk.roomBytes = 1000;
+  const server = filled(500);
+  const { member } = server;
+  server.world.machine(1n).disk.roomBytes = 1000;
   const request = encodeCompactionRequest({ revision: member.status.revision, physical: true });
-  one.invoke(COMPACT, request, decodeCompactionResponse);
-  const response = one.invoke(DEFRAGMENT, NOTHING, decodeDefragmentResponse);
+  server.invoke(COMPACT, request, decodeCompactionResponse);
+  const response = server.invoke(DEFRAGMENT, EMPTY, decodeDefragmentResponse);
   assert.deepEqual(response, { header: undefined });
   const { sizeBytes } = member.backend;
   assert.ok(sizeBytes < 150_000, `${sizeBytes} of 2 MB remain`);
@@ -82,13 +82,13 @@ test("a write over the quota is rejected only after the NOSPACE alarm is visible
     ["/etcdserverpb.Lease/LeaseGrant", encodeLeaseGrantRequest({ ttl: 60 })],
     ["/v3lockpb.Lock/Lock", encodeLockRequest({ name: Buffer.from("name") })],
   ] as const) {
-    const one = served({ quotaBackendBytes: 1 });
-    const call = one.call(path, request);
+    const server = served({ quotaBackendBytes: 1 });
+    const call = server.call(path, request);
     assert.equal(call.isDone, false, `${path} ${call.error?.message}`);
-    assert.ok(one.world.runUntil(() => call.isDone, 60_000));
+    assert.ok(server.world.runUntil(() => call.isDone, 60_000));
     assert.match(call.error?.message ?? "", /database space exceeded/);
-    assert.equal(one.member.status.alarms.length, 1, path);
+    assert.equal(server.member.status.alarms.length, 1, path);
     // Later requests fail immediately, because the alarm is already active.
-    assert.equal(one.call(path, request).isDone, true, path);
+    assert.equal(server.call(path, request).isDone, true, path);
   }
 });

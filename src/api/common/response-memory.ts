@@ -5,35 +5,35 @@
 // wait until a response completes. The oldest always proceeds, so there is no deadlock.
 // io/shared-budget.ts explains how this relates to the other memory limits.
 
-export const HELD_BYTES_MAX: number = 256 * 1024 * 1024;
+export const MAX_RESPONSE_MEMORY_BYTES: number = 256 * 1024 * 1024;
 
 /** A job that buffers a response. */
-export interface Holder {
+export interface MemoryHolder {
   readonly heldBytes: number;
 }
 
-export class HeldMemory {
+export class ResponseMemoryLimiter {
   /** The bytes accounted to each holder, in arrival order. */
-  readonly #holders = new Map<Holder, number>();
-  readonly #bytesMax: number;
+  readonly #holders = new Map<MemoryHolder, number>();
+  readonly #maxBytes: number;
   #usedBytes = 0;
   #waiting: (() => void)[] = [];
 
-  constructor(bytesMax: number = HELD_BYTES_MAX) {
-    this.#bytesMax = bytesMax;
+  constructor(maxBytes: number = MAX_RESPONSE_MEMORY_BYTES) {
+    this.#maxBytes = maxBytes;
   }
 
   /** Updates the holder's usage. Call this after each slice of its job. */
-  count(holder: Holder): void {
+  update(holder: MemoryHolder): void {
     const { heldBytes } = holder;
     this.#usedBytes += heldBytes - (this.#holders.get(holder) ?? 0);
     this.#holders.set(holder, heldBytes);
   }
 
   /** Reports whether a tracked holder may continue. If not, it must `wait`. */
-  mayGoOn(holder: Holder): boolean {
-    if (this.#usedBytes <= this.#bytesMax) return true;
-    const isSmall = holder.heldBytes * this.#holders.size < this.#bytesMax;
+  canProceed(holder: MemoryHolder): boolean {
+    if (this.#usedBytes <= this.#maxBytes) return true;
+    const isSmall = holder.heldBytes * this.#holders.size < this.#maxBytes;
     return isSmall || this.#holders.keys().next().value === holder;
   }
 
@@ -43,7 +43,7 @@ export class HeldMemory {
   }
 
   /** Releases the holder's memory. Call this once, when its response is sent or abandoned. */
-  end(holder: Holder): void {
+  release(holder: MemoryHolder): void {
     this.#usedBytes -= this.#holders.get(holder) ?? 0;
     this.#holders.delete(holder);
     for (const retry of this.#waiting.splice(0)) retry();

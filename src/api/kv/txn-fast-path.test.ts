@@ -13,13 +13,13 @@ import {
   type TxnRequestInit,
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { ProtoError } from "../../wire/protobuf/reader.ts";
-import { TxnCheck, usualTxnCost } from "./txn-method.ts";
+import { fastPathTxnCost, TxnCheck } from "./txn-method.ts";
 
 /** Returns the cost according to the decoding path, -1 if it proposes nothing, or "unreadable". */
-function decodedCost(bytes: Uint8Array, opsMax: number): number | "unreadable" {
+function decodedCost(bytes: Uint8Array, maxOps: number): number | "unreadable" {
   try {
     const request = decodeTxnRequest(bytes, 0, bytes.length);
-    const check = new TxnCheck(request, opsMax);
+    const check = new TxnCheck(request, maxOps);
     if (check.error !== null || check.isReadOnly) return -1;
     const encoded = encodeTxnRequest(request);
     return txnCostBytes(encoded, 0, encoded.length);
@@ -30,16 +30,16 @@ function decodedCost(bytes: Uint8Array, opsMax: number): number | "unreadable" {
 }
 
 /** Asserts that both paths agree. Returns false if the fast path deferred to the decoder. */
-function agrees(bytes: Uint8Array, opsMax: number): boolean {
+function agrees(bytes: Uint8Array, maxOps: number): boolean {
   let cost: number;
   try {
-    cost = usualTxnCost(bytes, 0, bytes.length, opsMax);
+    cost = fastPathTxnCost(bytes, 0, bytes.length, maxOps);
   } catch (error) {
     assert.ok(error instanceof ProtoError);
-    assert.equal(decodedCost(bytes, opsMax), "unreadable");
+    assert.equal(decodedCost(bytes, maxOps), "unreadable");
     return true;
   }
-  if (cost >= 0) assert.equal(cost, decodedCost(bytes, opsMax));
+  if (cost >= 0) assert.equal(cost, decodedCost(bytes, maxOps));
   return cost >= 0;
 }
 
@@ -53,7 +53,7 @@ const update: TxnRequestInit = {
 };
 
 test("the fast path agrees with decoding for random valid and corrupted transactions", () => {
-  const damage = fc.record({
+  const corruption = fc.record({
     at: fc.nat(),
     byte: fc.nat(255),
     kind: fc.constantFrom("none", "none", "set", "cut", "insert", "twice"),
@@ -62,18 +62,18 @@ test("the fast path agrees with decoding for random valid and corrupted transact
   fc.assert(
     fc.property(
       request,
-      damage,
+      corruption,
       fc.integer({ min: 0, max: 4 }),
       (init, { at, byte, kind }, max) => {
         const whole = encodeTxnRequest(init);
-        const place = whole.length === 0 ? 0 : at % whole.length;
-        const rest = whole.subarray(place);
+        const offset = whole.length === 0 ? 0 : at % whole.length;
+        const rest = whole.subarray(offset);
         if (kind === "none") agrees(whole, max);
-        else if (kind === "cut") agrees(whole.subarray(0, place), max);
+        else if (kind === "cut") agrees(whole.subarray(0, offset), max);
         else if (kind === "twice") agrees(Buffer.concat([whole, whole]), max);
         else {
-          const behind = kind === "set" ? rest.subarray(1) : rest;
-          agrees(Buffer.concat([whole.subarray(0, place), Uint8Array.of(byte), behind]), max);
+          const suffix = kind === "set" ? rest.subarray(1) : rest;
+          agrees(Buffer.concat([whole.subarray(0, offset), Uint8Array.of(byte), suffix]), max);
         }
       },
     ),
@@ -88,25 +88,29 @@ test("Kubernetes transactions take the fast path", () => {
 });
 
 test("other transactions are left to the decoder", () => {
-  const none = (request: TxnRequestInit, opsMax = 128): void =>
-    assert.equal(usualTxnCost(...whole(encodeTxnRequest(request)), opsMax), -1);
+  const assertSlowPath = (request: TxnRequestInit, maxOps = 128): void =>
+    assert.equal(fastPathTxnCost(...whole(encodeTxnRequest(request)), maxOps), -1);
   const whole = (request: Uint8Array): [Uint8Array, number, number] => [request, 0, request.length];
-  none({});
-  none({ success: [get] });
-  none({ success: [put, put] });
-  none({ success: [put], failure: [{}] });
-  none({ success: [put, { requestDeleteRange: { key: bytes("a") } }] });
-  none({ success: [put, { requestTxn: update }] });
-  none({ ...update, compare: [{ target: 2, key: bytes("") }] });
-  none({ success: [{ requestPut: { key: bytes("") } }] });
-  none({ success: [{ requestPut: { key: bytes("k"), value: bytes("v"), ignoreValue: true } }] });
-  none({ success: [put, { requestRange: { key: bytes("k"), sortOrder: 9 as SortOrder } }] });
-  none(update, 0);
+  assertSlowPath({});
+  assertSlowPath({ success: [get] });
+  assertSlowPath({ success: [put, put] });
+  assertSlowPath({ success: [put], failure: [{}] });
+  assertSlowPath({ success: [put, { requestDeleteRange: { key: bytes("a") } }] });
+  assertSlowPath({ success: [put, { requestTxn: update }] });
+  assertSlowPath({ ...update, compare: [{ target: 2, key: bytes("") }] });
+  assertSlowPath({ success: [{ requestPut: { key: bytes("") } }] });
+  assertSlowPath({
+    success: [{ requestPut: { key: bytes("k"), value: bytes("v"), ignoreValue: true } }],
+  });
+  assertSlowPath({
+    success: [put, { requestRange: { key: bytes("k"), sortOrder: 9 as SortOrder } }],
+  });
+  assertSlowPath(update, 0);
   const twoInOne = Buffer.concat([
     Uint8Array.of(0x12, 12),
     ...Array(2)
       .fill([0x12, 4, 10, 2, 65, 66])
       .map((b) => Uint8Array.from(b)),
   ]);
-  assert.equal(usualTxnCost(...whole(twoInOne), 128), -1);
+  assert.equal(fastPathTxnCost(...whole(twoInOne), 128), -1);
 });

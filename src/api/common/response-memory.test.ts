@@ -1,28 +1,28 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { HeldMemory } from "./held-memory.ts";
+import { ResponseMemoryLimiter } from "./response-memory.ts";
 
 test("above the limit only the oldest large response grows, and all responses complete", () => {
-  const memory = new HeldMemory(1000);
+  const memory = new ResponseMemoryLimiter(1000);
   const jobs = Array.from({ length: 10 }, () => ({ heldBytes: 0 }));
   let running = [...jobs];
-  for (const job of jobs) memory.count(job);
+  for (const job of jobs) memory.update(job);
   let peakBytes = 0;
   const done: unknown[] = [];
   while (running.length > 0) {
-    const now = running;
+    const batch = running;
     running = [];
-    for (const job of now) {
-      if (!memory.mayGoOn(job)) {
+    for (const job of batch) {
+      if (!memory.canProceed(job)) {
         memory.wait(() => running.push(job));
         continue;
       }
       job.heldBytes += 10;
-      memory.count(job);
+      memory.update(job);
       if (job.heldBytes < 800) running.push(job);
       else {
         done.push(job);
-        memory.end(job);
+        memory.release(job);
         job.heldBytes = 0;
       }
       peakBytes = Math.max(
@@ -36,13 +36,13 @@ test("above the limit only the oldest large response grows, and all responses co
 });
 
 test("a small response does not wait for large ones", () => {
-  const memory = new HeldMemory(1000);
+  const memory = new ResponseMemoryLimiter(1000);
   const large = Array.from({ length: 4 }, () => ({ heldBytes: 300 }));
-  for (const one of large) memory.count(one);
+  for (const holder of large) memory.update(holder);
   const small = { heldBytes: 100 };
-  memory.count(small);
+  memory.update(small);
   assert.deepEqual(
-    [...large, small].map((one) => memory.mayGoOn(one)),
+    [...large, small].map((holder) => memory.canProceed(holder)),
     [true, false, false, false, true],
   );
 });
