@@ -1,9 +1,9 @@
-// The public interface of the package: `import { connect } from "quorate-client"`.
+// The package's public API: `import { connect } from "quorate-client"`.
 // `npm run reference` fails when a signature names a type that is not exported here.
 
 export type { Fields, Logger } from "../base/log.ts";
 export type { ClientTls, Pem, PemText } from "../net/grpc/client-tls.ts";
-/** The messages and enums of `etcd.raw`. */
+/** The protobuf messages and enums that `etcd.raw` uses. */
 export * as messages from "../wire/generated/api-messages.ts";
 export type { Auth } from "./rpc/auth.ts";
 export type { CallOptions, MessageStream } from "./rpc/call-engine.ts";

@@ -1,3 +1,3 @@
-// `import { connect } from "quorate"`: the client of the package `quorate-client`.
+// `import { connect } from "quorate"`: re-exports the `quorate-client` API.
 
 export * from "../client/index.ts";

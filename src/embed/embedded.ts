@@ -1,24 +1,24 @@
-// The public types of the embedded server. Programs need no others to use the package.
+// The public types of the embedded server. They do not depend on any internal type.
 
 /** A line of a member's log. */
 export interface LogLine {
-  /** How important it is. */
+  /** The severity. */
   readonly level: "debug" | "info" | "warn" | "error" | "panic" | "fatal";
-  /** The part of the member that writes, or "". */
+  /** The name of the component that logged the line, or "". */
   readonly logger: string;
-  /** What has happened, in etcd's words. */
+  /** The log message. */
   readonly message: string;
-  /** The details. */
+  /** Structured context. */
   readonly fields: Readonly<Record<string, unknown>>;
 }
 
-/** Options of `startEtcd`. */
+/** Options for `startEtcd`. */
 export interface StartOptions {
   /** Number of members. Default: 1. */
   readonly members?: number | undefined;
-  /** Where to keep the data. Default: a temporary folder, which `stop` removes. */
+  /** The data directory. Default: a temporary directory, which `stop` removes. */
   readonly dataDir?: string | undefined;
-  /** Keep all files in memory: the fastest start, and nothing is left on disk. */
+  /** Keeps all data in memory, which starts fastest and leaves nothing on disk. */
   readonly memory?: boolean | undefined;
   /**
    * Client port of the first member; the others use the following ports. Default: any free ports.
@@ -36,17 +36,17 @@ export interface EmbeddedMember {
   readonly name: string;
   /** `http://127.0.0.1:PORT` */
   readonly endpoint: string;
-  /** False after `stop`, and when the member could not go on; `log` then got the reason. */
+  /** False after `stop` or a fatal error. The reason for a fatal error is passed to `log`. */
   readonly isRunning: boolean;
-  /** Starts the member. After `stop` it starts again with its data. @throws Error */
+  /** Starts the member, or restarts it with its existing data. @throws Error if startup fails */
   start(): Promise<void>;
   /** Shuts the member down cleanly. The others keep running. */
   stop(): Promise<void>;
 }
 
-/** A cluster in this process; `await using` stops it. */
+/** A cluster in this process. Stop it with `await using` or `stop`. */
 export interface EmbeddedCluster extends AsyncDisposable {
-  /** The members in the order of their names. */
+  /** The members, ordered by name. */
   readonly members: readonly EmbeddedMember[];
   /** Client endpoints, for `connect`. */
   readonly endpoints: readonly string[];

@@ -6,7 +6,7 @@ import { startEtcd as start } from "./start-etcd.ts";
 export type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./embedded.ts";
 
 /**
- * Starts a cluster. Resolves when all members serve. @throws Error with the reason when a member
- * fails
+ * Starts a cluster in this process. Resolves when all members are ready to serve clients.
+ * @throws Error if a member fails to start
  */
 export const startEtcd: (options?: StartOptions) => Promise<EmbeddedCluster> = start;

@@ -1,8 +1,9 @@
-// The disk of one run of an embedded member.
+// A Disk wrapper that tracks the open files of one run of an embedded member.
 //
-// A member that dies of an error leaves its files open and locked, and perhaps a write under way.
-// The end of a process would tidy up; a program that goes on needs `release`, or it could not start
-// the member again. The dead member never learns how its last writes ended.
+// A member that stops on a fatal error leaves its files open and locked, possibly with I/O in
+// flight. A standalone process would exit and let the kernel clean up. An embedding process keeps
+// running, so it must call `release` before the member can restart. After `release`, the failed
+// member's completion callbacks are never invoked.
 
 import type { LockKind } from "../io/file-lock.ts";
 import type { Disk, Done, File, OpenOptions } from "../io/io.ts";
@@ -16,7 +17,7 @@ export class MemberDisk implements Disk {
     this.#disk = disk;
   }
 
-  /** Closes all files, each as soon as its last write has ended. */
+  /** Closes each file as soon as its in-flight I/O completes. */
   async release(): Promise<void> {
     this.#isReleased = true;
     await Promise.all([...this.#files].map((file) => file.release()));
@@ -71,7 +72,7 @@ class MemberFile implements File {
   readonly #file: File;
   readonly #onClosed: () => void;
   #underWay = 0;
-  /** Called when no write is under way, once the member has died. */
+  /** Set by `release`, and called when no I/O is in flight. */
   #onIdle: (() => void) | undefined;
 
   constructor(file: File, onClosed: () => void) {
@@ -150,7 +151,7 @@ class MemberFile implements File {
     this.#onClosed();
   }
 
-  /** The file's descriptor may belong to another file by now. @throws Error */
+  /** @throws Error after `release`, because the file descriptor may have been reused */
   get #open(): File {
     if (this.#onIdle !== undefined) throw endedError(this.path);
     return this.#file;

@@ -1,10 +1,10 @@
-// Runs members inside the caller's process: for tests, and for programs that bring their own store.
+// Runs members inside the caller's process, for tests and for applications that embed their store.
 //
 //   await using etcd = await startEtcd({ members: 3 });
 //   const client = await connect(etcd.endpoints);
 //
-// They are complete members with real ports, the real log and the flags of the program. They do not
-// touch what belongs to the process: signals, exits and standard output.
+// These are complete members, with real ports, a real WAL and the same flags as the `etcd` binary.
+// They never touch process-wide state: no signal handlers, no exit and no standard output.
 
 import {
   existsSync,
@@ -31,8 +31,7 @@ import type { EmbeddedCluster, EmbeddedMember, LogLine, StartOptions } from "./e
 import { MemberDisk } from "./member-disk.ts";
 
 /**
- * A member needs an election before it can serve clients. Short timeouts are safe within one
- * machine.
+ * Speeds up the election that precedes serving clients. Short timeouts are safe on a single host.
  */
 const TIMING_FLAGS = ["--heartbeat-interval=20", "--election-timeout=200"];
 
@@ -60,8 +59,8 @@ class StartedCluster implements EmbeddedCluster {
 }
 
 /**
- * Starts a cluster. Resolves when all members serve. @throws Error with the reason when a member
- * fails
+ * Starts a cluster. Resolves when all members are ready to serve clients.
+ * @throws Error if a member fails to start
  */
 export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedCluster> {
   const count = options.members ?? 1;
@@ -74,7 +73,7 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   const isTemporary = options.dataDir === undefined && options.memory !== true;
   const folder =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
-  // Members in memory only write the certificates that they make, so most of them need no folder.
+  // In-memory members write only auto-generated certificates to disk, so most need no directory.
   if (folder !== undefined && !isTemporary) rmdirSync(folder);
   const dataDir = options.dataDir ?? folder!;
   const ports = new HeldPorts();
@@ -116,7 +115,7 @@ interface MemberUrls {
   readonly peer: string;
 }
 
-/** Binds the ports of all members. Members whose data were kept get their old peer URLs. */
+/** Binds the ports of all members. Members with existing data reuse their peer URLs. */
 async function holdUrls(options: StartOptions, ports: HeldPorts): Promise<MemberUrls[]> {
   const { members: count = 1, dataDir, port, flags = [] } = options;
   const isSecure = flags.some((flag) => /^--(auto-tls|cert-file)\b/.test(flag));
@@ -138,7 +137,7 @@ async function holdUrls(options: StartOptions, ports: HeldPorts): Promise<Member
   return urls;
 }
 
-// One member in the caller's process, which can be stopped at any time, also while it starts.
+// An in-process member, which can be stopped at any time, even during startup.
 
 export interface StartedMemberOptions {
   readonly name: string;
@@ -157,9 +156,9 @@ export class StartedMember implements EmbeddedMember {
   #starting: Promise<void> | undefined;
   #running: Running | undefined;
   #isWanted = false;
-  /** Resolves when a member that has died, or could not start, has closed its files. */
+  /** Resolves when a member that crashed or failed to start has closed its files. */
   #released: Promise<void> | undefined;
-  /** Ends the wait for the other members. */
+  /** Aborts the startup wait for the other members. */
   #stopWaiting: (() => Promise<void>) | undefined;
 
   constructor(options: StartedMemberOptions) {
@@ -202,7 +201,7 @@ export class StartedMember implements EmbeddedMember {
       }
       this.#options.log?.(line);
     };
-    // A member that has died may still be closing its files.
+    // A crashed member may still be closing its files.
     await this.#running?.stop();
     await this.#released;
     const disk = new MemberDisk(this.#options.disk);
@@ -220,7 +219,7 @@ export class StartedMember implements EmbeddedMember {
     try {
       const running = await start(await loadConfig(embeddedSurroundings(flags, disk, log)), host);
       if (running.isStopped) {
-        // It closes its ports last, and only with the files of its data still open.
+        // Wait for shutdown to close the ports, which it does last and which needs the files open.
         await running.stop();
         throw new MemberFailure(`${name} was stopped while it started`);
       }
@@ -235,10 +234,10 @@ export class StartedMember implements EmbeddedMember {
   }
 }
 
-// Replaces the process for an embedded member: flags, no environment, a log that calls a function,
-// and no way to end the process.
+// Stand-ins for the process: flags only, an empty environment, a logger that invokes a callback,
+// and no way to exit.
 
-/** Thrown where the `etcd` program would exit. */
+/** Thrown where the `etcd` binary would exit. */
 class MemberFailure extends Error {
   override readonly name = "MemberFailure";
 }
@@ -310,14 +309,14 @@ class FunctionLogger implements ProcessLogger {
   }
 }
 
-// The ports of embedded members. They are bound before any member starts: a port that is only
-// looked up and released again could be taken by another program before its member binds it.
+// Port reservations. Ports are bound before any member starts and then handed over, because a free
+// port that is probed and released could be taken by another process before the member binds it.
 
 class HeldPorts {
   readonly #listeners = new Map<string, Listener>();
 
   /**
-   * Binds a URL. Returns it with the port that was bound: any free one for port 0.
+   * Binds a URL and returns it with the actual port, which matters for port 0.
    * @throws Error (rejects) when the port is in use
    */
   async hold(url: string): Promise<string> {
@@ -328,8 +327,9 @@ class HeldPorts {
   }
 
   /**
-   * Passes on the listeners of a member's URLs. Binds those that are not held, as when the member
-   * starts again. @throws Error (rejects)
+   * Hands the reserved listeners to a member, or binds the URLs if they are not reserved, as on a
+   * restart.
+   * @throws Error (rejects)
    */
   readonly bind = async (urls: readonly string[]): Promise<Listener[]> => {
     const held = urls.map((url) => this.#listeners.get(url));
@@ -345,15 +345,15 @@ class HeldPorts {
   }
 }
 
-// The peer URLs of a cluster whose data are kept. Members find each other by the URLs in their
-// membership, so a later start must use the same ones.
+// Persisted peer URLs. Members find each other through the URLs in their stored membership, so a
+// cluster with a data directory must reuse those URLs when it restarts.
 
 const FILE = "peer-urls.json";
 
 /**
- * Returns the URLs that the members of this folder must use again, or undefined if they may use
- * any: there are no data yet, or there is only one member. @throws Error if the folder has the data
- * of another number of members
+ * Returns the peer URLs that the members must reuse, or undefined if any URLs will do because there
+ * is no data yet or there is only one member.
+ * @throws Error if the directory belongs to a cluster of a different size
  */
 function readPeerUrls(dataDir: string, count: number): readonly string[] | undefined {
   const path = join(dataDir, FILE);

@@ -7,15 +7,16 @@ import { connect, Etcd, type Store } from "../client/index.ts";
 import { type EmbeddedCluster, type StartOptions, startEtcd } from "./index.ts";
 import { findHooks } from "./test-hooks.ts";
 
+/** The store that `useEtcd` returns. It is scoped to the current test's namespace. */
 export interface TestStore extends Store<string, string | Uint8Array> {
-  /** The members: `cluster.endpoints` for a program under test that connects by itself. */
+  /** The embedded cluster. Pass `cluster.endpoints` to code that creates its own client. */
   readonly cluster: EmbeddedCluster;
 }
 
 /**
- * Starts one member for the tests of this file and stops it after the last one. It keeps its data
- * in memory unless `options` say otherwise. Call this at the top of the file. Each test gets its
- * own namespace in the store.
+ * Starts an in-memory member before the tests in this file and stops it afterward. `options` can
+ * override the member count and storage. Call this at the top level of the test file. Each test
+ * gets its own empty namespace.
  */
 export function useEtcd(options: StartOptions = {}): TestStore {
   const { beforeAll, afterAll, beforeEach } = findHooks();
@@ -44,8 +45,8 @@ export function useEtcd(options: StartOptions = {}): TestStore {
 }
 
 /**
- * Returns a store that passes each call on to the present one. It has methods of its own, which
- * tests may replace (`vi.spyOn(store, "get")`).
+ * Returns a store that forwards each call to the current test's namespace. Its methods are own
+ * properties, so that tests can mock them (`vi.spyOn(store, "get")`).
  */
 function forwardingStore(
   present: () => Store<string, string | Uint8Array>,

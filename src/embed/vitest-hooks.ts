@@ -1,5 +1,5 @@
 // Vitest exports its hooks from an ES module that cannot be required, so we import it before any
-// test is collected. The CommonJS build of the package leaves this out: see tools/bundle.ts.
+// test is collected. The package's CommonJS build omits this module (see tools/bundle.ts).
 
 export type Hook = (run: () => Promise<void> | void) => void;
 

@@ -1,6 +1,5 @@
-// The quoratepb.Admin service: whether the cluster is well, what fills a member's store, and what
-// auto-maintenance does about it.
-// Members that are not Quorate answer Unimplemented.
+// The quoratepb.Admin service: cluster health, space usage, throttles and auto-maintenance. Stock
+// etcd members respond with Unimplemented.
 
 import {
   decodeForecastResponse,
@@ -112,7 +111,7 @@ export class Admin {
     this.#caller = caller;
   }
 
-  /** Returns the space used below a prefix, and patterns that explain why it grows. */
+  /** Returns the space used under a prefix, and patterns that explain its growth. */
   usage(request: UsageRequestInit, options?: CallOptions): Promise<UsageResponse> {
     return this.#caller.unary(usage, request, options);
   }
@@ -122,7 +121,7 @@ export class Admin {
     return this.#caller.unary(writers, request, options);
   }
 
-  /** Estimates when the store reaches its quota at the present rate. */
+  /** Estimates when the store will reach its quota at the current growth rate. */
   forecast(options?: CallOptions): Promise<ForecastResponse> {
     return this.#caller.unary(forecast, {}, options);
   }
@@ -132,7 +131,7 @@ export class Admin {
     return this.#caller.unary(status, {}, options);
   }
 
-  /** Returns figures of this member over the last hour or day. */
+  /** Returns this member's metrics for the last hour or day. */
   timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
     return this.#caller.unary(timeSeries, request, options);
   }
@@ -155,7 +154,7 @@ export class Admin {
     return this.#caller.unary(throttleList, {}, options);
   }
 
-  /** Returns the quotas of prefixes and their usage. */
+  /** Returns the prefix quotas and their usage. */
   quotas(options?: CallOptions): Promise<QuotasResponse> {
     return this.#caller.unary(quotas, {}, options);
   }

@@ -182,17 +182,17 @@ export class Auth {
     this.#caller = caller;
   }
 
-  /** Enables authentication: from now on every call needs a user. A user named root must exist. */
+  /** Enables authentication for all later calls. A user named root must exist. */
   authEnable(options?: CallOptions): Promise<AuthEnableResponse> {
     return this.#caller.unary(authEnable, {}, options);
   }
 
-  /** Disables authentication: calls no longer need a user. */
+  /** Disables authentication. */
   authDisable(options?: CallOptions): Promise<AuthDisableResponse> {
     return this.#caller.unary(authDisable, {}, options);
   }
 
-  /** Returns whether authentication is enabled, and the revision of users and roles. */
+  /** Returns whether authentication is enabled, and the auth revision. */
   authStatus(options?: CallOptions): Promise<AuthStatusResponse> {
     return this.#caller.unary(authStatus, {}, options);
   }

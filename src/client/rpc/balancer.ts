@@ -1,6 +1,6 @@
-// Picks the connection for each call, round-robin over the ready ones whose members are of use. The
-// first call opens all connections, so a dead endpoint in the list causes no delay while another
-// one answers.
+// Client-side load balancing: round-robin over ready connections, preferring healthy members. The
+// first call opens all connections in parallel, so a dead endpoint adds no latency as long as
+// another endpoint responds.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Clock, Timer } from "../../io/io.ts";
@@ -12,10 +12,10 @@ import {
 } from "../../net/grpc/client-errors.ts";
 import { MemberChecks, Route } from "./member-checks.ts";
 
-/** Pause before members are asked for the first time. */
+/** Delay before the first health check. */
 const CHECK_MS = 300;
 
-/** Calls at a member that the client no longer uses have this long to end. */
+/** How long in-flight calls to a removed endpoint have to finish. */
 const LEAVE_MS = 10_000;
 
 export class Balancer {
@@ -26,7 +26,7 @@ export class Balancer {
   #timer: Timer | undefined;
   #turn = 0;
   #opened = false;
-  /** Calls no longer wait for a connection. */
+  /** If true, calls fail instead of waiting for a connection. */
   #refuses = false;
   #isClosed = false;
 
@@ -36,7 +36,7 @@ export class Balancer {
     this.replace(connections);
   }
 
-  /** Uses these connections from now on. Those that it has had already stay as they are. */
+  /** Replaces the set of connections. Those already in use keep their state. */
   replace(connections: readonly Connection[]): void {
     const before = this.#routes.splice(0);
     for (const connection of connections) {
@@ -60,12 +60,12 @@ export class Balancer {
     return this.#routes.length;
   }
 
-  /** Returns the last connection error, for logs; "" if there is none. */
+  /** Returns the last connection error, or "" if there is none. */
   get lastError(): string {
     return this.#routes.map(({ connection }) => connection.lastError).find(Boolean) ?? "";
   }
 
-  /** See `CallEngine.uselessMs`. */
+  /** See `CallEngine.unhealthyMs`. */
   get uselessMs(): number {
     return this.#checks?.uselessMs ?? 0;
   }
@@ -97,7 +97,7 @@ export class Balancer {
     }
   }
 
-  /** Rejects the calls that wait for a connection, now and later. */
+  /** Rejects all current and future calls that have to wait for a connection. */
   refuse(): void {
     this.#refuses = true;
     this.#lookAgain();
@@ -131,7 +131,7 @@ export class Balancer {
 
   #checkLater(pauseMs: number): void {
     this.#timer = this.#clock.after(pauseMs, () => this.#checkMembers());
-    // The calls keep the process alive, not the question of how their members are.
+    // Open calls keep the process alive. Health checks must not.
     this.#timer.unref?.();
   }
 
@@ -151,7 +151,7 @@ export class Balancer {
   }
 }
 
-/** Waits for something that a call needs, but no longer than the call may take. @throws RpcError */
+/** Races a promise against a timeout and a signal. @throws RpcError */
 export async function within<Result>(
   clock: Clock,
   promise: Promise<Result>,

@@ -1,7 +1,7 @@
 // Converts between strings and the bytes of keys and values.
 
 const encoder = new TextEncoder();
-/** Made when it is first used, because that takes Node longer than a short program should. */
+/** Created lazily, because constructing a TextDecoder slows down short-lived commands. */
 let decoder: InstanceType<typeof TextDecoder> | undefined;
 
 /** Returns the UTF-8 bytes of a string. */

@@ -33,7 +33,7 @@ const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: E
 const key = bytes("k");
 const found = encodeRangeResponse({ count: 1 });
 
-/** Fails with the given errors in turn, then repeats the last response for every further call. */
+/** Returns or throws the given responses in order, then repeats the last for every further call. */
 function inTurn(...responses: (unknown | Uint8Array)[]): Responder {
   let turn = 0;
   return () => {
@@ -273,7 +273,7 @@ test("a stream authenticates before it opens, and again when its token has expir
   server.valid = "";
   assert.equal(await read(), 1);
   assert.equal(server.tokens, 2);
-  // A client without name and password sees the server's error.
+  // A client without credentials gets the server's error.
   const nobody = connect([new Guarded().connection]).caller;
   await assert.rejects(new Maintenance(nobody).snapshot().next(), { message: /name is empty/ });
 });

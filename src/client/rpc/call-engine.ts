@@ -1,16 +1,15 @@
-// Sends the client's calls: picks the connection, adds the metadata and decides about retries.
+// Executes the client's RPCs: picks a connection, attaches metadata, renews auth tokens and
+// retries.
 //
-//   unary ─► pick a ready connection ─► call ─► response
-//              ▲   (until the deadline)      │ error
-//              │ read: Unavailable           │
-//              │ any:  not processed at all  │
-//              │ any:  token expired         │
-//              │ any:  users have changed    │
-//              │ any:  a learner refused it  │
-//              └─────────────────────────────┘        otherwise: thrown
+// A failed attempt is retried until the call's deadline in these cases:
 //
-// Reads may be retried as often as needed. A write is retried only if no server has processed the
-// first attempt. A write without a response may have been applied, so the application must decide.
+//   any call                  the request never reached a server
+//   any call                  the token was rejected, or the auth revision changed
+//   any call                  a learner rejected it and there are other endpoints
+//   reads, idempotent writes  Unavailable
+//
+// Invariant: a non-idempotent write is retried only if no server processed the earlier attempt. A
+// write that got no response may have been applied, so the application must decide what to do.
 
 import type { Clock } from "../../io/io.ts";
 import type { Jitter } from "../../io/jitter.ts";
@@ -38,36 +37,36 @@ export interface UnaryMethod<Request, Response> {
   readonly effect: "read" | "write";
   encode(request: Request): Uint8Array;
   decode(bytes: Uint8Array): Response;
-  /** Makes the attempt on a stream, if the server has the method only in this form. */
+  /** Runs the attempt over a stream, for RPCs that have no unary form. */
   exchange?(stream: ClientStream, message: Uint8Array): Promise<Uint8Array>;
 }
 
 export interface StreamMethod<Request, Response> {
   readonly path: string;
   /**
-   * True if the stream is of no use without a leader, and its caller opens it again after
-   * `Unavailable`.
+   * True if the stream may be aborted to fail over from an unhealthy member, because it needs a
+   * leader and its owner reopens it after `Unavailable`.
    */
   readonly isMovable?: true;
   encode(request: Request): Uint8Array;
   decode(bytes: Uint8Array): Response;
 }
 
-/** Options of a single call. */
+/** Options for a single RPC. */
 export interface CallOptions {
-  /** Deadline for the whole call, including waiting and retries. Default: none. */
+  /** Timeout in milliseconds for the whole call, including connecting and retries. Default: none. */
   readonly timeoutMs?: number | undefined;
-  /** How long to wait for a reachable member, if shorter than `timeoutMs`. Default: no limit. */
+  /** How long to wait for a reachable member, in milliseconds. Default: the client's setting. */
   readonly connectTimeoutMs?: number | undefined;
   /** Cancels the call. */
   readonly signal?: AbortSignal | undefined;
   /** Fail instead of waiting when the member has no leader. */
   readonly requireLeader?: boolean | undefined;
-  /** Sent instead of the client's own token; "" for none. */
+  /** An auth token to send instead of the client's token. "" sends no token. */
   readonly token?: string | undefined;
-  /** The call has the same effect if it is made twice, so it is retried like a read. */
+  /** Declares that the call is safe to apply twice, so that it is retried like a read. */
   readonly isRepeatable?: boolean | undefined;
-  /** The call is still made while the client closes: it gives something back. */
+  /** Sends the call even while the client is closing. For cleanup, such as revoking a lease. */
   readonly isLast?: boolean | undefined;
 }
 
@@ -75,18 +74,18 @@ export interface CallOptions {
 export interface MessageStream<Request, Response> {
   /** Sends a message. */
   send(request: Request): void;
-  /** Tells the server that no more messages follow. */
+  /** Half-closes the stream. Responses can still be received. */
   end(): void;
-  /** Ends the stream at once. */
+  /** Aborts the stream immediately. */
   cancel(): void;
   /** Returns the next message, or undefined after the last. @throws RpcError */
   next(): Promise<Response | undefined>;
 }
 
-/** An attempt to make a call that has failed. */
+/** A failed attempt. */
 export interface Failure {
   readonly method: string;
-  /** 0 for the first. */
+  /** Zero-based. */
   readonly attempt: number;
   readonly error: RpcError;
   /** Undefined if there was no connection. */
@@ -96,17 +95,17 @@ export interface Failure {
 interface CallEngineOptions {
   readonly endpoints: readonly string[];
   readonly connections: readonly Connection[];
-  /** Makes the connection to an endpoint that is added later: see `setEndpoints`. */
+  /** Creates the connection for an endpoint that is added later. See `setEndpoints`. */
   readonly connect?: ((endpoint: string) => Connection) | undefined;
   readonly clock: Clock;
   readonly random: Jitter;
   readonly onFailure?: ((failure: Failure) => void) | undefined;
   /** Default for calls that do not set their own. */
   readonly connectTimeoutMs?: number | undefined;
-  /** A fixed token; `authenticate` fetches one instead. */
+  /** A fixed token. If it is not set, `authenticate` fetches one. */
   readonly token?: string | undefined;
   readonly authenticate?: ((caller: CallEngine) => Promise<string>) | undefined;
-  /** Leave members that have no leader or do not respond: see balancer.ts. */
+  /** Fails over from members that have no leader or are not responding. See health-checker.ts. */
   readonly checksMembers?: boolean | undefined;
 }
 
@@ -117,22 +116,22 @@ export type Calls = Pick<CallEngine, "unary" | "stream" | "isTokenError">;
 const ATTEMPTS_MAX = 100;
 
 /**
- * Limits the new tokens fetched for one call. Users and roles may change during the call, but a
- * token that is rejected again and again must not cause an endless loop.
+ * Limits token renewals per call. Users and roles may change during a call, but a token that is
+ * always rejected must not cause an endless loop.
  */
 export const RENEWALS_MAX = 5;
 
-/** The server's reasons to reject a token. */
+/** The errors with which a server rejects a token. */
 export const TOKEN_ERRORS: readonly RpcError[] = [
   Errors.InvalidAuthToken,
   Errors.AuthOldRevision,
   Errors.UserEmpty,
 ];
 
-/** How long a write that may be repeated waits at first for its response, then twice as long. */
+/** Timeout for the first attempt of an idempotent call. It doubles each time it expires. */
 const ATTEMPT_MS = 1_500;
 
-/** The slowest link (1 Mbit/s) on which a request is not sent again while it is still uploading. */
+/** 1 Mbit/s. On links at least this fast, a request is never resent while it is still uploading. */
 const SLOW_LINK_BYTES_PER_MS = 125;
 
 /** Returns the time to allow for uploading a request. */
@@ -140,10 +139,10 @@ export function uploadMs(sizeBytes: number): number {
   return Math.floor(sizeBytes / SLOW_LINK_BYTES_PER_MS);
 }
 
-/** Limits how long a client that closes waits for its last calls. */
+/** How long a closing client waits for in-flight calls. */
 export const CLOSE_MS = 2_000;
 
-/** Pause after each round through all endpoints, with 10% jitter. */
+/** Backoff after each round through all endpoints, with 10% jitter. */
 const BACKOFF_MS = 25;
 
 /** The etcd API version that this client implements; servers count clients by it. */
@@ -158,10 +157,10 @@ export class CallEngine {
   readonly random: Jitter;
   readonly #connectTimeoutMs: number;
   readonly #closing = new AbortController();
-  /** Leases that end with the client; `finish` waits for their `close`. */
+  /** Leases to revoke when the client closes. `closeGracefully` waits for their `close`. */
   readonly leases: Set<{ close(): Promise<void> }> = new Set();
   #finished: Promise<void> | undefined;
-  /** Unary calls that have not ended. */
+  /** The number of in-flight unary calls. */
   #openCalls = 0;
   #onIdle: () => void = () => {};
   /** "" for none; undefined if the next call must fetch one first. */
@@ -191,7 +190,7 @@ export class CallEngine {
     return this.#endpoints;
   }
 
-  /** Uses these endpoints from now on. Calls at the others have ten seconds to end. */
+  /** Replaces the endpoints. In-flight calls to removed endpoints have 10 seconds to finish. */
   setEndpoints(endpoints: readonly string[]): void {
     const connections = endpoints.map((endpoint) => {
       const at = this.#endpoints.indexOf(endpoint);
@@ -202,12 +201,14 @@ export class CallEngine {
     this.#balancer.replace(connections);
   }
 
-  /** Aborts when the client begins to close: whatever lives longer than a call ends then. */
+  /**
+   * Aborts when the client starts to close. Watches, sessions and other background work stop then.
+   */
   get closed(): AbortSignal {
     return this.#closing.signal;
   }
 
-  /** For how long no member that can be reached has been of use; 0 while one is. */
+  /** How long all reachable members have been unhealthy, or 0 if any of them is healthy. */
   get uselessMs(): number {
     return this.#balancer.uselessMs;
   }
@@ -230,7 +231,7 @@ export class CallEngine {
     this.#balancer.close();
   }
 
-  /** Lets calls that were sent finish, ends all leases, and closes the connections. */
+  /** Waits for in-flight calls, revokes all leases and closes the connections, within CLOSE_MS. */
   finish(): Promise<void> {
     this.#finished ??= this.#finish();
     return this.#finished;
@@ -244,7 +245,7 @@ export class CallEngine {
   }
 
   async #finishCalls(): Promise<void> {
-    // Calls that were made in this event-loop iteration may still be on their way to `unary`.
+    // Calls started in this event-loop iteration may not have reached `unary` yet.
     await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
     await this.#idle();
     await Promise.allSettled([...this.leases].map((lease) => lease.close()));
@@ -289,7 +290,8 @@ export class CallEngine {
     try {
       return await this.#insist(method, message, options, unanswered);
     } catch (error) {
-      // An earlier attempt may have been applied, unless the error tells the state of its lease.
+      // An earlier attempt may have been applied, so report its error, unless the last error states
+      // conclusively whether the lease exists.
       const isConclusive =
         (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
       throw isConclusive ? error : (unanswered[0] ?? error);
@@ -298,7 +300,7 @@ export class CallEngine {
     }
   }
 
-  /** Makes the attempts; adds to `unanswered` the errors of writes whose outcome is unknown. */
+  /** The retry loop. Appends to `ambiguous` the error of each write whose outcome is unknown. */
   async #insist<Request, Response>(
     method: UnaryMethod<Request, Response>,
     message: Uint8Array,
@@ -307,7 +309,7 @@ export class CallEngine {
   ): Promise<Response> {
     const endMs = this.#endMs(options);
     const isRepeatable = method.effect === "read" || options.isRepeatable === true;
-    // A write may be lost with the leader to which its member has passed it on.
+    // A proposal is lost silently if the leader it was forwarded to fails, so time out each attempt.
     let attemptMs = options.isRepeatable
       ? ATTEMPT_MS + uploadMs(message.length)
       : Number.POSITIVE_INFINITY;
@@ -336,10 +338,10 @@ export class CallEngine {
           peer: route?.connection.peer,
         });
         if (attempt + 1 >= ATTEMPTS_MAX) throw error;
-        // The server rejects a bad token before it processes the call: even a write is repeated.
+        // The server rejects a bad token before processing the call, so even a write can be retried.
         if (this.isTokenError(error, token) && renewals++ < RENEWALS_MAX) continue;
         if (!(thrown instanceof Unprocessed || this.isRefusal(error))) {
-          // Only an attempt with a limit of its own can be late before the call is.
+          // If time is left, the per-attempt timeout expired rather than the call's deadline.
           const isLate = error.code === Code.DeadlineExceeded && this.#leftMs(endMs) > 0;
           if (isLate && options.isRepeatable) attemptMs *= 2;
           else if (!isRepeatable || error.code !== Code.Unavailable) throw error;
@@ -362,9 +364,9 @@ export class CallEngine {
   }
 
   /**
-   * Reports whether the member refused the call unprocessed, for a reason that does not hold at the
-   * next attempt: it is a learner, or users and roles have changed meanwhile. The latter concerns
-   * clients whom their certificate names, and who have no token to renew.
+   * Reports whether the member rejected the call without processing it, and a retry may succeed:
+   * either the member is a learner, or the auth revision changed. The latter applies to clients that
+   * authenticate by certificate and therefore have no token to renew.
    */
   isRefusal(error: unknown): boolean {
     if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;
@@ -423,7 +425,7 @@ export class CallEngine {
     }
   }
 
-  /** Returns when a call must have ended: Infinity if it has no limit. */
+  /** Returns the call's deadline on the monotonic clock, or Infinity if it has no timeout. */
   #endMs({ timeoutMs = Number.POSITIVE_INFINITY }: CallOptions): number {
     return this.clock.monotonicMs() + timeoutMs;
   }
@@ -432,7 +434,7 @@ export class CallEngine {
     return Math.max(0, endMs - this.clock.monotonicMs());
   }
 
-  /** Returns the same object as long as nothing changes: the connections remember its encoding. */
+  /** Reuses the same object while nothing changes, because connections cache its encoding. */
   #metadata({ requireLeader = false, token = this.#token }: CallOptions): Metadata {
     const last = this.#lastMetadata;
     if (last?.token === token && last?.requireLeader === requireLeader) return last.metadata;
@@ -453,7 +455,7 @@ export class CallEngine {
   }
 }
 
-/** Returns the reason for a missing connection in gRPC's words. */
+/** Formats a connection error as grpc-go does. */
 function unreachableText(why: string): string {
   const text = why.startsWith("error reading") ? why : `transport: ${why}`;
   return `latest balancer error: connection error: desc = "${text}"`;

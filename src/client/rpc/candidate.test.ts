@@ -12,7 +12,7 @@ import { Session } from "./session.ts";
 
 const UNAVAILABLE = new RpcError(Code.Unavailable, "error reading from server: EOF");
 
-/** Opens a session that the end of the test closes. */
+/** Opens a session that is orphaned when the test ends. */
 async function open(t: TestContext, client: Client): Promise<Session> {
   // A TTL so long that no renewal happens during the test.
   const session = await Session.open(client, { ttlSeconds: 1e9 });

@@ -1,14 +1,14 @@
 // Locks and leader elections, compatible with Go's `concurrency` package and the Lock and Election
-// services: a session that wants a lock, or wants to lead, is a candidate in the queue of
-// wire/lock-queue.ts. The leader proclaims the value of its key.
+// services. A session that wants a lock or leadership joins the queue defined in wire/lock-queue.ts
+// as a candidate. The first candidate is the owner, and its key holds the proclaimed value.
 //
 //   const candidate = new Candidate(await Session.open(client), "scheduler");
-//   await candidate.enter(bytes("host-1"));      // returns when it is this session's turn
+//   await candidate.enter(bytes("host-1"));      // returns when this session is the owner
 //   try { … } finally { await candidate.leave(); }
 //
-// No queue can stop an owner that was paused, lost its lease and continues. So protect the data as
-// well: write to etcd in a transaction that compares `isFirst()`, or pass `revision`, which grows
-// from owner to owner, to a store that rejects smaller ones (fencing).
+// An owner can be paused, lose its lease and then continue, so the protected data also needs
+// fencing. Either write to etcd in a transaction that compares `isFirst()`, or pass `revision` as a
+// fencing token to a system that rejects older tokens.
 
 import { CombinedAbort } from "../../base/on-abort.ts";
 import { CONTEXT_CANCELED } from "../../net/grpc/client-errors.ts";
@@ -38,24 +38,24 @@ import type { HasCaller, Session } from "./session.ts";
 import type { WatchCreate } from "./watch.ts";
 import { Watcher } from "./watcher.ts";
 
-/** Limits how long a call that has failed waits for the deletion of its key, which then goes on. */
+/** How long a failed call waits for its key to be deleted. Deletion continues in the background. */
 const GIVE_UP_MS = 1_000;
 
-/** Options of the calls that are made while waiting; `signal` stops it. */
+/** Options for the calls made while waiting. `signal` stops the wait. */
 interface WaitOptions extends CallOptions {
-  /** Fail instead of waiting for a key without a lease: see `refuseForeign`. */
+  /** Fails instead of waiting behind a key that has no lease. See `rejectUnleased`. */
   readonly refusesForeign?: boolean | undefined;
 }
 
-/** The first key of a queue, whose value the leader proclaims. */
+/** The first key in a queue, which belongs to the owner. */
 export interface First {
   readonly header: ResponseHeader;
   readonly kv: KeyValue;
 }
 
 /**
- * The owner is the session: two candidates with the same session and name are the same one. Calls
- * on one object must not overlap.
+ * A session's position in a queue. Ownership belongs to the session, so two candidates with the
+ * same session and name share one position. Calls on one instance must not overlap.
  */
 export class Candidate {
   /** The session's key in the queue. */
@@ -74,26 +74,27 @@ export class Candidate {
     this.key = Buffer.concat([this.#prefix, bytes(session.name)]);
   }
 
-  /** The fencing token: greater than that of every earlier owner. 0 before and after its turn. */
+  /** The fencing token, which increases with each owner. 0 while this candidate is not the owner. */
   get revision(): number {
     return this.#revision;
   }
 
-  /** The header of the last response about the place in the queue. */
+  /** The header of the last response that reported this candidate's position. */
   get header(): ResponseHeader | undefined {
     return this.#header;
   }
 
-  /** Returns a condition for transactions that only holds while it is this session's turn. */
+  /** Returns a transaction condition that holds only while this session is the owner. */
   isFirst(): CompareInit {
-    // Without a turn the condition must fail: no key has been created at revision -1.
+    // For a non-owner the condition must fail, and no key has create revision -1.
     return createdAt(this.key, this.#revision === 0 ? -1 : this.#revision);
   }
 
   /**
-   * Waits until all earlier sessions have left. A session that is in the queue already keeps its
-   * place and updates its value, if there is one. Leaves again on failure, unless it had its turn
-   * before. @throws RpcError `SESSION_EXPIRED`, "context canceled" when the signal aborts, …
+   * Joins the queue and waits until all earlier sessions have left. A session that is already queued
+   * keeps its position and updates its value, if one is given. On failure, leaves the queue unless it
+   * was already the owner.
+   * @throws RpcError, including `SESSION_EXPIRED`, and "context canceled" if the signal aborts
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
     const { lease, signal } = this.#session;
@@ -120,9 +121,9 @@ export class Candidate {
   }
 
   /**
-   * Takes the turn if the queue is empty; reports whether it is this session's turn now. Reads
-   * first and writes nothing if another session is there, so polling adds no entries to the
-   * cluster's log. @throws RpcError
+   * Becomes the owner if the queue is empty, and returns whether this session is now the owner.
+   * Writes nothing if another session is queued, so polling does not grow the raft log.
+   * @throws RpcError
    */
   async tryEnter(options: CallOptions = {}): Promise<boolean> {
     this.#revision = 0;
@@ -146,7 +147,7 @@ export class Candidate {
     }
   }
 
-  /** Writes a new value without another election. @throws RpcError `NOT_LEADER`, … */
+  /** Writes a new value without another election. @throws RpcError, including `NOT_LEADER` */
   async proclaim(value: Uint8Array, options: CallOptions = {}): Promise<void> {
     if (this.#revision === 0) throw NOT_LEADER;
     const request = changeValue(this.key, this.#revision, this.#session.lease, value);
@@ -159,8 +160,9 @@ export class Candidate {
   }
 
   /**
-   * Ends the turn; the next session in the queue has it then. Does nothing if it is not this one's.
-   * After an error it may be called again. @throws RpcError
+   * Passes ownership to the next session in the queue. Does nothing if this session is not the owner.
+   * Safe to retry after an error.
+   * @throws RpcError
    */
   async leave(options: CallOptions = {}): Promise<void> {
     if (this.#revision === 0) return;
@@ -194,8 +196,9 @@ export class Candidate {
 }
 
 /**
- * Refuses to wait for a key that no session has made: it has no lease, so it would block the queue
- * for ever. Programs create such keys when a lock has the name of their folder. @throws RpcError
+ * Rejects a queue key that has no lease. No session created it, so it would block the queue
+ * forever. This happens when an application stores its own keys under the lock's prefix.
+ * @throws RpcError
  */
 export function refuseForeign({ key, lease }: KeyValue): void {
   if (lease !== 0n) return;
@@ -204,7 +207,7 @@ export function refuseForeign({ key, lease }: KeyValue): void {
   throw new RpcError(Code.FailedPrecondition, `the key ${what} ${why}`);
 }
 
-/** Returns the first key of a queue, if any, without taking part. @throws RpcError */
+/** Returns the first key in a queue, if any, without joining it. @throws RpcError */
 export async function firstInQueue(
   client: HasCaller,
   name: string | Uint8Array,
@@ -214,7 +217,7 @@ export async function firstInQueue(
 }
 
 /**
- * Follows an election without taking part. Yields the current leader (or waits for the first), each
+ * Observes an election without joining it. Yields the current leader (or waits for the first), each
  * value it proclaims, then the next leader, and so on. May skip leaders that were replaced quickly,
  * but never the latest one. Ends when the signal aborts or the client is closed. @throws RpcError
  */
@@ -228,7 +231,7 @@ export async function* observeElection(
   try {
     for (;;) {
       const leader = (await reader.run<Seen>((then) => awaitLeader(reader, last, then))) as First;
-      // After a compaction it may be the same as before.
+      // After a compaction, the same leader and value may be returned again.
       const { key, modRevision } = leader.kv;
       if (modRevision !== last?.kv.modRevision || Buffer.compare(key, last.kv.key) !== 0)
         yield leader;
@@ -249,7 +252,7 @@ interface Seen {
 /** Reads a queue with ranges and watches. */
 class RemoteReader implements QueueReader<Seen> {
   fail!: (error: unknown) => void;
-  /** The watch of the key that was seen last, while it goes on. */
+  /** The watch on the most recently seen key, while it is open. */
   puts: AsyncGenerator<First, undefined> | undefined;
   readonly #caller: CallEngine;
   readonly #prefix: Uint8Array;
@@ -261,7 +264,7 @@ class RemoteReader implements QueueReader<Seen> {
     this.#options = options;
   }
 
-  /** Resolves with the result of the waiting, or rejects with the first failure. */
+  /** Resolves with the result of `wait`, or rejects with the first failure. */
   run<Result>(wait: (then: (result: Result) => void) => void): Promise<Result> {
     return new Promise((resolve, reject) => {
       this.fail = reject;
@@ -289,7 +292,7 @@ class RemoteReader implements QueueReader<Seen> {
       this.puts = value && kv && puts;
       if (value && !kv) {
         await puts.return(undefined);
-        // One response may cover several revisions; the watch of the new key begins after its own.
+        // A response may span several revisions, so start the next watch right after this key's.
         value.header.revision = value.kv.modRevision;
       }
       then(value ?? { header, kv: undefined });

@@ -1,12 +1,12 @@
-// The services of etcd's API as they are, for our own programs and tests. Users of the package have
-// `Etcd` (store/etcd.ts) instead.
+// The low-level client for etcd's gRPC services, used by Quorate's own commands and tests.
+// Applications use `Etcd` (store/etcd.ts) instead.
 //
 //   const client = new Client({ endpoints: ["127.0.0.1:2379"] });
 //   await client.kv.put({ key: bytes("name"), value: bytes("value") });
 //   const { kvs } = await client.kv.range({ key: bytes("name") });
 //   client.close();
 //
-// Requests and responses are the messages of the protocol; omitted fields are zero, keys and values
+// Requests and responses are protobuf messages. Omitted fields are zero, and keys and values
 // are bytes. Calls fail with an `RpcError` that has the server's `code` and `message`.
 
 import { Auth } from "./auth.ts";
@@ -20,9 +20,9 @@ import { Watch, type WatchCreate } from "./watch.ts";
 import { Watcher } from "./watcher.ts";
 
 /**
- * Connects to all endpoints with the first call and distributes calls over the ready ones. If a
- * member fails, the client retries reads at another member. It retries a write only if certainly no
- * member has processed it.
+ * Connects to all endpoints on the first call and balances calls over those that are ready. If a
+ * member fails, reads are retried on another member. A write is retried only if no member can have
+ * processed it.
  */
 export class Client {
   readonly kv: Kv;
@@ -31,7 +31,7 @@ export class Client {
   readonly cluster: Cluster;
   readonly maintenance: Maintenance;
   readonly auth: Auth;
-  /** Sends all calls of this client; sessions and transactions use it, too. */
+  /** Executes all of this client's calls, including those of sessions and transactions. */
   readonly caller: CallEngine;
 
   /** @throws RpcError when there are no endpoints */
@@ -46,7 +46,7 @@ export class Client {
     this.auth = new Auth(caller);
   }
 
-  /** Watches a key or a range on a stream of its own, and resumes after connection loss. */
+  /** Watches a key or range on a dedicated stream, and resumes after a lost connection. */
   watcher(create: WatchCreate, options?: CallOptions): Watcher {
     return new Watcher(this.caller, create, options);
   }

@@ -1,4 +1,4 @@
-// The Cluster service: lists and changes the members.
+// The Cluster service: membership queries and changes.
 
 import type {
   MemberAddRequestInit,
@@ -59,7 +59,7 @@ const memberList = unaryMethod(
   MemberListResponse_DESCRIPTOR,
 );
 
-/** The Cluster service: the members. */
+/** The Cluster service: membership queries and changes. */
 export class Cluster {
   readonly #caller: Calls;
 
@@ -72,7 +72,7 @@ export class Cluster {
     return this.#caller.unary(memberAdd, request, options);
   }
 
-  /** Removes a member permanently: it cannot rejoin under the same id. */
+  /** Removes a member permanently. It cannot rejoin with the same ID. */
   memberRemove(
     request: MemberRemoveRequestInit,
     options?: CallOptions,
@@ -96,7 +96,7 @@ export class Cluster {
     return this.#caller.unary(memberPromote, request, options);
   }
 
-  /** Returns all members; `linearizable` asks for the leader's current list. */
+  /** Returns all members. Set `linearizable` to rule out a stale list. */
   memberList(
     request: MemberListRequestInit = {},
     options?: CallOptions,

@@ -16,7 +16,7 @@ const key = bytes("k");
 const applied = encodeTxnResponse({ header: { revision: 7 }, succeeded: true });
 const refused = encodeTxnResponse({ succeeded: false });
 
-/** Commits a transaction whose copies get these responses. */
+/** Commits a transaction whose attempts get these responses, in order. */
 function commit(...responses: (Uint8Array | Promise<Uint8Array>)[]): Promise<TxnResponse> {
   const connection = new FakeConnection(() => responses.shift()!);
   const clock = new SkippingClock();
@@ -43,7 +43,7 @@ test("a commit that is only slow succeeds, although its copy is refused", async 
     setImmediate(() => answer(applied));
   });
   assert.equal((await commit(slow, copy)).header?.revision, 7);
-  // If both are refused, another client was faster.
+  // A failed comparison without an earlier attempt means that another client won.
   assert.equal((await commit(refused)).succeeded, false);
 });
 

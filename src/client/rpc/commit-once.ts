@@ -1,14 +1,16 @@
-// Commits transactions. If the outcome is unknown, for instance because the leader has changed, it
-// sends the transaction again, provided that its own writes make its conditions false: whichever
-// copy arrives first is applied then, and no other.
+// At-most-once commits with request hedging.
 //
-// A server accepts 128 conditions or operations in one transaction, so a larger one is sent as
-// groups within a transaction. A group cannot see the result of another one. But a server evaluates
-// the conditions of all groups and validates the chosen operations before it writes anything. So a
-// group whose conditions are false chooses a read in the future, whose error refuses all groups:
+// If a transaction's outcome is unknown, for example after a leader change, it can be resent safely
+// as long as its own writes invalidate its conditions. The first attempt to arrive is applied, and
+// all others fail their comparison.
 //
-//   txn ─┬─ if 64 conditions then 64 operations else read the future
-//        ├─ if 64 conditions then 64 operations else read the future
+// By default a server accepts 128 conditions or operations per transaction, so a larger transaction
+// is split into nested transactions (groups). One group cannot see another's result, but the server
+// evaluates all conditions and validates all chosen operations before it writes anything. Each
+// group's failure branch therefore reads a future revision, and that error aborts every group:
+//
+//   txn ─┬─ if 64 conditions then 64 operations else read a future revision
+//        ├─ if 64 conditions then 64 operations else read a future revision
 //        └─ …
 
 import type { Clock, Timer } from "../../io/io.ts";
@@ -32,23 +34,24 @@ interface Commit {
   readonly failure: readonly RequestOpInit[];
 }
 
-/** Pause after a failed attempt: an election takes a second or more. */
+/** Maximum backoff after a failed attempt. An election takes a second or more. */
 const RETRY_MS = 100;
 
 /**
- * When to send a second copy although the first may still be answered: it may be lost with the
- * leader to which its member has passed it on. Most elections are over by then. Later copies wait
- * twice as long each.
+ * Delay before sending a hedged attempt while the first is still pending, because a proposal is
+ * lost silently if the leader it was forwarded to fails. Most elections finish within this time.
+ * The delay doubles with each attempt.
  */
 const COPY_MS = 1_500;
 
-/** The groups and their contents share the limit, so 64 groups of 64 hold the most: 4,096. */
+/** Groups and their contents share the limit, so the maximum is 64 groups of 64, or 4,096. */
 const GROUP_SIZE = OPERATIONS_MAX / 2;
 
 /**
- * Commits a transaction. If it needs groups, `failure` is a call of its own, so it may only read.
- * @throws RpcError when it failed, and also when its conditions are false after an attempt without
- * a response: it may have been that attempt that made them false
+ * Commits a transaction. If it has to be split into groups, `failure` runs as a separate call and
+ * must therefore be read-only.
+ * @throws RpcError on failure. Also thrown if the comparison fails after an attempt that got no
+ * response, because that attempt may have been applied.
  */
 export async function commitOnce(
   caller: CallEngine,
@@ -70,7 +73,7 @@ export async function commitOnce(
   }
 }
 
-/** Returns a transaction that fails with `FutureRev` if a condition is false: see above. */
+/** Splits a transaction into groups that fail with `FutureRev` if any condition is false. */
 function inGroups({ compare, success }: Commit): Commit {
   const groups: RequestOpInit[] = [];
   for (let from = 0; from < Math.max(compare.length, success.length); from += GROUP_SIZE) {
@@ -85,7 +88,7 @@ function inGroups({ compare, success }: Commit): Commit {
   return { compare: [], success: groups, failure: [] };
 }
 
-/** Sends copies of a transaction until its outcome is known, or cannot be known. */
+/** Sends hedged attempts until the outcome is known or can no longer be determined. */
 async function sendCopies(
   caller: CallEngine,
   commit: Commit,
@@ -110,13 +113,13 @@ async function sendCopies(
       const mayHelp = error instanceof RpcError && error.code === Code.Unavailable;
       if (mayHelp && !(error instanceof Unreachable)) unanswered = error;
       else failure = error;
-      // This copy may have been applied, whatever becomes of the others.
+      // This attempt may have been applied, regardless of how the others end.
       if (error === CONTEXT_DEADLINE_EXCEEDED) unanswered ??= CONTEXT_DEADLINE_EXCEEDED;
     }
   };
   for (let waitMs = firstWaitMs; ; waitMs *= 2) {
     const leftMs = endMs - clock.monotonicMs();
-    // A false condition stays false, so another copy would say the same.
+    // A false condition stays false, so another attempt would get the same result.
     const isOpen = refused === undefined && failure === undefined;
     if (isOpen && (leftMs > RETRY_MS || unanswered === undefined)) {
       const copy: Promise<void> = send(leftMs).finally(() => copies.delete(copy));
@@ -132,7 +135,7 @@ async function sendCopies(
   }
 }
 
-/** Waits for the first of several promises, or for the given time. */
+/** Waits until one of the promises settles or `waitMs` elapses. */
 async function firstOf(
   promises: Iterable<Promise<void>>,
   clock: Clock,
@@ -146,7 +149,7 @@ async function firstOf(
   timer?.cancel();
 }
 
-/** Reports whether a condition on the last change of a key is false after the transaction. */
+/** Reports whether the transaction's own writes invalidate one of its mod-revision conditions. */
 function endsItself({ compare, success }: Commit): boolean {
   const puts = new Set<string>();
   const deletes = new Set<string>();

@@ -1,4 +1,4 @@
-// Creates a Caller from the user's configuration: endpoints, TLS, name and password.
+// Creates a CallEngine from the user's configuration: endpoints, TLS and credentials.
 
 import type { Clock } from "../../io/io.ts";
 import { type Jitter, systemJitter } from "../../io/jitter.ts";
@@ -14,27 +14,27 @@ import { Auth } from "./auth.ts";
 import { CallEngine, type Failure } from "./call-engine.ts";
 
 export interface ClientOptions {
-  /** `host:port`, `http://…`, `https://…` or `unix://…` of any members of the cluster. */
+  /** Member addresses, as `host:port`, `http://…`, `https://…` or `unix://…`. */
   readonly endpoints: readonly string[];
   /** TLS for endpoints whose URL does not begin with `http:`. */
   readonly tls?: ClientTls | undefined;
   readonly username?: string | undefined;
   readonly password?: string | undefined;
-  /** A token instead of name and password, such as a JWT. */
+  /** An auth token, such as a JWT, to use instead of `username` and `password`. */
   readonly token?: string | undefined;
   /** Timeout for fetching a token. Default: 2 s. */
   readonly dialTimeoutMs?: number | undefined;
   readonly keepaliveTimeMs?: number | undefined;
   readonly keepaliveTimeoutMs?: number | undefined;
-  /** Limits the size of a request; larger ones fail before they are sent. Default: 2 MiB. */
+  /** Maximum request size. Larger requests fail before they are sent. Default: 2 MiB. */
   readonly sendBytesMax?: number | undefined;
-  /** Limits the size of a response; a larger one fails the call. Default: 2 GiB - 1. */
+  /** Maximum response size. A larger response fails the call. Default: 2 GiB - 1. */
   readonly receiveBytesMax?: number | undefined;
   /** How long a call waits for a reachable member. Default: until the deadline of the call. */
   readonly connectTimeoutMs?: number | undefined;
-  /** Leave members that have no leader or do not respond: see balancer.ts. Default: false. */
+  /** Fails over from unhealthy members (see health-checker.ts). Default: false. */
   readonly checksMembers?: boolean | undefined;
-  /** Called for each attempt that has failed, also if the call succeeds with a later one. */
+  /** Called for each failed attempt, even if a retry succeeds. */
   readonly onFailure?: ((failure: Failure) => void) | undefined;
   /** Called when a connection changes its state, with the last connection error or "". */
   readonly onState?:
@@ -42,7 +42,7 @@ export interface ClientOptions {
     | undefined;
   /** Receives connection events, one sentence each. */
   readonly trace?: ((event: string) => void) | undefined;
-  /** For `etcdctl status`: eight bytes by which a member that is still starting knows it. */
+  /** Eight bytes that identify `etcdctl status` to a member that is still starting. */
   readonly greeting?: Uint8Array | undefined;
   /** For tests: a simulated clock, random source and connections. */
   readonly clock?: Clock | undefined;
@@ -52,7 +52,7 @@ export interface ClientOptions {
 
 const DIAL_TIMEOUT_MS = 2_000;
 
-/** Reports whether a client with these TLS options, or none, encrypts its connection. */
+/** Reports whether the connection to `endpoint` is encrypted, given these TLS options. */
 export function usesTls(endpoint: string, tls: ClientTls | undefined): boolean {
   const mode = parseEndpoint(endpoint).tls;
   return mode === "always" || (mode === "configured" && tls !== undefined);
@@ -68,12 +68,12 @@ async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<stri
   const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
   const response = await new Auth(caller).authenticate(
     { name: options.username ?? "", password: options.password ?? "" },
-    // Zero means no timeout. A login can be repeated, but etcd's own clients do not.
+    // Zero means no timeout. Authenticate is safe to retry, but etcd's own clients do not retry it.
     {
       timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
       token: "",
       isRepeatable: options.checksMembers,
-      // While the client closes, only a call that gives something back needs a login.
+      // Cleanup calls made while the client is closing may need a token.
       isLast: true,
     },
   );
@@ -81,10 +81,10 @@ async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<stri
 }
 
 /**
- * Creates the caller; it connects with the first call. @throws RpcError when there are no endpoints
+ * Creates an engine, which connects on its first call. @throws RpcError if there are no endpoints
  */
 export function dial(options: ClientOptions): CallEngine {
-  // Like etcd's clients, ignore a name without a password and call without a user.
+  // Like etcd's clients, ignore a user name without a password and send calls unauthenticated.
   const hasUser = options.username && options.password;
   const connect = (text: string): Connection => {
     const endpoint = parseEndpoint(text);
@@ -137,7 +137,7 @@ function tcpAddress(authority: string): Address {
   if (port > PORT_MAX) {
     return { kind: "bad", reason: `dial tcp: address ${match[3]}: invalid port` };
   }
-  // An endpoint without a host means this machine, as in other clients.
+  // An endpoint without a host means localhost, as in other clients.
   return { kind: "tcp", host: host || "localhost", port };
 }
 

@@ -21,7 +21,7 @@ test("etcd's own errors print only their message, others also their code", () =>
     errorText(new RpcError(Code.Unimplemented, "unknown method")),
     "rpc error: code = Unimplemented desc = unknown method",
   );
-  // Clients do not know six of the 63 errors.
+  // etcd's client does not recognize six of the 63 server errors.
   assert.equal(
     errorText(Errors.PermissionNotGiven),
     "rpc error: code = InvalidArgument desc = etcdserver: permission not given",

@@ -1,4 +1,4 @@
-// The texts of errors as etcd's tools print them.
+// Formats errors as etcd's tools print them.
 
 import {
   CONTEXT_CANCELED,
@@ -9,7 +9,7 @@ import { type ErrorName, Errors } from "../../wire/errors.ts";
 import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
 
-/** Server errors that etcd's clients do not recognise; they print these with their gRPC code. */
+/** Server errors that etcd's clients do not recognize, and therefore print with their gRPC code. */
 const foreign: ReadonlySet<ErrorName> = new Set<ErrorName>([
   "Canceled",
   "WatchCanceled",

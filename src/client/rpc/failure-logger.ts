@@ -1,4 +1,4 @@
-// The log lines of failed attempts, for etcdctl and the proxy.
+// Logs failed attempts for etcdctl and the proxy.
 
 import type { Logger } from "../../base/log.ts";
 import type { Peer } from "../../net/grpc/client.ts";

@@ -1,4 +1,4 @@
-// Ranges of keys as requests express them: [key, rangeEnd), with two special values for the end.
+// Helpers for the half-open key ranges [key, rangeEnd) that requests use.
 
 /** As the end of a range: no upper bound. As both key and end: all keys. */
 export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
@@ -7,11 +7,11 @@ export const EVERYTHING_AFTER: Uint8Array = Uint8Array.of(0);
 export function prefixEnd(prefix: Uint8Array): Uint8Array {
   for (let i = prefix.length - 1; i >= 0; i--) {
     if (prefix[i]! === 0xff) continue;
-    // Not slice(): a Buffer's slice shares its memory.
+    // Copy explicitly, because Buffer's slice() shares memory.
     const end = new Uint8Array(prefix.subarray(0, i + 1));
     end[i]!++;
     return end;
   }
-  // The prefix is all ff bytes, so no key is greater than all keys that begin with it.
+  // The prefix consists only of 0xff bytes, so the range has no upper bound.
   return EVERYTHING_AFTER;
 }

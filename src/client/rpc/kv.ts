@@ -33,7 +33,7 @@ import { KVPaths } from "../../wire/generated/paths/kv.ts";
 import type { CallOptions, Calls, StreamMethod, UnaryMethod } from "./call-engine.ts";
 import { serverStream, unaryMethod } from "./methods.ts";
 
-/** Servers accept this many conditions or operations in a transaction by default. */
+/** The default server limit on conditions or operations per transaction (`--max-txn-ops`). */
 export const OPERATIONS_MAX = 128;
 
 const range: UnaryMethod<RangeRequestInit, RangeResponse> = {
@@ -74,7 +74,7 @@ const compact: UnaryMethod<CompactionRequestInit, CompactionResponse> = unaryMet
 );
 
 function isReadOnly(request: TxnRequestInit): boolean {
-  // Branches that are given as bytes are not inspected and count as writes.
+  // Pre-encoded operations are not inspected and count as writes.
   return [...(request.success ?? []), ...(request.failure ?? [])].every(
     (op) => !(op instanceof Uint8Array) && op.requestRange !== undefined,
   );
@@ -88,7 +88,7 @@ export class Kv {
     this.#caller = caller;
   }
 
-  /** Reads a key or a range of keys; see `prefixEnd` for the end of a prefix. */
+  /** Reads a key or a range of keys. */
   range(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
     return this.#caller.unary(range, request, options);
   }
@@ -107,8 +107,8 @@ export class Kv {
   }
 
   /**
-   * Returns the response of `range` in pieces, which keeps memory use small on both sides. Needs
-   * etcd 3.7.
+   * Streams the result of `range` in chunks, which bounds memory use on both sides. Requires etcd
+   * 3.7.
    */
   async *rangeStream(
     request: RangeRequestInit,
@@ -119,11 +119,11 @@ export class Kv {
     }
   }
 
-  /** Returns the merged pieces of `rangeStream`. */
+  /** Calls `rangeStream` and merges the chunks into one response. */
   async rangeStreamed(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
     const whole = newRangeResponse();
     for await (const piece of this.rangeStream(request, options)) {
-      // One by one: a piece may have more keys than a function may have arguments.
+      // Not push(...kvs), because a chunk may exceed the limit on function arguments.
       for (const kv of piece.kvs) whole.kvs.push(kv);
       whole.header = piece.header ?? whole.header;
       whole.more ||= piece.more;

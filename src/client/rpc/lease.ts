@@ -61,13 +61,13 @@ const keepAlive = {
   ),
   isMovable: true,
 } as const;
-/** One renewal is retried like a read. */
+/** A single renewal, which is retried like a read. */
 const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> = {
   ...keepAlive,
   effect: "read",
   async exchange(stream, message) {
     try {
-      // The stream stays open: etcd's proxy drops the response when the client ends its half.
+      // Do not half-close, because etcd's grpc-proxy would then drop the response.
       stream.send(message);
       const response = await stream.next();
       if (response === undefined) throw new RpcError(Code.Unavailable, "EOF");
@@ -78,7 +78,7 @@ const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveRespon
   },
 };
 
-/** The Lease service: see `Store.lease` for a lease that is renewed. */
+/** The Lease service. See `Store.lease` for a lease that is kept alive automatically. */
 export class Lease {
   readonly #caller: Calls;
 
@@ -86,7 +86,7 @@ export class Lease {
     this.#caller = caller;
   }
 
-  /** Creates a lease; with id 0 the server chooses the id. */
+  /** Creates a lease. If `id` is 0, the server chooses the ID. */
   leaseGrant(request: LeaseGrantRequestInit, options?: CallOptions): Promise<LeaseGrantResponse> {
     return this.#caller.unary(leaseGrant, request, options);
   }
@@ -99,7 +99,7 @@ export class Lease {
     return this.#caller.unary(leaseRevoke, request, options);
   }
 
-  /** Returns the remaining time of a lease, and its keys if requested. TTL -1: no such lease. */
+  /** Returns a lease's remaining TTL in seconds (-1 if not found) and, if requested, its keys. */
   leaseTimeToLive(
     request: LeaseTimeToLiveRequestInit,
     options?: CallOptions,
@@ -107,7 +107,7 @@ export class Lease {
     return this.#caller.unary(leaseTimeToLive, request, options);
   }
 
-  /** Returns the ids of all leases. */
+  /** Returns the IDs of all leases. */
   leaseLeases(options?: CallOptions): Promise<LeaseLeasesResponse> {
     return this.#caller.unary(leaseLeases, {}, options);
   }

@@ -1,5 +1,5 @@
-// The Maintenance service, for operators. Most calls concern only the member that answers, so
-// create the client with a single endpoint.
+// The Maintenance service. Most calls apply only to the member that receives them, so create the
+// client with a single endpoint.
 
 import type {
   AlarmRequestInit,
@@ -85,7 +85,7 @@ const snapshot = streamMethod(
   SnapshotResponse_DESCRIPTOR,
 );
 
-/** The Maintenance service: alarms, snapshots, defragmentation, the state of a member. */
+/** The Maintenance service: alarms, snapshots, defragmentation and member status. */
 export class Maintenance {
   readonly #caller: Calls;
 
@@ -98,13 +98,13 @@ export class Maintenance {
     return this.#caller.unary(alarm, request, options);
   }
 
-  /** Returns version, sizes, raft state and errors of the member that answers. */
+  /** Returns the responding member's version, database size, raft state and errors. */
   status(options?: CallOptions): Promise<StatusResponse> {
     return this.#caller.unary(status, {}, options);
   }
 
   /**
-   * Defragments the member's database and releases its free space. A Go member blocks meanwhile.
+   * Defragments the member's database to reclaim free space. Stock etcd blocks requests meanwhile.
    */
   defragment(options?: CallOptions): Promise<DefragmentResponse> {
     return this.#caller.unary(defragment, {}, options);
@@ -133,7 +133,7 @@ export class Maintenance {
     return this.#caller.unary(downgrade, request, options);
   }
 
-  /** Returns the member's database in pieces; the last one holds the SHA-256 of all others. */
+  /** Streams the member's database in chunks. The last chunk is the SHA-256 of all the others. */
   snapshot(options?: CallOptions): AsyncGenerator<SnapshotResponse, void, undefined> {
     return serverStream(this.#caller, snapshot, {}, options);
   }

@@ -17,7 +17,7 @@ import { Kv } from "./kv.ts";
 const key = bytes("k");
 const never = new Promise<never>(() => {});
 
-/** A member that answers to the question for its leader as `health` says. */
+/** A fake member that responds to health checks with `health` and to other calls with `respond`. */
 function member(health: () => Uint8Array | Promise<Uint8Array>, answer: Responder): FakeConnection {
   return new FakeConnection((call) => (call.path === HealthPaths.Check ? health() : answer(call)));
 }
@@ -139,7 +139,7 @@ test("a call that can move does not stay on a connection that its member has ret
   const retiring = member(fine, () => never);
   const read = connect(retiring, member(fine, found)).range({ key });
   while (retiring.calls.length < 2) await new Promise(setImmediate);
-  // After GOAWAY the questions go over the next connection, perhaps to another member.
+  // After GOAWAY, probes use the next connection, which may lead to a different member.
   retiring.become("failed");
   retiring.become("ready");
   assert.equal((await read).count, 1);

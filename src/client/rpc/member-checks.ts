@@ -1,20 +1,21 @@
-// Finds out which members are of use, while calls are open.
+// Active health checking and failover, which run only while calls are open.
 //
-// A connection may work although the member behind it is of no use: it is cut off from its peers,
-// or the network has swallowed what it said. Calls would wait there for their deadlines, and
-// watches for ever. So three times a second the client asks all members whether they have a
-// leader, and looks for a better one if not:
+// A connection can look fine although its member cannot serve requests, because the member is
+// partitioned from its peers or the network is dropping its responses. Calls would then wait for
+// their deadlines, and watches would wait forever. The client therefore probes every member about
+// three times per second to check that it has a leader:
 //
-//   useful ── no leader, or no response within a second ──► useless: new calls avoid it, and once
-//     ▲                                                     │ another member has a leader, the
-//     └──────────────────── has a leader ◄──────────────────┘ open ones that may move go there
+//   healthy ── no leader, or no response for 1 s ──► unhealthy: new calls avoid it, and retryable
+//     ▲                                               │ calls fail over as soon as another member
+//     └──────────────── has a leader ◄────────────────┘ reports a leader
 //
-// A question travels behind the calls of its connection. So the second counts from the last time
-// that data moved (`Connection.progress`), and a slow link is not mistaken for a dead member.
+// A probe queues behind other calls on its connection. Its timeout is therefore measured from the
+// last data transfer (`Connection.progress`), so that a slow link is not mistaken for a dead
+// member.
 //
-// The times add up to less than two election timeouts of one second. The next question comes within
-// 0.3 s. After 1 s the member is silent, or says that it hears no leader. Reads and watches move
-// then, and other writes fail 0.25 s later.
+// Failover takes less than two default election timeouts (2 s): up to 0.3 s until the next probe,
+// plus 1 s until it times out or the member notices that it has no leader. Reads and watches fail
+// over at that point, and non-retryable writes fail 0.25 s later.
 
 import type { Clock } from "../../io/io.ts";
 import type { Connection } from "../../net/grpc/client.ts";
@@ -24,36 +25,36 @@ import { Errors } from "../../wire/errors.ts";
 import { HealthPaths } from "../../wire/generated/paths/health.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 
-/** How often to look for questions that are due or overdue. */
+/** How often to check for probes that are due or have timed out. */
 const LOOK_MS = 100;
-/** How often members are asked. A question costs a member some 20 µs. */
+/** A probe costs a member about 20 µs. */
 const CHECK_MS = 300;
-/** How often members are asked while one of them is useless: another may soon have a leader. */
+/** The shorter probe interval while any member is unhealthy, to detect a new leader sooner. */
 const CHECK_AGAIN_MS = 200;
-/** A member that does not answer for this long is useless. Pauses of a healthy one are shorter. */
+/** Longer than any pause that a healthy member is expected to have. */
 const SILENCE_MS = 1_000;
 /**
- * How long to wait for a useless member if there is no other: longer than an election takes, and
- * twice as long each time, because a new connection rarely helps then.
+ * How long to stay with an unhealthy member when there is no alternative. Longer than an election,
+ * and doubled each time, because reconnecting rarely helps in that case.
  */
 const ALONE_MS = 3_000;
 const ALONE_MAX_MS = 60_000;
-/** A member that is silent again after so short a time has too much to do for new connections. */
+/** A member that times out again this soon after a reconnect is presumed to be overloaded. */
 const OVERLOAD_MS = 10_000;
-/** How long calls that cannot move may still wait for a useless member: it may only be busy. */
+/** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
-/** How long calls that cannot move wait for the only member. It gives writes up after 7 s. */
+/** The grace period when there is no alternative. The server itself times out writes after 7 s. */
 const GRACE_ALONE_MS = 5_000;
 
 const SILENT = new RpcError(Code.Unavailable, "the member does not respond");
 const RETIRED = new RpcError(Code.Unavailable, "the server is going away");
 const LEADER_REQUIRED = { hasleader: "true" };
 
-/** A connection, and what the balancer knows of the member behind it. */
+/** A connection, its open calls and its member's health. */
 export class Route {
   readonly connection: Connection;
   readonly calls: Set<OpenCall> = new Set();
-  /** Why the member is useless. */
+  /** Why the member is unhealthy, or undefined if it is healthy. */
   fault: RpcError | undefined;
 
   constructor(connection: Connection) {
@@ -65,22 +66,22 @@ export class Route {
   }
 }
 
-/** What is known of the member behind a connection. */
+/** Probe state for one route. */
 class Health {
-  /** The question that the member has not answered yet. */
+  /** The pending probe, if any. */
   readonly checks: Set<OpenCall> = new Set();
   askedMs: number = Number.NEGATIVE_INFINITY;
   /** The last value of `Connection.progress`, and when it was first seen. */
   progress: number | undefined;
   progressMs = 0;
-  /** Since when the member is useless. */
+  /** When the member became unhealthy. */
   faultMs = 0;
-  /** When the member last said that it has a leader. */
+  /** When the member last reported that it has a leader. */
   usefulMs: number = Number.NEGATIVE_INFINITY;
-  /** When it last answered, or was found silent. */
+  /** When the last probe completed or timed out. */
   judgedMs = 0;
   renewedMs: number = Number.NEGATIVE_INFINITY;
-  /** How long to wait for the member while no other one is better. */
+  /** How long to stay with the member while there is no healthy alternative. */
   patienceMs = 0;
 }
 
@@ -95,14 +96,14 @@ export class MemberChecks {
   }
 
   /**
-   * Asks the members that are due, also those without calls: calls may have to move there. Returns
-   * when to do so again; undefined if no call is open.
+   * Sends the probes that are due, including to idle members, which are failover targets. Returns the
+   * delay until the next run, or undefined if no call is open.
    */
   run(): number | undefined {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
     const hasFault = this.#routes.some(({ fault }) => fault !== undefined);
     for (const route of this.#routes) {
-      // An open question would keep the process alive.
+      // A pending probe would keep the process alive.
       if (isIdle) end(this.#healthOf(route).checks, CONTEXT_CANCELED);
       else this.#check(route, hasFault ? CHECK_AGAIN_MS : CHECK_MS);
       if (!isIdle && route.fault !== undefined) this.#leave(route, this.#clock.monotonicMs());
@@ -110,7 +111,7 @@ export class MemberChecks {
     return isIdle ? undefined : LOOK_MS;
   }
 
-  /** See `CallEngine.uselessMs`. */
+  /** See `CallEngine.unhealthyMs`. */
   get uselessMs(): number {
     const known = this.#routes.filter(({ isReady, fault }) => isReady || fault);
     if (known.length === 0 || known.some(({ fault }) => !fault)) return 0;
@@ -129,8 +130,8 @@ export class MemberChecks {
   }
 
   /**
-   * Moves the calls of a connection that takes no new ones, as after GOAWAY. No question reaches
-   * their member any more, and a watch would make a member that stops wait for its end.
+   * Fails over the calls on a draining connection, as after GOAWAY. Probes no longer reach its
+   * member, and an open watch would delay that member's shutdown.
    */
   #leaveRetired({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
@@ -138,14 +139,16 @@ export class MemberChecks {
     this.#clock.after(GRACE_MS, () => end(movable, RETIRED)).unref?.();
   }
 
-  /** Asks the member if its last question is `pauseMs` old, or looks whether it is silent. */
+  /**
+   * Sends a probe if the last is `pauseMs` old, or checks whether the pending probe has timed out.
+   */
   #check(route: Route, pauseMs: number): void {
     if (!route.isReady) return;
     const health = this.#healthOf(route);
     if (health.checks.size === 0) {
       if (this.#ageMs(health.askedMs) >= pauseMs) void this.#ask(route);
     } else if (this.#isSilent(route)) {
-      // After a long task of this thread, the response may be waiting in the socket.
+      // If the event loop was blocked, the response may already be in the socket buffer.
       this.#clock.endOfTurn(() => {
         if (this.#isSilent(route)) end(health.checks, SILENT);
       });
@@ -164,7 +167,7 @@ export class MemberChecks {
     health.progressMs = this.#clock.monotonicMs();
   }
 
-  /** Rounds up, because timers are not exact and one millisecond must not cost another look. */
+  /** Rounds up by half a tick, so that timer imprecision does not delay an action by a whole tick. */
   #ageMs(sinceMs: number): number {
     return this.#clock.monotonicMs() - sinceMs + LOOK_MS / 2;
   }
@@ -178,20 +181,20 @@ export class MemberChecks {
     try {
       await route.connection.unary(HealthPaths.Check, new Uint8Array(0), options);
     } catch (error) {
-      // The connection is lost, or the client is idle: this says nothing about the member.
+      // A lost connection or an idle client says nothing about the member's health.
       if (error === CONTEXT_CANCELED || !route.isReady) return;
-      // Any other error is a response, too.
+      // Any other error still proves that the member is responding.
       if (error === SILENT || isError(error, Errors.NoLeader)) fault = error as RpcError;
     }
     const nowMs = this.#clock.monotonicMs();
     health.judgedMs = nowMs;
     if (fault === undefined) {
       health.usefulMs = nowMs;
-      // Only the connection before was at fault.
+      // The member is healthy, so the problem was the previous connection.
       if (route.fault === SILENT) route.connection.endRenewed?.();
     } else if (route.fault === undefined) {
       health.faultMs = nowMs;
-      // The network may have forgotten the connection: then a new one helps at once.
+      // The connection may be half-open, in which case reconnecting helps immediately.
       const isForgotten = fault === SILENT && nowMs - health.renewedMs > OVERLOAD_MS;
       health.patienceMs = isForgotten ? LOOK_MS / 2 : ALONE_MS;
     }
@@ -199,12 +202,12 @@ export class MemberChecks {
     route.fault = fault;
     for (const other of this.#routes) {
       if (other.fault !== undefined) this.#leave(other, nowMs);
-      // Nothing moves before another member is known to be better.
+      // Probe the others now, because failover needs a member that is known to be healthy.
       else if (fault !== undefined && isNew) this.#check(other, 0);
     }
   }
 
-  /** Moves the calls of a useless member, and replaces the connection if it may help. */
+  /** Fails over the calls to an unhealthy member, and reconnects if that may help. */
   #leave(route: Route, nowMs: number): void {
     const { connection, calls, fault } = route;
     const health = this.#healthOf(route);
@@ -213,14 +216,14 @@ export class MemberChecks {
       other.isReady && other.fault === undefined && this.#healthOf(other).usefulMs >= faultMs;
     const isAlone = !this.#routes.some(isBetter);
     const sinceMs = Math.max(faultMs, renewedMs);
-    // The fault may be that of the connection before.
+    // Skip if the error was observed on the previous connection.
     if (!route.isReady || judgedMs < renewedMs) return;
     if (isAlone && nowMs - sinceMs < patienceMs) return;
     if (isAlone) {
       health.patienceMs = Math.min(Math.max(ALONE_MS, 2 * patienceMs), ALONE_MAX_MS);
     }
     for (const call of [...calls]) if (call.isMovable) call.abandon(fault!);
-    // Behind a single address there may be several members, so a new connection may find a leader.
+    // The address may be a load balancer, so a new connection may reach a healthy member.
     if ((fault === SILENT || isAlone || calls.size > 0) && nowMs - renewedMs >= ALONE_MS) {
       health.renewedMs = nowMs;
       end(checks, CONTEXT_CANCELED);

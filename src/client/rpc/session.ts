@@ -1,11 +1,11 @@
-// A lease that is renewed for as long as its owner lives. Keys attached to it expire when the owner
-// dies. Locks and elections are built on sessions.
+// A lease with automatic keep-alive, like Go's `concurrency.Session`. Keys attached to it expire
+// when the process dies. Locks and elections are built on sessions.
 //
 //   grant ─► sleep TTL/3 ─► renew ─► sleep TTL/3 ─► renew …
-//                             └─ no response for TTL/6, or an error: the next member
+//                             └─ error, or no response for TTL/6: try the next member
 //
-// The owner must never believe in its lease for longer than the cluster does. So the remaining time
-// is counted from when the renewal was sent, not from when its response arrived.
+// Invariant: the client never considers the lease valid for longer than the cluster does. The TTL
+// is therefore measured from when a renewal was sent, not from when its response arrived.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -16,15 +16,14 @@ import { Lease } from "./lease.ts";
 /** Default TTL, the same as in etcd's clients. */
 export const SESSION_TTL_SECONDS = 60;
 
-/** Pause after a failed renewal. */
+/** Backoff after a failed renewal. */
 const RETRY_MS = 500;
 
 /** Renewals per TTL, as in etcd's clients. */
 const RENEWALS_PER_TTL = 3;
 
 /**
- * Timeout of a renewal as a fraction of the TTL: after one silent member there is time to try two
- * others.
+ * A renewal times out after TTL/6, which leaves time to try two more members.
  */
 const TIMEOUTS_PER_TTL = 6;
 
@@ -36,18 +35,18 @@ export interface HasCaller {
 interface SessionOptions {
   /** How long the lease outlives its owner. Default: 60. The server may grant more. */
   readonly ttlSeconds?: number | undefined;
-  /** An existing lease to take over, such as that of the previous process after a restart. */
+  /** An existing lease to take over, for example from before a restart. */
   readonly lease?: bigint | undefined;
   /** Options for the call that grants the lease. */
   readonly call?: CallOptions | undefined;
 }
 
 /**
- * A lease and its renewal. `close` revokes the lease and deletes its keys at once; `orphan` only
- * stops renewing. If the process dies, the lease expires after its TTL.
+ * A lease and its keep-alive loop. `close` revokes the lease, which deletes its keys. `orphan` only
+ * stops renewing it. If the process dies, the lease expires after its TTL.
  */
 export class Session {
-  /** The id of the lease: attach keys to it. */
+  /** The lease ID. */
   readonly lease: bigint;
   readonly ttlSeconds: number;
   /** Sends the session's calls. */
@@ -82,7 +81,7 @@ export class Session {
     const { id, ttl } = await (lease === undefined
       ? service.leaseGrant({ ttl: ttlSeconds }, call)
       : service.leaseKeepAliveOnce(lease, call));
-    // After a call that has waited through an outage, the age of the lease is unknown.
+    // If the call waited through an outage, the lease's age is unknown, so renew it now.
     if (caller.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
       sinceMs = caller.clock.monotonicMs();
       await service.leaseKeepAliveOnce(id, call);
@@ -90,27 +89,27 @@ export class Session {
     return new Session(caller, id, ttl, sinceMs);
   }
 
-  /** The lease id as it appears in keys. */
+  /** The lease ID in hexadecimal, as it appears in queue keys. */
   get name(): string {
     return this.lease.toString(16);
   }
 
-  /** Aborts when the session ends for any reason: pass it to calls that need the lease. */
+  /** Aborts when the session ends for any reason. Pass it to calls that depend on the lease. */
   get signal(): AbortSignal {
     return this.#ended.signal;
   }
 
-  /** The minimum time that the lease still lives without another renewal. */
+  /** A lower bound on the lease's remaining TTL. */
   get leftMs(): number {
     return this.#endMs - this.caller.clock.monotonicMs();
   }
 
-  /** Leaves the lease to its owner when the client closes, instead of revoking it. */
+  /** Prevents the client from revoking the lease when it closes. */
   keepAtClose(): void {
     this.caller.leases.delete(this);
   }
 
-  /** Stops renewing: the lease expires after its TTL, or another process takes it over. */
+  /** Stops renewing. The lease expires after its TTL unless another process takes it over. */
   orphan(): void {
     this.keepAtClose();
     this.#ended.abort();
@@ -118,8 +117,9 @@ export class Session {
   }
 
   /**
-   * Revokes the lease and deletes its keys, also through an outage. Later calls return the result
-   * of the first. @throws RpcError
+   * Revokes the lease and deletes its keys, retrying through outages. Later calls return the result
+   * of the first.
+   * @throws RpcError
    */
   close(): Promise<void> {
     this.#closed ??= this.#revoke();
@@ -159,7 +159,7 @@ export class Session {
       }
     }
     offAbort(closed, wake);
-    // `close` or `orphan` ended the session: `lost` must never resolve then.
+    // `lost` must never resolve after `close` or `orphan`.
     if (this.signal.aborted) await new Promise(() => {});
     this.#ended.abort();
     if (!closed.aborted) this.keepAtClose();

@@ -41,7 +41,7 @@ const RETIRED_STREAMS_MAX = 8;
 
 /** The streams of one client. */
 interface StreamPool {
-  /** Takes new watchers. */
+  /** The stream that accepts new watchers. */
   current: SharedStream | undefined;
   /** Oldest first. */
   readonly retired: Set<SharedStream>;
@@ -112,7 +112,7 @@ export class WatchSubscription {
   }
 }
 
-/** A gRPC stream that lives for as long as it has subscriptions. */
+/** A gRPC stream that stays open for as long as it has subscriptions. */
 class SharedStream {
   /** Resumes reading after backpressure. */
   wake: () => void = () => {};
@@ -162,7 +162,7 @@ class SharedStream {
       if (one.created) this.#onCreated(one);
       else if (subscription?.isFull) subscription.end();
       else subscription?.push(one);
-      // A watcher that is alone stalls no other, so flow control can slow the server down instead.
+      // A sole watcher cannot stall others, so apply backpressure through flow control instead.
       while (subscription?.isFull && this.#isAlone(subscription)) {
         await new Promise<void>((resolve) => {
           this.wake = resolve;
@@ -207,7 +207,7 @@ class SharedStream {
     this.#stream?.send({ cancelRequest: { watchId } });
   }
 
-  /** Keeps the watchers that exist, and sends all others to a new stream. */
+  /** Keeps the established watchers, and moves pending and future watchers to a new stream. */
   #retire(): void {
     const { retired } = this.#pool;
     this.#pool.current = undefined;

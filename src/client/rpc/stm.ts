@@ -34,7 +34,7 @@ import { commitOnce } from "./commit-once.ts";
 import { Kv, OPERATIONS_MAX } from "./kv.ts";
 import type { HasCaller } from "./session.ts";
 
-/** What a transaction notices of others, from everything to nothing. */
+/** Transaction isolation levels, from strongest to weakest, as in Go's `concurrency` package. */
 export type Isolation =
   | "serializable snapshot"
   | "serializable"
@@ -47,27 +47,24 @@ interface TransactOptions extends CallOptions {
   /** Keys that the function will read: fetched with one call before it runs. */
   readonly prefetch?: readonly (string | Uint8Array)[] | undefined;
   /**
-   * Called with a key that another client has changed, before the function runs again and reads
-   * anew; an error it throws aborts the transaction. Without it, the function runs again at once,
-   * with the values that the failed commit returns.
+   * Called with a conflicting key before each retry, which then rereads all keys. If it throws, the
+   * transaction is aborted. Without it, the retry starts immediately and uses the values that the
+   * failed commit returned.
    */
   readonly onConflict?: ((key: Uint8Array) => Promise<void>) | undefined;
   /** Returns additional conditions for the commit, such as holding a lock. */
   readonly guards?: (() => readonly CompareInit[]) | undefined;
 }
 
-/** The argument of the transaction's function. Strings stand for their UTF-8 bytes. */
+/** The argument of the transaction callback. Strings are encoded as UTF-8. */
 export interface Stm {
-  /**
-   * Returns the value that this transaction has written or, if none, the one in the store. @throws
-   * RpcError
-   */
+  /** Returns the transaction's own pending write, or else the stored value. @throws RpcError */
   get(key: string | Uint8Array): Promise<Uint8Array | undefined>;
   /** Returns the values of several keys with one call. @throws RpcError */
   getMany(keys: readonly (string | Uint8Array)[]): Promise<(Uint8Array | undefined)[]>;
   /** Returns the revision of the key's last change; 0 if it does not exist. @throws RpcError */
   revision(key: string | Uint8Array): Promise<number>;
-  /** Returns the revision of the value that `get` has returned; undefined for an own write. */
+  /** Returns the revision of the value that `get` returned, or undefined for a pending write. */
   revisionRead(key: Uint8Array): number | undefined;
   put(key: string | Uint8Array, value: string | Uint8Array, lease?: bigint): void;
   delete(key: string | Uint8Array): void;
@@ -84,7 +81,7 @@ interface Transacted<Result> {
  * Runs the function until its writes commit without a conflict. The function may run several times,
  * so it should have no side effects apart from `stm`. If it throws, nothing is written.
  *
- * @throws RpcError and what the function throws. After `Unavailable` and similar errors the writes
+ * @throws RpcError, or the callback's error. After `Unavailable` and similar errors the writes
  * may have been applied; the transaction is not retried, because the outcome is unknown.
  */
 export async function transact<Result>(
@@ -153,7 +150,7 @@ class Attempt implements Stm {
   readonly #writes = new Map<string, Write>();
   /** The revision of the first read; 0 before it. */
   #firstRevision = 0;
-  /** The first read while it is under way: other reads need its revision. */
+  /** The first read while it is in flight. Other reads wait for its revision. */
   #firstRead: Promise<void> | undefined;
 
   constructor(caller: CallEngine, options: TransactOptions, known: ReadSet) {
@@ -221,7 +218,7 @@ class Attempt implements Stm {
     return commitOnce(this.#caller, { compare, success, failure }, this.#options);
   }
 
-  /** Returns a key that another client has changed, according to the values read after it. */
+  /** Returns a key that another client modified, by comparing the read set with the reread values. */
   contended(again: ReadSet): Uint8Array {
     for (const [name, { key, kv }] of this.#reads) {
       if (again.get(name)?.kv?.modRevision !== kv?.modRevision) return key;
@@ -270,9 +267,9 @@ class Attempt implements Stm {
   }
 
   #add(name: string, result: ReadResult): void {
-    // The function may have used the value of an earlier response, so the commit compares that one.
+    // The callback may already have used an earlier value, so the commit must compare against that.
     if (!this.#reads.has(name)) this.#reads.set(name, result);
-    // Later reads use this revision, or are not compared with it.
+    // Serializable isolation pins later reads to this revision. The other levels ignore it.
     if (this.#firstRevision === 0) this.#firstRevision = result.revision;
   }
 

@@ -23,7 +23,7 @@ export const watchMethod: StreamMethod<WatchRequestInit, WatchResponse> = {
   decode: decodeWatchResponse,
 };
 
-/** What to watch: a key or a range, from which revision, with which details. */
+/** A WatchCreateRequest: the key or range, the start revision and the watch options. */
 export type WatchCreate = NonNullable<Exclude<WatchRequestInit["createRequest"], Uint8Array>>;
 
 export type WatchStream = MessageStream<WatchRequestInit, WatchResponse>;
@@ -33,7 +33,7 @@ export function tokenErrorOf(reason: string): RpcError | undefined {
   return TOKEN_ERRORS.find((error) => reason.endsWith(` desc = ${error.message}`));
 }
 
-/** The Watch service: see `Store.watch` for a watch that survives lost connections. */
+/** The Watch service. See `Store.watch` for a watch that survives lost connections. */
 export class Watch {
   readonly #caller: Calls;
 

@@ -25,7 +25,7 @@ function event(modRevision: number): WatchResponseInit {
 
 const created = (revision: number): WatchResponseInit => ({ created: true, header: { revision } });
 
-/** A server that answers successive streams with the given responses. */
+/** Creates a fake server that sends the given responses on successive streams. */
 function serve(
   streams: (WatchResponseInit | RpcError)[][],
   given: Partial<ClientOptions> = {},
@@ -38,7 +38,7 @@ function serve(
   const connection = new FakeConnection(() => encodeAuthenticateResponse({ token: "t" }), {
     async *stream({ message }) {
       const { createRequest } = decodeWatchRequest(message);
-      // All other messages of a stream get their responses here, too.
+      // The fake also receives messages other than create requests.
       if (createRequest === undefined) return;
       starts.push(createRequest.startRevision);
       for (const response of streams[turn++] ?? []) {

@@ -1,12 +1,12 @@
-// A watcher delivers changes of keys as they happen, and survives the loss of its stream.
+// A resumable watch, which survives the loss of its stream.
 //
-// It resumes at another member with the revision after the last one it has delivered, so no event
+// It resumes on another member from the revision after the last that it delivered, so no event
 // is lost or duplicated. Fragments of a revision are merged first, because a watcher cannot resume
 // in the middle of a revision.
 //
 //   open ─► create(nextRevision) ─► created ─► events … ─┐
 //     ▲                                                  │ stream lost
-//     └──────────────── after a pause ◄──────────────────┘        canceled: the end
+//     └──────────────── after backoff ◄──────────────────┘        canceled: terminal
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -35,7 +35,7 @@ const SHARED_KEY_BYTES_MAX = 64 * 1024;
  */
 const REFUSALS_MAX = 5;
 
-/** Pause before a lost stream is reopened. */
+/** Backoff before a lost stream is reopened. */
 const REOPEN_MS = 100;
 
 /**
@@ -44,14 +44,14 @@ const REOPEN_MS = 100;
 function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
   if (!(error instanceof RpcError)) return false;
   if (isError(error, Errors.NoLeader)) return requireLeader !== true;
-  // Without a deadline of its own, a watcher can only have waited too long for a login.
+  // If the watcher has no timeout, the deadline came from authentication.
   if (error.code === Code.DeadlineExceeded) return timeoutMs === undefined;
   return error.code === Code.Unavailable || error.code === Code.Internal;
 }
 
 /**
  * Delivers the changes of a key or a range in order and exactly once, even after connection loss:
- * `for await (const { events } of client.watcher({ key })) …`. `startRevision` may lie in the past.
+ * `for await (const { events } of client.watcher({ key })) …`. `startRevision` may be in the past.
  */
 export class Watcher {
   readonly #caller: CallEngine;
@@ -61,7 +61,7 @@ export class Watcher {
   #stream: WatchStream | WatchSubscription | undefined;
   #isCreated = false;
   #wantsProgress = false;
-  /** Since when changes may be missing. A new stream may still find that they are compacted. */
+  /** When the watcher was last known to be up to date. A new stream alone does not prove that. */
   #lostMs: number;
   #ended = false;
   /** Consecutive streams that were rejected because of their token. */
@@ -69,8 +69,7 @@ export class Watcher {
   #fragments: Event[] = [];
   #onCreated: (response: WatchResponse) => void = () => {};
   /**
-   * Resolves with the response of the member that has first registered the watcher: no later change
-   * is missed.
+   * Resolves with the first `created` response. No change after that point is missed.
    */
   readonly created: Promise<WatchResponse> = new Promise((resolve) => {
     this.#onCreated = resolve;
@@ -85,15 +84,15 @@ export class Watcher {
     onAbort(caller.closed, this.close);
   }
 
-  /** The revision after the last change that it has reported. */
+  /** The revision after the last delivered change. */
   get nextRevision(): number {
     return this.#nextRevision;
   }
 
-  /** How long the watcher has had no stream on which changes could arrive; 0 while it has one. */
+  /** How long the watcher may have been missing changes, in milliseconds, or 0 while it is live. */
   get lostMs(): number {
     const { clock, uselessMs } = this.#caller;
-    // A member without a leader accepts a watcher, but learns of no changes.
+    // A member without a leader accepts watchers but receives no changes.
     return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#lostMs);
   }
 
@@ -152,10 +151,7 @@ export class Watcher {
     this.#isCreated = false;
   }
 
-  /**
-   * The server would not notify a watcher that it has not created yet, so the request waits for
-   * that.
-   */
+  /** Defers the request until the watcher is created, because the server would ignore it earlier. */
   #sendProgressRequest(): void {
     if (!this.#wantsProgress || !this.#isCreated) return;
     this.#wantsProgress = false;
@@ -175,7 +171,9 @@ export class Watcher {
     return stream;
   }
 
-  /** Metadata and deadlines belong to a stream, so a watcher with its own needs its own stream. */
+  /**
+   * Metadata and deadlines are per stream, so a watcher that sets either needs a dedicated stream.
+   */
   #canShare(): boolean {
     const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
     const { key, rangeEnd } = this.#create;
@@ -190,7 +188,7 @@ export class Watcher {
 
   #isWhole(response: WatchResponse): boolean {
     if (!response.fragment && this.#fragments.length === 0) return true;
-    // One by one: a revision may have more events than a function may have arguments.
+    // Not push(...events), because a revision may exceed the limit on function arguments.
     for (const event of response.events) this.#fragments.push(event);
     if (response.fragment) return false;
     response.events = this.#fragments;

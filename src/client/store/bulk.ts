@@ -1,6 +1,6 @@
-// Reads and writes many keys with few requests. Each request is a transaction with as many keys as
-// servers accept by default. Reads are all from the snapshot of the first one; writes run
-// concurrently.
+// Bulk reads and writes. Keys are batched into transactions that fit a server's default limits.
+// All read batches use the revision of the first, so they form one snapshot. Write batches run
+// concurrently unless they share a key.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";
@@ -15,23 +15,24 @@ import {
 } from "./scope.ts";
 import { type Pairs, pairsOf, Writes } from "./writes.ts";
 
-/** The value is undefined if the key is missing or its value was skipped as invalid. */
+/** Options for `Store.getMany`. */
 export interface GetManyOptions extends ReadOptions, ManyOptions {}
 
+/** Options for `Store.putAll`. */
 export interface BulkOptions extends WriteOptions {
   /** How many transactions may run concurrently. Default: 4. */
   readonly concurrency?: number | undefined;
-  /** Called after each transaction with the number of keys that are written so far. */
+  /** Called after each transaction with the number of keys written so far. */
   readonly onProgress?: ((written: number) => void) | undefined;
 }
 
-/** Servers accept 1.5 MiB per request by default. */
+/** Stays below the default server limit of 1.5 MiB per request. */
 const REQUEST_BYTES_MAX = 1 << 20;
 const CONCURRENCY = 4;
 
-/** The operations of one transaction. A key may occur in it only once. */
+/** The operations in one transaction. etcd rejects a transaction that writes a key twice. */
 class Batch {
-  /** For error messages. */
+  /** The first key, which identifies the batch in error messages. */
   readonly first: Key;
   readonly keys = new Set<string>();
   readonly operations: RequestOpInit[] = [];
@@ -61,7 +62,7 @@ export async function putAll<Value, Input>(
   const signal = anySignal(options.signal, scope.options.defaults.signal);
   if (signal === undefined) return writeAll(scope, pairs, options);
   signal.throwIfAborted();
-  // The source may never yield another pair, so do not wait for it.
+  // Reject on abort without waiting for the source, which may never yield another pair.
   return new Promise((resolve, reject) => {
     const abort = (): void => reject(signal.reason);
     onAbort(signal, abort);

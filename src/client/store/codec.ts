@@ -7,39 +7,39 @@ import { describe } from "./options.ts";
 export interface Codec<Value, Input = Value> {
   /** May return a string, which is stored as UTF-8. */
   encode(value: Input): string | Uint8Array;
-  /** Throws if the bytes are not a valid value; the store's error then names the key. */
+  /** Throws if the bytes are not a valid value. The store wraps the error and adds the key. */
   decode(bytes: Uint8Array): Value;
 }
 
 const encoder = new TextEncoder();
 
-/** Returns the text of UTF-8 bytes. @throws Error for other bytes */
+/** Decodes UTF-8. @throws Error if the bytes are not valid UTF-8 */
 export function decodeText(bytes: Uint8Array): string {
   return decodeUtf8(bytes, 0, bytes.length);
 }
 
-/** Strings. Writes also accept bytes; reads fail on values that are not UTF-8. */
+/** Codec for strings. Writes also accept bytes. Reads fail on values that are not valid UTF-8. */
 export const utf8: Codec<string, string | Uint8Array> = {
   encode: (value) => value,
   decode: (bytes) => decodeText(bytes),
 };
 
-/** Raw bytes. Writes also accept strings. */
+/** Codec for raw bytes. Writes also accept strings. */
 export const binary: Codec<Uint8Array, string | Uint8Array> = {
   encode: (value) => value,
   // Copy, because the received bytes share memory with the rest of the response.
   decode: (bytes) => new Uint8Array(bytes),
 };
 
-/** For lists of keys without their values. */
+/** Codec for keys-only reads. */
 export const nothing: Codec<undefined, never> = { encode: () => "", decode: () => undefined };
 
 /**
- * A schema of zod, valibot, arktype or any other library that follows the Standard Schema
- * (standardschema.dev).
+ * A zod, valibot or arktype schema, or any other implementation of Standard Schema
+ * (https://standardschema.dev).
  */
 export interface Schema<Value, Input> {
-  /** The properties that the standard asks for. */
+  /** The properties that Standard Schema requires. */
   readonly "~standard": {
     readonly version: 1;
     readonly vendor: string;
@@ -48,23 +48,25 @@ export interface Schema<Value, Input> {
   };
 }
 
-/** What a schema finds wrong with a value. */
+/** A validation error reported by a schema. */
 export interface SchemaIssue {
-  /** The reason in words. */
+  /** A human-readable description. */
   readonly message: string;
-  /** Where in the value. */
+  /** The path to the invalid property. */
   readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
 }
 
-/** A valid value, or what is wrong. */
+/** The result of validation: either the parsed value or a list of issues. */
 export type SchemaResult<Value> =
   | { readonly value: Value; readonly issues?: undefined }
   | { readonly issues: readonly SchemaIssue[] };
 
 /**
- * JSON documents. A schema validates what is read and what is written; the two types may differ, as
- * for a date that is text in the store. With a function, only reads are validated; with neither,
- * TypeScript believes in `Value`.
+ * Creates a codec for JSON documents.
+ *
+ * A schema validates both reads and writes, and its input and output types may differ (for example,
+ * a `Date` that is stored as a string). A function validates only reads. Without an argument,
+ * values are cast to `Value` unchecked.
  *
  * @example
  * const User = z.object({ name: z.string(), since: z.coerce.date() });
@@ -76,7 +78,7 @@ export function json<Value>(check?: (value: unknown) => Value): Codec<Value>;
 export function json<Value, Input>(
   given?: Schema<Value, Input> | ((value: unknown) => Value),
 ): Codec<Value, Input> {
-  // A schema may be a function, too.
+  // Some schemas are also callable, so `typeof` cannot distinguish the two.
   const isSchema = given !== undefined && "~standard" in given;
   const read = isSchema ? (value: unknown) => validate(given, value) : given;
   return {
@@ -104,9 +106,7 @@ function validate<Value>(schema: Schema<Value, unknown>, value: unknown): Value 
   throw new TypeError(texts.join("; "));
 }
 
-/**
- * Returns the UTF-8 bytes of a string; returns bytes unchanged. @throws TypeError for other types
- */
+/** Encodes a string as UTF-8 and returns bytes unchanged. @throws TypeError for other types */
 export function toBytes(value: string | Uint8Array, what: string): Uint8Array {
   if (typeof value === "string") return encoder.encode(value);
   if (value instanceof Uint8Array) return value;

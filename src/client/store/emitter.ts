@@ -2,9 +2,9 @@
 
 type Listener = (event: never) => void;
 
-/** Passes events on to listeners, as Node's `EventEmitter` does, but with their types. */
+/** A type-safe subset of Node's `EventEmitter`. */
 export class Emitter<Events> {
-  /** What to call for each listener. */
+  /** For each event name, maps a listener to the function to call (a wrapper for `once`). */
   readonly #listeners = new Map<keyof Events, Map<Listener, Listener>>();
 
   /** Adds a listener; returns a function that removes it. */
@@ -33,7 +33,7 @@ export class Emitter<Events> {
     this.#listeners.get(name)?.delete(listener);
   }
 
-  /** The same as `off`, for Node's functions. */
+  /** Alias for `off`, required by Node's `events.once` and `events.on`. */
   removeListener<Name extends keyof Events>(
     name: Name,
     listener: (event: Events[Name]) => void,

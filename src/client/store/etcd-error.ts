@@ -1,9 +1,9 @@
-// The error type of all client calls: a real Error whose stack shows the calling line.
+// The error type for all client calls. It is a real Error, so its stack points to the call site.
 
 import type { ErrorName } from "../../wire/errors.ts";
 import type { Code } from "../../wire/status.ts";
 
-/** Errors that the client detects without a response from the server. */
+/** Codes for errors that originate in the client rather than the server. */
 export type ClientErrorName =
   | "Closed"
   | "Conflict"
@@ -12,15 +12,12 @@ export type ClientErrorName =
   | "NoLeaderYet"
   | "NotFound";
 
-/**
- * etcd's name of the error if it has one, else the name of the gRPC status or the client's own
- * code.
- */
+/** The etcd error name if there is one, otherwise the gRPC status name or a `ClientErrorName`. */
 export type EtcdErrorCode = ErrorName | Exclude<keyof typeof Code, "OK"> | ClientErrorName;
 
-/** The details of an `EtcdError`. */
+/** Options for the `EtcdError` constructor. */
 export interface EtcdErrorOptions {
-  /** The error behind this one. */
+  /** The underlying error. */
   readonly cause?: unknown;
   /** See `EtcdError.mayHaveHappened`. */
   readonly mayHaveHappened?: boolean;
@@ -31,7 +28,7 @@ export interface EtcdErrorOptions {
 }
 
 /**
- * The error of all calls.
+ * The error that client calls throw. Use `code` to identify it.
  *
  * @example
  * try {
@@ -41,26 +38,26 @@ export interface EtcdErrorOptions {
  * }
  */
 export class EtcdError extends Error {
-  /** `instanceof` also holds for the errors of other copies of the package. */
+  /** Makes `instanceof` match errors from other copies of the package. */
   static override [Symbol.hasInstance](value: unknown): boolean {
     return isEtcdError(value);
   }
-  /** Bundlers rename classes, and Node prints errors with the name of their class. */
+  /** Set explicitly because bundlers rename classes, and Node prints the class name. */
   static override readonly name = "EtcdError";
   /** Always "EtcdError". */
   override readonly name = "EtcdError";
   /** Identifies the error: `error.code === "Compacted"`. */
   readonly code: EtcdErrorCode;
   /**
-   * True if a write may have been applied although the call failed. The client never retries such a
-   * write: read the key to find out.
+   * True if the write may have been applied even though the call failed. Read the key to find out,
+   * or pass `retry: "idempotent"` to let the client retry such writes.
    */
   readonly mayHaveHappened: boolean;
-  /** The key of an `InvalidValue` as the store's methods take it: bytes if it is not UTF-8. */
+  /** For `InvalidValue`: the key without the store's prefix, as bytes if it is not valid UTF-8. */
   readonly key: string | Uint8Array | undefined;
   /**
-   * Of an `InvalidValue`: the revision at which it was written; a watch can continue after it. Of a
-   * watch's `Compacted`: the first revision from which it can continue.
+   * For `InvalidValue`: the revision at which the value was written, so that a watch can resume after
+   * it. For `Compacted` from a watch: the oldest revision that is still available.
    */
   readonly revision: number | undefined;
 

@@ -1,4 +1,4 @@
-// The client: its connections and their events, the store of all keys, and the raw API.
+// The client entry point: connection setup, connection events, the root store and the raw API.
 
 import type { Logger } from "../../base/log.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
@@ -16,7 +16,7 @@ import { type RawApi, rawApi } from "./raw-api.ts";
 import { anySignal, type RequestOptions, Scope, TIMEOUT_MS } from "./scope.ts";
 import { Store } from "./store.ts";
 
-/** The events of a client: see `Etcd.on`. */
+/** The events that a client emits. See `Etcd.on`. */
 export interface EtcdEvents {
   /** The client has connected to a member. */
   readonly connected: { readonly endpoint: string };
@@ -26,25 +26,26 @@ export interface EtcdEvents {
   readonly leaseLost: { readonly key: string; readonly lease: string };
 }
 
+/** Options for `connect` and the `Etcd` constructor. */
 export interface ConnectOptions extends RequestOptions, ClientTls {
-  /** The user, for clusters with authentication. */
+  /** The user name, for clusters with authentication enabled. */
   readonly username?: string | undefined;
   /** The user's password; the client fetches and renews the token. */
   readonly password?: string | undefined;
-  /** A token instead of name and password, such as a JWT. */
+  /** An auth token, such as a JWT, to use instead of `username` and `password`. */
   readonly token?: string | undefined;
-  /** How long to wait for a reachable member. Default: 5 seconds. */
+  /** How long to wait for a reachable member, in milliseconds. Default: 5000. */
   readonly connectTimeoutMs?: number | undefined;
-  /** Receives a line for each attempt to make a request that has failed. */
+  /** Receives a warning for each failed request attempt. */
   readonly log?: Logger | undefined;
 }
 
 const CONNECT_TIMEOUT_MS = 5_000;
 
 /**
- * Connects to a cluster through one or more members: `host:port`, `https://host:port` or
- * `unix:///path`. `signal` and `timeoutMs` apply to all calls of the client. @throws EtcdError when
- * no member answers, or when the server is not etcd
+ * Connects to a cluster. Each endpoint has the form `host:port`, `https://host:port` or
+ * `unix:///path`. `options.signal` and `options.timeoutMs` become the defaults for all calls.
+ * @throws EtcdError if no member responds, or if the server does not implement the etcd API
  *
  * @example
  * const etcd = await connect("localhost:2379");
@@ -64,7 +65,7 @@ export async function connect(
   }
 }
 
-/** A client, and the store of all keys. */
+/** An etcd client. It is also the root `Store`, which covers the whole keyspace. */
 export class Etcd extends Store<string, string | Uint8Array> {
   readonly #options: ConnectOptions;
   readonly #caller: CallEngine;
@@ -72,9 +73,9 @@ export class Etcd extends Store<string, string | Uint8Array> {
   #raw: RawApi | undefined;
 
   /**
-   * Makes a client without waiting, for modules that cannot. It connects with its first call;
-   * `ready` tells earlier whether it can. @throws EtcdError | TypeError for options that cannot
-   * work
+   * Creates a client synchronously, for code that cannot use `await`. The client connects on its
+   * first call. Use `ready` to check connectivity earlier.
+   * @throws EtcdError | TypeError if the options are invalid
    *
    * @example
    * const etcd = new Etcd("localhost:2379");
@@ -92,17 +93,17 @@ export class Etcd extends Store<string, string | Uint8Array> {
     this.#events = events;
   }
 
-  /** The services of etcd's own API. */
+  /** Low-level access to etcd's gRPC services. */
   get raw(): RawApi {
     this.#raw ??= rawApi(this.#caller);
     return this.#raw;
   }
 
-  /** Resolves when a member has answered. @throws EtcdError as `connect` does */
+  /** Resolves when a member responds. @throws EtcdError for the same reasons as `connect` */
   async ready(): Promise<void> {
     const { signal, connectTimeoutMs = CONNECT_TIMEOUT_MS } = this.#options;
     try {
-      // Any response of the KV service, even an error, proves that the server is etcd.
+      // Any response from the KV service, even an error, proves that the server is etcd.
       const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
       const within = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
       await new Kv(this.#caller).range(request, { connectTimeoutMs, signal: within });
@@ -132,7 +133,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
     name: Name,
     listener?: (event: EtcdEvents[Name]) => void,
   ): (() => void) | Promise<EtcdEvents[Name]> {
-    // The emitter has the same two forms.
+    // The emitter has the same two overloads.
     return this.#events.once(name, listener!);
   }
 
@@ -144,7 +145,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
     this.#events.off(name, listener);
   }
 
-  /** The same as `off`, for `events.once` and `events.on` of Node. */
+  /** Alias for `off`, required by Node's `events.once` and `events.on`. */
   removeListener<Name extends keyof EtcdEvents>(
     name: Name,
     listener: (event: EtcdEvents[Name]) => void,
@@ -153,9 +154,11 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 
   /**
-   * Ends all watches, mirrors and loops, lets calls that were sent finish, releases locks and
-   * registrations, and closes the connections. Takes at most two seconds. A function that runs
-   * under a lock or leadership is signaled to stop, and keeps it until the function returns.
+   * Closes the client gracefully, in at most two seconds: stops all watches and mirrors, waits for
+   * in-flight calls, releases locks and registrations, and closes the connections.
+   *
+   * A callback passed to `lock` or `lead` sees its `signal` abort, and keeps the lock until it
+   * returns.
    */
   close(): Promise<void> {
     return this.#caller.finish();
@@ -166,9 +169,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 }
 
-/**
- * Returns the engine of a client; it connects with its first call. @throws EtcdError | TypeError
- */
+/** Validates the options and creates the engine. @throws EtcdError | TypeError */
 function makeCaller(
   endpoints: string | readonly string[],
   options: ConnectOptions,
@@ -195,7 +196,7 @@ function makeCaller(
     token,
     connectTimeoutMs,
     checksMembers: true,
-    // A login may have to wait for a member, and then for an election like every other call.
+    // Authentication may have to wait for a connection and then, like any call, for an election.
     dialTimeoutMs: connectTimeoutMs + TIMEOUT_MS,
     onFailure: ({ method, attempt, error }) =>
       log?.warn("a request has failed", { method, attempt, error: error.message }),
@@ -232,7 +233,7 @@ function checkSecurity(endpoints: readonly string[], options: ConnectOptions): v
 
 const TLS_OPTIONS = ["ca", "cert", "key", "servername", "rejectUnauthorized"] as const;
 
-/** Returns the options if they say something about TLS. */
+/** Returns `options` if any TLS option is set. */
 function tlsOf(options: ClientTls): ClientTls | undefined {
   return TLS_OPTIONS.some((name) => options[name] !== undefined) ? options : undefined;
 }

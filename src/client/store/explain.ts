@@ -16,13 +16,14 @@ const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   ...(["Canceled", "DeadlineExceeded", "Internal", "Unavailable", "Unknown"] as const),
   ...(["LeaderChanged", "Stopped", "Timeout", "TimeoutDueToConnectionLost"] as const),
   ...(["TimeoutDueToLeaderFail", "TimeoutWaitAppliedIndex"] as const),
-  // It may be the last error of a write that was sent several times.
+  // This can be the last error of a retried write whose earlier attempt was applied.
   "NoLeader",
 ]);
 
 /**
- * Wraps the error of a failed call. `operation` precedes the server's text: `put "a": etcdserver:
- * …`. The `cause` is the server's error, so `error.cause === Errors.Compacted` holds.
+ * Wraps an RpcError in an EtcdError and returns other errors unchanged. The message starts with
+ * `operation`, as in `put "a": etcdserver: …`. `cause` is the canonical server error, so it can be
+ * compared by identity: `error.cause === Errors.Compacted`.
  */
 export function explain(thrown: unknown, operation: string, effect: "read" | "write"): unknown {
   if (!(thrown instanceof RpcError)) return thrown;
@@ -38,13 +39,13 @@ export function explain(thrown: unknown, operation: string, effect: "read" | "wr
   return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, mayHaveHappened });
 }
 
-/** Returns the reason inside of gRPC's wrapping, such as "connect: connection refused". */
+/** Strips gRPC's wrapper from a dial error, leaving a reason like "connect: connection refused". */
 function reasonOf({ message }: RpcError): string {
   const wrapped = /desc = "(?:transport: )?(?:Error while dialing: )?(.*)"$/s.exec(message);
   return wrapped?.[1] ?? message;
 }
 
-/** Returns the error of a watch that the server has ended with this response. */
+/** Converts the server's cancellation of a watch to an error. */
 export function explainCancel(response: WatchResponse, operation: string): unknown {
   const { compactRevision: revision, cancelReason: reason } = response;
   if (revision > 0) {
@@ -57,7 +58,7 @@ export function explainCancel(response: WatchResponse, operation: string): unkno
     : explain(known, operation, "read");
 }
 
-/** Returns the error of a client that found no member. */
+/** Converts a failure to connect to an EtcdError, with a hint if the cause is a common mistake. */
 export function explainConnect(thrown: unknown, endpoints: readonly string[]): unknown {
   const error = explain(thrown, `cannot connect to ${endpoints.join(", ")}`, "read");
   if (!(error instanceof EtcdError)) return error;
@@ -70,7 +71,7 @@ export function explainConnect(thrown: unknown, endpoints: readonly string[]): u
   return hint === undefined ? error : new EtcdError(code, `${message} (${hint})`, { cause });
 }
 
-/** Frequent mistakes in endpoints, by their symptoms. */
+/** Hints for common endpoint mistakes, keyed by the error message that they cause. */
 const HINTS: readonly (readonly [RegExp, string])[] = [
   [/missing port in address/, "an endpoint has a host and a port, such as localhost:2379"],
   [/server preface: EOF/, "if the server uses TLS, the endpoint begins with https://"],

@@ -1,10 +1,12 @@
-// Locks and elections: what one process at a time holds, for as long as its lease lives. They are
-// compatible with etcdctl, the Lock and Election services and Go's clients.
+// Lease-based locks and leader elections, interoperable with etcdctl, the Lock and Election
+// services and Go's `concurrency` package.
 //
-// A cluster cannot stop a process that was paused, lost its lease and continues. There are three
-// ways to stay safe: `signal` aborts as soon as the lease may have expired; `throwIfLost` checks
-// the clock, for work that has blocked the thread; and the cluster itself rejects writes through
-// `store`.
+// A process can be paused, lose its lease, and then continue as if it still held the lock. The
+// cluster cannot prevent that, so the owner gets three safeguards:
+//
+//   signal       aborts as soon as the lease may have expired
+//   throwIfLost  checks the clock directly, because timers do not fire during synchronous work
+//   store        fences writes: the cluster rejects them once the lock is lost
 
 import { Code, type RpcError } from "../../wire/status.ts";
 import { type CallOptions, CLOSE_MS } from "../rpc/call-engine.ts";
@@ -26,25 +28,22 @@ import { giveBack, type HoldOptions, wholeSeconds } from "./ttl.ts";
 /** Creates a store. Passed as a parameter, because importing the store here would be circular. */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
-/** Long enough to survive a leader change in the cluster, short enough for the waiting clients. */
+/** Long enough to survive a raft leader change, and short enough for a prompt failover. */
 const HOLD_TTL_SECONDS = 15;
 
-/** Pause after an attempt that an outage has ended. */
+/** Backoff after an attempt fails because of an outage. */
 const RETRY_MS = 500;
 
-/** What this process holds for as long as its lease lives: a lock or a leadership. */
+/** Exclusive ownership that lasts as long as its lease. The base of `Lock` and `Leadership`. */
 export class Held<Value = string, Input = Value> {
   /**
-   * The fencing token, greater than that of every earlier holder: pass it to systems that reject
-   * smaller ones.
+   * The fencing token, which increases with each owner. Pass it to external systems so that they can
+   * reject requests from earlier owners.
    */
   readonly token: number;
-  /**
-   * Aborts before another client can acquire the same lock, with an EtcdError `LockLost` as its
-   * reason.
-   */
+  /** Aborts before another client can take over. The reason is a `LockLost` EtcdError. */
   readonly signal: AbortSignal;
-  /** The same keys as the original store, but the cluster rejects writes once the lock is lost. */
+  /** A fenced view of the original store. Its writes fail with `LockLost` once ownership is lost. */
   readonly store: Store<Value, Input>;
   /** @throws EtcdError `LockLost` when the lease has expired or may have expired */
   readonly throwIfLost: () => void;
@@ -74,10 +73,10 @@ export class Held<Value = string, Input = Value> {
     this.store = makeStore(new Scope({ ...scope.options, guard }));
   }
 
-  /** Runs the function, and fails if the lock was lost before the function finished. */
+  /** Runs `run` and then releases ownership. @throws EtcdError `LockLost` if it was lost meanwhile */
   async use<Result>(run: (held: this) => Promise<Result> | Result): Promise<Result> {
-    // The lock must not pass to another client before the function has ended. So a client that
-    // closes waits for the function, instead of revoking the lease.
+    // The lock must not pass to another client while the callback is running, so a closing client
+    // waits for the callback instead of revoking the lease.
     this.#session.keepAtClose();
     const { leases } = this.#session.caller;
     const work = this.#runAndRelease(run);
@@ -96,7 +95,7 @@ export class Held<Value = string, Input = Value> {
       this.throwIfLost();
       return result;
     } catch (error) {
-      // Node's functions throw an AbortError of their own, with the signal's reason as its cause.
+      // Node's APIs throw their own AbortError, with the signal's reason as its cause.
       const isAbort = this.signal.aborted && (error as Error | undefined)?.name === "AbortError";
       throw isAbort ? this.signal.reason : error;
     } finally {
@@ -106,7 +105,7 @@ export class Held<Value = string, Input = Value> {
   }
 }
 
-/** Releases a lock whose function has taken longer to end than `close` waits. */
+/** Releases a lock over a new connection, because its callback outlasted the client's `close`. */
 async function revokeAfterClose(session: Session): Promise<void> {
   const caller = session.caller.clone();
   try {
@@ -117,7 +116,7 @@ async function revokeAfterClose(session: Session): Promise<void> {
   }
 }
 
-/** A lock that this process holds until `release`. */
+/** A distributed lock that is held until `release`. See `Store.lock`. */
 export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
   /** Releases the lock. @throws EtcdError when the cluster cannot be reached */
   readonly release: () => Promise<void>;
@@ -146,7 +145,7 @@ export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
     return new Lock(scope, makeStore, turn, name);
   }
 
-  /** Takes the lock only if it is free. */
+  /** Acquires the lock only if it is free. */
   static async takeIfFree<Value, Input>(
     scope: Scope<Value, Input>,
     name: string,
@@ -155,7 +154,7 @@ export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
   ): Promise<Lock<Value, Input> | undefined> {
     const { caller, prefix } = scope.options;
     const turn = await scope.call("tryLock", name, "write", options, async (call) => {
-      // Read first: a lock that is held costs no lease then.
+      // Read first, to avoid granting a lease when the lock is already held.
       const first = await firstInQueue({ caller }, prefix + name, call);
       if (first === undefined)
         return enter(scope, name, options, call, (one) => one.tryEnter(call));
@@ -170,7 +169,7 @@ export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
   }
 }
 
-/** The argument of the function that runs while this process leads. */
+/** The argument that `Election.lead` passes to its callback. */
 export class Lead<Value = string, Input = Value> extends Held<Value, Input> {
   /** Proclaims a new value without another election. @throws EtcdError */
   readonly proclaim: (value: Input) => Promise<void>;
@@ -190,7 +189,7 @@ export class Lead<Value = string, Input = Value> extends Held<Value, Input> {
 }
 
 /**
- * An election: see `Store.election`.
+ * A leader election. See `Store.election`.
  *
  * @example
  * const scheduler = etcd.election("scheduler");
@@ -210,8 +209,8 @@ export class Leadership<Value = string, Input = Value> {
   }
 
   /**
-   * Waits until this process is elected, runs the function while it leads, and resigns when the
-   * function returns. @throws EtcdError
+   * Campaigns with `value`, calls `run` once this process is elected, and resigns when `run` returns.
+   * @throws EtcdError
    */
   async lead<Result>(
     value: Input,
@@ -225,10 +224,7 @@ export class Leadership<Value = string, Input = Value> {
     return new Lead(scope, this.#makeStore, turn, name).use(run);
   }
 
-  /**
-   * Returns the value that the leader proclaims, or undefined if there is no leader. @throws
-   * EtcdError
-   */
+  /** Returns the leader's current value, or undefined if there is no leader. @throws EtcdError */
   async leader(options?: RequestOptions): Promise<Value | undefined> {
     const scope = this.#scope;
     const name = this.#name;
@@ -242,9 +238,7 @@ export class Leadership<Value = string, Input = Value> {
       : scope.decode(found.key, found.value, found.modRevision);
   }
 
-  /**
-   * Yields each value that a leader proclaims, beginning with the current one. @throws EtcdError
-   */
+  /** Yields the leader's current value and then each new value. @throws EtcdError */
   async *observe(options?: RequestOptions & ManyOptions): AsyncGenerator<Value, void, undefined> {
     const scope = this.#scope;
     const name = this.#name;
@@ -279,13 +273,13 @@ export class Leadership<Value = string, Input = Value> {
         yield value;
       }
     } finally {
-      // Its watch would keep the process alive.
+      // Close the underlying watch, which would otherwise keep the process alive.
       await leaders.return();
     }
   }
 }
 
-/** Calls of something that lives long wait until a member can be reached again. */
+/** Long-running operations wait indefinitely for a reachable member. */
 const PATIENT: CallOptions = { connectTimeoutMs: Number.POSITIVE_INFINITY };
 
 interface Turn {
@@ -294,8 +288,9 @@ interface Turn {
 }
 
 /**
- * Waits in a queue until it is the turn of a new session. Its calls may be made twice: what is left
- * of a lost one ends with the session. If an outage has ended the session, it begins again.
+ * Joins the queue with a new session and waits until it is first. The calls are safe to retry,
+ * because any key that a lost attempt created is deleted with the session. Starts over if the
+ * session expires during an outage.
  */
 async function waitForTurn(
   scope: Scope<unknown, never>,
@@ -334,16 +329,16 @@ async function waitForTurn(
   }
 }
 
-/** Reports whether the call may succeed later. The session of a waiting one may also have ended. */
+/** Reports whether a retry may succeed. This includes a session that expired while waiting. */
 function isOutage(error: unknown): boolean {
   if (!isEtcdError(error)) return false;
   if (error.mayHaveHappened || error.code === "LeaseNotFound") return true;
   const code = (error.cause as RpcError | undefined)?.code;
-  // These calls have no deadline, but the login before them has one.
+  // These calls have no deadline, but the authentication that precedes them does.
   return code === Code.Unavailable || code === Code.DeadlineExceeded;
 }
 
-/** Opens a session for a candidate, and closes it again if it does not get its turn. */
+/** Opens a session for a new candidate, and closes it unless `take` succeeds. */
 async function enter(
   scope: Scope<unknown, never>,
   name: string,

@@ -1,6 +1,6 @@
-// Reads all keys below a prefix, page by page, from one snapshot: the first page determines the
-// revision, and later pages read at it. The next page is fetched while the caller processes the
-// current one.
+// Paginated reads of a prefix. The first page fixes the revision and later pages are read at that
+// revision, so the result is a consistent snapshot. The next page is prefetched while the caller
+// processes the current page.
 
 import { SortOrder } from "../../wire/generated/enums/rpc-kv.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
@@ -8,22 +8,23 @@ import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { concatBytes } from "../../wire/protobuf/writer.ts";
 import type { Entry, Key, ManyOptions, RequestOptions, Scope } from "./scope.ts";
 
+/** Options for `Store.list`. */
 export interface ListOptions extends RequestOptions, ManyOptions {
   /** Reads the store as of this revision. */
   readonly revision?: number | undefined;
-  /** Allows any member to answer without asking the leader; the result may be slightly stale. */
+  /** Lets a member respond without contacting the leader. The result may be stale. */
   readonly serializable?: boolean | undefined;
   /** Limits the number of keys. */
   readonly limit?: number | undefined;
-  /** Begins after this key, such as the last one of the page before. */
+  /** Starts after this key, typically the last key of the previous page. */
   readonly after?: Key | undefined;
   /** The order of the keys. Default: "ascending". */
   readonly order?: "ascending" | "descending" | undefined;
-  /** Leaves out the values. */
+  /** Omits the values. */
   readonly keysOnly?: boolean | undefined;
 }
 
-/** The entries of `Store.list`: read them in a loop, or all at once. */
+/** The result of `Store.list`. Iterate with `for await`, or collect with `toArray` or `toMap`. */
 export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
   readonly #scope: Scope<Value, never>;
   readonly #prefix: Key;
@@ -38,14 +39,14 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
   }
 
   /**
-   * The revision of the listed snapshot: watch from the next one to miss nothing. 0 before the
-   * first page.
+   * The revision of the snapshot, or 0 before the first page is read. Watch from `revision + 1` to
+   * receive every later change.
    */
   get revision(): number {
     return this.#revision;
   }
 
-  /** @throws EtcdError `Compacted` when the revision is compacted while the list is read */
+  /** @throws EtcdError `Compacted` if the revision is compacted during iteration */
   async *[Symbol.asyncIterator](): AsyncGenerator<Entry<Value>, void, undefined> {
     const options = { ...this.#options, revision: this.#revision };
     for await (const { revision, kvs } of pagesOf(this.#scope, this.#prefix, options)) {
@@ -61,7 +62,7 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
     return entries;
   }
 
-  /** Returns all values by key. @throws EtcdError */
+  /** Returns a map from key to value. @throws EtcdError */
   async toMap(): Promise<Map<string, Value>> {
     const values = new Map<string, Value>();
     for await (const { key, value } of this) values.set(key, value);
@@ -74,7 +75,7 @@ interface KeyRange {
   readonly rangeEnd: Uint8Array;
 }
 
-/** Size of the first page. Later pages have as many keys as fit into about a megabyte. */
+/** Later pages are sized to about PAGE_BYTES, based on the average entry in the previous page. */
 const FIRST_PAGE_KEYS = 100;
 const PAGE_KEYS_MAX = 5_000;
 const PAGE_BYTES = 1 << 20;
@@ -110,14 +111,14 @@ export async function* pagesOf<Value>(
     if (more && left > 0) {
       range = behind(range, kvs.at(-1)!.key, isDescending);
       next = read(Math.min(pageKeys(kvs), left));
-      // If the caller leaves the loop now, an error of the prefetched page must not go unhandled.
+      // Avoid an unhandled rejection if the caller stops iterating and the prefetch fails.
       next.catch(() => {});
     }
     yield { revision, kvs };
   }
 }
 
-/** Returns the part of the range that comes after `last` in the order of the list. */
+/** Returns the part of the range that follows `last` in iteration order. */
 function behind({ key, rangeEnd }: KeyRange, last: Uint8Array, isDescending: boolean): KeyRange {
   if (isDescending) {
     const isBehind = !isEndless(rangeEnd) && Buffer.compare(last, rangeEnd) >= 0;
@@ -127,7 +128,7 @@ function behind({ key, rangeEnd }: KeyRange, last: Uint8Array, isDescending: boo
   return { key: Buffer.compare(next, key) < 0 ? key : next, rangeEnd };
 }
 
-/** See `prefixEnd`. */
+/** Reports whether the range has no upper bound. See `prefixEnd`. */
 function isEndless(rangeEnd: Uint8Array): boolean {
   return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }

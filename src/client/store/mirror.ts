@@ -1,15 +1,15 @@
-// A map that mirrors the keys below a prefix: it reads them once and then follows a watch. If the
-// watch resumes too late, because the history was compacted, the mirror reads everything again and
-// reports the differences as changes.
+// A local cache of the keys under a prefix, maintained by list-then-watch like a Kubernetes
+// informer. If the watch cannot resume because the history was compacted, the mirror reloads all
+// keys and emits the differences as changes.
 //
-//   read all ─► follow ─┬─ compacted, or an error ─► read all (again and again) ─► follow
+//   load ─► watch ─► compacted or failed ─► reload (with retries) ─► watch
 //
-// A mirror never fails for good. It keeps its content through every outage, and knows for how long
-// it may have missed changes. Any program may write a value that the codec cannot read: the mirror
-// keeps the last valid one.
+// A mirror never fails permanently. It keeps serving its contents during an outage and reports how
+// stale they may be. If another client writes a value that the codec cannot decode, the mirror
+// keeps the last valid value.
 //
-// The content always corresponds to one revision of the store: all changes of a transaction, or of
-// a reload, are applied before the first listener is called.
+// Invariant: the contents always correspond to a single revision. All changes from one transaction
+// or reload are applied before any listener is called.
 
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import { Watcher } from "../rpc/watcher.ts";
@@ -20,30 +20,31 @@ import { pagesOf } from "./listing.ts";
 import { anySignal, type ManyOptions, type OnInvalid, type Scope, show } from "./scope.ts";
 import type { Change } from "./watching.ts";
 
+/** Options for `Store.mirror`. */
 export interface MirrorOptions extends ManyOptions {
   /** Closes the mirror. */
   readonly signal?: AbortSignal | undefined;
   /**
-   * What to do with an entry that cannot be read. With "throw", `mirror` fails if there is one at
-   * the beginning. Default: keep the last valid value, and emit `invalid`.
+   * How to handle an entry that cannot be decoded. With "throw", `mirror` rejects if the initial load
+   * contains such an entry. Default: keep the last valid value and emit `invalid`.
    */
   readonly onInvalid?: OnInvalid | undefined;
 }
 
-/** The events of a mirror: see `Mirror.on`. */
+/** The events that a mirror emits. See `Mirror.on`. */
 export interface MirrorEvents<Value> {
   /** A key was put or deleted. */
   readonly change: Change<Value>;
-  /** The codec cannot read the new value of a key, so the mirror keeps the value before. */
+  /** A key's new value cannot be decoded. The mirror keeps the previous value. */
   readonly invalid: EtcdError;
   /**
-   * The mirror cannot follow the changes at present, for instance because the user lost read
-   * permission. It tries again until it is closed.
+   * The mirror is not receiving changes, for example because the user lost read permission. It keeps
+   * retrying until it is closed.
    */
   readonly error: unknown;
 }
 
-/** Pause before everything is read again after an error. */
+/** Maximum backoff before reloading after an error. */
 const RETRY_MS = 1_000;
 
 /** A put or delete as the server reports it. */
@@ -57,7 +58,7 @@ interface Known<Value> {
   readonly revision: number;
 }
 
-/** A `ReadonlyMap` of all keys below a prefix, which follows their changes. */
+/** A `ReadonlyMap` of the keys under a prefix that stays up to date. See `Store.mirror`. */
 export class Mirror<Value = string>
   extends Emitter<MirrorEvents<Value>>
   implements ReadonlyMap<string, Value>
@@ -71,7 +72,7 @@ export class Mirror<Value = string>
   #revision = 0;
   #isOpen = false;
   #watcher: Watcher | undefined;
-  /** Since when the mirror has followed no watch. */
+  /** When the mirror last had a working watch. */
   #lostMs: number;
 
   private constructor(scope: Scope<Value, never>, prefix: string, options: MirrorOptions) {
@@ -102,8 +103,8 @@ export class Mirror<Value = string>
   }
 
   /**
-   * For how long the mirror may have missed changes, in milliseconds; 0 while it follows them. A
-   * member that is cut off is noticed after some seconds.
+   * How long the mirror may have been missing changes, in milliseconds, or 0 while it is up to date.
+   * Detecting a partitioned member takes a few seconds.
    */
   get staleMs(): number {
     if (this.#watcher !== undefined) return this.#watcher.lostMs;
@@ -120,7 +121,7 @@ export class Mirror<Value = string>
     return this.#known.get(key)?.value;
   }
 
-  /** Reports whether there is such a key. */
+  /** Reports whether the key exists. */
   has(key: string): boolean {
     return this.#known.has(key);
   }
@@ -135,7 +136,7 @@ export class Mirror<Value = string>
     for (const { value } of this.#known.values()) yield value;
   }
 
-  /** Yields keys with their values. */
+  /** Yields `[key, value]` pairs. */
   *entries(): Generator<[string, Value], undefined, undefined> {
     for (const [key, { value }] of this.#known) yield [key, value];
   }
@@ -144,12 +145,12 @@ export class Mirror<Value = string>
     return this.entries();
   }
 
-  /** Calls the function for each key. */
+  /** Calls `run` for each entry. */
   forEach(run: (value: Value, key: string, map: ReadonlyMap<string, Value>) => void): void {
     for (const [key, value] of this) run(value, key, this);
   }
 
-  /** Stops following the changes. */
+  /** Stops updating the mirror. */
   close(): void {
     this.#closing.abort();
   }
@@ -166,7 +167,7 @@ export class Mirror<Value = string>
   async #follow(): Promise<void> {
     const { caller } = this.#scope.options;
     const isOver = (): boolean => this.#signal.aborted || caller.closed.aborted;
-    /** The last error reported; the same one is not reported again. */
+    // Used to suppress repeats of the same error.
     let reported = "";
     for (let mustLoad = false; !isOver(); mustLoad = true) {
       try {
@@ -187,7 +188,7 @@ export class Mirror<Value = string>
     }
   }
 
-  /** Unlike `Watching`, this never skips a compaction: a restored backup may have reset values. */
+  /** Unlike `ChangeStream`, never skips a compaction, because a restore may have reverted values. */
   async #watch(onStart: () => void): Promise<void> {
     const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
     const options = { signal: this.#signal, isShared: true };
@@ -195,7 +196,7 @@ export class Mirror<Value = string>
     void this.#watcher.created.then(onStart);
     for await (const response of this.#watcher) {
       if (response.canceled) throw explainCancel(response, `watch ${show(this.#prefix)}`);
-      // A response contains whole revisions.
+      // A revision never spans two responses.
       const { events } = response;
       for (let from = 0, to = 1; from < events.length; to++) {
         const revision = events[from]!.kv!.modRevision;
@@ -206,7 +207,7 @@ export class Mirror<Value = string>
     }
   }
 
-  /** Moves the content to a revision, and then notifies the listeners. @throws EtcdError */
+  /** Advances the contents to `storeRevision`, then notifies the listeners. @throws EtcdError */
   #apply(rawChanges: readonly RawChange[], storeRevision: number): void {
     const changes: Change<Value>[] = [];
     const invalid: [EtcdError, Uint8Array][] = [];
@@ -232,7 +233,7 @@ export class Mirror<Value = string>
     for (const [error, value] of invalid) this.#reject(error, value);
   }
 
-  /** Handles an entry that cannot be read. @throws EtcdError */
+  /** Handles an entry that cannot be decoded. @throws EtcdError */
   #reject(error: EtcdError, value: Uint8Array): void {
     const handle = this.#onInvalid;
     if (handle === "throw" && !this.#isOpen) throw error;
@@ -240,12 +241,12 @@ export class Mirror<Value = string>
       const { key = "", revision = 0 } = error;
       handle({ key, value: new Uint8Array(value), revision }, error);
     }
-    // The program adds its listeners when the mirror is open.
+    // Defer events from the initial load, because the application cannot add listeners until then.
     if (this.#isOpen) this.emit("invalid", error);
     else this.#scope.options.caller.clock.after(0, () => this.emit("invalid", error));
   }
 
-  /** Reads all keys and reports how they differ from the map's present content. */
+  /** Reads all keys and applies the differences from the current contents. */
   async #load(): Promise<void> {
     const puts: RawChange[] = [];
     const missing = new Set(this.#known.keys());

@@ -9,7 +9,7 @@ interface OptionType {
   accepts(value: unknown): boolean;
 }
 
-/** Has a type for each option, so the compiler reports an option that is missing here. */
+/** Requires an entry for every option, so that the compiler catches a missing validator. */
 type OptionTypes<Options> = { readonly [Name in keyof Options]-?: OptionType };
 
 function typeOf(name: "boolean" | "function" | "number" | "string"): OptionType {
@@ -159,7 +159,7 @@ export const CONNECT_OPTIONS: typeof REQUEST_OPTIONS &
   log: objectWith("warn", "a logger"),
 };
 
-/** Names that other clients use, with what to do instead. */
+/** Hints for option names that other etcd clients use. */
 const HINTS: Readonly<Record<string, string>> = {
   tls: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
   ssl: 'Use an https:// endpoint, and the options "ca", "cert" and "key"',
@@ -203,7 +203,7 @@ function hintFor(name: string, known: readonly string[]): string {
   return similar === undefined ? all : `Did you mean "${similar}"? ${all}`;
 }
 
-/** Names the type of a value. It never shows the value, which may be a secret. */
+/** Describes a value's type. Never includes the value, which may be a secret. */
 export function describe(value: unknown): string {
   if (value === null || value === undefined || Number.isNaN(value)) return String(value);
   if (Array.isArray(value)) return "an array";

@@ -1,5 +1,5 @@
-// `etcd.raw`: the services of etcd's own API. Their calls throw EtcdErrors, and JSON.stringify
-// accepts their responses although they contain 64-bit integers.
+// `etcd.raw`: thin wrappers around etcd's gRPC services. They throw EtcdErrors, and their responses
+// work with JSON.stringify even though they contain bigints.
 
 import { Auth } from "../rpc/auth.ts";
 import type { CallEngine, CallOptions, Calls, MessageStream } from "../rpc/call-engine.ts";
@@ -14,24 +14,25 @@ import { explain } from "./explain.ts";
 import { checkOptions, RAW_OPTIONS } from "./options.ts";
 
 /**
- * The services of etcd's own API. Requests and responses are protocol messages with byte fields.
+ * etcd's gRPC services. Requests and responses are protobuf messages, with keys and values as
+ * bytes.
  */
 export interface RawApi {
   /** Reads, writes and transactions. */
   readonly kv: Kv;
-  /** Streams of changes. */
+  /** Watch streams. */
   readonly watch: Watch;
-  /** Keys that expire. */
+  /** Lease grants, renewals and revocations. */
   readonly lease: Lease;
-  /** Members. */
+  /** Cluster membership. */
   readonly cluster: Cluster;
   /** Alarms, snapshots, defragmentation. */
   readonly maintenance: Maintenance;
   /** Users and roles. */
   readonly auth: Auth;
   /**
-   * Watches a key or a range, resumes after connection loss, and returns the server's own
-   * responses.
+   * Watches a key or range and yields the server's responses unmodified. Resumes after a lost
+   * connection.
    */
   watcher(create: WatchCreate, options?: CallOptions): Watcher;
 }

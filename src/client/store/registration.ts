@@ -1,5 +1,5 @@
-// A key that exists for as long as this process does. If the cluster was unavailable for longer
-// than the lease lives, or somebody deletes the key, the client writes it again.
+// An ephemeral key for service discovery, which exists for as long as this process runs. The client
+// recreates the key if it is deleted or if its lease expires during an outage.
 //
 //   lease ─► put ─► registered ─┬─ lease lost ─► lease ─► put ─► …
 //                    ▲          └─ key deleted ─► put ─┐
@@ -14,18 +14,19 @@ import { giveBack, wholeSeconds } from "./ttl.ts";
 import { Watching } from "./watching.ts";
 import { Writes } from "./writes.ts";
 
+/** Options for `Store.register`. */
 export interface RegisterOptions extends RequestOptions {
-  /** How long the key remains after this process has died. Default: 15 seconds. */
+  /** How long the key outlives this process, in seconds. Default: 15. */
   readonly ttlSeconds?: number | undefined;
 }
 
 const TTL_SECONDS = 15;
 
-/** Pause between attempts to register again. */
+/** Maximum backoff between attempts to re-register. */
 const RETRY_MS = 1_000;
-/** Pause after a watch has failed. It is long, because a user may be allowed only to write. */
+/** Backoff after a failed watch. It is long because the user may have only write permission. */
 const WATCH_AGAIN_MS = 5_000;
-/** How often an update looks whether the key is registered again. */
+/** How often `update` polls for re-registration. */
 const UPDATE_PAUSE_MS = 50;
 
 /** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
@@ -35,16 +36,16 @@ class NamelessScope extends Scope<undefined, never> {
   }
 }
 
-/** A key that this process keeps alive: see `Store.register`. */
+/** A key that this process keeps alive. See `Store.register`. */
 export class Registration<Input = string> {
   readonly #scope: Scope<unknown, unknown>;
   readonly #key: Key;
   readonly #ttlSeconds: number;
   readonly #closing = new AbortController();
-  /** Encoded at once: a value that the codec refuses must not replace the present one. */
+  /** Encoded eagerly, so that a value that the codec rejects never replaces the current value. */
   #value: Uint8Array;
   #session: Session | undefined;
-  /** The revision at which the key was written last. */
+  /** The revision of this client's last write to the key. */
   #revision = 0;
   #watching: Watching<undefined> | undefined;
 
@@ -72,12 +73,12 @@ export class Registration<Input = string> {
     return registration;
   }
 
-  /** The current lease of the key; other keys may be attached to it. */
+  /** The key's current lease ID in hexadecimal. Other keys can be attached to it. */
   get lease(): string | undefined {
     return this.#session === undefined ? undefined : leaseText(this.#session.lease);
   }
 
-  /** Writes a new value, which is also used after each lost lease. @throws EtcdError */
+  /** Writes a new value, which later re-registrations also use. @throws EtcdError */
   async update(value: Input, options?: RequestOptions): Promise<void> {
     checkOptions("update", options, REQUEST_OPTIONS);
     this.#value = this.#scope.encode(this.#key, value);
@@ -86,7 +87,7 @@ export class Registration<Input = string> {
     try {
       await this.#put(session, options);
     } catch (error) {
-      // The client is about to register again, with the new value.
+      // If the lease has expired, wait for re-registration to write the new value.
       const { clock } = this.#scope.options.caller;
       const endMs = clock.monotonicMs() + (options?.timeoutMs ?? TIMEOUT_MS);
       while (isEtcdError(error, "LeaseNotFound") && clock.monotonicMs() < endMs) {
@@ -138,7 +139,7 @@ export class Registration<Input = string> {
       } catch (error) {
         if (isEtcdError(error, "Compacted")) return false;
       }
-      // The login or the permission to read may come back.
+      // Keep retrying, because the credentials or the read permission may become valid again.
       await new Promise<void>((resolve) => {
         session.caller.clock.after(WATCH_AGAIN_MS, resolve).unref?.();
       });
@@ -146,7 +147,7 @@ export class Registration<Input = string> {
     return false;
   }
 
-  /** Writes the deleted key again; returns false if it was deleted because its lease has ended. */
+  /** Recreates the deleted key. Returns false if its lease has expired. */
   async #restore(session: Session): Promise<boolean> {
     for (;;) {
       try {
@@ -161,7 +162,7 @@ export class Registration<Input = string> {
     }
   }
 
-  /** Returns false when this program does not want the key any more. */
+  /** Retries until the key is registered. Returns false on a permanent error, such as a close. */
   async #registerAgain(): Promise<boolean> {
     const { signal } = this.#closing;
     for (;;) {
@@ -181,7 +182,7 @@ export class Registration<Input = string> {
       Session.open(this.#scope.options, { ttlSeconds, call: { ...call, isRepeatable: true } }),
     );
     try {
-      // Until the session is known, an update relies on this loop to write its value.
+      // Until #session is set, a concurrent `update` relies on this loop to write its value.
       for (let sent: Uint8Array | undefined; sent !== this.#value; ) {
         sent = this.#value;
         await this.#put(session, options);
@@ -204,7 +205,7 @@ export class Registration<Input = string> {
   }
 }
 
-/** Reports whether another attempt is useless. An error of another class is a signal's reason. */
+/** Reports whether a retry is pointless. Anything but an EtcdError is an abort reason. */
 function isFinal(error: unknown): boolean {
   return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";
 }

@@ -1,5 +1,5 @@
-// The context of a store: its connection, key prefix, codec and default options. All operations of
-// a store go through `call`, which converts the server's errors.
+// A store's context: its engine, key prefix, codec and default options. Every store operation goes
+// through `Scope.call`, which applies the defaults and converts errors to EtcdErrors.
 
 import { CombinedAbort } from "../../base/on-abort.ts";
 import type { Clock } from "../../io/io.ts";
@@ -17,75 +17,76 @@ import { type Codec, decodeText, toBytes } from "./codec.ts";
 import { EtcdError, type EtcdErrorOptions, isEtcdError } from "./etcd-error.ts";
 import { explain } from "./explain.ts";
 
-/** A string stands for its UTF-8 bytes. */
+/** A key. Strings are encoded as UTF-8. */
 export type Key = string | Uint8Array;
 
-/** Options of a single call, or defaults for all calls of a store: see `Store.with`. */
+/** Options that every call accepts. Use `Store.with` to set defaults for a store. */
 export interface RequestOptions {
-  /** Timeout including retries. Default: 10 seconds; 0: none. */
+  /** Timeout in milliseconds, including retries. 0 disables it. Default: 10000. */
   readonly timeoutMs?: number | undefined;
   /** Cancels the call, which then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
 }
 
+/** Options for reads. */
 export interface ReadOptions extends RequestOptions {
   /** Reads the store as of this revision. */
   readonly revision?: number | undefined;
   /**
-   * Allows any member to answer without asking the leader: faster and available without a quorum,
-   * but possibly slightly stale.
+   * Lets a member respond without contacting the leader. This is faster and works without a quorum,
+   * but the result may be stale.
    */
   readonly serializable?: boolean | undefined;
 }
 
-/** An entry whose key is not UTF-8, or whose value the codec cannot read. */
+/** An entry whose key is not valid UTF-8, or whose value the codec cannot decode. */
 export interface InvalidEntry {
-  /** As bytes if it is not UTF-8; `store.delete` and all other methods take both. */
+  /** The key, as bytes if it is not valid UTF-8. Store methods accept both forms. */
   readonly key: Key;
-  /** The bytes that cannot be read. */
+  /** The raw value. */
   readonly value: Uint8Array;
   /** The revision of the key's last change. */
   readonly revision: number;
 }
 
 /**
- * What to do with an entry that cannot be read, as any program may write one: throw its
- * `InvalidValue`, leave it out, or pass it to a function and leave it out.
+ * How to handle an entry that cannot be decoded: throw an `InvalidValue` error, skip the entry, or
+ * pass it to a callback and then skip it.
  */
 export type OnInvalid = "throw" | "skip" | ((entry: InvalidEntry, error: EtcdError) => void);
 
-/** Options of everything that reads many keys. */
+/** Options for operations that decode multiple entries. */
 export interface ManyOptions {
-  /** What to do with an entry that cannot be read. Default: "throw". */
+  /** How to handle an entry that cannot be decoded. Default: "throw". */
   readonly onInvalid?: OnInvalid | undefined;
 }
 
-/** Default options of a store: see `Store.with`. */
+/** A store's default options. See `Store.with`. */
 export interface StoreOptions extends WriteOptions, ManyOptions {}
 
-/** Options of writes. */
+/** Options for writes. */
 export interface WriteOptions extends RequestOptions {
   /**
-   * The client never repeats a write whose outcome is unknown, for instance because the leader has
-   * changed, unless a condition makes it safe (`create`, `putIf`, `update` and the like). With
-   * "idempotent" you allow that this write is made twice, so it survives such changes.
+   * By default, a write whose outcome is unknown (for example, after a leader change) is retried only
+   * if it is conditional, as `create`, `putIf` and `update` are. "idempotent" declares that the write
+   * is safe to apply twice, which lets the client retry it.
    */
   readonly retry?: "idempotent" | undefined;
 }
 
 /** A key with its value and revisions. */
 export interface Entry<Value = string> {
-  /** Without the prefix of the namespace. */
+  /** The key, without the store's prefix. */
   readonly key: string;
-  /** The value as the codec reads it. */
+  /** The decoded value. */
   readonly value: Value;
-  /** The revision of the key's last change: pass it to `putIf` and `deleteIf`. */
+  /** The revision of the key's last change (etcd's `mod_revision`), for `putIf` and `deleteIf`. */
   readonly revision: number;
   /** The revision at which the key was created. */
   readonly createRevision: number;
   /** The number of changes since the key was created: 1 for a new key. */
   readonly version: number;
-  /** The lease id in hexadecimal, as etcdctl prints it; undefined without a lease. */
+  /** The lease ID in hexadecimal, as etcdctl prints it, or undefined if the key has no lease. */
   readonly lease: string | undefined;
 }
 
@@ -99,7 +100,7 @@ export const TIMEOUT_MS = 10_000;
 const LAG_PAUSE_MS = 100;
 const LAG_ATTEMPTS_MAX = 10;
 
-/** Requires that `key` still is the one created at revision `token`. */
+/** A fencing condition: `key` must still have the create revision `token`. */
 interface Guard {
   readonly key: Uint8Array;
   readonly token: number;
@@ -128,7 +129,7 @@ export class Scope<Value, Input> {
     this.#prefixBytes = toBytes(options.prefix, "the prefix");
   }
 
-  /** Returns the full key with the prefix. @throws TypeError | EtcdError for an empty one */
+  /** Returns the key with the store's prefix. @throws TypeError | EtcdError if the key is invalid */
   key(key: Key): Uint8Array {
     const bytes = toBytes(key, "a key");
     if (this.#prefixBytes.length > 0) return concatBytes([this.#prefixBytes, bytes]);
@@ -143,8 +144,8 @@ export class Scope<Value, Input> {
   }
 
   /**
-   * Returns the key without the prefix. @throws EtcdError `InvalidValue` when it is not UTF-8;
-   * `revision` is for this error
+   * Returns the key as a string, without the prefix. `revision` is used only in the error.
+   * @throws EtcdError `InvalidValue` if the key is not valid UTF-8
    */
   name(key: Uint8Array, revision?: number): string {
     const own = this.#ownPart(key);
@@ -171,7 +172,7 @@ export class Scope<Value, Input> {
     }
   }
 
-  /** @throws EtcdError `InvalidValue`, for which `revision` is */
+  /** Decodes a value. `revision` is used only in the error. @throws EtcdError `InvalidValue` */
   decode(key: Uint8Array, value: Uint8Array, revision?: number): Value {
     try {
       return this.options.codec.decode(value);
@@ -183,8 +184,8 @@ export class Scope<Value, Input> {
   }
 
   /**
-   * Handles the error of an entry that cannot be read as the caller's or the store's `onInvalid`
-   * says. If it returns, the caller leaves the entry out. @throws EtcdError
+   * Applies the `onInvalid` policy to a decoding error. If this returns, the caller skips the entry.
+   * @throws EtcdError
    */
   tolerate(error: unknown, kv: KeyValue, { onInvalid }: ManyOptions = {}): void {
     const handle = onInvalid ?? this.options.defaults.onInvalid ?? "throw";
@@ -205,7 +206,7 @@ export class Scope<Value, Input> {
     };
   }
 
-  /** Yields the entries that can be read, and handles the others: see `tolerate`. */
+  /** Yields the entries that can be decoded and passes the others to `handleInvalid`. */
   *entries(kvs: readonly KeyValue[], options: ManyOptions): Generator<Entry<Value>, void> {
     for (const kv of kvs) {
       let entry: Entry<Value>;
@@ -219,15 +220,16 @@ export class Scope<Value, Input> {
     }
   }
 
-  /** Waits for a random time, so that two conflicting clients do not retry in step. */
+  /** Sleeps for up to `maxMs`. The jitter keeps conflicting clients from retrying in lockstep. */
   pause(maxMs: number): Promise<void> {
     const { clock, random } = this.options.caller;
     return new Promise((resolve) => void clock.after(random.below(maxMs) + 1, resolve));
   }
 
   /**
-   * Runs one call of the protocol. @throws EtcdError, or the reason of the caller's signal. The
-   * error is created here, after the await, so that its stack shows the caller.
+   * Runs one RPC with the store's defaults. Errors are created here, after the await, so that their
+   * stack includes the application's call site.
+   * @throws EtcdError, or the signal's reason
    */
   async call<Result>(
     verb: string,
@@ -262,7 +264,7 @@ export class Scope<Value, Input> {
   }
 }
 
-/** The timeout of an operation that consists of several requests. */
+/** A timeout that spans all requests of a multi-request operation. */
 export class Deadline {
   readonly #clock: Clock;
   readonly #operation: string;
@@ -289,7 +291,7 @@ export class Deadline {
   /** Returns the options for the next request. @throws EtcdError `DeadlineExceeded` */
   remaining(): RequestOptions {
     this.throwIfPassed();
-    // A timeout of 0 would mean none.
+    // A timeout of 0 would disable the timeout.
     return { timeoutMs: Math.max(1, this.leftMs), signal: this.#signal };
   }
 
@@ -297,7 +299,7 @@ export class Deadline {
     if (this.leftMs === 0) throw this.#error();
   }
 
-  /** Waits for the result of an application's function. @throws EtcdError `DeadlineExceeded` */
+  /** Awaits an application callback until the deadline. @throws EtcdError `DeadlineExceeded` */
   async race<Result>(result: Promise<Result> | Result): Promise<Result> {
     try {
       return await within(this.#clock, Promise.resolve(result), this.leftMs);
@@ -307,12 +309,12 @@ export class Deadline {
   }
 
   #error(): unknown {
-    // As for a read, because no write is in flight between requests.
+    // Reported as a read because no write is in flight between requests.
     return explain(CONTEXT_DEADLINE_EXCEEDED, this.#operation, "read");
   }
 }
 
-/** The scope of each store, for transactions over several stores. */
+/** Maps each store to its scope, for transactions that span stores. */
 export const scopes: WeakMap<object, unknown> = new WeakMap();
 
 /** Quotes and escapes a key for error messages: `"a"`. */
@@ -320,10 +322,10 @@ export function show(key: Key): string {
   return JSON.stringify(typeof key === "string" ? key : Buffer.from(key).toString());
 }
 
-/** A lease as `entry.lease` has it, or an object with its id, such as a `SharedLease`. */
+/** A lease ID in hexadecimal, as in `Entry.lease`, or an object with such an `id`. */
 export type LeaseId = string | { readonly id: string };
 
-/** Returns the lease as requests have it; 0 stands for none. */
+/** Converts a lease ID to its wire form, in which 0 means no lease. */
 export function leaseOf(lease: LeaseId | undefined): bigint {
   if (lease === undefined) return 0n;
   return BigInt(`0x${typeof lease === "string" ? lease : lease.id}`);
@@ -341,7 +343,7 @@ function text(cause: unknown): string {
   return cause instanceof Error ? cause.message : String(cause);
 }
 
-/** Joins two different signals; undefined if there are not two. Call `release` at the end. */
+/** Combines two distinct signals, or returns undefined. The caller must `release` the result. */
 function joinSignals(
   one: AbortSignal | undefined,
   other: AbortSignal | undefined,
@@ -349,7 +351,7 @@ function joinSignals(
   return one && other && one !== other ? new CombinedAbort([one, other]) : undefined;
 }
 
-/** Returns a signal for something that lives long: see `CombinedAbort`. */
+/** Combines signals for a long-lived operation. Short calls use `CombinedAbort` instead. */
 export function anySignal(
   one: AbortSignal | undefined,
   other: AbortSignal | undefined,

@@ -1,8 +1,8 @@
-// The keys below one prefix, read and written with one codec. Namespaces, typed stores and the
-// store that a lock guards are all stores, each with a different scope.
+// The high-level key-value API. A store is a view of the keys under one prefix, with one codec.
+// Namespaces, typed stores and a lock's fenced store differ only in their `Scope`.
 //
-// Gets, plain puts and deletes are sent before the method returns, so that they reach the server
-// in the order of the calls.
+// Gets, unconditional puts and deletes are sent before the method returns, so they reach the server
+// in call order.
 
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
@@ -47,9 +47,8 @@ import { Watching, type WatchOptions } from "./watching.ts";
 import { type Changes, type Pairs, type PutOptions, type UpdateOptions, Writes } from "./writes.ts";
 
 /**
- * All keys with one prefix, and a type for their values. `Store` without type arguments is a store
- * of strings. Functions that take a `Store` accept clients, namespaces, and what resembles them in
- * tests.
+ * A typed view of the keys under one prefix. Reads return `Value` and writes accept `Input`. Both
+ * default to `string`. A parameter of type `Store` accepts a client, a namespace or a test double.
  */
 export class Store<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
@@ -61,18 +60,18 @@ export class Store<Value = string, Input = Value> {
     scopes.set(this, scope);
   }
 
-  /** The prefix of all keys of this store. Callers pass and receive keys without it. */
+  /** This store's key prefix. Keys passed to and returned from its methods omit the prefix. */
   get prefix(): string {
     return this.#scope.options.prefix;
   }
 
-  /** Returns the store of all keys that begin with `prefix`. */
+  /** Returns a store for the keys under `prefix`, with the same codec. */
   namespace(prefix: string): Store<Value, Input> {
     return this.typed(prefix, this.#scope.options.codec);
   }
 
   /**
-   * Returns the store of all keys that begin with `prefix`, with another codec for their values.
+   * Returns a store for the keys under `prefix` that uses `codec` for its values.
    *
    * @example
    * const users = etcd.typed("users/", json<{ name: string }>());
@@ -89,10 +88,10 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Returns the same store with other default options.
+   * Returns a view of this store with different default options.
    *
    * @example
-   * const patient = etcd.with({ timeoutMs: 60_000, retry: "idempotent" });
+   * const batch = etcd.with({ timeoutMs: 60_000, retry: "idempotent" });
    */
   with(defaults: StoreOptions): Store<Value, Input> {
     checkOptions("with", defaults, STORE_OPTIONS);
@@ -107,7 +106,7 @@ export class Store<Value = string, Input = Value> {
     return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
   }
 
-  /** Returns a key with its value and revisions. @throws EtcdError */
+  /** Returns a key's value and metadata, or undefined if it does not exist. @throws EtcdError */
   async entry(key: Key, options?: ReadOptions): Promise<Entry<Value> | undefined> {
     checkOptions("entry", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
@@ -120,7 +119,11 @@ export class Store<Value = string, Input = Value> {
     return (await this.#readRange("count", prefix, this.#scope.range(prefix), options)).count;
   }
 
-  /** Returns the values of any number of keys, all from one snapshot. @throws EtcdError */
+  /**
+   * Returns the values of any number of keys, in order and from a single revision. An element is
+   * undefined if its key does not exist or was skipped by `onInvalid`.
+   * @throws EtcdError
+   */
   async getMany(
     keys: readonly Key[],
     options?: GetManyOptions,
@@ -140,15 +143,16 @@ export class Store<Value = string, Input = Value> {
     return await this.#writes.put(key, value, options);
   }
 
-  /** Writes a key if it does not exist; reports whether it wrote. @throws EtcdError */
+  /** Creates a key. Returns false if it already exists. @throws EtcdError */
   async create(key: Key, value: Input, options?: PutOptions): Promise<boolean> {
     checkOptions("create", options, PUT_OPTIONS);
     return await this.#writes.putIf(key, value, 0, options);
   }
 
   /**
-   * Writes a key if its last change was at `revision`; reports whether it wrote. 0 means that the
-   * key must not exist. @throws EtcdError
+   * Compare-and-swap: writes a key only if it was last modified at `revision`, and returns whether it
+   * did. A `revision` of 0 requires that the key does not exist.
+   * @throws EtcdError
    */
   async putIf(key: Key, value: Input, revision: number, options?: PutOptions): Promise<boolean> {
     checkOptions("putIf", options, PUT_OPTIONS);
@@ -156,9 +160,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Replaces a value with the result of the function; runs the function again if another client
-   * changed the key meanwhile. Returns the new value, as `get` would. @throws EtcdError `NotFound`
-   * when the key does not exist and there is no `initial`
+   * Atomically replaces a value with the result of `change`, and returns the new value. `change` runs
+   * again if another client modifies the key concurrently.
+   * @throws EtcdError `NotFound` if the key does not exist and `options.initial` is not set
    *
    * @example
    * await numbers.update("visits", (count) => count + 1, { initial: 0 });
@@ -178,8 +182,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Makes several changes, atomically, if the last change of each key in `revisions` was at the
-   * given revision; reports whether it did. 0 means that the key must not exist. @throws EtcdError
+   * Applies `changes` atomically if every key in `revisions` was last modified at the given revision,
+   * and returns whether it did. A revision of 0 requires that the key does not exist.
+   * @throws EtcdError
    *
    * @example
    * const order = await etcd.entry("orders/1");
@@ -199,8 +204,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Returns how many seconds a key still lives: Infinity without a lease, undefined if there is no
-   * such key. @throws EtcdError
+   * Returns a key's remaining time to live in seconds: Infinity if it has no lease, or undefined if
+   * it does not exist.
+   * @throws EtcdError
    */
   async ttl(key: Key, options?: RequestOptions): Promise<number | undefined> {
     checkOptions("ttl", options, REQUEST_OPTIONS);
@@ -208,8 +214,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Lets a key live as long again as when it was written (`ttlSeconds`); returns the seconds, as
-   * `ttl` does. All keys with the same lease live on with it. @throws EtcdError
+   * Renews a key's lease, which resets the TTL of all keys attached to that lease. Returns the new
+   * TTL in the same form as `ttl`.
+   * @throws EtcdError
    */
   async touch(key: Key, options?: RequestOptions): Promise<number | undefined> {
     checkOptions("touch", options, REQUEST_OPTIONS);
@@ -217,37 +224,40 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Grants a lease for several keys (`put(key, value, { lease })`), and renews it until it is
-   * closed or this process ends. @throws EtcdError
+   * Grants a lease and keeps it alive until it is closed or the process exits. Attach keys with
+   * `put(key, value, { lease })`.
+   * @throws EtcdError
    */
   async lease(options?: HoldOptions): Promise<SharedLease> {
     checkOptions("lease", options, HOLD_OPTIONS);
     return SharedLease.open(this.#scope, options);
   }
 
-  /** Deletes a key; reports whether it existed. @throws EtcdError */
+  /** Deletes a key and returns whether it existed. @throws EtcdError */
   async delete(key: Key, options?: WriteOptions): Promise<boolean> {
     checkOptions("delete", options, WRITE_OPTIONS);
     return (await this.#writes.delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
   }
 
   /**
-   * Deletes a key if its last change was at `revision`; reports whether it did. @throws EtcdError
+   * Deletes a key only if it was last modified at `revision`, and returns whether it did. @throws
+   * EtcdError
    */
   async deleteIf(key: Key, revision: number, options?: WriteOptions): Promise<boolean> {
     checkOptions("deleteIf", options, WRITE_OPTIONS);
     return await this.#writes.deleteIf(key, revision, options);
   }
 
-  /** Deletes all keys that begin with `prefix`; returns how many there were. @throws EtcdError */
+  /** Deletes all keys under `prefix` and returns the number deleted. @throws EtcdError */
   async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
     checkOptions("deleteAll", options, WRITE_OPTIONS);
     return this.#writes.delete("deleteAll", prefix, this.#scope.range(prefix), options);
   }
 
   /**
-   * Writes any number of keys in several transactions; returns how many. Each transaction is
-   * atomic; an error names the first one that failed. @throws EtcdError
+   * Writes any number of keys in batches and returns the number written. Each batch is atomic, but
+   * the call as a whole is not.
+   * @throws EtcdError that names the first key of the batch that failed
    */
   async putAll(pairs: Pairs<Input>, options?: BulkOptions): Promise<number> {
     checkOptions("putAll", options, BULK_OPTIONS);
@@ -255,7 +265,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Lists all keys that begin with `prefix`, page by page, from one snapshot.
+   * Lists the keys under `prefix` from a single revision, fetching them page by page.
    *
    * @example
    * for await (const { key, value } of etcd.list("jobs/")) console.log(key, value);
@@ -274,7 +284,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Watches all keys that begin with `prefix`, from now on or from a given revision.
+   * Watches the keys under `prefix`, starting now or at the revision `options.from`.
    *
    * @example
    * for await (const { type, key, value } of etcd.watch("jobs/")) console.log(type, key, value);
@@ -291,8 +301,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Returns a map of all keys that begin with `prefix`, which follows their changes. @throws
-   * EtcdError
+   * Loads the keys under `prefix` into an in-memory map that stays up to date.
+   * @throws EtcdError
    *
    * @example
    * const config = await etcd.mirror("config/");
@@ -305,7 +315,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Waits for a lock, runs the function while holding it, and releases it. @throws EtcdError
+   * Acquires the lock `name`, calls `run` while holding it, and then releases it. @throws EtcdError
    *
    * @example
    * await etcd.lock("nightly", async ({ store, signal }) => {
@@ -318,7 +328,7 @@ export class Store<Value = string, Input = Value> {
     options?: HoldOptions,
   ): Promise<Result>;
   /**
-   * Waits for a lock; `await using` or `release` releases it. @throws EtcdError
+   * Acquires the lock `name`. Release it with `await using` or `release`. @throws EtcdError
    *
    * @example
    * await using lock = await etcd.lock("nightly");
@@ -338,8 +348,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Takes a lock if it is free; `await using` or `release` releases it. Returns undefined while
-   * another client holds it or waits for it. @throws EtcdError
+   * Acquires the lock `name` without waiting. Returns undefined if another client holds it or is
+   * queued for it. Release it with `await using` or `release`.
+   * @throws EtcdError
    */
   async tryLock(name: string, options?: HoldOptions): Promise<Lock<Value, Input> | undefined> {
     checkOptions("tryLock", options, HOLD_OPTIONS);
@@ -347,7 +358,7 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Returns the election `name`, to lead it or to observe its leader.
+   * Returns a handle for campaigning in or observing the election `name`.
    *
    * @example
    * for await (const host of etcd.election("scheduler").observe()) console.log(`${host} leads`);
@@ -357,9 +368,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Keeps a key alive for as long as this process lives. The key expires soon after the process
-   * dies, and is written again if the cluster was unavailable for longer than the lease. @throws
-   * EtcdError
+   * Writes a key that exists for as long as this process runs. The key expires `ttlSeconds` after the
+   * process exits. The client recreates it if it is deleted or expires during an outage.
+   * @throws EtcdError
    *
    * @example
    * const registration = await etcd.register("services/web/a", "10.0.0.1:8080");
@@ -371,8 +382,9 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Runs a function that reads and writes in isolation. Its writes are committed atomically; if
-   * another client changed what it has read, it runs again. @throws EtcdError
+   * Runs `run` as an optimistic transaction and commits its writes atomically. `run` is called again
+   * if another client modifies a key that it read, so it should have no other side effects.
+   * @throws EtcdError
    *
    * @example
    * await accounts.transaction(async (tx) => {

@@ -1,5 +1,5 @@
-// Transactions written as functions, in the namespace and with the codec of their store: see
-// ../stm.ts.
+// Optimistic transactions for stores. Adds prefixes, codecs, lock fencing, a deadline and conflict
+// backoff to the software transactional memory in ../rpc/stm.ts.
 
 import { Errors } from "../../wire/errors.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
@@ -21,24 +21,22 @@ import {
 import type { Store } from "./store.ts";
 import { takeTurn, Writes } from "./writes.ts";
 
+/** Options for `Store.transaction`. */
 export interface TransactionOptions extends WriteOptions {
-  /** Default: the strictest, "serializable snapshot". */
+  /** The isolation level. Default: "serializable snapshot", which is the strictest. */
   readonly isolation?: Isolation | undefined;
-  /** Limits how often the function may run. Default: 100. */
+  /** The maximum number of attempts before failing with `Conflict`. Default: 100. */
   readonly attempts?: number | undefined;
 }
 
-/**
- * Default limit. More conflicts in a row, with pauses between them, mean that the keys are too
- * contended for this kind of transaction.
- */
+/** More consecutive conflicts, despite backoff, mean too much contention for optimistic locking. */
 const ATTEMPTS_MAX = 100;
 const CONFLICT_PAUSE_MS = 10;
 const CONFLICT_PAUSE_MAX_MS = 200;
 
-/** One run of the function. */
+/** One invocation of the transaction callback. */
 class Run {
-  /** A scope for each lock through whose store the function has worked. */
+  /** The scope of each fenced store that the callback has used, by fencing condition. */
   readonly guarded: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
   #isOver = false;
@@ -48,7 +46,7 @@ class Run {
     this.#stm = stm;
   }
 
-  /** @throws EtcdError when the function has returned: a write would be lost now */
+  /** @throws EtcdError if the callback has returned, because a write would be silently lost */
   get stm(): Stm {
     if (this.#isOver) throw new EtcdError("Closed", `transaction: ${FORGOTTEN}`);
     return this.#stm;
@@ -68,7 +66,7 @@ class Run {
     return this.#stm.revisionRead(key);
   }
 
-  /** @throws EtcdError when the function has not waited for all that it has read */
+  /** @throws EtcdError if the callback returned with reads still pending */
   end(): void {
     this.#isOver = true;
     if (this.#reads > 0) {
@@ -80,7 +78,7 @@ class Run {
 const FORGOTTEN =
   "its function has returned before its work was done, so an `await` may be missing in it";
 
-/** The argument of the transaction's function. */
+/** The argument that `Store.transaction` passes to its callback. */
 export class Transaction<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
   readonly #run: Run;
@@ -93,8 +91,8 @@ export class Transaction<Value = string, Input = Value> {
   }
 
   /**
-   * Returns this transaction in another store of the same client, for instance to write a record
-   * and its index together.
+   * Returns a view of this transaction for another store of the same client, for example to write a
+   * record and its index atomically.
    *
    * @example
    * await users.transaction((tx) => {
@@ -121,7 +119,7 @@ export class Transaction<Value = string, Input = Value> {
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
     const names = keys.map((key) => this.#scope.key(key));
     const values = await this.#run.read(names).catch((error) => {
-      // After a compaction the transaction begins again.
+      // `transact` catches this error and restarts the transaction.
       if (isError(error, Errors.Compacted)) throw error;
       throw explain(error, `transaction: get ${show(keys[0]!)}`, "read");
     });
@@ -132,7 +130,7 @@ export class Transaction<Value = string, Input = Value> {
     );
   }
 
-  /** Writes a key when the transaction commits; `lease` is that of the key. */
+  /** Writes a key when the transaction commits, optionally attaching it to `options.lease`. */
   put(key: Key, value: Input, options?: { readonly lease?: LeaseId | undefined }): void {
     checkOptions("put", options, TRANSACTION_PUT_OPTIONS);
     this.#run.stm.put(
@@ -161,7 +159,7 @@ export async function transaction<Value, Input, Result>(
   let endTurn: () => void = () => {};
   const onConflict = async (key: Uint8Array): Promise<void> => {
     endTurn();
-    // If the commit has failed because a lock is lost, even an empty write says so.
+    // Distinguish a lost lock from a conflict: an empty fenced write throws `LockLost`.
     for (const guarded of once.guarded.values()) {
       await new Writes(guarded).write("transaction in", prefix, [], [], {
         ...options,
@@ -185,7 +183,7 @@ export async function transaction<Value, Input, Result>(
     const { isolation } = options;
     const stmOptions = {
       ...call,
-      // Each request of each attempt gets the time that is left.
+      // A getter, so that every request gets the remaining time.
       get timeoutMs() {
         return deadline.leftMs;
       },
@@ -208,9 +206,7 @@ export async function transaction<Value, Input, Result>(
   });
 }
 
-/**
- * Returns the scope of a store, or of what an object that only resembles one passes calls on to.
- */
+/** Returns a store's scope. For a forwarding wrapper (`useEtcd`), returns the delegate's scope. */
 function scopeOf<Value, Input>(store: Store<Value, Input>): Scope<Value, Input> {
   const scope = scopes.get(store) ?? scopes.get(store.namespace(""));
   if (scope === undefined) throw new TypeError("this is no store of a client");

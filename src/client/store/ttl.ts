@@ -1,5 +1,4 @@
-// Keys that expire: how long they still live, how to prolong that, and leases that several keys
-// share.
+// Expiring keys: leases for writes with `ttlSeconds`, TTL queries and renewal, and shared leases.
 
 import { crc32c } from "../../base/crc32c.ts";
 import { Errors } from "../../wire/errors.ts";
@@ -14,28 +13,30 @@ import { Session } from "../rpc/session.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { type Deadline, type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
 
-/** Options of locks, elections and leases. */
+/** Options for locks, elections and shared leases. */
 export interface HoldOptions {
-  /** How long other clients wait after this process dies. Default: 15 seconds. */
+  /** The lease TTL in seconds, which is how long it outlives this process. Default: 15. */
   readonly ttlSeconds?: number | undefined;
   /** Stops waiting; the call then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
-  /** How long to wait. Default: until it is this client's turn, also through outages. */
+  /** How long to wait, in milliseconds. By default, `lock` and `lead` wait indefinitely. */
   readonly timeoutMs?: number | undefined;
 }
 
 /** Default time to live of a `SharedLease`. */
 const TTL_SECONDS = 15;
 
-/** Returns the time to live in whole seconds, as leases have it. @throws RangeError */
+/** Rounds a TTL up to whole seconds, as leases require. @throws RangeError unless it is positive */
 export function wholeSeconds(ttlSeconds: number): number {
   if (ttlSeconds > 0) return Math.ceil(ttlSeconds);
   throw new RangeError(`ttlSeconds must be greater than 0, not ${ttlSeconds}`);
 }
 
 /**
- * Ends a session, and waits for that no longer than a call may take; the revocation then goes on.
- * It ignores the store's signal, or a program that stops would keep its locks. @throws EtcdError
+ * Revokes a session's lease. If the call times out, the revocation continues in the background.
+ * Ignores the store's signal, because an application that is shutting down must still release its
+ * locks.
+ * @throws EtcdError
  */
 export function giveBack(
   { options }: Scope<unknown, never>,
@@ -57,7 +58,7 @@ interface TtlWrite {
 }
 
 /**
- * Returns the lease for a write with `ttlSeconds`, with its full TTL ahead of it.
+ * Returns a new or freshly renewed lease for a write with `ttlSeconds`.
  *
  * A new lease for each write would leave the previous one behind until it expires, so rewriting a
  * key renews its current lease instead. That lease could also belong to a lock, a registration or
@@ -96,13 +97,15 @@ export async function ttlLease(
     await call((options) => service.leaseGrant({ id, ttl }, { ...options, isRepeatable: true }));
     return { id, isNew: true };
   } catch (error) {
-    // An earlier attempt of the same call has granted it.
+    // An earlier attempt of this call already granted the lease.
     if (!isEtcdError(error, "LeaseExist")) throw error;
     return { id, isNew: false };
   }
 }
 
-/** Returns the first key's lease; 0 if the write will be rejected, which must not renew it. */
+/**
+ * Returns the first key's lease, or 0 if `compare` fails, so that a rejected write renews nothing.
+ */
 async function currentLease(
   kv: Kv,
   { keys, compare }: TtlWrite,
@@ -145,15 +148,15 @@ export async function timeToLive(
 }
 
 /**
- * A lease that this process renews. Keys that are put with it exist for as long as it does, and
- * expire together.
+ * A lease that this process keeps alive. All keys attached to it expire together. See
+ * `Store.lease`.
  */
 export class SharedLease {
-  /** In hexadecimal, as `entry.lease`. */
+  /** The lease ID in hexadecimal, as in `Entry.lease`. */
   readonly id: string;
-  /** Aborts when the lease has ended or may have ended, and with it its keys. */
+  /** Aborts when the lease is closed or may have expired. */
   readonly signal: AbortSignal;
-  /** Revokes the lease, which deletes all of its keys at once. @throws EtcdError */
+  /** Revokes the lease, which atomically deletes all of its keys. @throws EtcdError */
   readonly close: () => Promise<void>;
 
   private constructor(scope: Scope<unknown, never>, session: Session) {

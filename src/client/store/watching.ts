@@ -1,16 +1,15 @@
-// Watches changes as they happen. A watch survives the loss of its member: it resumes after the
-// last change that it has delivered. It ends only by an error, which the loop throws, or when the
-// program closes the watch or its client.
+// The high-level watch. It survives member failures by resuming after the last delivered change,
+// and ends only on a permanent error or when the application closes the watch or the client.
 //
-// A watch of keys that rarely change resumes far in the past, where the history may be compacted
-// although nothing of interest has happened. So it knows how many keys there should be. If there
-// are as many, and none has changed since, it goes on:
+// A watch on rarely changing keys resumes from an old revision, which may have been compacted even
+// though no watched key changed. To avoid a spurious `Compacted` error, the watch tracks the
+// expected key count. It skips the compacted range if the count matches and no key was modified:
 //
-//   12 keys at revision 100 ─► one is new at 105 ─► no member … history until 900 is compacted
-//     ─► at 900 there are 13 keys, none changed after 105 ─► go on from 901
+//   12 keys at revision 100 ─► 1 created at 105 ─► outage, history compacted up to 900
+//     ─► 13 keys at 900, none modified after 105 ─► resume from 901
 //
-// A cluster that was restored from a backup may have as many keys, but with older values. So the
-// last change that the watch has reported must still be there, too.
+// A cluster restored from a backup may have the same count but older values, so the last delivered
+// change must also still be present.
 
 import type { Event, KeyValue } from "../../wire/generated/codecs/kv.ts";
 import { EventType } from "../../wire/generated/enums/kv.ts";
@@ -23,13 +22,14 @@ import { anySignal, type ManyOptions, type Scope } from "./scope.ts";
 
 const END: IteratorReturnResult<void> = { done: true, value: undefined };
 
-/** Longest pause after a failed look at what a compaction has left. */
+/** Maximum backoff after the post-compaction check fails. */
 const RETRY_MS = 200;
 
+/** Options for `Store.watch` and `Store.watchKey`. */
 export interface WatchOptions extends ManyOptions {
-  /** The first revision to deliver. Default: the next one. */
+  /** The first revision to deliver. Default: the revision after the current one. */
   readonly from?: number | undefined;
-  /** Include the previous value in each change. */
+  /** Includes the previous value in each change. */
   readonly previous?: boolean | undefined;
   /** Ends the watch; the loop then throws the signal's reason. */
   readonly signal?: AbortSignal | undefined;
@@ -40,7 +40,7 @@ interface KeyRange {
   readonly rangeEnd?: Uint8Array;
 }
 
-/** One change of one key. Changes made by one transaction have the same revision. */
+/** A change to one key. Changes made by the same transaction have the same revision. */
 export type Change<Value = string> =
   | {
       readonly type: "put";
@@ -63,11 +63,11 @@ type ChangeIterator<Value> = AsyncIterator<Change<Value>, void, undefined> &
   AsyncIterable<Change<Value>>;
 
 /**
- * `for await (const change of store.watch("jobs/")) …`. The watch begins with the call that creates
- * it, not with the loop: earlier changes are buffered. Leaving the loop ends the watch.
+ * An async iterable of changes: `for await (const change of store.watch("jobs/")) …`. The watch
+ * starts when it is created and buffers changes until iteration begins. Leaving the loop closes it.
  */
 export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
-  /** Resolves when a member has registered the watch: no later change is missed. */
+  /** Resolves when a member has registered the watch. No change after that point is missed. */
   readonly started: Promise<void>;
   readonly #scope: Scope<Value, never>;
   readonly #range: KeyRange;
@@ -76,12 +76,12 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   readonly #signal: AbortSignal | undefined;
   readonly #options: WatchOptions;
   #next: Promise<WatchResponse | undefined>;
-  /** The number of keys when the watch began, and how many more there are since; see above. */
+  /** The key count when the watch started, and the net change since. See the module comment. */
   readonly #keysBefore: Promise<number | undefined>;
   #keysSince = 0;
   #last: KeyValue | undefined;
   #isClosed = false;
-  /** The changes of the last response; the loop has taken the first `#taken` of them. */
+  /** The events in the last response. The first `#taken` have been delivered. */
   #events: readonly Event[] = [];
   #taken = 0;
   #receiving: Promise<unknown> | undefined;
@@ -135,8 +135,9 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   }
 
   /**
-   * Returns the loop over the changes. An async generator would pass through the microtask queue
-   * three times per change, and a third of the CPU of a busy watch.
+   * Returns an iterator over the changes. It is hand-written because an async generator passes
+   * through the microtask queue three times per change, which costs a third of a busy watch's CPU
+   * time.
    * @throws EtcdError `Compacted` when the next changes were compacted
    */
   [Symbol.asyncIterator](): ChangeIterator<Value> {
@@ -171,7 +172,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     }
   }
 
-  /** Waits for the next changes. Calls that come meanwhile wait for their turn. */
+  /** Waits for the next response. Concurrent calls are served in order. */
   #receive(): Promise<IteratorResult<Change<Value>, void>> {
     const before = this.#receiving ?? Promise.resolve();
     const received = before.then(() => this.#replace());
@@ -179,7 +180,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     return received.then((isOpen) => (isOpen ? this.#take() : END));
   }
 
-  /** Replaces the changes that are used up; returns false at the end. */
+  /** Refills `#events` once it is drained. Returns false when the watch has ended. */
   async #replace(): Promise<boolean> {
     while (this.#taken === this.#events.length) {
       const response = await this.#next;
@@ -201,7 +202,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     return true;
   }
 
-  /** Watches on after a compaction if no change is missing; returns false if one is. */
+  /** Restarts the watch after a compaction. Returns false if a change was missed. */
   async #goesOn({ compactRevision }: WatchResponse): Promise<boolean> {
     if (compactRevision === 0) return false;
     let { nextRevision } = this.#watcher;
@@ -214,12 +215,12 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
       if (this.#last !== undefined) {
         const { key, version, modRevision } = this.#last;
         const { kvs } = await this.#read({ key, rangeEnd: undefined, revision: compactRevision });
-        // A deletion has the version 0.
+        // A delete event has version 0.
         if (kvs[0]?.modRevision !== (version === 0 ? undefined : modRevision)) return false;
       }
       nextRevision = compactRevision + 1;
     } catch {
-      // There is no member again, or the next compaction was faster: ask for its revision.
+      // Another outage or a newer compaction. Rewatch to learn the latest compact revision.
       await this.#scope.pause(RETRY_MS);
     }
     this.#watcher = this.#watchFrom(nextRevision);
@@ -227,12 +228,12 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     return true;
   }
 
-  /** How long the watch has had no member that could report changes; 0 while it has one. */
+  /** How long the watch may have been missing changes, in milliseconds, or 0 while it is live. */
   get lostMs(): number {
     return this.#watcher.lostMs;
   }
 
-  /** Ends the watch and the loop over it. */
+  /** Stops the watch. A loop over it ends without an error. */
   close(): void {
     this.#isClosed = true;
     this.#watcher.close();
@@ -256,7 +257,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
     } as Change<Value>;
   }
 
-  /** An invalid value was reported when it was written: what replaces it is no fault. */
+  /** Ignores an invalid previous value, because it was already reported when it was written. */
   #previous(prevKv: KeyValue | undefined): Value | undefined {
     try {
       return prevKv && this.#scope.decode(prevKv.key, prevKv.value);

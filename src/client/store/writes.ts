@@ -1,5 +1,5 @@
-// The writes of a store. Conditional writes and writes under a lock become transactions with a
-// comparison, and a time to live needs a lease.
+// A store's write operations. Conditional and fenced writes become transactions, and writes with a
+// TTL first obtain a lease.
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { Timer } from "../../io/io.ts";
@@ -27,28 +27,30 @@ import {
 } from "./scope.ts";
 import { ttlLease, wholeSeconds } from "./ttl.ts";
 
+/** Options for writes that store a value. */
 export interface PutOptions extends WriteOptions {
   /**
-   * The key expires after this time, unless it is written again or touched. Rewriting a key with
-   * the same value of this option renews its lease. Excludes `lease`.
+   * Expires the key after this many seconds, unless it is rewritten or touched. Rewriting a key with
+   * the same TTL renews its lease. Mutually exclusive with `lease`.
    */
   readonly ttlSeconds?: number | undefined;
-  /** Attaches the key to this lease: `entry.lease`, that of a registration, or a `SharedLease`. */
+  /** Attaches the key to a lease: an `Entry.lease`, a `Registration.lease` or a `SharedLease`. */
   readonly lease?: LeaseId | undefined;
 }
 
+/** Options for `Store.update`. */
 export interface UpdateOptions<Value> extends RequestOptions {
-  /** Passed to the function when the key does not exist. Without it, a missing key is an error. */
+  /** Passed to the callback if the key does not exist. Without it, a missing key is an error. */
   readonly initial?: Value | undefined;
 }
 
-/** Keys and their values in any form that is common in JavaScript. */
+/** Key-value pairs, as an object, an iterable (such as a `Map`) or an async iterable. */
 export type Pairs<Input> =
   | Iterable<readonly [Key, Input]>
   | AsyncIterable<readonly [Key, Input]>
   | Readonly<Record<string, Input>>;
 
-/** The changes of `Store.writeIf`. */
+/** The changes that `Store.writeIf` applies. */
 export interface Changes<Input> {
   /** Keys to write. */
   readonly put?: Pairs<Input> | undefined;
@@ -61,15 +63,14 @@ interface PutRequest {
   readonly value: Uint8Array;
 }
 
-/** Limits how long a write that was not made waits for the revocation of its lease. */
+/** Timeout for revoking the lease of a write that was not applied. */
 const REVOKE_MS = 2_000;
 
-/** Longest random pause after a conflict, so that two writers do not retry in step. */
+/** Maximum backoff after a conflict. */
 const CONFLICT_PAUSE_MS = 20;
 
 /**
- * Returns a condition that holds while the last change of the key is at `revision`; 0: while the
- * key does not exist.
+ * Returns the condition `mod_revision(key) == revision`. For 0, the key must not exist.
  */
 function unchangedSince(key: Uint8Array, revision: number): CompareInit {
   const { MOD } = CompareTarget;
@@ -95,7 +96,7 @@ export class Writes<Value, Input> {
     });
   }
 
-  /** Writes a key whose last change was at `revision`; see `Store.putIf`. */
+  /** See `Store.putIf`. */
   async putIf(
     key: Key,
     value: Input,
@@ -110,7 +111,7 @@ export class Writes<Value, Input> {
     });
   }
 
-  /** Deletes a key whose last change was at `revision`. */
+  /** See `Store.deleteIf`. */
   async deleteIf(
     key: Key,
     revision: number,
@@ -122,7 +123,7 @@ export class Writes<Value, Input> {
     return (await this.write("deleteIf", key, compare, operations, options)).succeeded;
   }
 
-  /** Makes several changes under several conditions; see `Store.writeIf`. */
+  /** See `Store.writeIf`. */
   async writeIf(
     revisions: Pairs<number>,
     changes: Changes<Input>,
@@ -151,8 +152,9 @@ export class Writes<Value, Input> {
   }
 
   /**
-   * Runs a write with the lease that the options ask for. Revokes a new lease if the write returns
-   * false or has certainly failed. The client never renews it, so otherwise it expires.
+   * Runs `write` with the lease that the options specify. A newly granted lease is revoked if the
+   * write returns false or definitely failed. Otherwise it expires on its own, because it is not kept
+   * alive.
    */
   async #withLease<Result>(
     key: Key,
@@ -181,7 +183,7 @@ export class Writes<Value, Input> {
       if (result === false) await revoke();
       return result;
     } catch (error) {
-      // The reason of a signal says nothing about the write, even if it is an EtcdError.
+      // An abort reason says nothing about the write's outcome, even if it is an EtcdError.
       const signals = [options?.signal, this.#scope.options.defaults.signal];
       const isAborted = signals.some((signal) => signal?.aborted);
       if (isEtcdError(error) && !error.mayHaveHappened && !isAborted) await revoke();
@@ -189,7 +191,7 @@ export class Writes<Value, Input> {
     }
   }
 
-  /** Replaces a value until no other client interferes; see `Store.update`. */
+  /** A read-modify-write loop that retries on conflict. See `Store.update`. */
   async update(
     key: Key,
     change: (value: Value) => Input | Promise<Input>,
@@ -226,7 +228,7 @@ export class Writes<Value, Input> {
     options: RequestOptions | undefined,
   ): Promise<boolean> {
     const compare = [unchangedSince(request.key, now?.revision ?? 0)];
-    // Keep the key's present lease.
+    // Keep the key's current lease.
     const operations = [{ requestPut: { ...request, lease: leaseOf(now?.lease) } }];
     return (await this.write("update", key, compare, operations, options)).succeeded;
   }
@@ -277,7 +279,7 @@ export class Writes<Value, Input> {
   }
 }
 
-/** Returns the pairs of any of their three forms. */
+/** Normalizes `Pairs` to an iterable. */
 export function pairsOf<Input>(
   pairs: Pairs<Input>,
 ): Iterable<readonly [Key, Input]> | AsyncIterable<readonly [Key, Input]> {
@@ -287,28 +289,28 @@ export function pairsOf<Input>(
   return Object.entries(pairs);
 }
 
-// The writers of one client that compete for a key try one after the other. If all tried at the
-// same time, one would succeed, and all others would have to read the key again.
+// Per-key write queues. Writers in the same client that contend for a key run one at a time. If
+// they ran concurrently, one would succeed and all the others would have to reread the key.
 
 interface KeyQueue {
-  /** Resolves when the last writer has had its turn. */
+  /** Resolves when the last queued writer finishes. */
   last: Promise<void> | undefined;
-  /** When a turn has ended last. */
+  /** When a writer last finished. */
   movedMs: number;
 }
 
-/** The queue before each key, by client. */
+/** The queues, by client and key. */
 const queues = new WeakMap<object, Map<string, KeyQueue>>();
 
 /**
- * A writer may wait for another one that waits for it. So all go on when the queue has not moved
- * for this long.
+ * Breaks deadlocks. A writer's callback may wait for another writer in the same queue, so all
+ * waiters proceed when the queue has not advanced for this long.
  */
 const STANDSTILL_MS = 2_000;
 
 /**
- * Waits until it is the caller's turn to write the key, the signal aborts, or the timeout
- * passes. Returns the function that ends the turn.
+ * Waits until the caller reaches the head of the key's queue, the signal aborts or the timeout
+ * expires. Returns a function that leaves the queue.
  */
 export async function takeTurn(
   caller: Pick<CallEngine, "clock">,
