@@ -169,5 +169,5 @@ class MemberFile implements File {
 }
 
 function endedError(path: string): Error {
-  return new Error(`${path}: the member that used this file has ended`);
+  return new Error(`${path}: the member that opened this file has stopped`);
 }

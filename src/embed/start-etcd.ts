@@ -81,17 +81,22 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
   try {
     const urls = await holdUrls(options, ports);
     const common = [
-      ...["--initial-cluster", urls.map(({ peer }, at) => `m${at + 1}=${peer}`).join(",")],
-      ...["--initial-cluster-token", dataDir],
+      "--initial-cluster",
+      urls.map(({ peer }, at) => `m${at + 1}=${peer}`).join(","),
+      "--initial-cluster-token",
+      dataDir,
       ...TIMING_FLAGS,
       ...(options.flags ?? []),
     ];
     const members = urls.map(({ client, peer }, at) => {
       const name = `m${at + 1}`;
       const flags = [
-        ...["--name", name, "--data-dir", join(dataDir, name)],
-        ...["--listen-client-urls", client, "--advertise-client-urls", client],
-        ...["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer],
+        `--name=${name}`,
+        `--data-dir=${join(dataDir, name)}`,
+        `--listen-client-urls=${client}`,
+        `--advertise-client-urls=${client}`,
+        `--listen-peer-urls=${peer}`,
+        `--initial-advertise-peer-urls=${peer}`,
         ...common,
       ];
       const disk = options.memory === true ? new MemoryDisk() : new NodeDisk({ isTemporary });
@@ -221,13 +226,13 @@ export class StartedMember implements EmbeddedMember {
       if (running.isStopped) {
         // Wait for shutdown to close the ports, which it does last and which needs the files open.
         await running.stop();
-        throw new MemberFailure(`${name} was stopped while it started`);
+        throw new MemberFailure(`${name} was stopped during startup`);
       }
       this.#running = running;
     } catch (error) {
       release();
       if (error instanceof StartRefused) {
-        throw new MemberFailure(`${name} refused its flags: ${fault}`);
+        throw new MemberFailure(`${name} has invalid flags: ${fault}`);
       }
       throw error;
     }
@@ -360,7 +365,7 @@ function readPeerUrls(dataDir: string, count: number): readonly string[] | undef
   if (!existsSync(path) || !existsSync(join(dataDir, "m1", "member"))) return undefined;
   const urls = JSON.parse(readFileSync(path, "utf8")) as string[];
   if (urls.length !== count) {
-    throw new Error(`${dataDir} has the data of ${urls.length} members, not of ${count}`);
+    throw new Error(`${dataDir} contains data for ${urls.length} members, not ${count}`);
   }
   return count === 1 ? undefined : urls;
 }

@@ -62,7 +62,7 @@ function connect(connections: FakeConnection[], options: Partial<ClientOptions> 
   return { caller, kv: new Kv(caller), clock };
 }
 
-test("a read is retried at another member when one fails", async () => {
+test("a read is retried on another member when the first fails", async () => {
   const gone = new FakeConnection(inTurn(UNAVAILABLE));
   const alive = new FakeConnection(inTurn(found));
   const { kv } = connect([gone, alive]);
@@ -70,7 +70,7 @@ test("a read is retried at another member when one fails", async () => {
   assert.deepEqual([gone.calls.length, alive.calls.length], [1, 1]);
 });
 
-test("endpoints can be replaced; those that stay keep their connections", async () => {
+test("setEndpoints keeps the connections to endpoints that remain", async () => {
   const [first, second, third] = [1, 2, 3].map(() => new FakeConnection(inTurn(found)));
   const { caller, kv } = connect([first!, second!], {
     connect: ({ text }) => [first!, second!, third!][Number(text.slice(-1)) - 1]!,
@@ -96,7 +96,7 @@ test("a write that no server has processed is retried", async () => {
   assert.equal(connection.calls.length, 2);
 });
 
-test("a write with a certificate's name is retried when users have changed meanwhile", async () => {
+test("a write authenticated by certificate is retried when the auth revision changes", async () => {
   const overtaken = new RpcError(Code.InvalidArgument, Errors.AuthOldRevision.message);
   const responses = [...Array(20).fill(overtaken), encodePutResponse({})];
   const connection = new FakeConnection(inTurn(...responses));
@@ -107,7 +107,7 @@ test("a write with a certificate's name is retried when users have changed meanw
   await assert.rejects(kv.put({ key }), (error) => error === overtaken);
 });
 
-test("a call that a learner refuses goes to another member, if there is one", async () => {
+test("a call that a learner rejects is retried on another member, if there is one", async () => {
   const learner = new FakeConnection(inTurn(Errors.NotSupportedForLearner));
   const voter = new FakeConnection(inTurn(encodePutResponse({})));
   await connect([learner, voter]).kv.put({ key });
@@ -170,10 +170,10 @@ test("a call fails at its connect timeout when no member is reachable", async ()
   const startMs = clock.monotonicMs();
   const isUnreachable = (error: unknown): boolean =>
     error instanceof RpcError && error.code === Code.Unavailable;
-  for (const patient of [{ connectTimeoutMs: 1000 }, { connectTimeoutMs: 1000, timeoutMs: 5000 }]) {
-    await assert.rejects(kv.put({ key }, patient), isUnreachable);
-    await assert.rejects(kv.range({ key }, patient), isUnreachable);
-    await assert.rejects(new Maintenance(caller).snapshot(patient).next(), isUnreachable);
+  for (const options of [{ connectTimeoutMs: 1000 }, { connectTimeoutMs: 1000, timeoutMs: 5000 }]) {
+    await assert.rejects(kv.put({ key }, options), isUnreachable);
+    await assert.rejects(kv.range({ key }, options), isUnreachable);
+    await assert.rejects(new Maintenance(caller).snapshot(options).next(), isUnreachable);
   }
   assert.ok(clock.monotonicMs() - startMs <= 6 * 1001);
   assert.equal(down.calls.length, 0);
@@ -196,7 +196,7 @@ test("a call with a connect timeout is not retried when its member stays unreach
   assert.equal(connection.calls.length, 1);
 });
 
-test("a waiting call can be cancelled", async () => {
+test("a waiting call can be canceled", async () => {
   const { kv } = connect([new FakeConnection(inTurn(found), { isUp: false })]);
   const controller = new AbortController();
   const call = kv.range({ key }, { signal: controller.signal });
@@ -213,7 +213,7 @@ test("a DeadlineExceeded from the server looks like the client's own timeout", a
   );
 });
 
-test("calls are distributed over ready members, dead ones cause no delay", async () => {
+test("calls are distributed over ready members, and dead members cause no delay", async () => {
   const first = new FakeConnection(inTurn(found));
   const dead = new FakeConnection(inTurn(found), { isUp: false });
   const second = new FakeConnection(inTurn(found));
@@ -248,14 +248,14 @@ class Guarded {
   }
 }
 
-test("the client gets a token by password, and a new one when it has become invalid", async () => {
+test("the client authenticates by password and renews an invalid token", async () => {
   const server = new Guarded();
   const { kv } = connect([server.connection], { username: "root", password: "pw" });
   await kv.range({ key });
   await kv.range({ key });
   assert.equal(server.tokens, 1);
   server.valid = "";
-  await kv.put({ key }).catch(() => assert.fail("a refused write was not repeated"));
+  await kv.put({ key }).catch(() => assert.fail("the rejected write was not retried"));
   assert.equal(server.tokens, 2);
 });
 
@@ -312,7 +312,7 @@ test("a call sends the fixed token and the API version", async () => {
   });
 });
 
-test("a patient client logs in again until the cluster has a leader", async () => {
+test("only a client with health checks retries authentication during an election", async () => {
   for (const checksMembers of [true, false]) {
     const token = encodeAuthenticateResponse({ token: "t" });
     const logins = inTurn(Errors.LeaderChanged, UNAVAILABLE, token);
@@ -334,8 +334,10 @@ test("failed attempts are logged with number, method and error", async () => {
   const log: Logger = { ...silentLogger, warn: (message, fields) => lines.push([message, fields]) };
   const connection = new FakeConnection(inTurn(Errors.EmptyKey));
   connection.peer = {
-    ...{ remoteAddress: "127.0.0.1", remotePort: 1 },
-    ...{ localAddress: "127.0.0.1", localPort: 4000 },
+    remoteAddress: "127.0.0.1",
+    remotePort: 1,
+    localAddress: "127.0.0.1",
+    localPort: 4000,
   };
   const { kv } = connect([connection], { onFailure: failureLogger(log, ["127.0.0.1:1"]) });
   await assert.rejects(kv.range({ key }));
@@ -353,14 +355,14 @@ test("failed attempts are logged with number, method and error", async () => {
   ]);
 });
 
-test("a client without endpoints is an error", () => {
+test("creating a client without endpoints throws", () => {
   assert.throws(
     () => connect([]),
     (error) => error === NO_AVAILABLE_ENDPOINTS,
   );
 });
 
-test("closing the client fails the calls that wait for a connection and later ones", async () => {
+test("closing the client fails both waiting calls and later calls", async () => {
   const { caller, kv } = connect([new FakeConnection(inTurn(found), { isUp: false })]);
   const waiting = assert.rejects(kv.range({ key }), CLIENT_IS_CLOSING);
   await new Promise((resolve) => setImmediate(resolve));

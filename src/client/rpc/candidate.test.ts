@@ -20,7 +20,7 @@ async function open(t: TestContext, client: Client): Promise<Session> {
   return session;
 }
 
-test("the first session gets the lock at once, the others in turn", async (t) => {
+test("the first session gets the lock immediately, and the others in FIFO order", async (t) => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const order: string[] = [];
@@ -44,7 +44,7 @@ test("the first session gets the lock at once, the others in turn", async (t) =>
   assert.deepEqual([...cluster.keys], []);
 });
 
-test("a free lock costs one call, and its key has the format of all etcd clients", async (t) => {
+test("acquiring a free lock takes one call and uses etcd's key format", async (t) => {
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
   await lock.enter();
@@ -55,7 +55,7 @@ test("a free lock costs one call, and its key has the format of all etcd clients
   assert.equal(lock.header?.revision, 2);
 });
 
-test("each session watches only the one before it", async (t) => {
+test("each session watches only its predecessor", async (t) => {
   const cluster = new FakeCluster();
   cluster.put("lock/x", "");
   cluster.put("lock/y", "");
@@ -69,7 +69,7 @@ test("each session watches only the one before it", async (t) => {
   await locked;
 });
 
-test("the revision grows from owner to owner, and is 0 without the lock", async (t) => {
+test("the revision increases with each owner, and is 0 without the lock", async (t) => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const [a, b] = [
@@ -87,7 +87,7 @@ test("the revision grows from owner to owner, and is 0 without the lock", async 
   assert.equal(a.revision, 0);
 });
 
-test("a session that has the lock gets it again", async (t) => {
+test("the lock is reentrant within a session", async (t) => {
   const cluster = new FakeCluster();
   const session = await open(t, cluster.client());
   const [one, two] = [new Candidate(session, "lock"), new Candidate(session, "lock")];
@@ -112,7 +112,7 @@ test("a session that stops waiting leaves the queue", async (t) => {
   assert.equal(lock.revision, 0);
 });
 
-test("a waiter whose session ends, or whose key is deleted, does not get the lock", async (t) => {
+test("a waiter whose session expires or whose key is deleted does not get the lock", async (t) => {
   for (const isOver of [false, true]) {
     const cluster = new FakeCluster();
     cluster.put("lock/x", "");
@@ -146,7 +146,7 @@ test("an owner whose second lock call fails keeps the lock", async (t) => {
   await lock.leave();
 });
 
-test("tryEnter of a held lock reads and writes nothing", async (t) => {
+test("tryEnter on a held lock only reads", async (t) => {
   const cluster = new FakeCluster();
   cluster.put("lock/x", "");
   const lock = new Candidate(await open(t, cluster.client()), "lock");
@@ -169,7 +169,7 @@ test("tryEnter fails if another session joins between its read and its write", a
   assert.deepEqual([...cluster.keys.keys()], ["lock/x"]);
 });
 
-test("leaving may be repeated after a failure, and does nothing without a turn", async (t) => {
+test("leave can be retried after a failure, and is a no-op without the lock", async (t) => {
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
   await lock.enter();
@@ -177,7 +177,7 @@ test("leaving may be repeated after a failure, and does nothing without a turn",
   await assert.rejects(lock.leave(), (error) => error === UNAVAILABLE);
   await lock.leave();
   assert.equal(cluster.keys.size, 0);
-  cluster.put("lock/10", "of a later turn");
+  cluster.put("lock/10", "from a later acquisition");
   await lock.leave();
   assert.equal(cluster.keys.size, 1);
 });
@@ -205,7 +205,7 @@ function said(kv: KeyValue | undefined): string {
   return kv === undefined ? "" : `${text(kv.key)}=${text(kv.value)}`;
 }
 
-test("candidates lead in turn and proclaim their values", async (t) => {
+test("candidates lead in order and proclaim their values", async (t) => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const [a, b] = [await candidate(t, client), await candidate(t, client)];
@@ -259,7 +259,7 @@ test("only the leader may proclaim", async (t) => {
   assert.equal(cluster.keys.size, 0);
 });
 
-test("another process can take over the place of a session with its lease", async (t) => {
+test("another process can take over a session's queue position with its lease", async (t) => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const before = await candidate(t, client);
@@ -296,7 +296,7 @@ test("an observer sees every leader and each value it proclaims", async () => {
   assert.equal((await end).done, true);
 });
 
-test("an observer sees a leader that joined before the last proclamation of another", async () => {
+test("an observer sees a new leader that joined before its predecessor last proclaimed", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");
   cluster.put("e/b", "other");
@@ -309,7 +309,7 @@ test("an observer sees a leader that joined before the last proclamation of anot
   await seen.return();
 });
 
-test("a session stops waiting soon, even if no member can delete its key", async (t) => {
+test("an aborted wait returns within a second even if its key cannot be deleted", async (t) => {
   const cluster = new FakeCluster();
   cluster.put("lock/x", "", 0x99n);
   const stop = new AbortController();

@@ -203,7 +203,7 @@ export class Candidate {
 export function refuseForeign({ key, lease }: KeyValue): void {
   if (lease !== 0n) return;
   const what = JSON.stringify(text(key));
-  const why = "has no lease, so it belongs to no lock or election: choose another name";
+  const why = "has no lease, so it belongs to no lock or election. Choose another name";
   throw new RpcError(Code.FailedPrecondition, `the key ${what} ${why}`);
 }
 

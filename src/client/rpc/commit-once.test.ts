@@ -21,19 +21,21 @@ function commit(...responses: (Uint8Array | Promise<Uint8Array>)[]): Promise<Txn
   const connection = new FakeConnection(() => responses.shift()!);
   const clock = new SkippingClock();
   const caller = dial({
-    ...{ endpoints: ["a:1"], clock, random: new NodeRandom() },
+    endpoints: ["a:1"],
+    clock,
+    random: new NodeRandom(),
     connect: () => connection,
   });
   const compare = [{ key, target: CompareTarget.MOD, modRevision: 1 }];
   return commitOnce(caller, { compare, success: [{ requestPut: { key } }], failure: [] }, {});
 }
 
-test("a commit that was lost with the leader is sent again", async () => {
+test("a commit that was lost in a leader change is resent", async () => {
   const lost = new Promise<never>(() => {});
   assert.equal((await commit(lost, applied)).header?.revision, 7);
 });
 
-test("a commit that is only slow succeeds, although its copy is refused", async () => {
+test("a slow commit succeeds even if the hedged attempt's comparison fails", async () => {
   let answer = (_: Uint8Array): void => {};
   const slow = new Promise<Uint8Array>((resolve) => {
     answer = resolve;
@@ -47,7 +49,7 @@ test("a commit that is only slow succeeds, although its copy is refused", async 
   assert.equal((await commit(refused)).succeeded, false);
 });
 
-test("a commit that is only slow succeeds, although its copy fails", async () => {
+test("a slow commit succeeds even if the hedged attempt returns an error", async () => {
   const failed = Promise.reject(Errors.NoSpace);
   failed.catch(() => {});
   const slow = (async () => {

@@ -10,7 +10,7 @@ test("each status code has its name", () => {
   assert.deepEqual(Object.values(Code).map(codeName), Object.keys(Code));
 });
 
-test("etcd's own errors print only their message, others also their code", () => {
+test("etcd's own errors print only their message, and other errors include their code", () => {
   assert.equal(errorText(Errors.EmptyKey), "etcdserver: key is not provided");
   assert.equal(
     errorText(new RpcError(Code.Unknown, Errors.MemberNotFound.message)),

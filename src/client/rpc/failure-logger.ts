@@ -13,7 +13,11 @@ export function failureLogger(
   const target = `etcd-endpoints:///${endpoints[0]?.replace(/^\w+:\/\//, "") ?? ""}`;
   return ({ method, attempt, error, peer }) =>
     log.warn("retrying of unary invoker failed", {
-      ...{ target, peer: peerText(peer), method, attempt, error: statusText(error) },
+      target,
+      peer: peerText(peer),
+      method,
+      attempt,
+      error: statusText(error),
     });
 }
 

@@ -4,20 +4,20 @@ import fc from "fast-check";
 import { bytes, text } from "./bytes.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "./key-range.ts";
 
-test("the end of a prefix", () => {
+test("prefixEnd increments the last byte that is not 0xff", () => {
   assert.equal(text(prefixEnd(bytes("foo"))), "fop");
   assert.deepEqual(prefixEnd(Uint8Array.of(1, 0xff)), Uint8Array.of(2));
   assert.deepEqual(prefixEnd(Uint8Array.of(0xff, 0xff)), EVERYTHING_AFTER);
   assert.deepEqual(prefixEnd(bytes("")), EVERYTHING_AFTER);
 });
 
-test("the prefix itself stays as it is, also as a view of a Buffer", () => {
+test("prefixEnd does not modify a prefix that is a Buffer", () => {
   const prefix = Buffer.from("foo");
   assert.deepEqual(Buffer.from(prefixEnd(prefix)), Buffer.from("fop"));
   assert.equal(prefix.toString(), "foo");
 });
 
-test("a key is in the range of a prefix exactly if it begins with it", () => {
+test("a key is in a prefix's range if and only if it starts with the prefix", () => {
   fc.assert(
     fc.property(fc.uint8Array({ minLength: 1, maxLength: 3 }), fc.uint8Array(), (prefix, key) => {
       const end = prefixEnd(prefix);

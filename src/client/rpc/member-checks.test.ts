@@ -37,14 +37,16 @@ function connectAt(clock: SkippingClock, ...connections: FakeConnection[]): Kv {
   let next = 0;
   const caller = dial({
     endpoints: connections.map((_, at) => `127.0.0.1:${at + 1}`),
-    ...{ clock, random: new NodeRandom(), checksMembers: true },
+    clock,
+    random: new NodeRandom(),
+    checksMembers: true,
     connect: () => connections[next++]!,
   });
   after(() => caller.close());
   return new Kv(caller);
 }
 
-test("a read moves from a member without a leader, or that is silent, to a better one", async () => {
+test("a read fails over from a leaderless or unresponsive member to a healthy member", async () => {
   for (const health of [leaderless, silent]) {
     const cutOff = member(health, () => never);
     const kv = connect(cutOff, member(fine, found));
@@ -57,7 +59,7 @@ test("a read moves from a member without a leader, or that is silent, to a bette
   }
 });
 
-test("nothing moves while no member has a leader", async () => {
+test("calls do not fail over while no member has a leader", async () => {
   let isElected = false;
   let answer = (_: Uint8Array): void => {};
   const health = (): Uint8Array => (isElected ? fine() : leaderless());
@@ -70,7 +72,7 @@ test("nothing moves while no member has a leader", async () => {
   assert.equal((await read).count, 2);
 });
 
-test("calls rarely leave a member without a leader if there is no other", async () => {
+test("calls to the only member are retried with exponential backoff while it is leaderless", async () => {
   const only = member(leaderless, () => never);
   const clock = new SkippingClock();
   void connectAt(clock, only).range({ key });
@@ -80,7 +82,7 @@ test("calls rarely leave a member without a leader if there is no other", async 
   assert.equal(reads.length, 6);
 });
 
-test("a silent connection is replaced at once, even if there is no other member", async () => {
+test("an unresponsive connection is replaced immediately, even with a single member", async () => {
   let isForgotten = true;
   const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
   const only = member(answer(fine), answer(found));
@@ -92,7 +94,7 @@ test("a silent connection is replaced at once, even if there is no other member"
   assert.ok(clock.monotonicMs() < 4000);
 });
 
-test("a write is not made again at another member, unless it may be", async () => {
+test("a write fails over to another member only if it is idempotent", async () => {
   const answer = (): Uint8Array => encodePutResponse({ header: { revision: 7 } });
   const cutOff = member(leaderless, () => never);
   const better = member(fine, answer);
@@ -109,7 +111,7 @@ test("a write is not made again at another member, unless it may be", async () =
   assert.equal((await again.put({ key }, { isRepeatable: true })).header?.revision, 7);
 });
 
-test("members are only asked while calls are open", async () => {
+test("health checks run only while calls are open", async () => {
   const only = member(fine, found);
   const kv = connect(only);
   await kv.range({ key });
@@ -117,7 +119,7 @@ test("members are only asked while calls are open", async () => {
   assert.equal(only.calls.length, 1);
 });
 
-test("calls leave members that all fall silent at once within two election timeouts", async () => {
+test("calls recover within two election timeouts when all connections go half-open", async () => {
   const clock = new SkippingClock();
   const members = [0, 1, 2].map(() => {
     let isForgotten = true;
@@ -135,7 +137,7 @@ test("calls leave members that all fall silent at once within two election timeo
   assert.ok(tookMs < 2000, `${tookMs} ms`);
 });
 
-test("a call that can move does not stay on a connection that its member has retired", async () => {
+test("a retryable call fails over from a connection that received GOAWAY", async () => {
   const retiring = member(fine, () => never);
   const read = connect(retiring, member(fine, found)).range({ key });
   while (retiring.calls.length < 2) await new Promise(setImmediate);
@@ -145,7 +147,7 @@ test("a call that can move does not stay on a connection that its member has ret
   assert.equal((await read).count, 1);
 });
 
-test("a member is not silent while data moves on its connection", async () => {
+test("a member is not considered unresponsive while its connection transfers data", async () => {
   const clock = new SkippingClock();
   const slow = member(silent, () => never);
   void connectAt(clock, slow).put({ key });

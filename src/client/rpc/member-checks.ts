@@ -46,7 +46,7 @@ const GRACE_MS = 250;
 /** The grace period when there is no alternative. The server itself times out writes after 7 s. */
 const GRACE_ALONE_MS = 5_000;
 
-const SILENT = new RpcError(Code.Unavailable, "the member does not respond");
+const SILENT = new RpcError(Code.Unavailable, "the member is not responding");
 const RETIRED = new RpcError(Code.Unavailable, "the server is going away");
 const LEADER_REQUIRED = { hasleader: "true" };
 

@@ -23,7 +23,7 @@ test("a session renews its lease three times per TTL, for as long as it is open"
   session.orphan();
 });
 
-test("close revokes the lease and deletes its keys, orphan keeps both", async () => {
+test("close revokes the lease and deletes its keys, whereas orphan keeps both", async () => {
   const cluster = new FakeCluster();
   const client = cluster.client();
   const [one, two] = [await Session.open(client, TTL), await Session.open(client, TTL)];
@@ -92,7 +92,7 @@ test("a session takes over an existing lease and rejects an expired one", async 
   );
 });
 
-test("a session whose grant took long is never trusted for longer than its TTL", async () => {
+test("a session with a slow grant is never considered valid beyond its TTL", async () => {
   const cluster = new FakeCluster();
   const { clock } = cluster;
   cluster.leases.set(0x77n, 30);

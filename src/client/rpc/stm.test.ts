@@ -17,7 +17,7 @@ async function increment(stm: Stm): Promise<void> {
   stm.put("n", String((await number(stm, "n")) + 1));
 }
 
-test("writes are made together, and are seen by later reads of the function", async () => {
+test("writes commit atomically and are visible to the transaction's later reads", async () => {
   const cluster = new FakeCluster();
   cluster.put("old", "x");
   const { header, result } = await transact(cluster.client(), async (stm) => {
@@ -102,12 +102,12 @@ test("each isolation level determines what a function sees and whether it runs a
   assert.deepEqual(await sum("read committed"), { sums: [13], runs: 1 });
 });
 
-test("a function that only reads one revision never runs again", async () => {
+test("a read-only transaction on a snapshot is never retried", async () => {
   assert.deepEqual(await sum("serializable snapshot", true), { sums: [10], runs: 1 });
   assert.deepEqual(await sum("repeatable reads", true), { sums: [13, 10], runs: 2 });
 });
 
-test("a write without a read conflicts only if the transaction has a snapshot", async () => {
+test("a blind write conflicts only under serializable snapshot isolation", async () => {
   const runsOf = async (isolation: Isolation): Promise<number> => {
     const cluster = new FakeCluster();
     let runs = 0;
@@ -124,7 +124,7 @@ test("a write without a read conflicts only if the transaction has a snapshot", 
   assert.equal(await runsOf("serializable"), 1);
 });
 
-test("a function that throws ends the transaction, and nothing is written", async () => {
+test("a callback that throws aborts the transaction without writing", async () => {
   const cluster = new FakeCluster();
   const failure = new Error("no");
   const attempt = transact(cluster.client(), (stm) => {
@@ -176,7 +176,7 @@ test("a transaction whose read revision was compacted starts again", async () =>
   assert.deepEqual([runs, result], [2, 1]);
 });
 
-test("reads that a function begins at the same time see one revision", async () => {
+test("concurrent reads in one transaction see the same revision", async () => {
   const cluster = new FakeCluster();
   cluster.onCall = () => {
     const value = `${cluster.revision}`;
@@ -188,7 +188,7 @@ test("reads that a function begins at the same time see one revision", async () 
   assert.equal(result[0], result[1]);
 });
 
-test("a large commit that was lost is sent again, too", async () => {
+test("a large commit that was lost is resent", async () => {
   const cluster = new FakeCluster();
   const keys = Array.from({ length: 300 }, (_, n) => `k${n}`);
   await transact(cluster.client(), async (stm) => {
@@ -199,7 +199,7 @@ test("a large commit that was lost is sent again, too", async () => {
   assert.equal(cluster.keys.size, keys.length);
 });
 
-test("a transaction whose read fails says that nothing was written", async () => {
+test("a transaction whose read fails reports that nothing was written", async () => {
   const cluster = new FakeCluster();
   cluster.fail("Txn", new RpcError(Code.Internal, "broken"), { isDone: false });
   const expected = { name: "EtcdError", code: "Internal", mayHaveHappened: false };

@@ -60,7 +60,7 @@ function serve(
   return { watcher, starts };
 }
 
-test("after a lost stream the watcher resumes behind the last revision it has seen", async () => {
+test("after a lost stream the watcher resumes after the last revision it delivered", async () => {
   const { watcher, starts } = serve([
     [created(7), event(8), event(9), LOST],
     [created(20), event(15), LOST],
@@ -79,9 +79,11 @@ test("after a stream lost before any event the watcher resumes where it began", 
   assert.deepEqual(starts, [0, 8, 8]);
 });
 
-test("a watcher with an expired token gets a new one, but only a few times in a row", async () => {
+test("a watcher renews an expired token, up to a limit", async () => {
   const refused: WatchResponseInit = {
-    ...{ created: true, canceled: true, watchId: -1 },
+    created: true,
+    canceled: true,
+    watchId: -1,
     cancelReason: statusText(Errors.InvalidAuthToken),
   };
   const streams = [[created(7), event(8), LOST], [refused], [created(9), event(9)]];
@@ -100,7 +102,7 @@ test("a watcher with an expired token gets a new one, but only a few times in a 
   assert.equal((await nobody.watcher().next())?.canceled, true);
 });
 
-test("a watcher of old revisions resumes at its start revision or the last progress", async () => {
+test("a historical watcher resumes at its start revision or last progress notification", async () => {
   const { watcher, starts } = serve([
     [created(30), LOST],
     [created(30), { header: { revision: 30 } }, LOST],
@@ -112,7 +114,7 @@ test("a watcher of old revisions resumes at its start revision or the last progr
   assert.deepEqual(starts, [5, 5, 31]);
 });
 
-test("fragments are merged into one response; an incomplete one is requested again", async () => {
+test("fragments are merged into one response, and a partial revision is requested again", async () => {
   const part = (modRevision: number, fragment: boolean): WatchResponseInit => ({
     ...event(modRevision),
     fragment,
@@ -127,7 +129,7 @@ test("fragments are merged into one response; an incomplete one is requested aga
   assert.deepEqual(starts, [0, 9]);
 });
 
-test("a revision may have more events than a function may have arguments", async () => {
+test("a revision may have more events than the limit on function arguments", async () => {
   const events = Array.from({ length: 200_000 }, () => ({ kv: { key: bytes("k") } }));
   const header = { revision: 9 };
   const { watcher } = serve([
@@ -139,7 +141,7 @@ test("a revision may have more events than a function may have arguments", async
   one.close();
 });
 
-test("leaving the loop closes the watcher, and a closed one ends without an error", async () => {
+test("leaving the loop closes the watcher, and closing ends a pending read cleanly", async () => {
   const one = serve([[created(1), event(2), event(3)]]).watcher();
   for await (const { events } of one) {
     assert.equal(events[0]?.kv?.modRevision, 2);
@@ -171,7 +173,7 @@ test("permanent stream errors are reported as a cancellation", async () => {
   }
 });
 
-test("a watcher goes on after its member had no leader, or a login took too long", async () => {
+test("a watcher resumes after a no-leader error or an authentication timeout", async () => {
   for (const error of [Errors.NoLeader, CONTEXT_DEADLINE_EXCEEDED]) {
     const { watcher } = serve([[error], [created(1), event(2)]]);
     assert.equal((await watcher().next())?.events.length, 1);
@@ -185,14 +187,14 @@ test("a closed watcher ends", async () => {
   assert.equal(await one.next(), undefined);
 });
 
-test("a watcher that comes back too late has been lost since its last stream", async () => {
+test("a watcher that resumes into compacted history is stale since its last stream", async () => {
   const compacted = { canceled: true, compactRevision: 15 };
   const one = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
   await one.next();
   assert.equal(one.lostMs, 200);
 });
 
-test("a watcher that a learner refuses goes to another member, if there is one", async () => {
+test("a watcher that a learner rejects moves to another member, if there is one", async () => {
   const streams = [[Errors.NotSupportedForLearner], [created(4), event(5)]];
   const amongOthers = serve(streams, { endpoints: ["a:1", "b:1"] }).watcher();
   assert.equal((await amongOthers.next())?.events.length, 1);

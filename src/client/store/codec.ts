@@ -84,7 +84,7 @@ export function json<Value, Input>(
   return {
     encode(value) {
       const text = JSON.stringify(value);
-      if (text === undefined) throw new TypeError("the value has no JSON form");
+      if (text === undefined) throw new TypeError("the value is not JSON-serializable");
       if (isSchema) validate(given, JSON.parse(text));
       return text;
     },

@@ -4,13 +4,7 @@ import type { ErrorName } from "../../wire/errors.ts";
 import type { Code } from "../../wire/status.ts";
 
 /** Codes for errors that originate in the client rather than the server. */
-export type ClientErrorName =
-  | "Closed"
-  | "Conflict"
-  | "InvalidValue"
-  | "LockLost"
-  | "NoLeaderYet"
-  | "NotFound";
+export type ClientErrorName = "Closed" | "Conflict" | "InvalidValue" | "LockLost" | "NotFound";
 
 /** The etcd error name if there is one, otherwise the gRPC status name or a `ClientErrorName`. */
 export type EtcdErrorCode = ErrorName | Exclude<keyof typeof Code, "OK"> | ClientErrorName;

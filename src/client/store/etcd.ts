@@ -178,15 +178,18 @@ function makeCaller(
   const connected = new Set<string>();
   const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
   if (!Array.isArray(list) || list.some((one) => typeof one !== "string")) {
-    throw new TypeError('connect needs an endpoint, such as "localhost:2379", or an array of them');
+    throw new TypeError(
+      'connect: endpoints must be a string, such as "localhost:2379", or an array of strings',
+    );
   }
   checkOptions("connect", options, CONNECT_OPTIONS);
   checkSecurity(list, options);
   const { username, password, token, log } = options;
   const connectTimeoutMs = options.connectTimeoutMs ?? CONNECT_TIMEOUT_MS;
-  if (list.length === 0) throw new EtcdError("Unavailable", "connect needs an endpoint");
+  if (list.length === 0)
+    throw new EtcdError("Unavailable", "connect: at least one endpoint is required");
   if (username && !password) {
-    throw new EtcdError("InvalidArgument", "connect has a username, but no password");
+    throw new EtcdError("InvalidArgument", 'connect: "username" requires "password"');
   }
   return dial({
     endpoints: list,
@@ -199,7 +202,7 @@ function makeCaller(
     // Authentication may have to wait for a connection and then, like any call, for an election.
     dialTimeoutMs: connectTimeoutMs + TIMEOUT_MS,
     onFailure: ({ method, attempt, error }) =>
-      log?.warn("a request has failed", { method, attempt, error: error.message }),
+      log?.warn("request attempt failed", { method, attempt, error: error.message }),
     onState: ({ text }, state, reason) => {
       if (state === "ready") {
         connected.add(text);
@@ -227,7 +230,7 @@ function checkSecurity(endpoints: readonly string[], options: ConnectOptions): v
     throw new TypeError('connect: "cert" and "key" must be given together');
   }
   if (options.password && !options.username) {
-    throw new TypeError("connect has a password, but no username");
+    throw new TypeError('connect: "password" requires "username"');
   }
 }
 

@@ -13,9 +13,17 @@ const nameOfMessage = new Map<string, ErrorName>(
 
 /** After these errors the server may have processed the request. */
 const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
-  ...(["Canceled", "DeadlineExceeded", "Internal", "Unavailable", "Unknown"] as const),
-  ...(["LeaderChanged", "Stopped", "Timeout", "TimeoutDueToConnectionLost"] as const),
-  ...(["TimeoutDueToLeaderFail", "TimeoutWaitAppliedIndex"] as const),
+  "Canceled",
+  "DeadlineExceeded",
+  "Internal",
+  "Unavailable",
+  "Unknown",
+  "LeaderChanged",
+  "Stopped",
+  "Timeout",
+  "TimeoutDueToConnectionLost",
+  "TimeoutDueToLeaderFail",
+  "TimeoutWaitAppliedIndex",
   // This can be the last error of a retried write whose earlier attempt was applied.
   "NoLeader",
 ]);
@@ -34,7 +42,7 @@ export function explain(thrown: unknown, operation: string, effect: "read" | "wr
   const cause = Errors[code as ErrorName] ?? thrown;
   const wasSent = !(thrown instanceof Unreachable);
   const mayHaveHappened = effect === "write" && wasSent && UNCERTAIN.has(code);
-  const hint = mayHaveHappened ? " (the write may have happened)" : "";
+  const hint = mayHaveHappened ? " (the write may have been applied)" : "";
   const text = wasSent ? thrown.message : reasonOf(thrown);
   return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, mayHaveHappened });
 }
@@ -64,7 +72,7 @@ export function explainConnect(thrown: unknown, endpoints: readonly string[]): u
   if (!(error instanceof EtcdError)) return error;
   const { code, message, cause } = error;
   if (code === "Unimplemented" || /content-type|HTTP status|HTTP\/1\.1 header/.test(message)) {
-    const text = `${endpoints.join(", ")} answers, but is not an etcd (${message})`;
+    const text = `${endpoints.join(", ")} responded, but is not an etcd server (${message})`;
     return new EtcdError(code, text, { cause });
   }
   const hint = HINTS.find(([symptom]) => symptom.test(message))?.[1];
@@ -73,7 +81,7 @@ export function explainConnect(thrown: unknown, endpoints: readonly string[]): u
 
 /** Hints for common endpoint mistakes, keyed by the error message that they cause. */
 const HINTS: readonly (readonly [RegExp, string])[] = [
-  [/missing port in address/, "an endpoint has a host and a port, such as localhost:2379"],
-  [/server preface: EOF/, "if the server uses TLS, the endpoint begins with https://"],
-  [/ https:.*connection reset/, "if the server does not use TLS, the endpoint begins with http://"],
+  [/missing port in address/, "use host:port, such as localhost:2379"],
+  [/server preface: EOF/, "if the server uses TLS, use an https:// endpoint"],
+  [/ https:.*connection reset/, "if the server does not use TLS, use an http:// endpoint"],
 ];

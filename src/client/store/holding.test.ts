@@ -4,7 +4,7 @@ import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
 import { CONTEXT_DEADLINE_EXCEEDED } from "../../net/grpc/client-errors.ts";
 import { Errors } from "../../wire/errors.ts";
 
-test("an observer goes on after an outage that was longer than the patience of its calls", async () => {
+test("an observer resumes after an outage that exhausts the retries of a call", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");
   const leaders = cluster.store().election("e").observe();
@@ -16,7 +16,7 @@ test("an observer goes on after an outage that was longer than the patience of i
   assert.equal((await next).value, "2");
 });
 
-test("a session that an outage has ended waits again with a new one", async () => {
+test("a waiter whose session expires rejoins the queue with a new session", async () => {
   const cluster = new FakeCluster();
   cluster.put("l/x", "", 0x99n);
   const lock = cluster.store().lock("l", { ttlSeconds: 1e9 });
@@ -28,7 +28,7 @@ test("a session that an outage has ended waits again with a new one", async () =
   assert.equal(cluster.keys.size, 0);
 });
 
-test("a lock that was asked for during a long outage is not lost at once", async () => {
+test("a lock requested during a long outage is still valid when it is acquired", async () => {
   const cluster = new FakeCluster();
   const store = cluster.store();
   await store.get("a");
@@ -37,20 +37,20 @@ test("a lock that was asked for during a long outage is not lost at once", async
   assert.equal(await store.lock("l", () => "done"), "done");
 });
 
-test("a session whose lease ends before it is in the queue begins again", async () => {
+test("a waiter whose lease expires before it joins the queue starts over", async () => {
   const cluster = new FakeCluster();
   cluster.onCall = () => cluster.revoke(0x10n);
   assert.equal(await cluster.store().lock("l", () => "done"), "done");
 });
 
-test("an observer goes on after a login that took too long", async () => {
+test("an observer resumes after authentication times out", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");
   cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isDone: false });
   assert.equal((await cluster.store().election("e").observe().next()).value, "1");
 });
 
-test("a lock that is released during an outage is free as soon as a member is back", async () => {
+test("a lock released during an outage is freed as soon as a member is reachable", async () => {
   const cluster = new FakeCluster();
   const store = cluster.store({ connectTimeoutMs: 5_000 });
   const lock = await store.lock("l", { ttlSeconds: 3600 });
@@ -60,7 +60,7 @@ test("a lock that is released during an outage is free as soon as a member is ba
   await cluster.until(() => cluster.keys.size === 0);
 });
 
-test("a key is touched although the first member fails", async () => {
+test("touch is retried when the first attempt fails", async () => {
   const cluster = new FakeCluster();
   cluster.leases.set(0x99n, 30);
   cluster.put("a", "1", 0x99n);
@@ -68,7 +68,7 @@ test("a key is touched although the first member fails", async () => {
   assert.equal(await cluster.store().touch("a"), 30);
 });
 
-test("a registered key comes back after a delete, although its watch has failed before", async () => {
+test("a deleted registration is restored even if its watch failed earlier", async () => {
   const cluster = new FakeCluster();
   cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
   await using _registration = await cluster.store().register("r", "1");

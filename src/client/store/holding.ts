@@ -302,7 +302,7 @@ async function waitForTurn(
   const { clock } = scope.options.caller;
   const { timeoutMs = 0 } = options;
   const late = new AbortController();
-  const text = `${verb} ${show(name)}: it was not this client's turn within ${timeoutMs} ms`;
+  const text = `${verb} ${show(name)}: not acquired within ${timeoutMs} ms`;
   const timer =
     timeoutMs > 0
       ? clock.after(timeoutMs, () => late.abort(new EtcdError("DeadlineExceeded", text)))

@@ -4,7 +4,7 @@ import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
 import { until } from "../../../test/support/until.ts";
 import { Errors } from "../../wire/errors.ts";
 
-test("a mirror that can neither follow nor read everything again keeps trying", async () => {
+test("a mirror keeps retrying when both its watch and its reload fail", async () => {
   const cluster = new FakeCluster();
   cluster.put("a", "1");
   cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });

@@ -166,7 +166,7 @@ export class Scope<Value, Input> {
     try {
       return toBytes(this.options.codec.encode(value), "a value");
     } catch (cause) {
-      throw new EtcdError("InvalidValue", `${show(key)} cannot have this value: ${text(cause)}`, {
+      throw new EtcdError("InvalidValue", `invalid value for ${show(key)}: ${text(cause)}`, {
         cause,
       });
     }
@@ -178,7 +178,7 @@ export class Scope<Value, Input> {
       return this.options.codec.decode(value);
     } catch (cause) {
       const name = this.name(key, revision);
-      const message = `the value of ${show(name)} cannot be read: ${text(cause)}`;
+      const message = `failed to decode the value of ${show(name)}: ${text(cause)}`;
       throw new EtcdError("InvalidValue", message, about(cause, name, revision));
     }
   }

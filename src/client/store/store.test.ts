@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { FakeCluster } from "../../../test/integration/client/fake-cluster.ts";
 import { Errors } from "../../wire/errors.ts";
 
-test("a repeated write may have happened even if its last attempt has not", async () => {
+test("a retried write has an unknown outcome even if its last attempt was rejected", async () => {
   const cluster = new FakeCluster();
   const store = cluster.store().with({ retry: "idempotent" });
   cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
@@ -14,7 +14,7 @@ test("a repeated write may have happened even if its last attempt has not", asyn
   await assert.rejects(store.create("b", "1"), { mayHaveHappened: true });
 });
 
-test("a write with a time to live survives a change of the leader during its grant", async () => {
+test("a write with a TTL survives a leader change during the lease grant", async () => {
   for (const isDone of [false, true]) {
     const cluster = new FakeCluster();
     cluster.fail("LeaseGrant", Errors.LeaderChanged, { isDone });
@@ -23,7 +23,7 @@ test("a write with a time to live survives a change of the leader during its gra
   }
 });
 
-test("a write that fails gives its lease back, unless it may have happened", async () => {
+test("a failed write revokes its lease unless its outcome is unknown", async () => {
   const cluster = new FakeCluster();
   const store = cluster.store();
   const options = { ttlSeconds: 60 };
@@ -39,7 +39,7 @@ test("a write that fails gives its lease back, unless it may have happened", asy
   assert.equal(cluster.value("a"), "1");
 });
 
-test("the grant of a shared lease has the caller's time limit", async () => {
+test("granting a shared lease uses the caller's timeout", async () => {
   const cluster = new FakeCluster();
   await (await cluster.store().lease({ timeoutMs: 300 })).close();
   assert.equal(cluster.connection.calls[0]?.options.timeoutMs, 300);

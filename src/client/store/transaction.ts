@@ -76,7 +76,7 @@ class Run {
 }
 
 const FORGOTTEN =
-  "its function has returned before its work was done, so an `await` may be missing in it";
+  "the callback returned before its operations finished. Check for a missing `await`";
 
 /** The argument that `Store.transaction` passes to its callback. */
 export class Transaction<Value = string, Input = Value> {
@@ -105,7 +105,7 @@ export class Transaction<Value = string, Input = Value> {
   ): Transaction<OtherValue, OtherInput> {
     const scope = scopeOf(store);
     if (scope.options.caller !== this.#scope.options.caller) {
-      throw new TypeError("transaction: the other store belongs to another client");
+      throw new TypeError("transaction: the store belongs to another client");
     }
     return new Transaction(scope, this.#run);
   }
@@ -167,7 +167,7 @@ export async function transaction<Value, Input, Result>(
       });
     }
     if (++attempts >= attemptsMax) {
-      const text = `transaction: other clients changed what it reads ${attempts} times in a row`;
+      const text = `transaction: aborted after ${attempts} consecutive conflicts with other clients`;
       throw new EtcdError("Conflict", text);
     }
     await scope.pause(Math.min(CONFLICT_PAUSE_MAX_MS, CONFLICT_PAUSE_MS * attempts));
@@ -209,6 +209,6 @@ export async function transaction<Value, Input, Result>(
 /** Returns a store's scope. For a forwarding wrapper (`useEtcd`), returns the delegate's scope. */
 function scopeOf<Value, Input>(store: Store<Value, Input>): Scope<Value, Input> {
   const scope = scopes.get(store) ?? scopes.get(store.namespace(""));
-  if (scope === undefined) throw new TypeError("this is no store of a client");
+  if (scope === undefined) throw new TypeError("transaction: the argument is not a Store");
   return scope as Scope<Value, Input>;
 }

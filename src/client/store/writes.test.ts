@@ -4,7 +4,7 @@ import { ManualClock } from "../../../test/support/manual-clock.ts";
 import { bytes } from "../rpc/bytes.ts";
 import { takeTurn } from "./writes.ts";
 
-test("writers wait for as long as their line moves", async () => {
+test("writers keep waiting while their queue advances, and proceed when it stalls", async () => {
   const clock = new ManualClock();
   const caller = { clock };
   const begun: number[] = [];
@@ -20,7 +20,7 @@ test("writers wait for as long as their line moves", async () => {
   await pass(1500);
   (await turns[0]!)();
   await pass(1500);
-  assert.deepEqual(begun, [0, 1], "the last one has waited for three seconds");
+  assert.deepEqual(begun, [0, 1], "the third writer must still be waiting after 3 s");
   await pass(600);
-  assert.deepEqual(begun, [0, 1, 2], "the second one does not end");
+  assert.deepEqual(begun, [0, 1, 2], "the third writer must proceed when the second stalls");
 });
