@@ -25,14 +25,14 @@ const SKIP_VERIFY_WARNING =
   "--insecure-skip-tls-verify was given, this grpc proxy process skips authentication of etcd " +
   "server TLS certificates. This option should be enabled only for testing purposes.";
 
-/** What a proxy needs of its process. */
+/** What a proxy needs from its process. */
 interface ProxyWorld {
   readonly log: (level: string) => ProcessLogger;
-  /** Reports that the proxy serves clients. A signal that ends the process calls `stop`. */
+  /** Reports that the proxy is serving clients. A termination signal calls `stop`. */
   readonly ready: (log: ProcessLogger, stop: () => Promise<void>) => void;
 }
 
-/** Defines the flags that name the members. Returns a function that finds them. */
+/** Defines the endpoint and discovery flags. Returns a function that resolves the endpoints. */
 function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
   const endpoints = flags.strings("endpoints", [MEMBER], "comma separated members of the cluster");
   const domain = flags.string("discovery-srv", "", "DNS domain whose SRV records list the members");
@@ -59,7 +59,7 @@ const gatewayStart: CommandBody<ProxyWorld> = {
     return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");
       const logger = log("info");
-      // etcd's gateway does not verify certificates either: it only opens a TCP connection.
+      // etcd's gateway does not verify certificates either. It only opens a TCP connection.
       if (caFile.value !== "") {
         logger.warn("--trusted-ca-file has no effect, because the gateway does not terminate TLS");
       }
@@ -72,7 +72,7 @@ const gatewayStart: CommandBody<ProxyWorld> = {
   },
 };
 
-/** Flags of the connections to the members. */
+/** Defines the TLS flags for upstream connections. */
 function clientTls(
   flags: FlagSet,
 ): (log: ProcessLogger, endpoints: readonly string[]) => ClientTls | undefined {
@@ -94,7 +94,7 @@ function clientTls(
     const file = (path: string) => (path === "" ? undefined : () => readCredentials(path));
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
     const tls = { ...files, rejectUnauthorized: !skips.value };
-    // Unusable files fail the startup instead of every later connection.
+    // Fail at startup on unusable files, rather than on every later connection.
     contextOf(tls);
     if (skips.value) log.warn(SKIP_VERIFY_WARNING);
     const plaintext = endpoints.filter((endpoint) => endpoint.startsWith("http://"));
@@ -105,13 +105,15 @@ function clientTls(
   };
 }
 
-/** The members would take the name in the certificate for the user of all clients. */
+/**
+ * Rejects a certificate with a CN, because members would authenticate every client as that user.
+ */
 function refuseName(certFile: string): void {
   const name = commonNameOf(new (nodeCrypto().X509Certificate)(readCredentials(certFile)));
   if (name !== "") throw new Error(`cert has non empty Common Name (${name}): ${certFile}`);
 }
 
-/** Flags of the port for clients. Returns undefined for a port without TLS. */
+/** Defines the listener's TLS flags. The returned function yields undefined if TLS is off. */
 function portTls(
   flags: FlagSet,
 ): (log: ProcessLogger, address: string) => Promise<TlsOptions | undefined> {
@@ -167,7 +169,7 @@ function portTls(
   };
 }
 
-/** Flags that list the proxies of a cluster among themselves. */
+/** Defines the flags for proxy self-registration. */
 function resolverFlags(flags: FlagSet): (address: string) => {
   readonly resolverPrefix: string;
   readonly resolverTtlSeconds: number;
@@ -182,7 +184,7 @@ function resolverFlags(flags: FlagSet): (address: string) => {
   };
 }
 
-/** Flags that change how requests are answered. */
+/** Defines the flags that affect request handling. */
 function serviceFlags(
   flags: FlagSet,
 ): () => Promise<
@@ -225,7 +227,7 @@ function serviceFlags(
   });
 }
 
-/** Flags for the size of messages and the life of connections. */
+/** Defines the flags for message size limits and keepalives. */
 function connectionFlags(
   flags: FlagSet,
 ): () => Pick<
@@ -242,7 +244,7 @@ function connectionFlags(
     dial: flags.durationNs("dial-keepalive-time", 0, "time between pings to members"),
     dialTimeout: flags.durationNs("dial-keepalive-timeout", 20 * SECOND_NS, "wait for a member"),
   };
-  // Our connections always allow them.
+  // Accepted for compatibility. Our connections always allow such pings.
   flags.boolean("permit-without-stream", false, "ping members without calls, too");
   return () => ({
     requestBytesMax: Number(sendMax.value),
@@ -316,7 +318,7 @@ const root: Command<ProxyWorld> = {
   ],
 };
 
-/** Starts a proxy. Returns the exit code if it does not run. */
+/** Starts a proxy. The returned exit code matters only if the proxy did not start. */
 export async function runProxy(words: readonly string[], world: ProxyWorld): Promise<number> {
   const streams = {
     out: (text: string) => void process.stdout.write(text),

@@ -1,5 +1,5 @@
-// Forwards TCP connections to the members of a cluster in turn. A member that cannot be reached is
-// left out until a later attempt succeeds, or until no other member is left.
+// A layer 4 proxy that forwards TCP connections to the members in round-robin order. An unreachable
+// member is skipped until a periodic probe succeeds, or until no other member is left.
 
 import { connect, type Socket } from "node:net";
 import type { Logger } from "../base/log.ts";
@@ -42,8 +42,9 @@ export class Gateway {
   }
 
   /**
-   * Returns the port. @throws Error (rejects) when the address cannot be used, or is an endpoint:
-   * the gateway would forward each connection to itself
+   * Starts listening and returns the port.
+   * @throws Error (rejects) if the address cannot be bound, or if it is also an endpoint, which would
+   * create a forwarding loop
    */
   async listen(address: string): Promise<number> {
     const { host, port } = targetOf(address);
@@ -71,13 +72,13 @@ export class Gateway {
   }
 
   #accept(client: Socket): void {
-    // A client may send its last bytes and wait for the rest of the response.
+    // A client may half-close and still wait for the rest of the response.
     client.allowHalfOpen = true;
     this.#track(client);
     this.#forward(client, this.#targets);
   }
 
-  /** Connects the client with the next of `untried` that responds, or disconnects it. */
+  /** Connects the client to the next reachable target in `untried`, or disconnects it. */
   #forward(client: Socket, untried: readonly Target[]): void {
     const up = untried.filter(({ isDown }) => !isDown);
     const choice = up.length > 0 ? up : untried;
@@ -87,7 +88,7 @@ export class Gateway {
       return;
     }
     const others = untried.filter((one) => one !== target);
-    // The dial continues if the client gives up, so that impatient clients reveal a dead host too.
+    // Keep dialing if the client gives up, so that a dead host is detected even with short timeouts.
     const member = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);
@@ -140,7 +141,7 @@ export class Gateway {
 
   #track(socket: Socket): void {
     this.#sockets.add(socket);
-    // The other side of the connection learns of it by "close".
+    // Errors are handled through the "close" event that follows.
     socket.on("error", () => {});
     socket.once("close", () => this.#sockets.delete(socket));
   }

@@ -1,10 +1,10 @@
-// Serves etcd's gRPC API by asking the members of a cluster. Messages pass through as they are,
-// with the client's token; clients share the connections to the members.
+// A layer 7 proxy for etcd's gRPC API. It forwards messages with the client's token, decoding them
+// only when a feature requires it, over upstream connections that all clients share.
 //
-//   client ─► ClientServer ─► Method of this file ─► CallEngine ─► a member
+//   client ─► ClientServer ─► GrpcProxy ─► CallEngine ─► member
 //
-// Reads from any member (`serializable`) are answered from a cache for a second. Watches, and
-// renewals of leases, are joined: see watches.ts and renewals.ts.
+// Serializable reads are cached for one second. Watches and lease keep-alives are coalesced (see
+// watches.ts and keep-alives.ts).
 
 import { hostname } from "node:os";
 import { failWith, sendBytes } from "../api/common/send.ts";
@@ -59,23 +59,23 @@ export interface GrpcProxyOptions {
   readonly log: Logger;
   readonly endpoints: readonly string[];
   readonly membersTls: ClientTls | undefined;
-  /** TLS of the proxy's own port; undefined for none. */
+  /** TLS for the proxy's listener, or undefined for plaintext. */
   readonly tls: TlsOptions | undefined;
-  /** Prefix of all keys; "" for none. */
+  /** The prefix to add to all keys, or "". */
   readonly namespace: string;
-  /** What clients learn as the only member; "" shows them the real ones. */
+  /** The URL that MemberList reports. If it is "", MemberList is forwarded to the cluster. */
   readonly advertisedUrl: string;
-  /** Where this proxy and others are registered, which clients see as the members; "" for none. */
+  /** The prefix under which proxies register so that MemberList reports all of them, or "". */
   readonly resolverPrefix: string;
   readonly resolverTtlSeconds: number;
-  /** How often the members are asked for their URLs; 0 for never. */
+  /** How often to refresh the endpoints from the member list. 0 disables it. */
   readonly syncIntervalMs: number;
-  /** Prefix of the keys that let this proxy answer reads itself: see leasing.ts; "" for none. */
+  /** The prefix for leasing keys (see leasing.ts), or "" to disable leasing. */
   readonly leasingPrefix: string;
-  /** Reads from any member never return an older state than reads before. */
+  /** Guarantees monotonic reads: a range never returns an older revision than an earlier range. */
   readonly isOrdered: boolean;
   readonly logsMessages: boolean;
-  /** Serves /debug/pprof/; undefined if that is off. */
+  /** The handler for /debug/pprof/, or undefined if profiling is disabled. */
   readonly pprof: HttpHandler | undefined;
   readonly requestBytesMax: number;
   readonly responseBytesMax: number;
@@ -84,7 +84,7 @@ export interface GrpcProxyOptions {
   readonly limits: Partial<Limits>;
 }
 
-/** Calls that may be repeated, because they change nothing. */
+/** Read-only methods, which are safe to retry. */
 const READS: ReadonlySet<string> = new Set([
   ...[Paths.KV.Range, Paths.Lease.LeaseTimeToLive, Paths.Lease.LeaseLeases],
   ...[Paths.Cluster.MemberList, Paths.Election.Leader, Paths.Auth.AuthStatus],
@@ -93,15 +93,15 @@ const READS: ReadonlySet<string> = new Set([
 ]);
 const CACHED_MS = 1000;
 const CACHED_MAX = 2048;
-/** Larger responses are not cached, because they would fill the memory. */
+/** Larger responses are not cached, which bounds the cache's memory use. */
 const CACHED_BYTES_MAX: number = 64 << 10;
 const HEALTH_TIMEOUT_MS = 1000;
 const CLOSE_MS = 5000;
 /** How long a shutdown waits for the revocation of the proxy's leases. */
 const REVOKE_MS = 2000;
-/** How often to look for requests whose clients have given up. */
+/** How often to scan for requests that their clients have canceled. */
 const SWEEP_MS = 500;
-/** How often each member is asked for a state that is not older than the last one. */
+/** Attempts per member to get a read that satisfies the ordering guarantee. */
 const ORDERED_ATTEMPTS = 5;
 const NO_NEWER_STATE = new RpcError(
   Code.Unknown,
@@ -110,7 +110,7 @@ const NO_NEWER_STATE = new RpcError(
 
 const range = new RangeView();
 const same = (bytes: Uint8Array): Uint8Array => bytes;
-/** The bytes are a view into the read buffer of the connection. */
+/** Copies a response, because it is a view into the connection's read buffer. */
 const copy = (bytes: Uint8Array): Uint8Array => bytes.slice();
 
 export class GrpcProxy {
@@ -124,9 +124,9 @@ export class GrpcProxy {
   readonly #cache = new Map<string, { readonly response: Uint8Array; readonly atMs: number }>();
   readonly #cacheHits = new Gauge();
   readonly #cacheMisses = new Gauge();
-  /** The newest revision that a client has seen. */
+  /** The highest revision returned to any client. */
   #revision = 0;
-  /** Requests without a response. */
+  /** In-flight unary requests. */
   readonly #open = new Set<{ readonly call: Caller; readonly ended: AbortController }>();
   readonly #servers: ClientServer[] = [];
   readonly #timers: NodeJS.Timeout[] = [];
@@ -159,7 +159,7 @@ export class GrpcProxy {
     }
   }
 
-  /** `metricsUrl` is another port for metrics and health, or "". @throws Error (rejects) */
+  /** Starts serving. `metricsUrl` is an extra metrics listener, or "". @throws Error (rejects) */
   async serve(address: string, metricsUrl: string): Promise<void> {
     const methods: MethodTable = new Map(
       [...METHODS.values()].map((one) => [one.path, this.#methodOf(one)]),
@@ -180,7 +180,7 @@ export class GrpcProxy {
       server.serve(listeners);
     };
     const scheme = tls === undefined ? "http" : "https";
-    // As in etcd, the metrics port has no profiles: it is often open without TLS.
+    // As in etcd, the metrics port does not serve profiles, because it is often exposed without TLS.
     await open(`${scheme}://${address}`, methods, pprof);
     if (metricsUrl !== "") await open(metricsUrl, new Map());
     void this.#registration?.run();
@@ -268,7 +268,7 @@ export class GrpcProxy {
     return answer;
   }
 
-  /** Asks until the state is not older than what a client has seen before. */
+  /** Retries a read until its revision is at least the highest that any client has seen. */
   async #inOrder(ask: () => Promise<Uint8Array>): Promise<Uint8Array> {
     const seen = this.#revision;
     for (let left = ORDERED_ATTEMPTS * this.#members.endpoints.length; left > 0; left--) {
@@ -280,7 +280,7 @@ export class GrpcProxy {
     throw NO_NEWER_STATE;
   }
 
-  /** Returns "" for a read that must see all earlier writes. Users do not share responses. */
+  /** Returns "" if the read is not cacheable. Includes the token, so users never share entries. */
   #cacheKey(call: Caller, request: Uint8Array): string {
     readRange(request, 0, request.length, range);
     if (!range.serializable || this.#options.isOrdered) return "";
@@ -294,12 +294,12 @@ export class GrpcProxy {
     this.#cache.set(key, { response, atMs: this.#clock.monotonicMs() });
   }
 
-  /** Takes requests back that wait for a member although their clients have given up. */
+  /** Aborts the upstream calls for requests that their clients have canceled. */
   #sweep(): void {
     for (const { call, ended } of this.#open) if (call.isCanceled) ended.abort();
   }
 
-  /** Opens a stream whose messages are logged if that is wanted. */
+  /** Opens a stream, and logs its messages if message logging is enabled. */
   #observed(path: string, call: StreamCall): StreamHandler {
     if (!this.#options.logsMessages) return this.#stream(path, call);
     const seen = new ObservedStreamCall(
@@ -326,7 +326,7 @@ export class GrpcProxy {
     return this.#passOn(path, call, options, translation);
   }
 
-  /** Passes the messages of a stream on in both directions. */
+  /** Forwards a stream's messages in both directions. */
   #passOn(
     path: string,
     call: StreamCall,
@@ -369,7 +369,7 @@ export class GrpcProxy {
     };
   }
 
-  /** Logs a message as JSON, with etcd's words. */
+  /** Logs a message as JSON, in etcd's format. */
   #note(path: string, call: Caller, what: "request" | "response", bytes: Uint8Array): void {
     if (!this.#options.logsMessages) return;
     const [service, method] = path.slice(1).split("/");
@@ -382,7 +382,7 @@ export class GrpcProxy {
     });
   }
 
-  /** Returns the registered proxies. Without any, this one is the only member. */
+  /** Lists the registered proxies as members, or only this proxy if none are registered. */
   async #memberList(): Promise<Uint8Array> {
     const members = (await this.#registration?.list()) ?? [];
     if (members.length === 0) {
@@ -391,7 +391,7 @@ export class GrpcProxy {
     return encodeMessage(MemberListResponse_DESCRIPTOR, { members });
   }
 
-  /** Learns the URLs of members that were added. */
+  /** Refreshes the endpoints from the cluster's member list. */
   async #syncEndpoints(): Promise<void> {
     try {
       const { members } = await new Cluster(this.#members).memberList({}, { timeoutMs: CLOSE_MS });
@@ -452,7 +452,7 @@ export class GrpcProxy {
     };
   }
 
-  /** Returns the metrics of a member that responds. */
+  /** Returns the metrics of the first member that responds. */
   async #memberMetrics(): Promise<HttpResponse> {
     for (const endpoint of this.#members.endpoints) {
       const text = await fetchText(endpoint, "/metrics", this.#options.membersTls);
@@ -461,7 +461,7 @@ export class GrpcProxy {
     return plainText(500, "Internal server error\n");
   }
 
-  /** Reports a healthy cluster if a key can be read, or only a login or the right is missing. */
+  /** Reports healthy if a read succeeds, or fails only for lack of credentials or permissions. */
   async #health() {
     const method = { path: Paths.KV.Range, effect: "read", encode: same, decode: copy } as const;
     const request = encodeMessage(RangeRequest_DESCRIPTOR, { key: Buffer.from("a") });

@@ -1,13 +1,14 @@
-// Answers linearizable reads of single keys without the members, with the protocol of the package
-// `leasing` of etcd's client. The owner of a key's lease key may keep its value:
+// Serves linearizable single-key reads from a local cache, using the protocol of etcd's
+// `client/v3/leasing` package. A proxy may cache a key while it owns the key's leasing key:
 //
-//   read   the lease key does not exist ─► create it, in the transaction that reads the key
-//   write  it exists, and is another proxy's ─► put "REVOKE" into it, wait until it is deleted
-//   "REVOKE" in one of ours ─► forget the value, then delete the lease key
+//   read     no leasing key exists ─► create it in the transaction that reads the key
+//   write    another proxy owns it ─► set it to "REVOKE" and wait until it is deleted
+//   revoked  ours is set to "REVOKE" ─► evict the cached value, then delete the leasing key
 //
-// Every write is a transaction that fails while others have lease keys of what it changes. While a
-// write of this proxy is on its way, reads of the same keys go to the members. If the proxy is cut
-// off, its lease ends, and its lease keys with it; it stops to trust them before that.
+// Every write is wrapped in a transaction that fails while another proxy owns an affected leasing
+// key. While one of this proxy's writes is in flight, reads of the same keys bypass the cache. If
+// the proxy is partitioned, its lease expires and its leasing keys are deleted. It stops serving
+// from the cache before that can happen.
 
 import { latin1 } from "../base/latin1.ts";
 import { maxOf } from "../base/lists.ts";
@@ -40,23 +41,23 @@ import { Paths } from "../wire/generated/services.ts";
 import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 
 const REVOKE = "REVOKE";
-/** How long others can write a key before this proxy creates its lease key again. */
+/** How long to leave a revoked key uncached, so that the other proxy's write can succeed. */
 const REVOKED_MS = 2000;
-/** How long to wait for a sign that a lease key is gone, before looking again. */
+/** How long to wait for a leasing key's delete event before retrying the write anyway. */
 const LOOK_AGAIN_MS = 1000;
 const RETRY_MS = 1000;
-/** More keys are read from the members. */
+/** Cache capacity. Reads of further keys are forwarded. */
 const KEYS_MAX = 10_000;
 
-/** Keys that a request writes: one, or all from `key` up to `rangeEnd`. */
+/** The keys that a request writes: `key` alone, or the range [key, rangeEnd). */
 interface Written {
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array;
 }
 
-/** A key whose lease key this proxy has, or is about to create. */
+/** A key whose leasing key this proxy owns or is acquiring. */
 interface Kept {
-  /** The revision at which the lease key was created; 0 if it is not known. */
+  /** The leasing key's create revision, or 0 if it is not known yet. */
   created: number;
   /** Undefined while the value is not known. */
   response: RangeResponse | undefined;
@@ -67,12 +68,12 @@ export class Leasing {
   readonly #members: CallEngine;
   readonly #kv: Kv;
   readonly #log: Logger;
-  /** Prefix of all keys, then that of lease keys, as Latin-1. */
+  /** The namespace and the leasing prefix, as Latin-1 strings. */
   readonly #namespace: string;
   readonly #prefix: string;
   #session: Session | undefined;
   readonly #kept = new Map<string, Kept>();
-  /** When the lease key of a key was revoked. */
+  /** When each key's leasing key was last revoked. */
   readonly #revokedMs = new Map<string, number>();
   readonly #writes = new Set<readonly Written[]>();
   #onChange: () => void = () => {};
@@ -87,7 +88,7 @@ export class Leasing {
     this.#expectChange();
   }
 
-  /** Serves the protocol until the connections to the members are closed. */
+  /** Runs the protocol until the upstream client is closed. */
   async run(): Promise<void> {
     const key = this.#leaseKeyOf("");
     while (!this.#members.closed.aborted) {
@@ -97,7 +98,7 @@ export class Leasing {
       });
       try {
         this.#session = await Session.open({ caller: this.#members });
-        // Without the watch no value can be trusted. It ends when authentication is enabled.
+        // The cache is valid only while the watch runs. Enabling authentication ends the watch.
         await Promise.race([this.#session.lost, watchEnded]);
       } catch (error) {
         this.#log.warn("failed to create a session", { error });
@@ -110,12 +111,12 @@ export class Leasing {
     }
   }
 
-  /** Gives all lease keys back. */
+  /** Releases all leasing keys. */
   async close(): Promise<void> {
     await this.#session?.close().catch(() => {});
   }
 
-  /** Returns the response to a request of the KV service, or undefined if it is none of ours. */
+  /** Handles a KV request, or returns undefined if it should be forwarded unchanged. */
   async handle(
     path: string,
     request: Uint8Array,
@@ -148,10 +149,10 @@ export class Leasing {
   }
 
   async #read(bytes: Uint8Array, options: CallOptions): Promise<RangeResponse | undefined> {
-    // All clients share the values, so a value that needs a login is never kept.
+    // The cache is shared by all clients, so authenticated reads bypass it.
     if (options.token) return undefined;
     const { key, ...rest } = decodeRangeRequest(bytes);
-    // Whatever is more than a key is a question for the members.
+    // Only plain single-key reads are cached.
     const isPlain = Object.values(rest).every((value) =>
       value instanceof Uint8Array ? value.length === 0 : !value,
     );
@@ -168,7 +169,7 @@ export class Leasing {
     try {
       const read = await this.#acquire(key, session.lease, options);
       created = read.created;
-      // After a write or a revocation, which replace the entry, nobody sees this value.
+      // If a write or revocation has replaced the entry meanwhile, this updates an orphaned object.
       kept.created = created;
       kept.response = read.response;
       return read.response;
@@ -186,8 +187,8 @@ export class Leasing {
   }
 
   /**
-   * Reads the key, and creates its lease key unless it exists. `created` is the revision of
-   * ours, or 0.
+   * Reads the key and creates its leasing key if none exists. `created` is the leasing key's create
+   * revision if this proxy owns it, and 0 otherwise.
    */
   async #acquire(
     key: Uint8Array,
@@ -201,7 +202,7 @@ export class Leasing {
       {
         compare: [
           { result: EQUAL, target: CompareTarget.CREATE, key: leaseKey, createRevision: 0 },
-          // A key that ends with a lease would end without a write.
+          // A key with a lease is not cacheable, because it can expire without a write.
           { result: EQUAL, target: CompareTarget.LEASE, key, lease: 0n },
         ],
         success: [read, { requestPut: { key: leaseKey, lease } }],
@@ -216,7 +217,7 @@ export class Leasing {
     return { created: isOurs ? owner.createRevision : 0, response };
   }
 
-  /** Makes the request when no other proxy has a lease key of what it writes. */
+  /** Executes the write once no other proxy owns a leasing key that it affects. */
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
     const written = writtenBy(request);
     this.#writes.add(written);
@@ -248,12 +249,12 @@ export class Leasing {
       }
     } finally {
       this.#writes.delete(written);
-      // Reads that began meanwhile may have found what was there before.
+      // Reads that overlapped with the write may have cached the old values.
       for (const one of written) this.#forget(one);
     }
   }
 
-  /** Forgets the values. Returns the revision of our lease key, if it is a single one. */
+  /** Evicts the cached values. For a single key, returns our leasing key's create revision or 0. */
   #forget(written: Written): number {
     if (written.rangeEnd.length === 0) {
       const name = latin1(written.key);
@@ -286,7 +287,7 @@ export class Leasing {
     );
   }
 
-  /** Gives back the lease keys that others revoke. */
+  /** Releases the leasing keys that other proxies revoke. */
   async #watchRevocations(watcher: Watcher): Promise<void> {
     const key = this.#leaseKeyOf("");
     for await (const { events } of watcher) {
@@ -329,7 +330,7 @@ export class Leasing {
     return new Promise((resolve) => void this.#members.clock.after(ms, resolve));
   }
 
-  /** Returns the lease key of a key, which is given as Latin-1. */
+  /** Returns the leasing key for a key given as a Latin-1 string. */
   #leaseKeyOf(name: string): Uint8Array {
     const own = name.slice(this.#namespace.length);
     return Buffer.from(this.#namespace + this.#prefix + own, "latin1");

@@ -1,4 +1,5 @@
-// Lets clients see only the keys below a prefix, and hides the prefix from them.
+// Implements --namespace: confines clients to a key prefix by adding it to requests and stripping
+// it from responses.
 
 import { prefixEnd } from "../client/rpc/key-range.ts";
 import { METHODS, Paths } from "../wire/generated/services.ts";
@@ -6,7 +7,7 @@ import type { MessageDescriptor } from "../wire/protobuf/descriptor.ts";
 import { decodeMessage, encodeMessage } from "../wire/protobuf/message-codec.ts";
 import { Code, RpcError } from "../wire/status.ts";
 
-/** Changes the messages of a method on their way. */
+/** Rewrites a method's requests and responses. */
 export interface Translation {
   request(bytes: Uint8Array): Uint8Array;
   response(bytes: Uint8Array): Uint8Array;
@@ -24,7 +25,7 @@ const KEYED: ReadonlySet<string> = new Set([
   Paths.Lease.LeaseTimeToLive,
 ]);
 
-/** etcd's other services, which pass through. A service that is added later is rejected. */
+/** etcd's other services, which pass through. An allowlist, so new services are rejected. */
 const PASSED: ReadonlySet<string> = new Set(
   [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
     Object.values<string>(service),
@@ -43,7 +44,7 @@ export function rejectionOf(path: string, prefix: string): RpcError | undefined 
 const same = (bytes: Uint8Array): Uint8Array => bytes;
 const UNCHANGED: Translation = { request: same, response: same };
 
-/** Returns what happens to the messages of the method `path` below `prefix`. */
+/** Returns the translation for the method `path` under `prefix`. */
 export function translationOf(path: string, prefix: string): Translation {
   if (prefix === "" || !KEYED.has(path)) return UNCHANGED;
   const head = Buffer.from(prefix);
@@ -54,7 +55,7 @@ export function translationOf(path: string, prefix: string): Translation {
   };
 }
 
-/** Returns what hides the prefix in a response that is decoded already. */
+/** Returns a function that strips the prefix from a decoded response, in place. */
 export function hiderOf(prefix: string): (response: object) => void {
   const head = Buffer.from(prefix);
   return prefix === "" ? () => {} : (response) => removePrefix(response, head);
@@ -72,13 +73,13 @@ function through(
 }
 
 interface Keyed {
-  /** Of a lock or an election. */
+  /** The name of a lock or election. */
   name?: Uint8Array;
   key?: Uint8Array;
   rangeEnd?: Uint8Array;
 }
 
-/** Visits the message and all messages in it. */
+/** Visits the message and all nested messages. */
 function visit(value: unknown, change: (message: Keyed) => void): void {
   if (typeof value !== "object" || value === null || value instanceof Uint8Array) return;
   if (!Array.isArray(value)) change(value as Keyed);
@@ -86,8 +87,8 @@ function visit(value: unknown, change: (message: Keyed) => void): void {
 }
 
 /**
- * As in etcd: the end "\0" means all keys from `key` on, which is now the end of the prefix. Only a
- * watch may have no key.
+ * As in etcd, a range end of "\0" (no upper bound) becomes the end of the prefix. Only a watch may
+ * have an empty key.
  */
 function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void {
   visit(message, (one) => {
@@ -101,7 +102,7 @@ function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void 
   });
 }
 
-/** Without a key the members refuse the request; with the prefix alone they would not. */
+/** Such a request must stay empty so that the member rejects it. Prefixing would make it valid. */
 function isEmptyRange({ key, rangeEnd }: Keyed): boolean {
   return key!.length === 0 && (rangeEnd?.length ?? 0) === 0;
 }
@@ -110,7 +111,7 @@ function removePrefix(message: object, prefix: Uint8Array): void {
   visit(message, (one) => {
     if (one.name instanceof Uint8Array) one.name = one.name.subarray(prefix.length);
     if (one.key instanceof Uint8Array) one.key = one.key.subarray(prefix.length);
-    // A lease may have keys outside of the namespace, too.
+    // A lease may also have keys outside the namespace.
     const lease = one as { keys?: Uint8Array[] };
     lease.keys &&= lease.keys
       .filter((key) => Buffer.compare(key.subarray(0, prefix.length), prefix) === 0)

@@ -1,6 +1,6 @@
-// Lists the proxies of a cluster among themselves: each has a key that lives as long as it does, in
-// the form of the package `naming` of etcd's client. So clients learn of all proxies, as if they
-// were the members.
+// Proxy self-registration (--resolver-prefix). Each proxy writes a leased key in the format of
+// etcd's `client/v3/naming` package, so that MemberList can report all proxies as if they were the
+// members.
 
 import { hostname } from "node:os";
 import type { Logger } from "../base/log.ts";
@@ -9,7 +9,7 @@ import { prefixEnd } from "../client/rpc/key-range.ts";
 import { Kv } from "../client/rpc/kv.ts";
 import { Session } from "../client/rpc/session.ts";
 
-/** Pause before a proxy that has lost its lease registers again. */
+/** Backoff before re-registering after the lease is lost. */
 const RETRY_MS = 1000;
 
 interface RegistrationOptions {
@@ -34,7 +34,7 @@ export class Registration {
     this.#options = options;
   }
 
-  /** Keeps the proxy registered until the connections to the members are closed. */
+  /** Keeps the proxy registered until the upstream client is closed. */
   async run(): Promise<void> {
     const { log, address, ttlSeconds } = this.#options;
     while (!this.#members.closed.aborted) {
@@ -51,7 +51,7 @@ export class Registration {
     }
   }
 
-  /** Removes the proxy from the list. */
+  /** Deregisters the proxy. */
   async close(): Promise<void> {
     await this.#session?.close().catch(() => {});
   }
@@ -66,7 +66,7 @@ export class Registration {
     });
   }
 
-  /** Returns all registered proxies. Keys in another form are left out. */
+  /** Returns all registered proxies, skipping malformed entries. */
   async list(): Promise<ListedProxy[]> {
     const key = Buffer.from(`${this.#options.prefix}/`);
     const { kvs } = await new Kv(this.#members).range({ key, rangeEnd: prefixEnd(key) });

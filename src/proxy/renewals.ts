@@ -1,6 +1,6 @@
-// Joins the renewals of leases: all clients with the same token share one stream to the members,
-// and clients that renew the same lease at the same time share one request. When the member is
-// lost, the renewals that have no response are sent again to another one.
+// Coalesces lease keep-alives. Clients with the same token share one upstream stream, and
+// concurrent keep-alives for the same lease share one request. If the member fails, pending
+// keep-alives are resent to another member.
 
 import type { CallEngine, CallOptions, MessageStream } from "../client/rpc/call-engine.ts";
 import { Lease } from "../client/rpc/lease.ts";
@@ -17,9 +17,12 @@ import { decodeMessage, encodeMessage } from "../wire/protobuf/message-codec.ts"
 import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 
-/** Pause before a lost stream is opened again. */
+/** Backoff before a lost stream is reopened. */
 const REOPEN_MS = 100;
-/** Renewals of a client's stream that wait for a response. A client may have many leases. */
+/**
+ * Limits the pending keep-alives per client stream. It is high because a client may have many
+ * leases.
+ */
 const WAITING_MAX = 100_000;
 
 interface Renewal {
@@ -84,12 +87,12 @@ export class JoinedRenewals {
   }
 }
 
-/** A stream to the members, for the clients with one token. */
+/** The upstream stream for all clients that have the same token. */
 class MemberStream {
   clients = 0;
   readonly #members: CallEngine;
   readonly #options: CallOptions;
-  /** The renewals without a response, by lease. */
+  /** Pending keep-alives by lease ID. */
   readonly #open = new Map<bigint, Renewal>();
   #stream: MessageStream<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> | undefined;
   #isRunning = false;
@@ -117,7 +120,7 @@ class MemberStream {
     return response;
   }
 
-  /** Keeps a stream open, until the members refuse it or the last client has left. */
+  /** Keeps a stream open until it fails permanently or the last client leaves. */
   async #run(): Promise<void> {
     this.#isRunning = true;
     while (!this.#closed.signal.aborted) {

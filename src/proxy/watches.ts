@@ -1,15 +1,15 @@
-// Joins the watches of clients: many watchers of the same keys are one at the members.
+// Watch coalescing: many client watchers on the same keys share one upstream watch.
 //
-// Each watcher begins alone. So a member checks the user's rights and the revision, and its
-// response goes to the client. Once a watcher has seen everything up to now, it joins the others
-// with the same request and token, and the events are encoded once for all of them. Events that it
-// has seen already are left out:
+// Each watcher starts with a dedicated upstream watch, so that a member validates its permissions
+// and start revision. Once it has caught up, it merges with the watchers that have the same request
+// and token, and each event is encoded once for all of them. Events that a watcher has already
+// received are filtered out:
 //
-//   create ─► alone ── has caught up ──► joined ──┐
-//               ▲                                 │ the client reads too slowly
-//               └──── when it has read enough ◄───┘
+//   create ─► dedicated ── caught up ──► coalesced ──┐
+//                 ▲                                  │ the client falls behind
+//                 └──── its send queue has drained ◄─┘
 //
-// The client library's `Watcher` goes on at another member when one is lost.
+// If a member fails, the client library's `Watcher` resumes on another member.
 
 import { latin1 } from "../base/latin1.ts";
 import { Counter, Gauge } from "../base/metrics.ts";
@@ -30,31 +30,31 @@ import { sizeNumber, writeNumber } from "../wire/protobuf/writer.ts";
 import type { StreamCall, StreamHandler } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 
-/** Field `watch_id` of a response. */
+/** The protobuf tag of WatchResponse.watch_id. */
 const WATCH_ID_TAG = 2 << 3;
-/** The id in responses that concern no watcher, or all of them. */
+/** The watch ID in responses that apply to no watcher or to all of them. */
 const NO_WATCHER = -1;
 const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
 /**
- * Limits the requests of a stream that wait behind a create. Clients create or cancel all their
- * watchers in one burst, so this is far above that number; the memory budget limits the bytes.
+ * Limits the requests queued behind a create on one stream. It is high because clients create or
+ * cancel all their watchers in one burst. The memory budget limits their total size.
  */
 const HELD_MAX = 100_000;
-/** What a waiting request costs in addition to its bytes. */
+/** The memory charged per queued request, in addition to its size. */
 const HELD_OVERHEAD_BYTES = 1024;
-/** How often to ask whether a watch has caught up. */
+/** How often to poll a lagging watch with a progress request. */
 const ASK_MS = 500;
-/** A client that reads slower than its members write gets no more until it has caught up. */
+/** Backpressure threshold. A client with more unsent bytes gets no messages until they drain. */
 export const QUEUED_BYTES_MAX: number = 1 << 20;
 
 export class JoinedWatches {
-  /** Watchers that need none of their own at the members. */
+  /** The number of upstream watchers saved by coalescing. */
   readonly savedWatchers: Gauge = new Gauge();
   readonly savedResponses: Counter = new Counter();
   readonly members: CallEngine;
-  /** Hides the prefix of the namespace in events. */
+  /** Strips the namespace prefix from events. */
   readonly translate: (response: WatchResponse) => void;
-  /** The watch that others join, by request and token. */
+  /** The upstream watch to merge into, by request and token. */
   readonly #joined = new Map<string, MemberWatch>();
 
   constructor(members: CallEngine, translate: (response: WatchResponse) => void) {
@@ -62,7 +62,7 @@ export class JoinedWatches {
     this.translate = translate;
   }
 
-  /** Serves a client's stream. `request` adds the prefix of the namespace. */
+  /** Serves a client's stream. `request` adds the namespace prefix. */
   open(
     call: StreamCall,
     options: CallOptions,
@@ -71,13 +71,13 @@ export class JoinedWatches {
     return new ClientStream(this, call, options, request);
   }
 
-  /** Begins a watch at the members for one client, after what the client has seen. */
+  /** Starts a dedicated upstream watch from the client's next revision. */
   start(client: ClientWatcher): void {
     const watch = new MemberWatch(this, client);
     watch.run().catch((error: unknown) => watch.fail(error));
   }
 
-  /** Joins a watch that has caught up with the others. The one that has seen less goes on. */
+  /** Merges a caught-up watch with its equivalent. The watch at the lower revision survives. */
   join(watch: MemberWatch): void {
     const other = this.#joined.get(watch.key);
     if (other === watch) return;
@@ -94,7 +94,7 @@ export class JoinedWatches {
     }
     this.savedWatchers.add(1);
     goes.close();
-    // Some of its clients may wait for a report that the other watch had asked for.
+    // Some clients may be waiting for a progress notification that the closed watch requested.
     stays.requestProgress();
   }
 
@@ -103,11 +103,11 @@ export class JoinedWatches {
   }
 }
 
-/** One watch at the members, for the watchers of several clients. */
+/** One upstream watch, which serves one or more client watchers. */
 class MemberWatch {
   readonly key: string;
   readonly clients: Set<ClientWatcher> = new Set();
-  /** Everything before it was delivered. */
+  /** All events before this revision have been delivered. */
   nextRevision: number;
   readonly #owner: JoinedWatches;
   readonly #watcher: Watcher;
@@ -174,7 +174,7 @@ class MemberWatch {
     else this.#catchUp();
   }
 
-  /** Asks until the members say that everything up to now was sent. Before that they are silent. */
+  /** Polls with progress requests, which a member ignores until the watch has caught up. */
   #catchUp(): void {
     this.#isBehind = true;
     const ask = (): void => {
@@ -197,7 +197,7 @@ class MemberWatch {
     }
   }
 
-  /** Passes on up to which revision the clients have seen everything. */
+  /** Forwards a progress notification. */
   #report(response: WatchResponse): void {
     const { revision } = response.header!;
     this.nextRevision = Math.max(this.nextRevision, revision + 1);
@@ -215,7 +215,7 @@ class MemberWatch {
     this.#owner.join(this);
   }
 
-  /** The members have refused or ended the watch. */
+  /** Forwards the member's rejection or cancellation of the watch. */
   #end(response: WatchResponse): void {
     for (const client of [...this.clients]) {
       this.remove(client);
@@ -223,7 +223,9 @@ class MemberWatch {
     }
   }
 
-  /** A slow client stops a watch of its own, and leaves one that it shares. */
+  /**
+   * Applies backpressure: pauses a slow client's dedicated watch, or detaches it from a shared one.
+   */
   async #waitForSlow(): Promise<void> {
     for (const client of [...this.clients]) {
       const { stream } = client;
@@ -247,14 +249,14 @@ class MemberWatch {
 class ClientWatcher {
   readonly stream: ClientStream;
   readonly create: WatchCreate;
-  /** Watchers with the same key may join. */
+  /** Watchers with the same key can be coalesced. */
   readonly key: string;
-  /** Resolves when the client has a response to its request. */
+  /** Resolves when the create request has been responded to. */
   readonly answered: Promise<void>;
   onAnswered: () => void = () => {};
   #isCreated = false;
   id: number;
-  /** The client has seen everything before this revision; 0 for one that begins now. */
+  /** The client has received all events before this revision. 0 means the current revision. */
   nextRevision: number;
   watch: MemberWatch | undefined;
 
@@ -262,7 +264,7 @@ class ClientWatcher {
     this.stream = stream;
     this.id = request.watchId;
     this.nextRevision = request.startRevision;
-    // The client library puts fragments together.
+    // The client library reassembles fragments.
     this.create = { ...request, watchId: 0, startRevision: 0, fragment: false };
     const { token = "", requireLeader = false } = stream.options;
     const bytes = encodeWatchCreateRequest(this.create);
@@ -273,7 +275,7 @@ class ClientWatcher {
   }
 
   created({ header }: WatchResponse): void {
-    // After a pause the client has a new watch at the members, and knows nothing of it.
+    // A detached slow client gets a new upstream watch, which must be invisible to it.
     if (this.#isCreated) return;
     this.#isCreated = true;
     this.stream.header = header;
@@ -289,7 +291,7 @@ class ClientWatcher {
     else if (!created && compactRevision === 0) {
       // The watch could not be resumed, usually because the client's token has expired. Only the
       // client can get a new one. It reconnects and resumes after `Unavailable`, whereas etcd's
-      // client takes a canceled watcher for one that it has closed itself.
+      // client treats a canceled watcher as one that it closed itself.
       this.stream.fail(new RpcError(Code.Unavailable, `failed to resume watch: ${cancelReason}`));
     } else {
       const rest = { compactRevision, cancelReason };
@@ -299,14 +301,14 @@ class ClientWatcher {
     this.onAnswered();
   }
 
-  /** Sends the events that the client has not seen before it joined. */
+  /** Sends only the events that the client did not receive before it was coalesced. */
   sendUnseen(response: WatchResponse): void {
     const events = response.events.filter(({ kv }) => kv!.modRevision >= this.nextRevision);
     if (events.length > 0) this.stream.send({ ...response, watchId: this.id, events });
   }
 }
 
-/** A client's stream. Its requests are handled one after the other. */
+/** A client's watch stream. Its requests are handled sequentially. */
 class ClientStream implements StreamHandler {
   readonly call: StreamCall;
   readonly options: CallOptions;
@@ -320,9 +322,9 @@ class ClientStream implements StreamHandler {
   #pending: ClientWatcher | undefined;
   #isClosed = false;
   #drained: Promise<void> | undefined;
-  /** That of the newest response. */
+  /** The header of the latest response. */
   header: WatchResponse["header"];
-  /** Watchers whose progress a report to the client needs, and the least revision of the others. */
+  /** For a pending progress request: the watchers yet to report, and the lowest revision so far. */
   #unreported = new Set<ClientWatcher>();
   #reportedRevision = 0;
 
@@ -339,7 +341,7 @@ class ClientStream implements StreamHandler {
   }
 
   onMessage(bytes: Uint8Array, start: number, end: number): void {
-    // The request keeps views of the bytes, which belong to the connection.
+    // Copy, because the parsed request keeps views into the connection's buffer.
     const request = parseWatchRequest(this.#request(bytes.slice(start, end)));
     if (++this.#held > HELD_MAX) this.fail(Errors.RequestTooManyRequests);
     const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
@@ -368,7 +370,7 @@ class ClientStream implements StreamHandler {
     this.call.fail(error instanceof RpcError ? error : new RpcError(Code.Internal, `${error}`));
   }
 
-  /** Resolves when the client has read enough. The call has room for one task that waits for it. */
+  /** Resolves when the send queue has drained. Shared, because a call allows one drain callback. */
   drained(): Promise<void> {
     this.#drained ??= new Promise((resolve) => {
       this.call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
@@ -383,7 +385,7 @@ class ClientStream implements StreamHandler {
     return this.#watchers.get(watcher.id) === watcher;
   }
 
-  /** Gives a new watcher its id. */
+  /** Assigns an ID to a new watcher. */
   register(watcher: ClientWatcher): void {
     if (watcher.id === 0) {
       while (this.#watchers.has(this.#nextId)) this.#nextId++;
@@ -392,10 +394,10 @@ class ClientStream implements StreamHandler {
     this.#watchers.set(watcher.id, watcher);
   }
 
-  /** Forgets a watcher after the client was told of its end. */
+  /** Removes a watcher after its cancellation was sent to the client. */
   forget(watcher: ClientWatcher): void {
     if (this.has(watcher)) this.#watchers.delete(watcher.id);
-    // A report of the others' progress must not wait for this watcher.
+    // A pending progress request must not wait for this watcher.
     this.reported(watcher, Number.POSITIVE_INFINITY);
   }
 
@@ -403,7 +405,7 @@ class ClientStream implements StreamHandler {
     this.sendEncoded(0, encodeWatchResponse(response));
   }
 
-  /** Notes the progress of a watcher. The client gets one report for all that it asked about. */
+  /** Records a watcher's progress. Sends one notification when all watchers have reported. */
   reported(watcher: ClientWatcher, revision: number): void {
     if (!this.#unreported.delete(watcher)) return;
     this.#reportedRevision = Math.min(this.#reportedRevision, revision);
@@ -412,7 +414,7 @@ class ClientStream implements StreamHandler {
     this.send({ header, watchId: NO_WATCHER });
   }
 
-  /** Sends a response of several clients. Fields may have any order, so the id can come last. */
+  /** Sends a shared, pre-encoded response. Protobuf allows any field order, so the ID is appended. */
   sendEncoded(id: number, message: Uint8Array): void {
     const at = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
     const { buffer } = this.call;
@@ -434,7 +436,7 @@ class ClientStream implements StreamHandler {
     }
   }
 
-  /** Later requests wait, because clients expect the responses in the order of their requests. */
+  /** Blocks later requests, because clients match responses to create requests by order. */
   async #create(request: WatchCreateRequest): Promise<void> {
     if (request.watchId !== 0 && this.#watchers.has(request.watchId)) {
       const refusal = { created: true, canceled: true, cancelReason: DUPLICATE_ID };

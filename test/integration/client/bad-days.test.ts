@@ -1,4 +1,4 @@
-// What programs see of a cluster that loses members, and of a watch that comes back too late.
+// Client behavior during member failures, and when a watch resumes into compacted history.
 
 import assert from "node:assert/strict";
 import { after, before, type TestContext, test } from "node:test";
@@ -30,7 +30,7 @@ async function findLeader(): Promise<EmbeddedMember | undefined> {
   return undefined;
 }
 
-/** Stops the member that leads, and starts it again when `run` has ended. */
+/** Stops the leader, and restarts it when `run` finishes. */
 async function withoutLeader<Result>(run: () => Promise<Result>): Promise<Result> {
   let member = await findLeader();
   await until(async () => (member ??= await findLeader()) !== undefined, atIntervals);
@@ -43,7 +43,7 @@ async function withoutLeader<Result>(run: () => Promise<Result>): Promise<Result
   }
 }
 
-/** Repeats a write that surely or possibly did not happen, as a program with equal writes may. */
+/** Retries a failed write regardless of its outcome, as an application may if it is idempotent. */
 async function untilDone<Result>(write: () => Promise<Result>): Promise<Result> {
   for (let attempt = 0; ; attempt++) {
     try {
@@ -82,11 +82,11 @@ test("transactions and locks survive the loss of the leader", async () => {
       );
     }),
   );
-  // A transaction whose response was lost may have been made: then it was made twice.
+  // A transaction whose response was lost may have been applied, and then ran twice.
   assert.ok(Number(await app.get("count")) >= 1);
 });
 
-/** Returns a client of its own, and a function that runs while this client has no member. */
+/** Returns a dedicated client, and a function that partitions it while a callback runs. */
 async function lonely(t: TestContext): Promise<{
   client: Etcd;
   withoutMember: (run: () => Promise<void>) => Promise<void>;
@@ -153,7 +153,7 @@ test("a mirror is stale for as long as its only member has no leader", async (t)
   const start = () => Promise.all(others.splice(0).map((member) => member.start()));
   t.after(start);
   for (const member of others) await member.stop();
-  // The member accepts the watch again on a new connection, but cannot know of changes.
+  // The member accepts the watch on a new connection, but receives no changes without a leader.
   await client.once("connected");
   await client.count("stale/", { serializable: true });
   await until(() => mirror.staleMs > 4_000, atIntervals);

@@ -1,5 +1,4 @@
-// What becomes of watches, locks and registrations when the program closes their client, or aborts
-// the signal of all its calls.
+// What happens to watches, locks and registrations when the client is closed or its signal aborts.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";
@@ -136,7 +135,7 @@ test("a registration that loses its lease ends when all calls of the client are 
   const controller = new AbortController();
   const etcd = await connect(cluster.endpoints, { signal: controller.signal });
   let lost = 0;
-  // A loop without pauses would never let the test continue.
+  // Fail instead of hanging if the client retries in a busy loop.
   etcd.on("leaseLost", () => assert.ok(++lost < 100));
   await etcd.register("aborted", "1", { ttlSeconds: 2 });
   controller.abort();

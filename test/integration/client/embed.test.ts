@@ -113,7 +113,7 @@ test("a failed start throws an error with the reason, and the process continues"
 });
 
 test("a member that fails ends the start of the whole cluster", async () => {
-  // A file is where the second member needs its folder; the other members wait for it.
+  // A file is in the way of m2's data directory, and the other members wait for m2.
   for (const members of [2, 3]) {
     const dataDir = mkdtempSync(join(tmpdir(), "quorate-broken-"));
     writeFileSync(join(dataDir, "m2"), "");
@@ -125,7 +125,7 @@ test("a member that fails ends the start of the whole cluster", async () => {
 test("after a stop or a failed start, no handles or signal handlers remain", () => {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-broken-"));
   writeFileSync(join(dataDir, "m2"), "");
-  // The process ends only when no ports are open.
+  // The process exits only if no ports are left open.
   const text = `import { startEtcd } from "${urlOf("src/embed/start-etcd")}";
     const etcd = await startEtcd({ members: 2 });
     await etcd.stop();
@@ -137,7 +137,7 @@ test("after a stop or a failed start, no handles or signal handlers remain", () 
 
 test("a member that dies ends alone, and its start throws the reason", async () => {
   const port = await freePort();
-  // The log cannot be written from the start, or only later.
+  // WAL writes fail either during startup or afterward.
   const text = `import { connect } from "${urlOf("src/client/index")}";
     import { StartedMember } from "${urlOf("src/embed/start-etcd")}";
     import { MemoryDisk } from "${urlOf("src/io/memory-disk")}";
@@ -214,7 +214,7 @@ test("a member that died of a full disk can be started again, and has kept its d
   rmSync(dataDir, { recursive: true });
 });
 
-/** Returns the files that this process has open; none where the system does not tell. */
+/** Returns this process's open files under `folder`, or none if /proc is not available. */
 function openFilesBelow(folder: string): string[] {
   const descriptors = "/proc/self/fd";
   if (!existsSync(descriptors)) return [];
@@ -223,7 +223,7 @@ function openFilesBelow(folder: string): string[] {
       const path = readlinkSync(join(descriptors, name));
       return path.startsWith(folder) ? [path] : [];
     } catch {
-      // The descriptor of this very folder is closed by now.
+      // The descriptor that readdirSync used is already closed.
       return [];
     }
   });
@@ -233,7 +233,7 @@ function urlOf(module: string): string {
   return new URL(`../../../${module}.ts`, import.meta.url).href;
 }
 
-/** Runs a program, which must end by itself, and returns its output. */
+/** Runs a script, which must exit on its own, and returns its output. */
 function outputOf(text: string): string {
   const args = [...TYPESCRIPT_ARGS, "--input-type=module", "-e", text];
   const { status, stdout, stderr } = spawnSync(process.execPath, args, {

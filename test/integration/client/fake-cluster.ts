@@ -1,5 +1,5 @@
-// A fake cluster for tests: keys with revisions, transactions, watches and leases, as far as locks,
-// elections and transactions need them. Leases never expire; `revoke` ends them.
+// A fake cluster with just enough MVCC, transactions, watches and leases to test locks, elections
+// and STM. Leases never expire on their own. Call `revoke` instead.
 
 import { bytes, text } from "../../../src/client/rpc/bytes.ts";
 import { Client } from "../../../src/client/rpc/client.ts";
@@ -109,12 +109,12 @@ export class FakeCluster {
     );
   }
 
-  /** Makes the next call of that name fail, after processing it (`isDone`) or without. */
+  /** Makes the next call to that method fail, after it is applied (`isApplied`) or before. */
   fail(path: string, error: unknown, options: { isDone: boolean }): void {
     this.#troubles.push({ path, error, ...options });
   }
 
-  /** Returns the calls so far, by the last part of their path. */
+  /** Returns the method names of all calls so far. */
   get calls(): string[] {
     return this.connection.calls.map(({ path }) => path.slice(path.lastIndexOf("/") + 1));
   }
@@ -140,7 +140,7 @@ export class FakeCluster {
     });
   }
 
-  /** Resolves when `isTrue` returns true; checked after each turn of the event loop. */
+  /** Resolves when `isTrue` returns true. Polls once per event-loop iteration. */
   until(isTrue: () => boolean): Promise<void> {
     return until(isTrue);
   }
@@ -249,7 +249,7 @@ export class FakeCluster {
     return { responseDeleteRange: {} };
   }
 
-  /** Also reads at old revisions: the last change of each key up to the revision. */
+  /** Supports historical reads by replaying the change history. */
   #range(request: RangeRequest): RangeResponseInit {
     const { key, rangeEnd, sortOrder, maxCreateRevision, limit, revision } = request;
     const found = this.#found(key, rangeEnd, revision === 0 ? this.revision : revision)
@@ -345,7 +345,7 @@ export class SkippingClock implements Clock {
     if (this.#timers.length > 0) this.#schedule();
   }
 
-  /** Fires one timer per turn of the event loop, so that other tasks run in between. */
+  /** Fires one timer per event-loop iteration, so that other tasks run in between. */
   #schedule(): void {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
@@ -363,12 +363,12 @@ export interface FakeCall {
 }
 
 /**
- * Answers a call with a message or by throwing. A promise that never settles simulates a hanging
+ * Responds to a call with a message or an error. A promise that never settles simulates a hung
  * server.
  */
 export type Responder = (call: FakeCall) => Uint8Array | Promise<Uint8Array>;
 
-/** Returns the messages of a server stream for one message of the client. */
+/** Returns the server's responses to one client message on a stream. */
 export type StreamResponse = (call: FakeCall) => AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
 
 interface FakeOptions {
@@ -380,7 +380,7 @@ interface FakeOptions {
 
 export class FakeConnection implements Connection {
   readonly calls: FakeCall[] = [];
-  /** Why the client has connected again. */
+  /** The reason for each reconnect. */
   readonly renewals: string[] = [];
   readonly #answer: Responder;
   readonly #streamResponse: StreamResponse;
@@ -390,7 +390,7 @@ export class FakeConnection implements Connection {
   lastError = "";
   peer: Peer | undefined;
   progress = 0;
-  /** False: the connection stays down until `become("ready")`. */
+  /** If false, the connection stays down until `become("ready")`. */
   readonly isUp: boolean;
 
   constructor(answer: Responder, options: FakeOptions = {}) {
@@ -521,7 +521,7 @@ async function stepOf(responses: Responses): Promise<[Responses, IteratorResult<
   return [responses, await responses.next()];
 }
 
-/** Rejects once the call is cancelled. */
+/** Rejects once the call is canceled. */
 function aborted(signal: AbortSignal): Promise<never> {
   return new Promise((_, reject) => {
     const cancel = (): void => reject(CONTEXT_CANCELED);

@@ -386,7 +386,7 @@ test("an update is not lost while its key is being registered again", async () =
   const app = space();
   await using registration = await app.register("a", "old");
   const id = BigInt(`0x${registration.lease}`);
-  // The client has a new lease, and sends the old value with it.
+  // Call update just as the client sends the old value with its new lease.
   const { put } = Kv.prototype;
   let updated: Promise<void> | undefined;
   const spy = mock.method(

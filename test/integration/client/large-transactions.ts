@@ -1,16 +1,16 @@
-// Transactions with more keys than a server accepts in one list. The same checks run on Quorate and
-// on a cluster that has stock members.
+// Transactions with more keys than --max-txn-ops allows. The same checks run against Quorate and
+// against a cluster with stock etcd members.
 
 import assert from "node:assert/strict";
 import type { Store } from "../../../src/client/index.ts";
 
-/** The most keys that docs/client.md promises. */
+/** The maximum number of keys that docs/client.md promises. */
 const KEYS = 4096;
 
 export async function checkLargeTransactions(app: Store): Promise<void> {
   const keys = Array.from({ length: KEYS }, (_, n) => `k${10_000 + n}`);
   await app.putAll(keys.slice(1).map((key) => [key, "1"] as const));
-  // Each run but the last has a conflict of its own kind, at another place in the list.
+  // Every attempt but the last hits a different kind of conflict, at a different position.
   const conflicts = [
     () => app.put(keys[0]!, "1"),
     () => app.put(keys[2000]!, "2"),

@@ -1,5 +1,5 @@
-// The client's manual: each program in it compiles under strict settings, runs, and prints what the
-// manual says.
+// Checks that each example in docs/client.md compiles under strict settings, runs, and prints the
+// documented output.
 
 import assert from "node:assert/strict";
 import { execFile, spawnSync } from "node:child_process";
@@ -55,7 +55,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-/** Returns the programs: each is a TypeScript block, followed by a text block with its output. */
+/** Returns the examples. Each is a TypeScript block, followed by a text block with its output. */
 function readPrograms(): Program[] {
   const manual = readFileSync(join(repository, "docs", "client.md"), "utf8");
   return manual.split("\n## ").flatMap((section) => {

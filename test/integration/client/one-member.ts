@@ -1,4 +1,4 @@
-// A member for all tests of a file, and a namespace of its own for each test.
+// A fixture that runs one member per test file and gives each test its own namespace.
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";

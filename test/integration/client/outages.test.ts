@@ -1,5 +1,5 @@
-// A program goes on while one member is of no use, and everything is alive again after an outage of
-// the whole network. `npm run test:e2e -- outages` plays all faults for a minute each.
+// An application keeps working while one member is unhealthy, and recovers fully after a total
+// network outage. `npm run test:e2e -- outages` injects every fault for one minute.
 
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";

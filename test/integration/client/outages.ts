@@ -1,8 +1,8 @@
-// A program that does everything at once with a cluster of three members while the network fails,
-// and a record of what each part of it saw: the longest time without a result, and the errors.
+// Runs every client feature concurrently against a three-member cluster while injecting network
+// faults, and records each workload's errors and its longest stall.
 //
-//   program ── link proxies ──► members ◄── peer proxies ──► members
-//   writers ────── directly ──► members          write a key several times a second
+//   client ─── link proxies ──► members ◄── peer proxies ──► members
+//   writers ───── directly ───► members          (write a key several times per second)
 
 import { mkdtempSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
@@ -17,12 +17,12 @@ import { ProcessCluster } from "../cluster/process-cluster.ts";
 
 const MEMBERS = 3;
 /**
- * How long a lock or a leadership is held, and the pause between the calls of a loop. It is part of
- * each silence that is measured.
+ * How long a lock or leadership is held, and the pause between a loop's calls. Every measured stall
+ * includes it.
  */
 const WORK_MS = 50;
 const START_MS = 60_000;
-/** The part that shows what the cluster can do, whatever the program's network does. */
+/** The control workload, which bypasses the client's faulty links. */
 export const DIRECT_PUT = "direct put";
 
 interface Outage {
@@ -85,11 +85,11 @@ async function leaderOf({ members }: ProcessCluster): Promise<number> {
   return found;
 }
 
-/** How a part of the program fares. */
+/** Progress statistics for one workload. */
 export class Progress {
   readonly name: string;
   readonly errors: Map<string, number> = new Map();
-  /** Set when the part has ended although nobody closed it. */
+  /** Why the workload ended unexpectedly, if it did. */
   end: string | undefined;
   count = 0;
   #lastMs = performance.now();
@@ -115,7 +115,7 @@ export class Progress {
     this.#lastMs = performance.now();
   }
 
-  /** The longest time without a result or an error since `forget`. */
+  /** The longest time without a result or an error since the last `reset`. */
   get silentMs(): number {
     return Math.max(this.#longestMs, performance.now() - this.#lastMs);
   }
@@ -132,7 +132,7 @@ export class OutageWorld {
   readonly links: readonly LinkProxy[];
   readonly parts: Progress[] = [];
   readonly #directory: string;
-  /** The client of all parts. */
+  /** The client under test, which all workloads share. */
   readonly program: Etcd;
   /** One for each member, so that one of them always succeeds. */
   readonly #writers: readonly Etcd[];
@@ -173,7 +173,7 @@ export class OutageWorld {
     for (const link of this.links) link.heal();
   }
 
-  /** Resolves when each part has made progress twice; the first may have begun before. */
+  /** Resolves when each workload has progressed twice, because the first may predate this call. */
   async untilAllGoOn(): Promise<void> {
     const counts = this.parts.map(({ count }) => count);
     for (const [at, part] of this.parts.entries()) {
@@ -199,7 +199,7 @@ export class OutageWorld {
       this.#follow("watch", etcd.watch("ticks/"));
       this.#repeat("lock", WORK_MS, () => etcd.lock("lock", () => sleep(WORK_MS)));
     }
-    // Other calls take turns with theirs, so it takes many to have one at each member.
+    // Calls are balanced round-robin, so use many mirrors to cover every member.
     for (let n = 0; n < 12; n++) this.#mirror(await etcd.mirror("ticks/"));
     let reigns = 0;
     const election = etcd.election("election");
@@ -221,7 +221,7 @@ export class OutageWorld {
     await this.untilAllGoOn();
   }
 
-  /** Writes something for the others to see, without waiting for writes that may be lost. */
+  /** Generates changes for the watchers, without waiting for writes that may be lost. */
   async #tick(): Promise<void> {
     const part = this.#part(DIRECT_PUT);
     for (let n = 0; !this.#isOver; n++) {

@@ -1,4 +1,4 @@
-// The packages as npm delivers them, in a project of its own.
+// Tests the packed npm packages in a separate project.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
@@ -26,7 +26,7 @@ interface Packed {
   readonly files: readonly { readonly path: string }[];
 }
 
-/** Nine tenths are the programs, which contain their dependencies and the runbooks. */
+/** About 90% is the commands, which bundle their dependencies and the runbooks. */
 const SIZE_MAX_BYTES = 1_600_000;
 /** The package has two entries, each as a module and as CommonJS. */
 const CLIENT_SIZE_MAX_BYTES = 270_000;
@@ -45,7 +45,7 @@ before(() => {
 });
 after(() => rmSync(project, { recursive: true, force: true }));
 
-/** Runs a program of the project like a shell does, not like a part of this test. */
+/** Runs a script in the project, outside of this test runner's context. */
 function run(file: string, text: string, ...flags: readonly string[]) {
   writeFileSync(join(project, file), text);
   const { NODE_TEST_CONTEXT: _, ...env } = process.env;
@@ -153,10 +153,10 @@ test("the package's one command runs the three programs, and links their names",
 });
 
 test("the programs need no other package, and a member needs none of its files later", async () => {
-  // The project has packages, and Node looks for them in all folders above a file.
+  // Use a separate directory, because Node searches all parent directories for packages.
   const quorate = mkdtempSync(join(tmpdir(), "quorate-alone-"));
   cpSync(join(project, "package"), quorate, { recursive: true });
-  // It is optional; without it the member needs the program flock.
+  // koffi is optional. Without it, the member needs the flock command.
   mkdirSync(join(quorate, "node_modules"), { recursive: true });
   symlinkSync(join(repository, "node_modules", "koffi"), join(quorate, "node_modules", "koffi"));
   const [ports, data] = [await freePorts(), join(project, "member")];

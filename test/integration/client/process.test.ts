@@ -25,7 +25,7 @@ after(async () => {
   rmSync(root, { recursive: true, force: true });
 });
 
-/** Runs a program that can call `connect`, and kills it if it does not exit by itself. */
+/** Runs a script with a connected client, and kills it if it does not exit on its own. */
 function run(program: string): { status: number | null; stdout: string; stderr: string } {
   const entry = new URL("../../../src/client/index.ts", import.meta.url).href;
   const text = `import { connect } from ${JSON.stringify(entry)};
@@ -68,7 +68,7 @@ test("a program that has left its loop over the leaders ends", () => {
 });
 
 test("a client with a password waits for a member for as long as it is told to", async () => {
-  // This is longer than the timeout of a call, which would say DeadlineExceeded.
+  // Longer than the default call timeout, which would report DeadlineExceeded instead.
   const options = { username: "a", password: "b", connectTimeoutMs: 10_100 };
   await assert.rejects(connect(`127.0.0.1:${await freePort()}`, options), { code: "Unavailable" });
 });
@@ -125,7 +125,7 @@ test("a failed connection reports the reason", async () => {
       "(an endpoint has a host and a port, such as localhost:2379)",
   });
   const secure = `https://${member.endpoint.replace("http://", "")}`;
-  // The code for TLS is loaded first, which takes a busy machine longer than a second.
+  // Loading the TLS module can take more than a second on a busy host.
   const patient = { connectTimeoutMs: 3000 };
   await assert.rejects(connect(secure, patient), /the endpoint begins with http:/);
   const web = createWebServer((_, response) => response.end("hello")).listen(port, "127.0.0.1");

@@ -46,7 +46,7 @@ test("a watch that is not read neither blocks the others nor misses a change", a
   for (let n = 0; n < 24; n++) revisions.push(await app.put("big", new Uint8Array(500_000)));
   revisions.push(await app.put("last", "1"));
   assert.equal((await fast[Symbol.asyncIterator]().next()).value?.key, "last");
-  // The client has stopped buffering for the slow one.
+  // The client has suspended the slow watch.
   await until(async () => (await watchers()) === 1, { ...atIntervals, waitMs: 20_000 });
   const seen: number[] = [];
   for await (const { revision } of slow) if (seen.push(revision) === revisions.length) break;

@@ -1,4 +1,4 @@
-// What a running program sees when its cluster is restored from a backup, as the manual says.
+// Client behavior when the cluster is restored from a backup, as documented in docs/client.md.
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";

@@ -48,7 +48,7 @@ test("values can be strings or bytes, for writing and reading", async () => {
 });
 
 test("puts and deletes reach the server in the order of the calls", async () => {
-  // A new client has not loaded the code of conditional writes yet.
+  // Use a new client, so that any lazy initialization is covered.
   await using other = await connect(member.endpoint);
   const app = other.namespace(space().prefix);
   await Promise.all([app.put("a", "1"), app.delete("a"), app.put("a", "2")]);
@@ -81,7 +81,7 @@ test("a schema validates what is read and written, whose types may differ", asyn
       : { value: date };
   };
   const schema: Schema<Date, string> = { "~standard": { version: 1, vendor: "test", validate } };
-  // The schemas of arktype are functions.
+  // arktype schemas are functions.
   for (const one of [schema, Object.assign(() => {}, schema)]) {
     const dates = app.typed("dates/", json(one));
     await dates.put("a", "2026-01-02");
