@@ -34,10 +34,14 @@ interface ProxyWorld {
 
 /** Defines the endpoint and discovery flags. Returns a function that resolves the endpoints. */
 function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
-  const endpoints = flags.strings("endpoints", [MEMBER], "comma separated members of the cluster");
+  const endpoints = flags.strings("endpoints", [MEMBER], "comma-separated cluster endpoints");
   const domain = flags.string("discovery-srv", "", "DNS domain whose SRV records list the members");
-  const service = flags.string("discovery-srv-name", "", "suffix of the service in these records");
-  const insecure = flags.boolean("insecure-discovery", false, "accept members without TLS");
+  const service = flags.string("discovery-srv-name", "", "suffix of the SRV service name");
+  const insecure = flags.boolean(
+    "insecure-discovery",
+    false,
+    "accept discovered endpoints without TLS",
+  );
   return async () => {
     if (domain.value === "") return endpoints.value;
     const found = await discoverEndpoints(domain.value, service.value);
@@ -46,16 +50,20 @@ function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
 }
 
 const gatewayStart: CommandBody<ProxyWorld> = {
-  long: "Forwards TCP connections to the members of a cluster, without looking into them.",
+  long: "Forwards TCP connections to the members of a cluster without inspecting the traffic.",
   prepare(flags) {
     const findMembers = memberFlags(flags);
-    const address = flags.string("listen-addr", LISTEN, "address for clients");
+    const address = flags.string("listen-addr", LISTEN, "address to listen on for clients");
     const delay = flags.durationNs(
       "retry-delay",
       60 * SECOND_NS,
-      "pause before a member is retried",
+      "delay before a failed endpoint is retried",
     );
-    const caFile = flags.string("trusted-ca-file", "", "no effect; clients verify the members");
+    const caFile = flags.string(
+      "trusted-ca-file",
+      "",
+      "ignored, because the gateway does not terminate TLS",
+    );
     return async ({ log, ready }) => {
       const { Gateway } = await import("./gateway.ts");
       const logger = log("info");
@@ -76,13 +84,13 @@ const gatewayStart: CommandBody<ProxyWorld> = {
 function clientTls(
   flags: FlagSet,
 ): (log: ProcessLogger, endpoints: readonly string[]) => ClientTls | undefined {
-  const cert = flags.string("cert", "", "certificate for the members");
-  const key = flags.string("key", "", "key of this certificate");
-  const ca = flags.string("cacert", "", "authorities that sign the members' certificates");
+  const cert = flags.string("cert", "", "client certificate file for connections to the members");
+  const key = flags.string("key", "", "private key file for --cert");
+  const ca = flags.string("cacert", "", "CA bundle for verifying the members' certificates");
   const skips = flags.boolean(
     "insecure-skip-tls-verify",
     false,
-    "accept any certificate (tests only)",
+    "skip verification of the members' certificates (for testing only)",
   );
   return (log, endpoints) => {
     if ((cert.value === "") !== (key.value === "")) {
@@ -117,20 +125,34 @@ function refuseName(certFile: string): void {
 function portTls(
   flags: FlagSet,
 ): (log: ProcessLogger, address: string) => Promise<TlsOptions | undefined> {
-  const certFile = flags.string("cert-file", "", "certificate of the proxy");
-  const keyFile = flags.string("key-file", "", "key of this certificate");
-  const trustedCaFile = flags.string("trusted-ca-file", "", "authorities of clients' certificates");
-  const crlFile = flags.string("client-crl-file", "", "file with revoked certificates of clients");
-  const isAutomatic = flags.boolean("auto-tls", false, "generate a certificate");
-  const validity = flags.unsigned("self-signed-cert-validity", 1n, "its validity in years");
-  const directory = flags.string("data-dir", "default.proxy", "where this certificate is kept");
-  const minVersion = flags.string("tls-min-version", "TLS1.2", "lowest version of TLS");
-  const maxVersion = flags.string("tls-max-version", "", "highest version of TLS");
-  const cipherSuites = flags.strings("listen-cipher-suites", [], "cipher suites, with Go's names");
+  const certFile = flags.string("cert-file", "", "server certificate file");
+  const keyFile = flags.string("key-file", "", "private key file for --cert-file");
+  const trustedCaFile = flags.string("trusted-ca-file", "", "CA bundle for verifying clients");
+  const crlFile = flags.string("client-crl-file", "", "revocation list for client certificates");
+  const isAutomatic = flags.boolean("auto-tls", false, "generate a self-signed certificate");
+  const validity = flags.unsigned(
+    "self-signed-cert-validity",
+    1n,
+    "validity of the generated certificate in years",
+  );
+  const directory = flags.string(
+    "data-dir",
+    "default.proxy",
+    "directory for the generated certificate",
+  );
+  const minVersion = flags.string("tls-min-version", "TLS1.2", "minimum TLS version");
+  const maxVersion = flags.string("tls-max-version", "", "maximum TLS version");
+  const cipherSuites = flags.strings(
+    "listen-cipher-suites",
+    [],
+    "allowed cipher suites (Go names)",
+  );
   return async (log, address) => {
     const rules = {
-      ...{ trustedCaFile: trustedCaFile.value, crlFile: crlFile.value },
-      ...{ minVersion: minVersion.value, maxVersion: maxVersion.value },
+      trustedCaFile: trustedCaFile.value,
+      crlFile: crlFile.value,
+      minVersion: minVersion.value,
+      maxVersion: maxVersion.value,
       cipherSuites: cipherSuites.value,
     };
     const fault = checkTls(rules);
@@ -163,7 +185,8 @@ function portTls(
       directory: join(directory.value, "fixtures", "proxy"),
       hosts: [address],
       validityYears: Number(validity.value),
-      ...{ clock: new SystemClock(), log },
+      clock: new SystemClock(),
+      log,
     });
     return { ...files, ...rules };
   };
@@ -174,8 +197,8 @@ function resolverFlags(flags: FlagSet): (address: string) => {
   readonly resolverPrefix: string;
   readonly resolverTtlSeconds: number;
 } {
-  const prefix = flags.string("resolver-prefix", "", "where the proxies of a cluster register");
-  const ttl = flags.integer("resolver-ttl", 0n, "seconds until a proxy that has died is removed");
+  const prefix = flags.string("resolver-prefix", "", "key prefix under which proxies register");
+  const ttl = flags.integer("resolver-ttl", 0n, "TTL of the proxy's registration in seconds");
   return (address) => {
     if (prefix.value !== "" && ttl.value < 1) throw new Error(`invalid resolver-ttl ${ttl.value}`);
     if (prefix.value === "" && ttl.value > 0) throw new Error('invalid resolver-prefix ""');
@@ -193,16 +216,16 @@ function serviceFlags(
     "namespace" | "syncIntervalMs" | "leasingPrefix" | "isOrdered" | "logsMessages" | "pprof"
   >
 > {
-  const namespace = flags.string("namespace", "", "prefix of all keys of the clients");
+  const namespace = flags.string("namespace", "", "prefix to add to all client keys");
   const leasingPrefix = flags.string(
     "experimental-leasing-prefix",
     "",
-    "prefix of keys by which proxies agree who may answer reads without the members",
+    "key prefix for the leasing protocol, which serves linearizable reads from a local cache",
   );
   const isOrdered = flags.boolean(
     "experimental-serializable-ordering",
     false,
-    "reads from any member never return an older state than reads before",
+    "guarantee that serializable reads never go back to an older revision",
   );
   const logsMessages = flags.boolean(
     "experimental-enable-grpc-logging",
@@ -213,7 +236,7 @@ function serviceFlags(
   const syncInterval = flags.durationNs(
     "endpoints-auto-sync-interval",
     0,
-    "time between questions for the members' URLs; 0 for none",
+    "interval for refreshing the endpoints from the member list (0 disables it)",
   );
   return async () => ({
     namespace: namespace.value,
@@ -234,18 +257,38 @@ function connectionFlags(
   GrpcProxyOptions,
   "requestBytesMax" | "responseBytesMax" | "keepaliveTimeMs" | "keepaliveTimeoutMs" | "limits"
 > {
-  const sendMax = flags.integer("max-send-bytes", 1572864n, "largest request");
-  const receiveMax = flags.integer("max-recv-bytes", 2147483647n, "largest response");
-  const streamsMax = flags.unsigned("max-concurrent-streams", 4294967295n, "calls of a connection");
+  const sendMax = flags.integer("max-send-bytes", 1572864n, "maximum request size in bytes");
+  const receiveMax = flags.integer("max-recv-bytes", 2147483647n, "maximum response size in bytes");
+  const streamsMax = flags.unsigned(
+    "max-concurrent-streams",
+    4294967295n,
+    "maximum concurrent streams per client connection",
+  );
   const times = {
-    min: flags.durationNs("grpc-keepalive-min-time", 5 * SECOND_NS, "pause between pings"),
-    interval: flags.durationNs("grpc-keepalive-interval", 7200 * SECOND_NS, "time between pings"),
-    timeout: flags.durationNs("grpc-keepalive-timeout", 20 * SECOND_NS, "how long to wait for one"),
-    dial: flags.durationNs("dial-keepalive-time", 0, "time between pings to members"),
-    dialTimeout: flags.durationNs("dial-keepalive-timeout", 20 * SECOND_NS, "wait for a member"),
+    min: flags.durationNs(
+      "grpc-keepalive-min-time",
+      5 * SECOND_NS,
+      "minimum interval between client pings",
+    ),
+    interval: flags.durationNs(
+      "grpc-keepalive-interval",
+      7200 * SECOND_NS,
+      "interval between pings to clients",
+    ),
+    timeout: flags.durationNs(
+      "grpc-keepalive-timeout",
+      20 * SECOND_NS,
+      "timeout for pings to clients",
+    ),
+    dial: flags.durationNs("dial-keepalive-time", 0, "interval between pings to members"),
+    dialTimeout: flags.durationNs(
+      "dial-keepalive-timeout",
+      20 * SECOND_NS,
+      "timeout for pings to members",
+    ),
   };
   // Accepted for compatibility. Our connections always allow such pings.
-  flags.boolean("permit-without-stream", false, "ping members without calls, too");
+  flags.boolean("permit-without-stream", false, "ping members even when no call is active");
   return () => ({
     requestBytesMax: Number(sendMax.value),
     responseBytesMax: Number(receiveMax.value),
@@ -265,8 +308,8 @@ function milliseconds(flag: { readonly value: number }): number {
 }
 
 const grpcProxyStart: CommandBody<ProxyWorld> = {
-  long: `Serves etcd's gRPC API on behalf of a cluster: clients share its connections to the members.
-With --namespace they see only the keys below a prefix, and do not know it.`,
+  long: `Serves etcd's gRPC API and multiplexes all clients onto shared connections to the cluster.
+With --namespace, clients are transparently confined to the keys under a prefix.`,
   prepare(flags) {
     const findMembers = memberFlags(flags);
     const membersTls = clientTls(flags);
@@ -274,14 +317,14 @@ With --namespace they see only the keys below a prefix, and do not know it.`,
     const resolver = resolverFlags(flags);
     const service = serviceFlags(flags);
     const connections = connectionFlags(flags);
-    const address = flags.string("listen-addr", LISTEN, "address for clients");
-    const metrics = flags.string("metrics-addr", "", "URL of another port for metrics and health");
+    const address = flags.string("listen-addr", LISTEN, "address to listen on for clients");
+    const metrics = flags.string("metrics-addr", "", "additional URL for /metrics and /health");
     const advertised = flags.string(
       "advertise-client-url",
       LISTEN,
-      "what clients learn as the only member",
+      "address to report to clients in the member list",
     );
-    const isDebug = flags.boolean("debug", false, "log more");
+    const isDebug = flags.boolean("debug", false, "enable debug logging");
     return async ({ log, ready }) => {
       const registration = resolver(advertised.value);
       const logger = log(isDebug.value ? "debug" : "info");
@@ -311,7 +354,7 @@ function group(name: string, short: string, start: CommandBody<ProxyWorld>): Com
 
 const root: Command<ProxyWorld> = {
   name: "etcd",
-  short: "Proxies in front of a cluster.",
+  short: "Runs a proxy in front of a cluster.",
   commands: [
     group("gateway", "Forwards TCP connections to a cluster", gatewayStart),
     group("grpc-proxy", "Serves etcd's gRPC API for a cluster", grpcProxyStart),

@@ -86,10 +86,19 @@ export interface GrpcProxyOptions {
 
 /** Read-only methods, which are safe to retry. */
 const READS: ReadonlySet<string> = new Set([
-  ...[Paths.KV.Range, Paths.Lease.LeaseTimeToLive, Paths.Lease.LeaseLeases],
-  ...[Paths.Cluster.MemberList, Paths.Election.Leader, Paths.Auth.AuthStatus],
-  ...[Paths.Auth.UserGet, Paths.Auth.UserList, Paths.Auth.RoleGet, Paths.Auth.RoleList],
-  ...[Paths.Maintenance.Status, Paths.Maintenance.Hash, Paths.Maintenance.HashKV],
+  Paths.KV.Range,
+  Paths.Lease.LeaseTimeToLive,
+  Paths.Lease.LeaseLeases,
+  Paths.Cluster.MemberList,
+  Paths.Election.Leader,
+  Paths.Auth.AuthStatus,
+  Paths.Auth.UserGet,
+  Paths.Auth.UserList,
+  Paths.Auth.RoleGet,
+  Paths.Auth.RoleList,
+  Paths.Maintenance.Status,
+  Paths.Maintenance.Hash,
+  Paths.Maintenance.HashKV,
 ]);
 const CACHED_MS = 1000;
 const CACHED_MAX = 2048;

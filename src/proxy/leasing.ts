@@ -94,7 +94,7 @@ export class Leasing {
     while (!this.#members.closed.aborted) {
       const watcher = new Watcher(this.#members, { key, rangeEnd: prefixEnd(key) });
       const watchEnded = this.#watchRevocations(watcher).catch((error: unknown) => {
-        this.#log.warn("failed to watch the lease keys", { error });
+        this.#log.warn("failed to watch the leasing keys", { error });
       });
       try {
         this.#session = await Session.open({ caller: this.#members });
@@ -314,7 +314,7 @@ export class Leasing {
         await this.#kv.txn({ compare, success }, { isRepeatable: true });
         return;
       } catch (error) {
-        this.#log.warn("a key cannot be given back", { key: textOf(key), error });
+        this.#log.warn("failed to release a leasing key", { key: textOf(key), error });
         await this.#pause(RETRY_MS);
       }
     }

@@ -122,7 +122,7 @@ test("a mirror that missed compacted changes reads all keys again", async (t) =>
   assert.deepEqual(seen, [{ a: "2" }, { a: "2" }], "listeners see no intermediate state");
 });
 
-test("a compaction ends only those watches that miss a change", async (t) => {
+test("a compaction fails only the watches that missed a change", async (t) => {
   const app = etcd.namespace("watched/");
   await app.putAll({ "quiet/a": "1", "quiet/b": "1", "put/a": "1", "deleted/a": "1" });
   const { client, withoutMember } = await lonely(t);

@@ -26,7 +26,7 @@ async function revokeLeaseOf(key: string): Promise<void> {
   await observer.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
 }
 
-test("calls of a closed client certainly did not happen", async () => {
+test("calls on a closed client fail with a definite outcome", async () => {
   const etcd = await connect(cluster.endpoints);
   etcd.close();
   for (const call of [() => etcd.put("a", "1"), () => etcd.get("a"), () => etcd.lock("a")]) {
@@ -41,7 +41,7 @@ test("calls of a closed client certainly did not happen", async () => {
   assert.throws(() => etcd.watch("a"), { code: "Closed" });
 });
 
-test("loops over changes and leaders end without an error when the client is closed", async () => {
+test("watch and observe loops end without an error when the client is closed", async () => {
   const etcd = await connect(cluster.endpoints);
   const seen: string[] = [];
   const watching = etcd.watch("loops/");
@@ -74,7 +74,7 @@ test("a mirror keeps its content and reports no error when the client is closed"
   assert.deepEqual(errors, []);
 });
 
-test("closing finishes the writes that were sent, and gives locks and registrations back", async () => {
+test("closing completes in-flight writes and releases locks and registrations", async () => {
   const etcd = await connect(cluster.endpoints);
   await etcd.register("given/back", "1", { ttlSeconds: 3600 });
   await etcd.lock("given/lock", { ttlSeconds: 3600 });
@@ -86,7 +86,7 @@ test("closing finishes the writes that were sent, and gives locks and registrati
   assert.equal(await observer.count("given/"), 0);
 });
 
-test("a lock does not go to another client while work under it goes on after closing", async () => {
+test("a lock stays held while its callback is still running after close", async () => {
   const etcd = await connect(cluster.endpoints);
   let end = (): void => {};
   const work = etcd.lock("going/on", () => new Promise<void>((resolve) => (end = resolve)));
@@ -95,7 +95,11 @@ test("a lock does not go to another client while work under it goes on after clo
   assert.equal(await observer.tryLock("going/on"), undefined);
   end();
   await assert.rejects(work, { code: "LockLost" });
-  assert.equal(await observer.count("going/"), 0, "the lock is released when the work has ended");
+  assert.equal(
+    await observer.count("going/"),
+    0,
+    "the lock must be released when the callback returns",
+  );
 });
 
 test("closing waits for a leader's cleanup, and then resigns", async () => {
@@ -114,7 +118,7 @@ test("closing waits for a leader's cleanup, and then resigns", async () => {
   await rejected;
 });
 
-test("work that ends with its lock when the client closes gives the lock back", async () => {
+test("a callback that stops on its signal releases the lock during close", async () => {
   const etcd = await connect(cluster.endpoints);
   const work = etcd.lock("ending", ({ signal }) => sleep(3_600_000, "", { signal }));
   const rejected = assert.rejects(work, { code: "LockLost" });
@@ -123,7 +127,7 @@ test("work that ends with its lock when the client closes gives the lock back", 
   assert.equal(await observer.count("ending/"), 0);
 });
 
-test("a lock is lost at once when the client is closed", async () => {
+test("a lock's signal aborts as soon as the client is closed", async () => {
   const etcd = await connect(cluster.endpoints);
   const { signal } = await etcd.lock("closed", { ttlSeconds: 3600 });
   etcd.close();
@@ -131,7 +135,7 @@ test("a lock is lost at once when the client is closed", async () => {
   assert.equal(signal.reason.code, "LockLost");
 });
 
-test("a registration that loses its lease ends when all calls of the client are aborted", async () => {
+test("a registration stops re-registering after the client's signal aborts", async () => {
   const controller = new AbortController();
   const etcd = await connect(cluster.endpoints, { signal: controller.signal });
   let lost = 0;
@@ -147,7 +151,7 @@ test("a registration that loses its lease ends when all calls of the client are 
   etcd.close();
 });
 
-test("loops over changes and leaders throw the reason of their signal", async () => {
+test("watch and observe loops throw their signal's reason", async () => {
   const reason = new Error("enough");
   for (const begin of [
     (signal: AbortSignal) => observer.watch("x", { signal }),
@@ -162,7 +166,7 @@ test("loops over changes and leaders throw the reason of their signal", async ()
   }
 });
 
-test("locks, registrations and leases are given back after the client's signal has aborted", async () => {
+test("locks, registrations and leases can be released after the client's signal aborts", async () => {
   const stop = new AbortController();
   await using etcd = await connect(cluster.endpoints, { signal: stop.signal });
   const lock = await etcd.lock("stopped/lock");
@@ -174,7 +178,7 @@ test("locks, registrations and leases are given back after the client's signal h
   assert.equal(await observer.count("stopped/"), 0);
 });
 
-test("what the client has given back when it closed can still be disposed of", async () => {
+test("disposing of locks, registrations and leases after close does not throw", async () => {
   const etcd = await connect(cluster.endpoints);
   await using _lock = await etcd.lock("disposed/lock");
   await using _registration = await etcd.register("disposed/registered", "1");

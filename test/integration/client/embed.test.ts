@@ -15,17 +15,18 @@ import { TYPESCRIPT_ARGS } from "../../../tools/paths.ts";
 import { freePort } from "../../support/ports.ts";
 import { until } from "../../support/until.ts";
 
-test("one member in memory serves clients, and leaves no files", async () => {
+test("an in-memory member serves clients", async () => {
   await using etcd = await startEtcd({ memory: true });
   await using client = await connect(etcd.endpoints);
   await client.put("a", "1");
   assert.equal(await client.get("a"), "1");
 });
 
-test("certificates that a member in memory makes are temporary files", async () => {
+test("an in-memory member's generated certificates are removed when it stops", async () => {
   const files: string[] = [];
   const etcd = await startEtcd({
-    ...{ memory: true, flags: ["--auto-tls"] },
+    memory: true,
+    flags: ["--auto-tls"],
     log: ({ message, fields }) => {
       if (message === "created key file") files.push(String(fields["path"]));
     },
@@ -36,7 +37,7 @@ test("certificates that a member in memory makes are temporary files", async () 
   assert.equal(existsSync(files[0]!), false);
 });
 
-test("three members continue without one of them, which later returns with its data", async () => {
+test("a three-member cluster tolerates a stopped member, which rejoins with its data", async () => {
   for (const memory of [true, false]) {
     await using etcd = await startEtcd({ members: 3, memory });
     await using client = await connect(etcd.endpoints);
@@ -50,7 +51,7 @@ test("three members continue without one of them, which later returns with its d
   }
 });
 
-test("a data folder is kept, and the requested port is used", async () => {
+test("the data directory is preserved, and the requested port is used", async () => {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-kept-"));
   const levels = new Set<string>();
   const etcd = await startEtcd({ dataDir, log: ({ level }) => levels.add(level) });
@@ -66,7 +67,7 @@ test("a data folder is kept, and the requested port is used", async () => {
   rmSync(dataDir, { recursive: true });
 });
 
-test("three members continue with the data that they kept in a folder", async () => {
+test("a three-member cluster restarts from its data directory", async () => {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-kept-"));
   for (const previous of [undefined, "1", "2"]) {
     await using etcd = await startEtcd({ members: 3, dataDir });
@@ -74,11 +75,11 @@ test("three members continue with the data that they kept in a folder", async ()
     assert.equal(await client.get("a"), previous);
     await client.put("a", String(Number(previous ?? 0) + 1));
   }
-  await assert.rejects(startEtcd({ dataDir }), /has the data of 3 members, not of 1/);
+  await assert.rejects(startEtcd({ dataDir }), /contains data for 3 members, not 1/);
   rmSync(dataDir, { recursive: true });
 });
 
-test("no other program can take a port while the members start", async (t) => {
+test("no other process can take a port during startup", async (t) => {
   const thieves: Server[] = [];
   t.after(() => {
     for (const thief of thieves) thief.close();
@@ -103,8 +104,8 @@ test("a failed start throws an error with the reason, and the process continues"
   const port = Number(new URL(etcd.endpoints[0]!).port);
   await assert.rejects(startEtcd({ memory: true, port }), /address already in use/);
   for (const [flag, reason] of [
-    ["--no-such-flag", /m1 refused its flags: .*no-such-flag/],
-    ["--initial-cluster-state=odd", /m1 refused its flags: .*odd/],
+    ["--no-such-flag", /m1 has invalid flags: .*no-such-flag/],
+    ["--initial-cluster-state=odd", /m1 has invalid flags: .*odd/],
   ] as const) {
     await assert.rejects(startEtcd({ memory: true, flags: [flag] }), reason);
   }
@@ -112,7 +113,7 @@ test("a failed start throws an error with the reason, and the process continues"
   await assert.rejects(startEtcd({ memory: true, dataDir: "/tmp" }), TypeError);
 });
 
-test("a member that fails ends the start of the whole cluster", async () => {
+test("one member's failure aborts the startup of the whole cluster", async () => {
   // A file is in the way of m2's data directory, and the other members wait for m2.
   for (const members of [2, 3]) {
     const dataDir = mkdtempSync(join(tmpdir(), "quorate-broken-"));
@@ -135,7 +136,7 @@ test("after a stop or a failed start, no handles or signal handlers remain", () 
   rmSync(dataDir, { recursive: true });
 });
 
-test("a member that dies ends alone, and its start throws the reason", async () => {
+test("a fatal error stops only the member, and start rejects with the cause", async () => {
   const port = await freePort();
   // WAL writes fail either during startup or afterward.
   const text = `import { connect } from "${urlOf("src/client/index")}";
@@ -174,7 +175,7 @@ test("a member that dies ends alone, and its start throws the reason", async () 
   assert.equal(outputOf(text), lines.join("\n"));
 });
 
-test("a member that died of a full disk can be started again, and has kept its data", async () => {
+test("a member that stopped on a full disk restarts with its data", async () => {
   const dataDir = mkdtempSync(join(tmpdir(), "quorate-full-"));
   let isFull = false;
   class SmallDisk extends NodeDisk {
@@ -193,7 +194,11 @@ test("a member that died of a full disk can be started again, and has kept its d
   const peer = ["--listen-peer-urls", "http://127.0.0.1:0", "--name", "default"];
   const flags = [...client, ...peer, "--data-dir", dataDir];
   const member = new StartedMember({
-    ...{ name: "default", endpoint, flags, disk: new SmallDisk(), log: undefined },
+    name: "default",
+    endpoint,
+    flags,
+    disk: new SmallDisk(),
+    log: undefined,
   });
   await member.start();
   await using etcd = await connect(endpoint);

@@ -23,7 +23,7 @@ const TTL_SECONDS = 6;
 const member = useMember();
 const space = (): Store<string, string | Uint8Array> => member.space();
 
-test("one session at a time holds a lock, and tokens grow", async () => {
+test("a lock is mutually exclusive, and its fencing tokens increase", async () => {
   const app = space();
   const tokens: number[] = [];
   let inside = 0;
@@ -43,7 +43,7 @@ test("one session at a time holds a lock, and tokens grow", async () => {
   assert.equal(await app.count(), 0);
 });
 
-test("the holder of a lost lock is notified, and its writes are refused", async () => {
+test("the holder of a lost lock is notified, and its writes are rejected", async () => {
   const app = space();
   const lock = await app.lock("nightly", { ttlSeconds: TTL_SECONDS });
   await lock.store.put("report", "1");
@@ -58,7 +58,7 @@ test("the holder of a lost lock is notified, and its writes are refused", async 
   await lock.release();
 });
 
-test("work that its lock's signal ends fails with the loss of the lock", async () => {
+test("a callback that the lock's signal aborts fails with LockLost", async () => {
   const app = space();
   const waits = ({ signal }: { readonly signal: AbortSignal }) => sleep(60_000, "", { signal });
   const works = [
@@ -80,7 +80,7 @@ test("work that its lock's signal ends fails with the loss of the lock", async (
   );
 });
 
-test("a lock can be taken only if it is free", async () => {
+test("tryLock acquires a lock only if it is free", async () => {
   const app = space();
   const first = await app.tryLock("free");
   assert.ok(first !== undefined);
@@ -91,7 +91,7 @@ test("a lock can be taken only if it is free", async () => {
   assert.ok(second!.token > first.token);
 });
 
-test("a lock and an election refuse a name that other keys use, instead of waiting for ever", async () => {
+test("locks and elections reject a prefix with unrelated keys instead of waiting forever", async () => {
   const app = space();
   await app.put("jobs/1", "not a lock");
   const failure = { code: "FailedPrecondition", message: /"test-\d+\/jobs\/1" has no lease/ };
@@ -104,7 +104,7 @@ test("a lock and an election refuse a name that other keys use, instead of waiti
   assert.equal(await app.count(), 1);
 });
 
-test("a holder whose thread was blocked for too long notices it by the clock", async () => {
+test("throwIfLost detects an expired lease after the event loop was blocked", async () => {
   const app = space();
   const blocked = app.lock(
     "nightly",
@@ -152,7 +152,7 @@ test("one candidate leads, and all others see its value", async () => {
   assert.deepEqual(seen, ["host-1", "host-1b", "host-2"]);
 });
 
-test("a registration is renewed after its lease was lost", async () => {
+test("a registration is recreated after its lease is lost", async () => {
   const app = space();
   const lost: string[] = [];
   const end = member.etcd.on("leaseLost", ({ lease }) => lost.push(lease));
@@ -217,7 +217,7 @@ test("a mirror follows the changes of its keys", async () => {
   assert.equal(JSON.stringify(mirror), '{"config/a":"2"}');
 });
 
-test("a mirror keeps the last valid value of a key when another program writes nonsense", async () => {
+test("a mirror keeps the last valid value when another client writes an invalid value", async () => {
   const app = space();
   const numbers = app.typed("", json<number>());
   await app.put("rate", "1");
@@ -226,7 +226,7 @@ test("a mirror keeps the last valid value of a key when another program writes n
   mirror.on("invalid", ({ message }) => faults.push(message));
   await app.put("rate", "{oops");
   await until(() => faults.length === 1);
-  assert.match(faults[0]!, /^the value of "rate" cannot be read: /);
+  assert.match(faults[0]!, /^failed to decode the value of "rate": /);
   assert.equal(mirror.get("rate"), 1);
   await app.put("rate", "2");
   await until(() => mirror.get("rate") === 2);
@@ -235,7 +235,7 @@ test("a mirror keeps the last valid value of a key when another program writes n
   await assert.rejects(numbers.mirror("", { onInvalid: "throw" }), failure);
 });
 
-test("a mirror opens, and goes on, although there are entries that it cannot read", async () => {
+test("a mirror loads and keeps updating despite invalid entries", async () => {
   const app = space();
   await app.put("bad", "{oops");
   await app.put(Uint8Array.of(0xff), "1");
@@ -290,7 +290,7 @@ test("an observer of an election can skip invalid values", async () => {
   assert.deepEqual(seen, [1, 5, 2]);
 });
 
-test("a registered key comes back when somebody deletes it", async () => {
+test("a registered key is recreated after it is deleted", async () => {
   const app = space();
   await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
   for (const value of ["1", "2"]) {
@@ -301,7 +301,7 @@ test("a registered key comes back when somebody deletes it", async () => {
   assert.equal((await app.entry("web/a"))!.lease, registration.lease);
 });
 
-test("a registered key that is not UTF-8 comes back after a delete", async () => {
+test("a registered key that is not UTF-8 is recreated after it is deleted", async () => {
   const [app, key] = [space(), Uint8Array.of(0xff, 0xfe)];
   await using registration = await app.register(key, "1", { ttlSeconds: 60 });
   for (const value of ["1", "2"]) {
@@ -311,7 +311,7 @@ test("a registered key that is not UTF-8 comes back after a delete", async () =>
   }
 });
 
-test("an update waits until a registration that has lost its lease is made again", async () => {
+test("an update waits for re-registration after the lease is lost", async () => {
   const app = space();
   const lost: string[] = [];
   const end = member.etcd.on("leaseLost", ({ key }) => lost.push(key));
@@ -323,7 +323,7 @@ test("an update waits until a registration that has lost its lease is made again
   end();
 });
 
-test("the signal of a registration's first call does not end its updates", async () => {
+test("aborting the signal passed to register does not affect later updates", async () => {
   const app = space();
   const controller = new AbortController();
   const { signal } = controller;
@@ -333,9 +333,9 @@ test("the signal of a registration's first call does not end its updates", async
   assert.equal(await app.get("web/a"), "2");
 });
 
-test("a wait for a lock or a leadership can have a time limit", async () => {
+test("waiting for a lock or leadership can time out", async () => {
   const app = space();
-  const late = { code: "DeadlineExceeded", message: /"busy": it was not this client's turn/ };
+  const late = { code: "DeadlineExceeded", message: /"busy": not acquired within 50 ms/ };
   await app.lock("busy", () => assert.rejects(app.lock("busy", { timeoutMs: 50 }), late));
   const election = app.election("busy");
   await election.lead("a", () =>
@@ -347,7 +347,7 @@ test("a wait for a lock or a leadership can have a time limit", async () => {
   await until(async () => (await app.count()) === 0);
 });
 
-test("the functions of a lock can be taken out of it", async () => {
+test("a lock's methods can be destructured", async () => {
   const { throwIfLost, release } = await space().lock("parts");
   throwIfLost();
   await release();
@@ -368,7 +368,7 @@ test("a mirror of 100,000 keys is complete and follows their changes", async () 
   await until(() => mirror.size === count - 11_111);
 });
 
-test("transactions and registrations through the store of a lost lock are refused", async () => {
+test("transactions and registrations through a lost lock's store are rejected", async () => {
   const app = space();
   const { store, release } = await app.lock("l");
   await app.transaction((tx) => tx.in(store).put("a", "held"));

@@ -18,7 +18,7 @@ async function leaderOf({ members }: ProcessCluster): Promise<ClusterMember> {
     const { leader, header } = await etcd.raw.maintenance.status();
     if (leader === header!.memberId) return member;
   }
-  throw new Error("no member leads");
+  throw new Error("the cluster has no leader");
 }
 
 /** Writes until `isOver`; returns the number of writes. */
@@ -31,7 +31,7 @@ async function write(etcd: Etcd, name: string, isOver: () => boolean): Promise<n
   }
 }
 
-test("idempotent writes survive the loss of the leader, and others are made once", async (t) => {
+test("idempotent writes survive a leader failure, and creates apply at most once", async (t) => {
   const directory = mkdtempSync(join(tmpdir(), "quorate-leader-"));
   const cluster = await ProcessCluster.make(directory, [OUR_ETCD, OUR_ETCD, OUR_ETCD]);
   t.after(async () => {

@@ -77,17 +77,17 @@ function compile(options: readonly string[]): void {
   assert.equal(status, 0);
 }
 
-test("the manual has a program for each of its fifteen tasks, and one for the raw API", () => {
+test("all 16 examples in the guide are found", () => {
   assert.equal(programs.length, 16);
 });
 
-test("all programs compile with the module rules of bundlers and of Node", () => {
+test("all examples compile with both bundler and Node module resolution", () => {
   compile(["--module", "esnext", "--moduleResolution", "bundler", "--noEmit"]);
   compile(["--module", "nodenext", "--exactOptionalPropertyTypes"]);
 });
 
 for (const { title, file, output } of programs) {
-  test(`the program runs: ${title}`, async () => {
+  test(`the example prints its documented output: ${title}`, async () => {
     const environment = {
       ...process.env,
       ETCD: plain.endpoints[0],

@@ -19,7 +19,7 @@ for (const [name, isPartial] of [
   ["black hole: to all members", false],
   ["cut: to all members", false],
 ] as const) {
-  test(`watches, mirrors, locks, elections, reads and writes go on: ${name}`, async () => {
+  test(`watches, mirrors, locks, elections, reads and writes recover: ${name}`, async () => {
     await OUTAGES.find((outage) => outage.name === name)!.strike(world);
     // If another member is reachable, everything must recover during the fault. Otherwise there is
     // nothing to wait for, and the outage lasts longer than the client's liveness timeouts.

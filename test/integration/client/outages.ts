@@ -177,7 +177,7 @@ export class OutageWorld {
   async untilAllGoOn(): Promise<void> {
     const counts = this.parts.map(({ count }) => count);
     for (const [at, part] of this.parts.entries()) {
-      const what = `${part.name} to go on`;
+      const what = `${part.name} to make progress`;
       await until(() => part.count >= counts[at]! + 2, { ...atIntervals, what });
     }
   }

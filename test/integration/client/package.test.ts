@@ -83,9 +83,9 @@ test("the client's package is small, complete and has no dependencies", () => {
   assert.equal(stdout, "EtcdError\nEtcdError\n", stderr);
 });
 
-test("the manual's test file passes, as a module and as CommonJS", () => {
+test("the guide's example test file passes as ESM and as CommonJS", () => {
   const manual = readFileSync(join(repository, "docs", "client.md"), "utf8");
-  const [, text = ""] = /\n## In tests\n.*?```js\n(.*?)```/s.exec(manual) ?? [];
+  const [, text = ""] = /\n## Testing\n.*?```js\n(.*?)```/s.exec(manual) ?? [];
   assert.match(text, /useEtcd\(\)/);
   const older = text.replace(/^import (.*) from (.*);$/gm, "const $1 = require($2);");
   for (const [file, content] of Object.entries({ "a.test.mjs": text, "b.test.cjs": older })) {
@@ -95,7 +95,7 @@ test("the manual's test file passes, as a module and as CommonJS", () => {
   }
 });
 
-test("tests may use fake timers, and replace methods of their store", () => {
+test("tests can use fake timers and mock their store's methods", () => {
   const text = `import assert from "node:assert/strict";
     import { mock, test } from "node:test";
     import { useEtcd } from "quorate/testing";
@@ -114,7 +114,7 @@ test("tests may use fake timers, and replace methods of their store", () => {
   assert.equal(status, 0, stdout);
 });
 
-test("an uncaught error is printed with its name, and without the package's code", () => {
+test("an uncaught error prints its name, without a line of bundled source", () => {
   const text = `import { connect } from "quorate";
     await connect("127.0.0.1:1", { connectTimeoutMs: 100 });`;
   const { stderr } = run("fails.mjs", text);
@@ -123,7 +123,7 @@ test("an uncaught error is printed with its name, and without the package's code
   assert.ok(longest < 500, `a line has ${longest} characters`);
 });
 
-test("two copies of the client in one process recognise each other's errors", () => {
+test("two copies of the client in one process recognize each other's errors", () => {
   const text = `import { createRequire } from "node:module";
     import { connect, EtcdError } from "quorate";
     const other = createRequire(import.meta.url)("quorate");
@@ -135,7 +135,7 @@ test("two copies of the client in one process recognise each other's errors", ()
   assert.equal(stdout, "true\ntrue true\ntrue true\n", stderr);
 });
 
-test("the package's one command runs the three programs, and links their names", () => {
+test("the quorate command runs etcd, etcdctl and etcdutl, and creates symlinks for them", () => {
   const quorate = join(modules, "quorate", "bin", "quorate");
   const names = join(project, "names");
   mkdirSync(names);
@@ -152,7 +152,7 @@ test("the package's one command runs the three programs, and links their names",
   }
 });
 
-test("the programs need no other package, and a member needs none of its files later", async () => {
+test("the commands are self-contained, and a running member survives their removal", async () => {
   // Use a separate directory, because Node searches all parent directories for packages.
   const quorate = mkdtempSync(join(tmpdir(), "quorate-alone-"));
   cpSync(join(project, "package"), quorate, { recursive: true });

@@ -35,13 +35,13 @@ function run(program: string): { status: number | null; stdout: string; stderr: 
   return spawnSync(process.execPath, args, { encoding: "utf8", timeout: 60_000 });
 }
 
-test("an idle client lets the process end", () => {
+test("an idle client lets the process exit", () => {
   const { status, stdout, stderr } = run('await etcd.put("a", "1"); console.log("done");');
   assert.equal(stdout, "done\n", stderr);
   assert.equal(status, 0);
 });
 
-test("a closed client lets the process end, whatever the program still holds", () => {
+test("a closed client lets the process exit despite open locks and watches", () => {
   const { status, stdout, stderr } = run(`
     etcd.on("leaseLost", () => console.log("lost"));
     await etcd.register("r", "1", { ttlSeconds: 3600 });
@@ -53,7 +53,7 @@ test("a closed client lets the process end, whatever the program still holds", (
   assert.equal(status, 0);
 });
 
-test("a program that has left its loop over the leaders ends", () => {
+test("the process exits after breaking out of an observe loop", () => {
   const { status, stdout, stderr } = run(`
     const election = etcd.election("left");
     await election.lead("first", async ({ proclaim }) => {
@@ -67,7 +67,7 @@ test("a program that has left its loop over the leaders ends", () => {
   assert.equal(status, 0);
 });
 
-test("a client with a password waits for a member for as long as it is told to", async () => {
+test("a client with a password waits for the full connectTimeoutMs", async () => {
   // Longer than the default call timeout, which would report DeadlineExceeded instead.
   const options = { username: "a", password: "b", connectTimeoutMs: 10_100 };
   await assert.rejects(connect(`127.0.0.1:${await freePort()}`, options), { code: "Unavailable" });
@@ -122,21 +122,23 @@ test("a failed connection reports the reason", async () => {
   await assert.rejects(connect("nonsense", options), {
     message:
       "cannot connect to nonsense: dial tcp: address nonsense: missing port in address " +
-      "(an endpoint has a host and a port, such as localhost:2379)",
+      "(use host:port, such as localhost:2379)",
   });
   const secure = `https://${member.endpoint.replace("http://", "")}`;
   // Loading the TLS module can take more than a second on a busy host.
-  const patient = { connectTimeoutMs: 3000 };
-  await assert.rejects(connect(secure, patient), /the endpoint begins with http:/);
+  await assert.rejects(connect(secure, { connectTimeoutMs: 3000 }), /use an http:\/\/ endpoint/);
   const web = createWebServer((_, response) => response.end("hello")).listen(port, "127.0.0.1");
-  await assert.rejects(connect(`127.0.0.1:${port}`, options), /answers, but is not an etcd/);
+  await assert.rejects(
+    connect(`127.0.0.1:${port}`, options),
+    /responded, but is not an etcd server/,
+  );
   web.close();
-  await assert.rejects(connect(undefined as unknown as string), /connect needs an endpoint/);
-  await assert.rejects(connect([], options), /needs an endpoint/);
-  await assert.rejects(connect("a:1", { username: "root" }), /no password/);
+  await assert.rejects(connect(undefined as unknown as string), /endpoints must be a string/);
+  await assert.rejects(connect([], options), /at least one endpoint/);
+  await assert.rejects(connect("a:1", { username: "root" }), /requires "password"/);
 });
 
-test("a write that reached no member certainly has not happened", async () => {
+test("a write that reached no member fails with a definite outcome", async () => {
   const ports = await freePorts();
   const other = await MemberProcess.start(OUR_ETCD, join(root, "other"), ports);
   await using etcd = await connect(other.endpoint);
@@ -144,12 +146,12 @@ test("a write that reached no member certainly has not happened", async () => {
   await assert.rejects(etcd.put("a", "1"), (error: EtcdError) => {
     assert.equal(error.code, "Unavailable");
     assert.equal(error.mayHaveHappened, false);
-    assert.doesNotMatch(error.message, /may have happened/);
+    assert.doesNotMatch(error.message, /may have been applied/);
     return true;
   });
 });
 
-test("a client can be made without waiting, and is printed in one line", async () => {
+test("a client can be constructed synchronously, and inspects as one line", async () => {
   await using etcd = new Etcd(member.endpoint);
   assert.equal(await etcd.count("none"), 0);
   await etcd.ready();
@@ -157,10 +159,10 @@ test("a client can be made without waiting, and is printed in one line", async (
   await using other = new Etcd(`127.0.0.1:${await freePort()}`, { connectTimeoutMs: 500 });
   await assert.rejects(other.ready(), /connection refused/);
   await assert.rejects(other.get("a"), /connection refused/);
-  assert.throws(() => new Etcd([]), /needs an endpoint/);
+  assert.throws(() => new Etcd([]), /at least one endpoint/);
 });
 
-test("listeners can be removed, and wait for one event, in Node's ways", async () => {
+test("off, once and Node's events.once work with a client", async () => {
   await using etcd = new Etcd(member.endpoint);
   const seen: string[] = [];
   const removed = (): void => void seen.push("removed");

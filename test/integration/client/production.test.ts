@@ -118,7 +118,7 @@ test("connect rejects options that would leave the connection unprotected", () =
     ["a:1", { auth: {} }, /"username"/],
     ["http://a:1", { ca: "pem" }, /http:\/\/a:1 .*https:\/\//],
     ["https://a:1", { cert: "pem" }, /"cert" and "key"/],
-    ["a:1", { password: "hunter2" }, /no username/],
+    ["a:1", { password: "hunter2" }, /requires "username"/],
     ["a:1", { username: "a", password: 12345 }, /"password" must be a string, not a number$/],
     ["http://app:hunter2@a:1", {}, /^(?!.*hunter2).*"username" and "password"/],
   ] as const) {

@@ -15,7 +15,7 @@ function run(program: string, ...args: string[]): void {
   execFileSync(join(dirname(OUR_ETCD), program), args, { stdio: "pipe" });
 }
 
-test("after a restore, a mirror has the old values and a watch of lost changes ends", async (t) => {
+test("after a restore, a mirror reverts and a watch that saw lost changes fails", async (t) => {
   const root = mkdtempSync(join(tmpdir(), "quorate-restored-"));
   const [backup, restored] = [join(root, "backup"), join(root, "restored")];
   const ports = await freePorts();

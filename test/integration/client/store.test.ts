@@ -41,7 +41,11 @@ test("values can be strings or bytes, for writing and reading", async () => {
   assert.deepEqual(await app.getMany(["ä", "none", "level"]), ["ö", undefined, "info"]);
   const entry = await app.entry("level");
   assert.deepEqual(entry, {
-    ...{ key: "level", value: "info", revision, createRevision: revision, version: 1 },
+    key: "level",
+    value: "info",
+    revision,
+    createRevision: revision,
+    version: 1,
     lease: undefined,
   });
   assert.equal(JSON.parse(JSON.stringify(entry)).value, "info");
@@ -57,14 +61,14 @@ test("puts and deletes reach the server in the order of the calls", async () => 
   assert.deepEqual(await app.getMany(["a", "b"]), [undefined, "3"]);
 });
 
-test("a request of the raw API may be left out if all of its fields are optional", async () => {
+test("a raw API request can be omitted if all of its fields are optional", async () => {
   const { members } = await member.etcd.raw.cluster.memberList();
   assert.equal(members.length, 1);
   assert.deepEqual((await member.etcd.raw.maintenance.alarm()).alarms, []);
   assert.ok((await member.etcd.raw.maintenance.hashKV()).hash > 0);
 });
 
-test("an error of the codec names the key", async () => {
+test("a codec error names the key", async () => {
   const app = space();
   await app.put("bad", Uint8Array.of(0xff, 0xfe));
   await assert.rejects(app.get("bad"), failsWith("InvalidValue", /"bad"/));
@@ -72,7 +76,7 @@ test("an error of the codec names the key", async () => {
   assert.deepEqual(await app.typed("", binary).get("bad"), Uint8Array.of(0xff, 0xfe));
 });
 
-test("a schema validates what is read and written, whose types may differ", async () => {
+test("a schema validates reads and writes, whose types may differ", async () => {
   const app = space();
   const validate = (value: unknown): SchemaResult<Date> => {
     const date = new Date(String(value));
@@ -96,7 +100,7 @@ test("a schema validates what is read and written, whose types may differ", asyn
   }
 });
 
-test("entries that cannot be read are left out, reported or thrown, as the caller chooses", async () => {
+test("onInvalid skips, reports or throws on entries that cannot be decoded", async () => {
   const app = space();
   const odd = Uint8Array.of(0xff);
   await app.putAll([
@@ -125,7 +129,7 @@ test("entries that cannot be read are left out, reported or thrown, as the calle
   await assert.rejects(lenient.get("b"), failsWith("InvalidValue"));
 });
 
-test("values of a wrong type are refused", async () => {
+test("values of the wrong type are rejected", async () => {
   const app = space();
   await assert.rejects(app.put("a", 5 as unknown as string), failsWith("InvalidValue", /number/));
   await assert.rejects(app.get(5 as unknown as string), /a key must be a string or a Uint8Array/);
@@ -154,7 +158,7 @@ test("a time to live is positive, and rounded up to whole seconds", async () => 
   assert.equal(grantedTTL, 100);
 });
 
-test("conditional writes report whether they were made", async () => {
+test("conditional writes report whether they were applied", async () => {
   const app = space();
   assert.equal(await app.create("a", "1"), true);
   assert.equal(await app.create("a", "2"), false);
@@ -167,7 +171,7 @@ test("conditional writes report whether they were made", async () => {
   assert.equal(await app.delete("a"), false);
 });
 
-test("conditions on several keys hold for several changes", async () => {
+test("writeIf applies several changes under conditions on several keys", async () => {
   const app = space();
   await app.putAll({ a: "1", b: "1" });
   const [a, b] = [(await app.entry("a"))!.revision, (await app.entry("b"))!.revision];
@@ -179,7 +183,7 @@ test("conditions on several keys hold for several changes", async () => {
   assert.equal(await app.writeIf({ a }, { put: { a: "3" } }), false);
 });
 
-test("a refused write leaves no lease behind", async () => {
+test("a rejected write leaves no lease behind", async () => {
   const app = space();
   await app.put("a", "1");
   const leases = async () => (await member.etcd.raw.lease.leaseLeases()).leases.length;
@@ -189,7 +193,7 @@ test("a refused write leaves no lease behind", async () => {
   assert.equal(await leases(), before);
 });
 
-test("keys tell how long they live, and live on when they are touched", async () => {
+test("ttl reports a key's remaining time, and touch resets it", async () => {
   const app = space();
   await app.put("a", "1", { ttlSeconds: 100 });
   await app.put("b", "1");
@@ -200,7 +204,7 @@ test("keys tell how long they live, and live on when they are touched", async ()
   assert.ok((await app.ttl("a"))! >= 98);
 });
 
-test("keys share a lease, and end with it", async () => {
+test("keys that share a lease are deleted with it", async () => {
   const app = space();
   const lease = await app.lease({ ttlSeconds: 50 });
   await app.put("a", "1", { lease });
@@ -216,7 +220,7 @@ test("keys share a lease, and end with it", async () => {
   assert.equal(await app.count(), 0);
 });
 
-test("any number of keys can be read at once", async () => {
+test("getMany reads more keys than fit in one transaction", async () => {
   const app = space();
   await app.putAll(Array.from({ length: 300 }, (_, n) => [`k${n}`, `v${n}`] as const));
   const keys = Array.from({ length: 301 }, (_, n) => `k${300 - n}`);
@@ -236,7 +240,7 @@ test("a read at a revision that the member has not applied yet waits for it", as
   assert.deepEqual(await values, ["2"]);
 });
 
-test("concurrent updates are all made", async () => {
+test("concurrent updates are all applied", async () => {
   interface Counter {
     readonly count: number;
   }
@@ -249,7 +253,7 @@ test("concurrent updates are all made", async () => {
   assert.deepEqual(await counters.update("a", add), { count: 21 });
 });
 
-test("many writers of one key take turns", async () => {
+test("hundreds of concurrent writers to one key all succeed", async () => {
   // The timeout includes the wait in the queue, which is long on a busy machine.
   const counters = space().with({ timeoutMs: 0 }).typed("counters/", json<number>());
   const each = Array.from({ length: 400 });
@@ -262,7 +266,7 @@ test("many writers of one key take turns", async () => {
   assert.equal(await counters.get("a"), 800);
 });
 
-test("an update within an update of the same key ends, and a waiting one can be aborted", async () => {
+test("a nested update of the same key does not deadlock, and a queued update can abort", async () => {
   const app = space();
   await app.put("a", "1");
   let isInner = false;
@@ -285,7 +289,7 @@ test("an update within an update of the same key ends, and a waiting one can be 
   assert.equal(await slow, "4");
 });
 
-test("a transaction whose function does not wait for its work fails, and writes nothing", async () => {
+test("a transaction with a missing await fails without writing", async () => {
   const app = space();
   await app.put("a", "1");
   let late: Promise<void> | undefined;
@@ -293,8 +297,8 @@ test("a transaction whose function does not wait for its work fails, and writes 
     tx.put("b", "1");
     late = tx.get("a").then((value) => tx.put("a", `${value}2`));
   });
-  await assert.rejects(forgetful, failsWith("Closed", /`await` may be missing/));
-  await assert.rejects(late!, failsWith("Closed", /`await` may be missing/));
+  await assert.rejects(forgetful, failsWith("Closed", /missing `await`/));
+  await assert.rejects(late!, failsWith("Closed", /missing `await`/));
   assert.deepEqual([...(await app.list().toMap())], [["a", "1"]]);
 });
 
@@ -335,11 +339,11 @@ test("a transaction can read any number of keys, and write thousands", async () 
   assert.deepEqual(new Set(await app.getMany(some)), new Set(["new"]));
 });
 
-test("a transaction over thousands of keys notices each change of what it has read", async () => {
+test("a transaction over thousands of keys detects every conflict", async () => {
   await checkLargeTransactions(space());
 });
 
-test("a function can ask for a store of strings, and gets every such store and its locks", async () => {
+test("the default Store and Lock types accept clients, namespaces and their locks", async () => {
   const upper = (store: Store, key: string): Promise<string> =>
     store.update(key, (value) => value.toUpperCase());
   const release = (lock: Lock): Promise<void> => lock.release();
@@ -350,7 +354,7 @@ test("a function can ask for a store of strings, and gets every such store and i
   await release(await member.etcd.lock("typed"));
 });
 
-test("lists are read in pages at one revision, and end with the prefix", async () => {
+test("lists are paginated at one revision and stay within the prefix", async () => {
   const app = space();
   const pairs = Array.from({ length: 1500 }, (_, n) => [`i/${1000 + n}`, `v${n}`] as const);
   const progress: number[] = [];
@@ -374,7 +378,7 @@ test("lists are read in pages at one revision, and end with the prefix", async (
   assert.deepEqual([...(await app.list().toMap())], [["j", "not below i/"]]);
 });
 
-test("lists begin after a key, in both directions, and can leave out the values", async () => {
+test("lists support after, descending order and keysOnly", async () => {
   const app = space();
   await app.putAll(Array.from({ length: 300 }, (_, n) => [`i/${100 + n}`, "1"] as const));
   await app.putAll({ h: "before", j: "behind" });
@@ -410,7 +414,7 @@ test("a bulk write can be aborted while it waits for its source", async () => {
   await assert.rejects(app.putAll(source(), { signal: controller.signal }), /enough/);
 });
 
-test("if a bulk write has two values for a key, the later one counts", async () => {
+test("if a bulk write has two values for a key, the later value wins", async () => {
   const app = space();
   await app.putAll([
     ["a", "1"],
@@ -478,7 +482,7 @@ test("a key with a time to live gets a lease, which other keys can share", async
   assert.equal(await app.count(), 0);
 });
 
-test("answers of the raw API can be converted by JSON.stringify", async () => {
+test("raw API responses work with JSON.stringify", async () => {
   const response = await member.etcd.raw.kv.range({ key: Uint8Array.of(65) });
   const { header } = JSON.parse(JSON.stringify(response));
   assert.equal(header.clusterId, String(response.header!.clusterId));
