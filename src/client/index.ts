@@ -33,17 +33,22 @@ export {
   type EtcdErrorOptions,
   isEtcdError,
 } from "./store/etcd-error.ts";
-export type { Held, Lead, Leadership, Lock } from "./store/holding.ts";
+export type {
+  Election,
+  Leadership,
+  Lock,
+  Ownership,
+} from "./store/holding.ts";
 export type { Listing, ListOptions } from "./store/listing.ts";
 export type { Mirror, MirrorEvents, MirrorOptions } from "./store/mirror.ts";
 export type { RawApi } from "./store/raw-api.ts";
 export type { RegisterOptions, Registration } from "./store/registration.ts";
 export type {
+  DecodeOptions,
   Entry,
   InvalidEntry,
   Key,
   LeaseId,
-  ManyOptions,
   OnInvalid,
   ReadOptions,
   RequestOptions,
@@ -52,6 +57,6 @@ export type {
 } from "./store/scope.ts";
 export type { Store } from "./store/store.ts";
 export type { Transaction, TransactionOptions } from "./store/transaction.ts";
-export type { HoldOptions, SharedLease } from "./store/ttl.ts";
-export type { Change, Watching, WatchOptions } from "./store/watching.ts";
+export type { LeaseOptions, SharedLease } from "./store/ttl.ts";
+export type { Change, ChangeStream, WatchOptions } from "./store/watching.ts";
 export type { Changes, Pairs, PutOptions, UpdateOptions } from "./store/writes.ts";

@@ -24,7 +24,7 @@ export class MemberDisk implements Disk {
   }
 
   open(path: string, options: OpenOptions): File {
-    if (this.#isReleased) throw endedError(path);
+    if (this.#isReleased) throw releasedError(path);
     const file = new MemberFile(this.#disk.open(path, options), () => this.#files.delete(file));
     this.#files.add(file);
     return file;
@@ -71,7 +71,7 @@ export class MemberDisk implements Disk {
 class MemberFile implements File {
   readonly #file: File;
   readonly #onClosed: () => void;
-  #underWay = 0;
+  #inFlight = 0;
   /** Set by `release`, and called when no I/O is in flight. */
   #onIdle: (() => void) | undefined;
 
@@ -84,7 +84,7 @@ class MemberFile implements File {
     const idle = new Promise<void>((resolve) => {
       this.#onIdle = resolve;
     });
-    if (this.#underWay > 0) await idle;
+    if (this.#inFlight > 0) await idle;
     this.#file.close();
     this.#onClosed();
   }
@@ -153,21 +153,21 @@ class MemberFile implements File {
 
   /** @throws Error after `release`, because the file descriptor may have been reused */
   get #open(): File {
-    if (this.#onIdle !== undefined) throw endedError(this.path);
+    if (this.#onIdle !== undefined) throw releasedError(this.path);
     return this.#file;
   }
 
   #begin(done: Done, start: (end: Done) => void): void {
     if (this.#onIdle !== undefined) return;
-    this.#underWay++;
+    this.#inFlight++;
     start((error) => {
-      this.#underWay--;
+      this.#inFlight--;
       if (this.#onIdle === undefined) done(error);
-      else if (this.#underWay === 0) this.#onIdle();
+      else if (this.#inFlight === 0) this.#onIdle();
     });
   }
 }
 
-function endedError(path: string): Error {
+function releasedError(path: string): Error {
   return new Error(`${path}: the member that opened this file has stopped`);
 }

@@ -37,11 +37,11 @@ const TIMING_FLAGS = ["--heartbeat-interval=20", "--election-timeout=200"];
 
 class StartedCluster implements EmbeddedCluster {
   readonly members: readonly StartedMember[];
-  readonly #folder: string | undefined;
+  readonly #tempDir: string | undefined;
 
-  constructor(members: readonly StartedMember[], folder: string | undefined) {
+  constructor(members: readonly StartedMember[], tempDir: string | undefined) {
     this.members = members;
-    this.#folder = folder;
+    this.#tempDir = tempDir;
   }
 
   get endpoints(): readonly string[] {
@@ -50,7 +50,7 @@ class StartedCluster implements EmbeddedCluster {
 
   async stop(): Promise<void> {
     await Promise.all(this.members.map((member) => member.stop()));
-    if (this.#folder !== undefined) rmSync(this.#folder, { recursive: true, force: true });
+    if (this.#tempDir !== undefined) rmSync(this.#tempDir, { recursive: true, force: true });
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -71,25 +71,25 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
     throw new TypeError("startEtcd: dataDir cannot be used together with memory");
   }
   const isTemporary = options.dataDir === undefined && options.memory !== true;
-  const folder =
+  const tempDir =
     options.dataDir === undefined ? mkdtempSync(join(tmpdir(), "quorate-")) : undefined;
   // In-memory members write only auto-generated certificates to disk, so most need no directory.
-  if (folder !== undefined && !isTemporary) rmdirSync(folder);
-  const dataDir = options.dataDir ?? folder!;
-  const ports = new HeldPorts();
+  if (tempDir !== undefined && !isTemporary) rmdirSync(tempDir);
+  const dataDir = options.dataDir ?? tempDir!;
+  const ports = new PortReservations();
   let cluster: StartedCluster | undefined;
   try {
-    const urls = await holdUrls(options, ports);
+    const urls = await reserveUrls(options, ports);
     const common = [
       "--initial-cluster",
-      urls.map(({ peer }, at) => `m${at + 1}=${peer}`).join(","),
+      urls.map(({ peer }, index) => `m${index + 1}=${peer}`).join(","),
       "--initial-cluster-token",
       dataDir,
       ...TIMING_FLAGS,
       ...(options.flags ?? []),
     ];
-    const members = urls.map(({ client, peer }, at) => {
-      const name = `m${at + 1}`;
+    const members = urls.map(({ client, peer }, index) => {
+      const name = `m${index + 1}`;
       const flags = [
         `--name=${name}`,
         `--data-dir=${join(dataDir, name)}`,
@@ -103,7 +103,7 @@ export async function startEtcd(options: StartOptions = {}): Promise<EmbeddedClu
       const { bind } = ports;
       return new StartedMember({ name, endpoint: client, flags, disk, bind, log: options.log });
     });
-    cluster = new StartedCluster(members, folder);
+    cluster = new StartedCluster(members, tempDir);
     await Promise.all(members.map((member) => member.start()));
     return cluster;
   } catch (error) {
@@ -121,19 +121,19 @@ interface MemberUrls {
 }
 
 /** Binds the ports of all members. Members with existing data reuse their peer URLs. */
-async function holdUrls(options: StartOptions, ports: HeldPorts): Promise<MemberUrls[]> {
+async function reserveUrls(options: StartOptions, ports: PortReservations): Promise<MemberUrls[]> {
   const { members: count = 1, dataDir, port, flags = [] } = options;
   const isSecure = flags.some((flag) => /^--(auto-tls|cert-file)\b/.test(flag));
   const scheme = isSecure ? "https" : "http";
-  const isKept = dataDir !== undefined && options.memory !== true;
-  const known = isKept ? readPeerUrls(dataDir, count) : undefined;
+  const isPersistent = dataDir !== undefined && options.memory !== true;
+  const known = isPersistent ? readPeerUrls(dataDir, count) : undefined;
   const urls: MemberUrls[] = [];
-  for (let at = 0; at < count; at++) {
-    const client = `${scheme}://127.0.0.1:${port === undefined ? 0 : port + at}`;
-    const peer = known?.[at] ?? "http://127.0.0.1:0";
-    urls.push({ client: await ports.hold(client), peer: await ports.hold(peer) });
+  for (let index = 0; index < count; index++) {
+    const client = `${scheme}://127.0.0.1:${port === undefined ? 0 : port + index}`;
+    const peer = known?.[index] ?? "http://127.0.0.1:0";
+    urls.push({ client: await ports.reserve(client), peer: await ports.reserve(peer) });
   }
-  if (isKept && known === undefined) {
+  if (isPersistent && known === undefined) {
     writePeerUrls(
       dataDir,
       urls.map(({ peer }) => peer),
@@ -160,7 +160,7 @@ export class StartedMember implements EmbeddedMember {
   readonly #options: StartedMemberOptions;
   #starting: Promise<void> | undefined;
   #running: Running | undefined;
-  #isWanted = false;
+  #shouldRun = false;
   /** Resolves when a member that crashed or failed to start has closed its files. */
   #released: Promise<void> | undefined;
   /** Aborts the startup wait for the other members. */
@@ -178,7 +178,7 @@ export class StartedMember implements EmbeddedMember {
 
   async start(): Promise<void> {
     if (this.isRunning) return;
-    this.#isWanted = true;
+    this.#shouldRun = true;
     this.#starting ??= this.#start().finally(() => {
       this.#starting = undefined;
       this.#stopWaiting = undefined;
@@ -187,7 +187,7 @@ export class StartedMember implements EmbeddedMember {
   }
 
   async stop(): Promise<void> {
-    this.#isWanted = false;
+    this.#shouldRun = false;
     await this.#stopWaiting?.();
     // The caller of `start` gets the error.
     await this.#starting?.catch(() => {});
@@ -199,10 +199,10 @@ export class StartedMember implements EmbeddedMember {
 
   async #start(): Promise<void> {
     const { name, flags, bind } = this.#options;
-    let fault = "";
+    let lastError = "";
     const log = (line: LogLine): void => {
       if (line.level !== "info") {
-        fault = String(line.fields["error"] ?? line.message).split("\n")[0]!;
+        lastError = String(line.fields["error"] ?? line.message).split("\n")[0]!;
       }
       this.#options.log?.(line);
     };
@@ -216,7 +216,7 @@ export class StartedMember implements EmbeddedMember {
     const host = embeddedHost(disk, {
       waiting: (stop) => {
         this.#stopWaiting = stop;
-        if (!this.#isWanted) void stop();
+        if (!this.#shouldRun) void stop();
       },
       died: release,
       bind,
@@ -232,7 +232,7 @@ export class StartedMember implements EmbeddedMember {
     } catch (error) {
       release();
       if (error instanceof StartRefused) {
-        throw new MemberFailure(`${name} has invalid flags: ${fault}`);
+        throw new MemberFailure(`${name} has invalid flags: ${lastError}`);
       }
       throw error;
     }
@@ -267,8 +267,8 @@ function embeddedSurroundings(
 }
 
 /** `waiting` receives a function that stops the member before it is ready. */
-function embeddedHost(disk: Disk, parts: Pick<Host, "bind" | "waiting" | "died">): Host {
-  return { disk, ...parts, opening() {}, ready() {}, removed() {} };
+function embeddedHost(disk: Disk, hooks: Pick<Host, "bind" | "waiting" | "died">): Host {
+  return { disk, ...hooks, opening() {}, ready() {}, removed() {} };
 }
 
 class FunctionLogger implements ProcessLogger {
@@ -299,8 +299,8 @@ class FunctionLogger implements ProcessLogger {
   fatal(message: string, fields: Fields = {}): never {
     this.#write("fatal", message, fields);
     const { stacktrace: _, ...reasons } = fields;
-    const why = Object.values(reasons).map(String).join(", ");
-    throw new MemberFailure(why === "" ? message : `${message}: ${why}`);
+    const details = Object.values(reasons).map(String).join(", ");
+    throw new MemberFailure(details === "" ? message : `${message}: ${details}`);
   }
 
   named(name: string): ProcessLogger {
@@ -317,14 +317,14 @@ class FunctionLogger implements ProcessLogger {
 // Port reservations. Ports are bound before any member starts and then handed over, because a free
 // port that is probed and released could be taken by another process before the member binds it.
 
-class HeldPorts {
+class PortReservations {
   readonly #listeners = new Map<string, Listener>();
 
   /**
    * Binds a URL and returns it with the actual port, which matters for port 0.
    * @throws Error (rejects) when the port is in use
    */
-  async hold(url: string): Promise<string> {
+  async reserve(url: string): Promise<string> {
     const [listener] = await bindAll([url]);
     const bound = `${url.slice(0, url.indexOf(":"))}://${listener!.address}`;
     this.#listeners.set(bound, listener!);
@@ -337,10 +337,10 @@ class HeldPorts {
    * @throws Error (rejects)
    */
   readonly bind = async (urls: readonly string[]): Promise<Listener[]> => {
-    const held = urls.map((url) => this.#listeners.get(url));
-    if (held.includes(undefined)) return bindAll(urls);
+    const reserved = urls.map((url) => this.#listeners.get(url));
+    if (reserved.includes(undefined)) return bindAll(urls);
     for (const url of urls) this.#listeners.delete(url);
-    return held as Listener[];
+    return reserved as Listener[];
   };
 
   /** Closes the ports that no member has taken over. */
@@ -353,7 +353,7 @@ class HeldPorts {
 // Persisted peer URLs. Members find each other through the URLs in their stored membership, so a
 // cluster with a data directory must reuse those URLs when it restarts.
 
-const FILE = "peer-urls.json";
+const PEER_URLS_FILE = "peer-urls.json";
 
 /**
  * Returns the peer URLs that the members must reuse, or undefined if any URLs will do because there
@@ -361,7 +361,7 @@ const FILE = "peer-urls.json";
  * @throws Error if the directory belongs to a cluster of a different size
  */
 function readPeerUrls(dataDir: string, count: number): readonly string[] | undefined {
-  const path = join(dataDir, FILE);
+  const path = join(dataDir, PEER_URLS_FILE);
   if (!existsSync(path) || !existsSync(join(dataDir, "m1", "member"))) return undefined;
   const urls = JSON.parse(readFileSync(path, "utf8")) as string[];
   if (urls.length !== count) {
@@ -372,5 +372,5 @@ function readPeerUrls(dataDir: string, count: number): readonly string[] | undef
 
 function writePeerUrls(dataDir: string, urls: readonly string[]): void {
   mkdirSync(dataDir, { recursive: true });
-  writeFileSync(join(dataDir, FILE), `${JSON.stringify(urls)}\n`);
+  writeFileSync(join(dataDir, PEER_URLS_FILE), `${JSON.stringify(urls)}\n`);
 }

@@ -24,8 +24,8 @@ export function useEtcd(options: StartOptions = {}): TestStore {
   let etcd: Etcd | undefined;
   let tests = 0;
   beforeAll(async () => {
-    const isKept = options.dataDir !== undefined;
-    cluster = await startEtcd({ memory: !isKept, ...options });
+    const isPersistent = options.dataDir !== undefined;
+    cluster = await startEtcd({ memory: !isPersistent, ...options });
     etcd = await connect(cluster.endpoints);
   });
   beforeEach(() => {
@@ -49,14 +49,14 @@ export function useEtcd(options: StartOptions = {}): TestStore {
  * properties, so that tests can mock them (`vi.spyOn(store, "get")`).
  */
 function forwardingStore(
-  present: () => Store<string, string | Uint8Array>,
+  current: () => Store<string, string | Uint8Array>,
   cluster: () => EmbeddedCluster | undefined,
 ): TestStore {
   const store = Object.defineProperty({}, "cluster", { get: cluster });
   const members = Object.getOwnPropertyDescriptors<object>(Object.getPrototypeOf(Etcd.prototype));
   for (const [name, { value }] of Object.entries(members)) {
-    const read = (): unknown => Reflect.get(present(), name);
-    const call = (...args: never[]): unknown => Reflect.apply(value, present(), args);
+    const read = (): unknown => Reflect.get(current(), name);
+    const call = (...args: never[]): unknown => Reflect.apply(value, current(), args);
     const own = value === undefined ? { get: read } : { value: call, writable: true };
     Object.defineProperty(store, name, { ...own, configurable: true });
   }

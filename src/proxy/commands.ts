@@ -26,7 +26,7 @@ const SKIP_VERIFY_WARNING =
   "server TLS certificates. This option should be enabled only for testing purposes.";
 
 /** What a proxy needs from its process. */
-interface ProxyWorld {
+interface ProxyDeps {
   readonly log: (level: string) => ProcessLogger;
   /** Reports that the proxy is serving clients. A termination signal calls `stop`. */
   readonly ready: (log: ProcessLogger, stop: () => Promise<void>) => void;
@@ -49,7 +49,7 @@ function memberFlags(flags: FlagSet): () => Promise<readonly string[]> {
   };
 }
 
-const gatewayStart: CommandBody<ProxyWorld> = {
+const gatewayStart: CommandBody<ProxyDeps> = {
   long: "Forwards TCP connections to the members of a cluster without inspecting the traffic.",
   prepare(flags) {
     const findMembers = memberFlags(flags);
@@ -87,7 +87,7 @@ function clientTls(
   const cert = flags.string("cert", "", "client certificate file for connections to the members");
   const key = flags.string("key", "", "private key file for --cert");
   const ca = flags.string("cacert", "", "CA bundle for verifying the members' certificates");
-  const skips = flags.boolean(
+  const skipVerify = flags.boolean(
     "insecure-skip-tls-verify",
     false,
     "skip verification of the members' certificates (for testing only)",
@@ -97,14 +97,14 @@ function clientTls(
       const files = `[key: ${key.value}, cert: ${cert.value}]`;
       throw new Error(`KeyFile and CertFile must both be present${files}`);
     }
-    if (cert.value === "" && ca.value === "" && !skips.value) return undefined;
-    if (cert.value !== "") refuseName(cert.value);
+    if (cert.value === "" && ca.value === "" && !skipVerify.value) return undefined;
+    if (cert.value !== "") rejectCommonName(cert.value);
     const file = (path: string) => (path === "" ? undefined : () => readCredentials(path));
     const files = { cert: file(cert.value), key: file(key.value), ca: file(ca.value) };
-    const tls = { ...files, rejectUnauthorized: !skips.value };
+    const tls = { ...files, rejectUnauthorized: !skipVerify.value };
     // Fail at startup on unusable files, rather than on every later connection.
     contextOf(tls);
-    if (skips.value) log.warn(SKIP_VERIFY_WARNING);
+    if (skipVerify.value) log.warn(SKIP_VERIFY_WARNING);
     const plaintext = endpoints.filter((endpoint) => endpoint.startsWith("http://"));
     if (plaintext.length > 0) {
       log.warn("TLS flags have no effect on http:// endpoints", { endpoints: plaintext });
@@ -116,13 +116,13 @@ function clientTls(
 /**
  * Rejects a certificate with a CN, because members would authenticate every client as that user.
  */
-function refuseName(certFile: string): void {
+function rejectCommonName(certFile: string): void {
   const name = commonNameOf(new (nodeCrypto().X509Certificate)(readCredentials(certFile)));
   if (name !== "") throw new Error(`cert has non empty Common Name (${name}): ${certFile}`);
 }
 
 /** Defines the listener's TLS flags. The returned function yields undefined if TLS is off. */
-function portTls(
+function listenerTls(
   flags: FlagSet,
 ): (log: ProcessLogger, address: string) => Promise<TlsOptions | undefined> {
   const certFile = flags.string("cert-file", "", "server certificate file");
@@ -155,8 +155,8 @@ function portTls(
       maxVersion: maxVersion.value,
       cipherSuites: cipherSuites.value,
     };
-    const fault = checkTls(rules);
-    if (fault !== undefined) throw new Error(fault);
+    const problem = checkTls(rules);
+    if (problem !== undefined) throw new Error(problem);
     if (isAutomatic.value && validity.value === 0n) {
       throw new Error("selfSignedCertValidity is invalid,it should be greater than 0");
     }
@@ -255,11 +255,11 @@ function connectionFlags(
   flags: FlagSet,
 ): () => Pick<
   GrpcProxyOptions,
-  "requestBytesMax" | "responseBytesMax" | "keepaliveTimeMs" | "keepaliveTimeoutMs" | "limits"
+  "maxRequestBytes" | "maxResponseBytes" | "keepaliveTimeMs" | "keepaliveTimeoutMs" | "limits"
 > {
-  const sendMax = flags.integer("max-send-bytes", 1572864n, "maximum request size in bytes");
-  const receiveMax = flags.integer("max-recv-bytes", 2147483647n, "maximum response size in bytes");
-  const streamsMax = flags.unsigned(
+  const maxSend = flags.integer("max-send-bytes", 1572864n, "maximum request size in bytes");
+  const maxReceive = flags.integer("max-recv-bytes", 2147483647n, "maximum response size in bytes");
+  const maxStreams = flags.unsigned(
     "max-concurrent-streams",
     4294967295n,
     "maximum concurrent streams per client connection",
@@ -290,12 +290,12 @@ function connectionFlags(
   // Accepted for compatibility. Our connections always allow such pings.
   flags.boolean("permit-without-stream", false, "ping members even when no call is active");
   return () => ({
-    requestBytesMax: Number(sendMax.value),
-    responseBytesMax: Number(receiveMax.value),
+    maxRequestBytes: Number(maxSend.value),
+    maxResponseBytes: Number(maxReceive.value),
     keepaliveTimeMs: milliseconds(times.dial),
     keepaliveTimeoutMs: milliseconds(times.dialTimeout),
     limits: {
-      concurrentStreamsMax: Number(streamsMax.value),
+      concurrentStreamsMax: Number(maxStreams.value),
       keepaliveMinTimeMs: milliseconds(times.min),
       keepaliveIntervalMs: milliseconds(times.interval),
       keepaliveTimeoutMs: milliseconds(times.timeout),
@@ -307,13 +307,13 @@ function milliseconds(flag: { readonly value: number }): number {
   return flag.value / 1e6;
 }
 
-const grpcProxyStart: CommandBody<ProxyWorld> = {
+const grpcProxyStart: CommandBody<ProxyDeps> = {
   long: `Serves etcd's gRPC API and multiplexes all clients onto shared connections to the cluster.
 With --namespace, clients are transparently confined to the keys under a prefix.`,
   prepare(flags) {
     const findMembers = memberFlags(flags);
     const membersTls = clientTls(flags);
-    const ownTls = portTls(flags);
+    const ownTls = listenerTls(flags);
     const resolver = resolverFlags(flags);
     const service = serviceFlags(flags);
     const connections = connectionFlags(flags);
@@ -333,7 +333,7 @@ With --namespace, clients are transparently confined to the keys under a prefix.
       const proxy = new GrpcProxy({
         log: logger,
         endpoints,
-        membersTls: membersTls(logger, endpoints),
+        upstreamTls: membersTls(logger, endpoints),
         tls: await ownTls(logger, address.value),
         advertisedUrl: advertised.value,
         ...registration,
@@ -347,12 +347,12 @@ With --namespace, clients are transparently confined to the keys under a prefix.
   },
 };
 
-function group(name: string, short: string, start: CommandBody<ProxyWorld>): Command<ProxyWorld> {
-  const load = (): Promise<CommandBody<ProxyWorld>> => Promise.resolve(start);
+function group(name: string, short: string, start: CommandBody<ProxyDeps>): Command<ProxyDeps> {
+  const load = (): Promise<CommandBody<ProxyDeps>> => Promise.resolve(start);
   return { name, short, commands: [{ name: "start", short: `Starts the ${name}`, load }] };
 }
 
-const root: Command<ProxyWorld> = {
+const root: Command<ProxyDeps> = {
   name: "etcd",
   short: "Runs a proxy in front of a cluster.",
   commands: [
@@ -362,13 +362,13 @@ const root: Command<ProxyWorld> = {
 };
 
 /** Starts a proxy. The returned exit code matters only if the proxy did not start. */
-export async function runProxy(words: readonly string[], world: ProxyWorld): Promise<number> {
+export async function runProxy(words: readonly string[], deps: ProxyDeps): Promise<number> {
   const streams = {
     out: (text: string) => void process.stdout.write(text),
     err: (text: string) => void process.stderr.write(text),
   };
   try {
-    return await execute(root, words, streams, () => world);
+    return await execute(root, words, streams, () => deps);
   } catch (error) {
     streams.err(`${(error as Error).message}\n`);
     return 1;

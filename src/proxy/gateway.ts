@@ -51,7 +51,7 @@ export class Gateway {
     for (const target of this.#targets) {
       if (target.port !== port) continue;
       const [own, other] = await Promise.all([addressesOf(host), addressesOf(target.host)]);
-      if (!other.some((one) => own.includes(one))) continue;
+      if (!other.some((candidate) => own.includes(candidate))) continue;
       const what = `SRV or endpoint (${target.address}) should not resolve to`;
       throw new Error(`${what} the gateway listen addr (${address})`);
     }
@@ -87,7 +87,7 @@ export class Gateway {
       client.destroy();
       return;
     }
-    const others = untried.filter((one) => one !== target);
+    const others = untried.filter((candidate) => candidate !== target);
     // Keep dialing if the client gives up, so that a dead host is detected even with short timeouts.
     const member = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {

@@ -15,7 +15,7 @@ import { latin1 } from "../base/latin1.ts";
 import type { Logger } from "../base/log.ts";
 import { Gauge } from "../base/metrics.ts";
 import { fetchText } from "../cli/fetch-text.ts";
-import { within } from "../client/rpc/balancer.ts";
+import { withTimeout } from "../client/rpc/balancer.ts";
 import type { CallEngine, CallOptions } from "../client/rpc/call-engine.ts";
 import { Cluster } from "../client/rpc/cluster.ts";
 import { dial, usesTls } from "../client/rpc/dial.ts";
@@ -50,15 +50,15 @@ import {
 } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
 import { Leasing } from "./leasing.ts";
-import { hiderOf, rejectionOf, type Translation, translationOf } from "./namespace.ts";
+import { prefixStripper, rejectionOf, type Translation, translationOf } from "./namespace.ts";
 import { Registration } from "./registration.ts";
-import { JoinedRenewals } from "./renewals.ts";
-import { JoinedWatches, QUEUED_BYTES_MAX } from "./watches.ts";
+import { KeepAliveCoalescer } from "./renewals.ts";
+import { MAX_QUEUED_BYTES, WatchCoalescer } from "./watches.ts";
 
 export interface GrpcProxyOptions {
   readonly log: Logger;
   readonly endpoints: readonly string[];
-  readonly membersTls: ClientTls | undefined;
+  readonly upstreamTls: ClientTls | undefined;
   /** TLS for the proxy's listener, or undefined for plaintext. */
   readonly tls: TlsOptions | undefined;
   /** The prefix to add to all keys, or "". */
@@ -77,8 +77,8 @@ export interface GrpcProxyOptions {
   readonly logsMessages: boolean;
   /** The handler for /debug/pprof/, or undefined if profiling is disabled. */
   readonly pprof: HttpHandler | undefined;
-  readonly requestBytesMax: number;
-  readonly responseBytesMax: number;
+  readonly maxRequestBytes: number;
+  readonly maxResponseBytes: number;
   readonly keepaliveTimeMs: number;
   readonly keepaliveTimeoutMs: number;
   readonly limits: Partial<Limits>;
@@ -100,10 +100,10 @@ const READS: ReadonlySet<string> = new Set([
   Paths.Maintenance.Hash,
   Paths.Maintenance.HashKV,
 ]);
-const CACHED_MS = 1000;
-const CACHED_MAX = 2048;
+const CACHE_TTL_MS = 1000;
+const MAX_CACHE_ENTRIES = 2048;
 /** Larger responses are not cached, which bounds the cache's memory use. */
-const CACHED_BYTES_MAX: number = 64 << 10;
+const MAX_CACHE_ENTRY_BYTES: number = 64 << 10;
 const HEALTH_TIMEOUT_MS = 1000;
 const CLOSE_MS = 5000;
 /** How long a shutdown waits for the revocation of the proxy's leases. */
@@ -118,16 +118,16 @@ const NO_NEWER_STATE = new RpcError(
 );
 
 const range = new RangeView();
-const same = (bytes: Uint8Array): Uint8Array => bytes;
+const identity = (bytes: Uint8Array): Uint8Array => bytes;
 /** Copies a response, because it is a view into the connection's read buffer. */
 const copy = (bytes: Uint8Array): Uint8Array => bytes.slice();
 
 export class GrpcProxy {
   readonly #options: GrpcProxyOptions;
   readonly #clock = new NodeClock();
-  readonly #members: CallEngine;
-  readonly #watches: JoinedWatches;
-  readonly #renewals: JoinedRenewals;
+  readonly #upstream: CallEngine;
+  readonly #watches: WatchCoalescer;
+  readonly #keepAlives: KeepAliveCoalescer;
   readonly #registration: Registration | undefined;
   readonly #leasing: Leasing | undefined;
   readonly #cache = new Map<string, { readonly response: Uint8Array; readonly atMs: number }>();
@@ -136,27 +136,27 @@ export class GrpcProxy {
   /** The highest revision returned to any client. */
   #revision = 0;
   /** In-flight unary requests. */
-  readonly #open = new Set<{ readonly call: Caller; readonly ended: AbortController }>();
+  readonly #inFlight = new Set<{ readonly call: Caller; readonly ended: AbortController }>();
   readonly #servers: ClientServer[] = [];
   readonly #timers: NodeJS.Timeout[] = [];
 
   constructor(options: GrpcProxyOptions) {
     const { log, namespace, resolverPrefix, leasingPrefix } = options;
     this.#options = options;
-    this.#members = dial({
+    this.#upstream = dial({
       endpoints: options.endpoints,
-      tls: options.membersTls,
-      sendBytesMax: options.requestBytesMax,
-      receiveBytesMax: options.responseBytesMax,
+      tls: options.upstreamTls,
+      sendBytesMax: options.maxRequestBytes,
+      receiveBytesMax: options.maxResponseBytes,
       ...(options.keepaliveTimeMs === 0 ? {} : { keepaliveTimeMs: options.keepaliveTimeMs }),
       keepaliveTimeoutMs: options.keepaliveTimeoutMs,
-      checksMembers: true,
+      healthChecks: true,
       onFailure: failureLogger(log, options.endpoints),
     });
-    this.#watches = new JoinedWatches(this.#members, hiderOf(namespace));
-    this.#renewals = new JoinedRenewals(this.#members);
+    this.#watches = new WatchCoalescer(this.#upstream, prefixStripper(namespace));
+    this.#keepAlives = new KeepAliveCoalescer(this.#upstream);
     if (resolverPrefix !== "") {
-      this.#registration = new Registration(this.#members, {
+      this.#registration = new Registration(this.#upstream, {
         prefix: namespace + resolverPrefix,
         address: options.advertisedUrl,
         ttlSeconds: options.resolverTtlSeconds,
@@ -164,14 +164,14 @@ export class GrpcProxy {
       });
     }
     if (leasingPrefix !== "") {
-      this.#leasing = new Leasing(this.#members, namespace, leasingPrefix, log);
+      this.#leasing = new Leasing(this.#upstream, namespace, leasingPrefix, log);
     }
   }
 
   /** Starts serving. `metricsUrl` is an extra metrics listener, or "". @throws Error (rejects) */
   async serve(address: string, metricsUrl: string): Promise<void> {
     const methods: MethodTable = new Map(
-      [...METHODS.values()].map((one) => [one.path, this.#methodOf(one)]),
+      [...METHODS.values()].map((item) => [item.path, this.#methodOf(item)]),
     );
     const grpcMetrics = new GrpcMetrics(methods);
     const pages = this.#pages([
@@ -204,9 +204,9 @@ export class GrpcProxy {
     for (const timer of this.#timers) clearInterval(timer);
     const revoked = Promise.all([this.#registration?.close(), this.#leasing?.close()]);
     // If no member is reachable, the leases expire by themselves.
-    await within(this.#clock, revoked, REVOKE_MS).catch(() => {});
+    await withTimeout(this.#clock, revoked, REVOKE_MS).catch(() => {});
     await Promise.all(this.#servers.map((server) => server.close(CLOSE_MS)));
-    this.#members.close();
+    this.#upstream.close();
   }
 
   #methodOf({ path, kind }: ServiceMethod): Method {
@@ -227,25 +227,25 @@ export class GrpcProxy {
   #unary(path: string): Method {
     return unary((call, bytes, start, end) => {
       const request = bytes.slice(start, end);
-      this.#note(path, call, "request", request);
+      this.#logMessage(path, call, "request", request);
       const open = { call, ended: new AbortController() };
-      this.#open.add(open);
-      const answer = async (): Promise<void> => {
+      this.#inFlight.add(open);
+      const result = async (): Promise<void> => {
         try {
-          const response = await this.#answer(path, request, call, open.ended.signal);
+          const response = await this.#handleUnary(path, request, call, open.ended.signal);
           if (call.isCanceled) return;
-          this.#note(path, call, "response", response);
+          this.#logMessage(path, call, "response", response);
           sendBytes(call, response);
         } catch (error) {
           if (!call.isCanceled) failWith(this.#options, path, call, error);
         }
-        this.#open.delete(open);
+        this.#inFlight.delete(open);
       };
-      void answer();
+      void result();
     });
   }
 
-  async #answer(
+  async #handleUnary(
     path: string,
     bytes: Uint8Array,
     call: Caller,
@@ -257,34 +257,34 @@ export class GrpcProxy {
     const rejection = rejectionOf(path, this.#options.namespace);
     if (rejection !== undefined) throw rejection;
     const { request, response } = translationOf(path, this.#options.namespace);
-    const asked = request(bytes);
-    const key = path === Paths.KV.Range ? this.#cacheKey(call, asked) : "";
+    const translated = request(bytes);
+    const key = path === Paths.KV.Range ? this.#cacheKey(call, translated) : "";
     const cached = key === "" ? undefined : this.#cache.get(key);
-    if (cached !== undefined && this.#clock.monotonicMs() - cached.atMs < CACHED_MS) {
+    if (cached !== undefined && this.#clock.monotonicMs() - cached.atMs < CACHE_TTL_MS) {
       this.#cacheHits.add(1);
       return cached.response;
     }
     const effect = READS.has(path) ? "read" : "write";
     if (effect === "write") this.#cache.clear();
     const options = { ...optionsOf(call), signal };
-    const method = { path, effect, encode: same, decode: copy } as const;
-    const ask = async (): Promise<Uint8Array> =>
-      (await this.#leasing?.handle(path, asked, options)) ??
-      (await this.#members.unary(method, asked, options));
+    const method = { path, effect, encode: identity, decode: copy } as const;
+    const forward = async (): Promise<Uint8Array> =>
+      (await this.#leasing?.handle(path, translated, options)) ??
+      (await this.#upstream.unary(method, translated, options));
     const isOrdered = this.#options.isOrdered && path === Paths.KV.Range;
-    const answer = response(await (isOrdered ? this.#inOrder(ask) : ask()));
-    if (key !== "") this.#remember(key, answer);
-    return answer;
+    const result = response(await (isOrdered ? this.#readMonotonically(forward) : forward()));
+    if (key !== "") this.#addToCache(key, result);
+    return result;
   }
 
   /** Retries a read until its revision is at least the highest that any client has seen. */
-  async #inOrder(ask: () => Promise<Uint8Array>): Promise<Uint8Array> {
+  async #readMonotonically(forward: () => Promise<Uint8Array>): Promise<Uint8Array> {
     const seen = this.#revision;
-    for (let left = ORDERED_ATTEMPTS * this.#members.endpoints.length; left > 0; left--) {
-      const answer = await ask();
-      const { revision } = decodeRangeResponse(answer).header!;
+    for (let left = ORDERED_ATTEMPTS * this.#upstream.endpoints.length; left > 0; left--) {
+      const result = await forward();
+      const { revision } = decodeRangeResponse(result).header!;
       this.#revision = Math.max(this.#revision, revision);
-      if (revision >= seen) return answer;
+      if (revision >= seen) return result;
     }
     throw NO_NEWER_STATE;
   }
@@ -296,16 +296,16 @@ export class GrpcProxy {
     return `${call.metadata("token") ?? ""} ${latin1(request)}`;
   }
 
-  #remember(key: string, response: Uint8Array): void {
+  #addToCache(key: string, response: Uint8Array): void {
     this.#cacheMisses.add(1);
-    if (key.length + response.length > CACHED_BYTES_MAX) return;
-    if (this.#cache.size >= CACHED_MAX) this.#cache.clear();
+    if (key.length + response.length > MAX_CACHE_ENTRY_BYTES) return;
+    if (this.#cache.size >= MAX_CACHE_ENTRIES) this.#cache.clear();
     this.#cache.set(key, { response, atMs: this.#clock.monotonicMs() });
   }
 
   /** Aborts the upstream calls for requests that their clients have canceled. */
   #sweep(): void {
-    for (const { call, ended } of this.#open) if (call.isCanceled) ended.abort();
+    for (const { call, ended } of this.#inFlight) if (call.isCanceled) ended.abort();
   }
 
   /** Opens a stream, and logs its messages if message logging is enabled. */
@@ -314,12 +314,12 @@ export class GrpcProxy {
     const seen = new ObservedStreamCall(
       call,
       () => {},
-      (bytes, start, end) => this.#note(path, call, "response", bytes.slice(start, end)),
+      (bytes, start, end) => this.#logMessage(path, call, "response", bytes.slice(start, end)),
     );
     const handler = this.#stream(path, seen);
     return {
       onMessage: (bytes, start, end) => {
-        this.#note(path, call, "request", bytes.slice(start, end));
+        this.#logMessage(path, call, "request", bytes.slice(start, end));
         handler.onMessage(bytes, start, end);
       },
       onEnd: () => handler.onEnd(),
@@ -331,12 +331,12 @@ export class GrpcProxy {
     const options = optionsOf(call);
     const translation = translationOf(path, this.#options.namespace);
     if (path === Paths.Watch.Watch) return this.#watches.open(call, options, translation.request);
-    if (path === Paths.Lease.LeaseKeepAlive) return this.#renewals.open(call, options);
-    return this.#passOn(path, call, options, translation);
+    if (path === Paths.Lease.LeaseKeepAlive) return this.#keepAlives.open(call, options);
+    return this.#forwardStream(path, call, options, translation);
   }
 
   /** Forwards a stream's messages in both directions. */
-  #passOn(
+  #forwardStream(
     path: string,
     call: StreamCall,
     callOptions: CallOptions,
@@ -347,18 +347,18 @@ export class GrpcProxy {
     const rejection = rejectionOf(path, this.#options.namespace);
     const stream =
       rejection === undefined
-        ? this.#members.stream({ path, encode: same, decode: copy }, options)
+        ? this.#upstream.stream({ path, encode: identity, decode: copy }, options)
         : Promise.reject(rejection);
     const pass = async (): Promise<void> => {
       const member = await stream;
-      for (let one = await member.next(); one !== undefined; one = await member.next()) {
+      for (let item = await member.next(); item !== undefined; item = await member.next()) {
         if (ended.signal.aborted) return;
-        const message = response(one);
-        const at = call.reserve(message.length);
-        call.buffer.set(message, at);
+        const message = response(item);
+        const offset = call.reserve(message.length);
+        call.buffer.set(message, offset);
         call.sendMessage();
-        if (call.queuedBytes <= QUEUED_BYTES_MAX) continue;
-        await new Promise<void>((resolve) => call.whenDrained(QUEUED_BYTES_MAX / 2, resolve));
+        if (call.queuedBytes <= MAX_QUEUED_BYTES) continue;
+        await new Promise<void>((resolve) => call.whenDrained(MAX_QUEUED_BYTES / 2, resolve));
       }
       call.end();
     };
@@ -379,7 +379,7 @@ export class GrpcProxy {
   }
 
   /** Logs a message as JSON, in etcd's format. */
-  #note(path: string, call: Caller, what: "request" | "response", bytes: Uint8Array): void {
+  #logMessage(path: string, call: Caller, what: "request" | "response", bytes: Uint8Array): void {
     if (!this.#options.logsMessages) return;
     const [service, method] = path.slice(1).split("/");
     const verb = what === "request" ? "received payload" : "returned response payload";
@@ -403,16 +403,16 @@ export class GrpcProxy {
   /** Refreshes the endpoints from the cluster's member list. */
   async #syncEndpoints(): Promise<void> {
     try {
-      const { members } = await new Cluster(this.#members).memberList({}, { timeoutMs: CLOSE_MS });
+      const { members } = await new Cluster(this.#upstream).memberList({}, { timeoutMs: CLOSE_MS });
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
-      const { membersTls, endpoints: configured } = this.#options;
+      const { upstreamTls: membersTls, endpoints: configured } = this.#options;
       // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
-      const requiresTls = configured.every((one) => usesTls(one, membersTls));
+      const requiresTls = configured.every((item) => usesTls(item, membersTls));
       const endpoints = started
         .flatMap(({ clientURLs }) => clientURLs)
         .filter((url) => !requiresTls || usesTls(url, membersTls));
-      if (endpoints.length === 0 || `${endpoints}` === `${this.#members.endpoints}`) return;
-      this.#members.setEndpoints(endpoints);
+      if (endpoints.length === 0 || `${endpoints}` === `${this.#upstream.endpoints}`) return;
+      this.#upstream.setEndpoints(endpoints);
       this.#options.log.info("set etcd endpoints by autoSync", { endpoints });
     } catch (error) {
       this.#options.log.warn("Auto sync endpoints failed.", { error });
@@ -463,8 +463,8 @@ export class GrpcProxy {
 
   /** Returns the metrics of the first member that responds. */
   async #memberMetrics(): Promise<HttpResponse> {
-    for (const endpoint of this.#members.endpoints) {
-      const text = await fetchText(endpoint, "/metrics", this.#options.membersTls);
+    for (const endpoint of this.#upstream.endpoints) {
+      const text = await fetchText(endpoint, "/metrics", this.#options.upstreamTls);
       if (text !== undefined) return plainText(200, text);
     }
     return plainText(500, "Internal server error\n");
@@ -472,10 +472,15 @@ export class GrpcProxy {
 
   /** Reports healthy if a read succeeds, or fails only for lack of credentials or permissions. */
   async #health() {
-    const method = { path: Paths.KV.Range, effect: "read", encode: same, decode: copy } as const;
+    const method = {
+      path: Paths.KV.Range,
+      effect: "read",
+      encode: identity,
+      decode: copy,
+    } as const;
     const request = encodeMessage(RangeRequest_DESCRIPTOR, { key: Buffer.from("a") });
     try {
-      await this.#members.unary(method, request, { timeoutMs: HEALTH_TIMEOUT_MS });
+      await this.#upstream.unary(method, request, { timeoutMs: HEALTH_TIMEOUT_MS });
       return json('{"health":"true","reason":""}');
     } catch (error) {
       const isDenied =

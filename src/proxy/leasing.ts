@@ -42,21 +42,21 @@ import { EMPTY_BYTES } from "../wire/protobuf/reader.ts";
 
 const REVOKE = "REVOKE";
 /** How long to leave a revoked key uncached, so that the other proxy's write can succeed. */
-const REVOKED_MS = 2000;
+const REVOKE_BACKOFF_MS = 2000;
 /** How long to wait for a leasing key's delete event before retrying the write anyway. */
-const LOOK_AGAIN_MS = 1000;
+const RECHECK_MS = 1000;
 const RETRY_MS = 1000;
 /** Cache capacity. Reads of further keys are forwarded. */
-const KEYS_MAX = 10_000;
+const MAX_CACHED_KEYS = 10_000;
 
 /** The keys that a request writes: `key` alone, or the range [key, rangeEnd). */
-interface Written {
+interface WriteRange {
   readonly key: Uint8Array;
   readonly rangeEnd: Uint8Array;
 }
 
 /** A key whose leasing key this proxy owns or is acquiring. */
-interface Kept {
+interface CacheEntry {
   /** The leasing key's create revision, or 0 if it is not known yet. */
   created: number;
   /** Undefined while the value is not known. */
@@ -65,23 +65,23 @@ interface Kept {
 }
 
 export class Leasing {
-  readonly #members: CallEngine;
+  readonly #upstream: CallEngine;
   readonly #kv: Kv;
   readonly #log: Logger;
   /** The namespace and the leasing prefix, as Latin-1 strings. */
   readonly #namespace: string;
   readonly #prefix: string;
   #session: Session | undefined;
-  readonly #kept = new Map<string, Kept>();
+  readonly #cache = new Map<string, CacheEntry>();
   /** When each key's leasing key was last revoked. */
   readonly #revokedMs = new Map<string, number>();
-  readonly #writes = new Set<readonly Written[]>();
+  readonly #writes = new Set<readonly WriteRange[]>();
   #onChange: () => void = () => {};
   #changed: Promise<void> = Promise.resolve();
 
-  constructor(members: CallEngine, namespace: string, prefix: string, log: Logger) {
-    this.#members = members;
-    this.#kv = new Kv(members);
+  constructor(upstream: CallEngine, namespace: string, prefix: string, log: Logger) {
+    this.#upstream = upstream;
+    this.#kv = new Kv(upstream);
     this.#log = log;
     this.#namespace = Buffer.from(namespace).toString("latin1");
     this.#prefix = Buffer.from(prefix).toString("latin1");
@@ -90,14 +90,14 @@ export class Leasing {
 
   /** Runs the protocol until the upstream client is closed. */
   async run(): Promise<void> {
-    const key = this.#leaseKeyOf("");
-    while (!this.#members.closed.aborted) {
-      const watcher = new Watcher(this.#members, { key, rangeEnd: prefixEnd(key) });
+    const key = this.#leasingKeyOf("");
+    while (!this.#upstream.closed.aborted) {
+      const watcher = new Watcher(this.#upstream, { key, rangeEnd: prefixEnd(key) });
       const watchEnded = this.#watchRevocations(watcher).catch((error: unknown) => {
         this.#log.warn("failed to watch the leasing keys", { error });
       });
       try {
-        this.#session = await Session.open({ caller: this.#members });
+        this.#session = await Session.open({ engine: this.#upstream });
         // The cache is valid only while the watch runs. Enabling authentication ends the watch.
         await Promise.race([this.#session.lost, watchEnded]);
       } catch (error) {
@@ -106,7 +106,7 @@ export class Leasing {
       watcher.close();
       void this.close();
       this.#session = undefined;
-      this.#kept.clear();
+      this.#cache.clear();
       await this.#pause(RETRY_MS);
     }
   }
@@ -159,31 +159,32 @@ export class Leasing {
     const session = this.#session;
     if (!isPlain || session === undefined || session.leftMs <= 0) return undefined;
     const name = latin1(key);
-    if ([...this.#writes].some((writes) => writes.some((one) => isIn(name, one)))) return undefined;
-    const known = this.#kept.get(name);
-    if (known?.response !== undefined) return known.response;
-    if (known?.isReading || !this.#mayKeep(name)) return undefined;
-    const kept: Kept = { created: 0, response: undefined, isReading: true };
-    this.#kept.set(name, kept);
+    if ([...this.#writes].some((writes) => writes.some((item) => isIn(name, item))))
+      return undefined;
+    const cached = this.#cache.get(name);
+    if (cached?.response !== undefined) return cached.response;
+    if (cached?.isReading || !this.#canCache(name)) return undefined;
+    const entry: CacheEntry = { created: 0, response: undefined, isReading: true };
+    this.#cache.set(name, entry);
     let created = 0;
     try {
       const read = await this.#acquire(key, session.lease, options);
       created = read.created;
       // If a write or revocation has replaced the entry meanwhile, this updates an orphaned object.
-      kept.created = created;
-      kept.response = read.response;
+      entry.created = created;
+      entry.response = read.response;
       return read.response;
     } finally {
-      kept.isReading = false;
-      if (created === 0 && this.#kept.get(name) === kept) this.#kept.delete(name);
+      entry.isReading = false;
+      if (created === 0 && this.#cache.get(name) === entry) this.#cache.delete(name);
     }
   }
 
-  #mayKeep(name: string): boolean {
+  #canCache(name: string): boolean {
     const revokedMs = this.#revokedMs.get(name) ?? Number.NEGATIVE_INFINITY;
-    if (this.#members.clock.monotonicMs() - revokedMs < REVOKED_MS) return false;
+    if (this.#upstream.clock.monotonicMs() - revokedMs < REVOKE_BACKOFF_MS) return false;
     this.#revokedMs.delete(name);
-    return this.#kept.size < KEYS_MAX;
+    return this.#cache.size < MAX_CACHED_KEYS;
   }
 
   /**
@@ -195,18 +196,18 @@ export class Leasing {
     lease: bigint,
     options: CallOptions,
   ): Promise<{ created: number; response: RangeResponse }> {
-    const leaseKey = this.#leaseKeyOf(latin1(key));
+    const leasingKey = this.#leasingKeyOf(latin1(key));
     const { EQUAL } = CompareResult;
     const read = { requestRange: { key } };
     const { header, succeeded, responses } = await this.#kv.txn(
       {
         compare: [
-          { result: EQUAL, target: CompareTarget.CREATE, key: leaseKey, createRevision: 0 },
+          { result: EQUAL, target: CompareTarget.CREATE, key: leasingKey, createRevision: 0 },
           // A key with a lease is not cacheable, because it can expire without a write.
           { result: EQUAL, target: CompareTarget.LEASE, key, lease: 0n },
         ],
-        success: [read, { requestPut: { key: leaseKey, lease } }],
-        failure: [read, { requestRange: { key: leaseKey } }],
+        success: [read, { requestPut: { key: leasingKey, lease } }],
+        failure: [read, { requestRange: { key: leasingKey } }],
       },
       options,
     );
@@ -221,15 +222,15 @@ export class Leasing {
   async #write(request: Partial<RequestOp>, options: CallOptions): Promise<TxnResponse> {
     const written = writtenBy(request);
     this.#writes.add(written);
-    let created = written.map((one) => this.#forget(one));
+    let created = written.map((item) => this.#evict(item));
     try {
       for (;;) {
         const changed = this.#changed;
         const response = await this.#kv.txn(
           {
-            compare: written.map((one, at) => this.#compare(one, created[at]! + 1)),
+            compare: written.map((item, index) => this.#compare(item, created[index]! + 1)),
             success: [request],
-            failure: written.map((one) => ({ requestRange: this.#leaseKeysOf(one) })),
+            failure: written.map((item) => ({ requestRange: this.#leasingKeysOf(item) })),
           },
           options,
         );
@@ -244,38 +245,38 @@ export class Leasing {
         const others = found.flat().filter(({ lease }) => lease !== this.#session?.lease);
         if (others.length === 0) continue;
         created.fill(0);
-        for (const one of others) await this.#revoke(one, options);
-        await Promise.race([changed, this.#pause(LOOK_AGAIN_MS)]);
+        for (const item of others) await this.#revoke(item, options);
+        await Promise.race([changed, this.#pause(RECHECK_MS)]);
       }
     } finally {
       this.#writes.delete(written);
       // Reads that overlapped with the write may have cached the old values.
-      for (const one of written) this.#forget(one);
+      for (const item of written) this.#evict(item);
     }
   }
 
   /** Evicts the cached values. For a single key, returns our leasing key's create revision or 0. */
-  #forget(written: Written): number {
+  #evict(written: WriteRange): number {
     if (written.rangeEnd.length === 0) {
       const name = latin1(written.key);
-      const created = this.#kept.get(name)?.created ?? 0;
-      if (created === 0) this.#kept.delete(name);
-      else this.#kept.set(name, { created, response: undefined, isReading: false });
+      const created = this.#cache.get(name)?.created ?? 0;
+      if (created === 0) this.#cache.delete(name);
+      else this.#cache.set(name, { created, response: undefined, isReading: false });
       return created;
     }
-    for (const name of this.#kept.keys()) if (isIn(name, written)) this.#kept.delete(name);
+    for (const name of this.#cache.keys()) if (isIn(name, written)) this.#cache.delete(name);
     return 0;
   }
 
-  #compare(written: Written, createRevision: number): CompareInit {
+  #compare(written: WriteRange, createRevision: number): CompareInit {
     const { LESS } = CompareResult;
     const { CREATE } = CompareTarget;
-    return { result: LESS, target: CREATE, createRevision, ...this.#leaseKeysOf(written) };
+    return { result: LESS, target: CREATE, createRevision, ...this.#leasingKeysOf(written) };
   }
 
-  async #revoke(leaseKey: KeyValue, options: CallOptions): Promise<void> {
-    if (textOf(leaseKey.value) === REVOKE) return;
-    const { key, createRevision } = leaseKey;
+  async #revoke(leasingKey: KeyValue, options: CallOptions): Promise<void> {
+    if (textOf(leasingKey.value) === REVOKE) return;
+    const { key, createRevision } = leasingKey;
     const { EQUAL } = CompareResult;
     const put = { key, value: Buffer.from(REVOKE), ignoreLease: true };
     await this.#kv.txn(
@@ -289,15 +290,15 @@ export class Leasing {
 
   /** Releases the leasing keys that other proxies revoke. */
   async #watchRevocations(watcher: Watcher): Promise<void> {
-    const key = this.#leaseKeyOf("");
+    const key = this.#leasingKeyOf("");
     for await (const { events } of watcher) {
       for (const { type, kv } of events) {
         const name = this.#namespace + latin1(kv!.key, key.length, kv!.key.length);
         const isRevoked = textOf(kv!.value) === REVOKE && kv!.lease === this.#session?.lease;
-        if (isRevoked || type === EventType.DELETE) this.#kept.delete(name);
+        if (isRevoked || type === EventType.DELETE) this.#cache.delete(name);
         if (!isRevoked) continue;
-        this.#revokedMs.set(name, this.#members.clock.monotonicMs());
-        await this.#giveBack(kv!);
+        this.#revokedMs.set(name, this.#upstream.clock.monotonicMs());
+        await this.#release(kv!);
       }
       const onChange = this.#onChange;
       this.#expectChange();
@@ -305,13 +306,13 @@ export class Leasing {
     }
   }
 
-  async #giveBack({ key, createRevision }: KeyValue): Promise<void> {
+  async #release({ key, createRevision }: KeyValue): Promise<void> {
     const { EQUAL } = CompareResult;
     const compare = [{ result: EQUAL, target: CompareTarget.CREATE, key, createRevision }];
     const success = [{ requestDeleteRange: { key } }];
-    while (!this.#members.closed.aborted) {
+    while (!this.#upstream.closed.aborted) {
       try {
-        await this.#kv.txn({ compare, success }, { isRepeatable: true });
+        await this.#kv.txn({ compare, success }, { idempotent: true });
         return;
       } catch (error) {
         this.#log.warn("failed to release a leasing key", { key: textOf(key), error });
@@ -327,21 +328,21 @@ export class Leasing {
   }
 
   #pause(ms: number): Promise<void> {
-    return new Promise((resolve) => void this.#members.clock.after(ms, resolve));
+    return new Promise((resolve) => void this.#upstream.clock.after(ms, resolve));
   }
 
   /** Returns the leasing key for a key given as a Latin-1 string. */
-  #leaseKeyOf(name: string): Uint8Array {
-    const own = name.slice(this.#namespace.length);
-    return Buffer.from(this.#namespace + this.#prefix + own, "latin1");
+  #leasingKeyOf(name: string): Uint8Array {
+    const relative = name.slice(this.#namespace.length);
+    return Buffer.from(this.#namespace + this.#prefix + relative, "latin1");
   }
 
-  #leaseKeysOf({ key, rangeEnd }: Written): Written {
-    const of = (bytes: Uint8Array): Uint8Array => this.#leaseKeyOf(latin1(bytes));
+  #leasingKeysOf({ key, rangeEnd }: WriteRange): WriteRange {
+    const of = (bytes: Uint8Array): Uint8Array => this.#leasingKeyOf(latin1(bytes));
     if (rangeEnd.length === 0) return { key: of(key), rangeEnd };
     const isOpen =
       Buffer.compare(rangeEnd, prefixEnd(Buffer.from(this.#namespace, "latin1"))) === 0;
-    return { key: of(key), rangeEnd: isOpen ? prefixEnd(this.#leaseKeyOf("")) : of(rangeEnd) };
+    return { key: of(key), rangeEnd: isOpen ? prefixEnd(this.#leasingKeyOf("")) : of(rangeEnd) };
   }
 }
 
@@ -349,7 +350,7 @@ function textOf(bytes: Uint8Array): string {
   return Buffer.from(bytes).toString();
 }
 
-function isIn(name: string, { key, rangeEnd }: Written): boolean {
+function isIn(name: string, { key, rangeEnd }: WriteRange): boolean {
   const from = latin1(key);
   if (rangeEnd.length === 0) return name === from;
   const end = latin1(rangeEnd);
@@ -357,7 +358,11 @@ function isIn(name: string, { key, rangeEnd }: Written): boolean {
 }
 
 /** Returns the keys that an operation writes, in any of its branches. */
-function writtenBy({ requestPut, requestDeleteRange, requestTxn }: Partial<RequestOp>): Written[] {
+function writtenBy({
+  requestPut,
+  requestDeleteRange,
+  requestTxn,
+}: Partial<RequestOp>): WriteRange[] {
   if (requestPut !== undefined) return [{ key: requestPut.key, rangeEnd: EMPTY_BYTES }];
   if (requestDeleteRange !== undefined) return [requestDeleteRange];
   return [...(requestTxn?.success ?? []), ...(requestTxn?.failure ?? [])].flatMap(writtenBy);

@@ -26,7 +26,7 @@ const KEYED: ReadonlySet<string> = new Set([
 ]);
 
 /** etcd's other services, which pass through. An allowlist, so new services are rejected. */
-const PASSED: ReadonlySet<string> = new Set(
+const PASS_THROUGH: ReadonlySet<string> = new Set(
   [Paths.Health, Paths.Lease, Paths.Cluster, Paths.Maintenance, Paths.Auth].flatMap((service) =>
     Object.values<string>(service),
   ),
@@ -38,11 +38,11 @@ export function rejectionOf(path: string, prefix: string): RpcError | undefined 
   const text = `${path} covers all keys, so a proxy with --namespace rejects it; connect to a member`;
   if (path === Paths.Maintenance.Snapshot) return new RpcError(Code.PermissionDenied, text);
   // Our tools treat `Unimplemented` as "this is etcd", and fall back to its API.
-  return PASSED.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
+  return PASS_THROUGH.has(path) ? undefined : new RpcError(Code.Unimplemented, text);
 }
 
-const same = (bytes: Uint8Array): Uint8Array => bytes;
-const UNCHANGED: Translation = { request: same, response: same };
+const identity = (bytes: Uint8Array): Uint8Array => bytes;
+const UNCHANGED: Translation = { request: identity, response: identity };
 
 /** Returns the translation for the method `path` under `prefix`. */
 export function translationOf(path: string, prefix: string): Translation {
@@ -50,18 +50,18 @@ export function translationOf(path: string, prefix: string): Translation {
   const head = Buffer.from(prefix);
   const { request, response } = METHODS.get(path)!;
   return {
-    request: through(request, (one) => addPrefix(one, head, path === Paths.Watch.Watch)),
-    response: through(response, (one) => removePrefix(one, head)),
+    request: rewriter(request, (keyed) => addPrefix(keyed, head, path === Paths.Watch.Watch)),
+    response: rewriter(response, (keyed) => removePrefix(keyed, head)),
   };
 }
 
 /** Returns a function that strips the prefix from a decoded response, in place. */
-export function hiderOf(prefix: string): (response: object) => void {
+export function prefixStripper(prefix: string): (response: object) => void {
   const head = Buffer.from(prefix);
   return prefix === "" ? () => {} : (response) => removePrefix(response, head);
 }
 
-function through(
+function rewriter(
   descriptor: MessageDescriptor,
   change: (message: object) => void,
 ): (bytes: Uint8Array) => Uint8Array {
@@ -91,14 +91,14 @@ function visit(value: unknown, change: (message: Keyed) => void): void {
  * have an empty key.
  */
 function addPrefix(message: object, prefix: Uint8Array, isWatch: boolean): void {
-  visit(message, (one) => {
-    if (one.name instanceof Uint8Array) one.name = Buffer.concat([prefix, one.name]);
-    if (!(one.key instanceof Uint8Array) || (!isWatch && isEmptyRange(one))) return;
-    one.key = Buffer.concat([prefix, one.key]);
-    const end = one.rangeEnd;
+  visit(message, (keyed) => {
+    if (keyed.name instanceof Uint8Array) keyed.name = Buffer.concat([prefix, keyed.name]);
+    if (!(keyed.key instanceof Uint8Array) || (!isWatch && isEmptyRange(keyed))) return;
+    keyed.key = Buffer.concat([prefix, keyed.key]);
+    const end = keyed.rangeEnd;
     if (end === undefined || end.length === 0) return;
     const isOpen = end.length === 1 && end[0] === 0;
-    one.rangeEnd = isOpen ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
+    keyed.rangeEnd = isOpen ? prefixEnd(prefix) : Buffer.concat([prefix, end]);
   });
 }
 
@@ -108,11 +108,11 @@ function isEmptyRange({ key, rangeEnd }: Keyed): boolean {
 }
 
 function removePrefix(message: object, prefix: Uint8Array): void {
-  visit(message, (one) => {
-    if (one.name instanceof Uint8Array) one.name = one.name.subarray(prefix.length);
-    if (one.key instanceof Uint8Array) one.key = one.key.subarray(prefix.length);
+  visit(message, (keyed) => {
+    if (keyed.name instanceof Uint8Array) keyed.name = keyed.name.subarray(prefix.length);
+    if (keyed.key instanceof Uint8Array) keyed.key = keyed.key.subarray(prefix.length);
     // A lease may also have keys outside the namespace.
-    const lease = one as { keys?: Uint8Array[] };
+    const lease = keyed as { keys?: Uint8Array[] };
     lease.keys &&= lease.keys
       .filter((key) => Buffer.compare(key.subarray(0, prefix.length), prefix) === 0)
       .map((key) => key.subarray(prefix.length));

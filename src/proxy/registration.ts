@@ -25,21 +25,21 @@ interface ListedProxy {
 }
 
 export class Registration {
-  readonly #members: CallEngine;
+  readonly #upstream: CallEngine;
   readonly #options: RegistrationOptions;
   #session: Session | undefined;
 
-  constructor(members: CallEngine, options: RegistrationOptions) {
-    this.#members = members;
+  constructor(upstream: CallEngine, options: RegistrationOptions) {
+    this.#upstream = upstream;
     this.#options = options;
   }
 
   /** Keeps the proxy registered until the upstream client is closed. */
   async run(): Promise<void> {
     const { log, address, ttlSeconds } = this.#options;
-    while (!this.#members.closed.aborted) {
+    while (!this.#upstream.closed.aborted) {
       try {
-        this.#session = await Session.open({ caller: this.#members }, { ttlSeconds });
+        this.#session = await Session.open({ engine: this.#upstream }, { ttlSeconds });
         await this.#put(this.#session.lease);
         log.info("registered session with lease", { addr: address, "lease-ttl": ttlSeconds });
         await this.#session.lost;
@@ -47,7 +47,7 @@ export class Registration {
       } catch (error) {
         log.warn("failed to create a session", { error });
       }
-      await new Promise<void>((resolve) => void this.#members.clock.after(RETRY_MS, resolve));
+      await new Promise<void>((resolve) => void this.#upstream.clock.after(RETRY_MS, resolve));
     }
   }
 
@@ -59,7 +59,7 @@ export class Registration {
   async #put(lease: bigint): Promise<void> {
     const { prefix, address } = this.#options;
     const value = { Op: 0, Addr: address, Metadata: JSON.stringify({ name: hostname() }) };
-    await new Kv(this.#members).put({
+    await new Kv(this.#upstream).put({
       key: Buffer.from(`${prefix}/${address}`),
       value: Buffer.from(JSON.stringify(value)),
       lease,
@@ -69,7 +69,7 @@ export class Registration {
   /** Returns all registered proxies, skipping malformed entries. */
   async list(): Promise<ListedProxy[]> {
     const key = Buffer.from(`${this.#options.prefix}/`);
-    const { kvs } = await new Kv(this.#members).range({ key, rangeEnd: prefixEnd(key) });
+    const { kvs } = await new Kv(this.#upstream).range({ key, rangeEnd: prefixEnd(key) });
     return kvs.flatMap(({ value }) => {
       try {
         const { Addr, Metadata } = JSON.parse(Buffer.from(value).toString());

@@ -23,26 +23,26 @@ const REOPEN_MS = 100;
  * Limits the pending keep-alives per client stream. It is high because a client may have many
  * leases.
  */
-const WAITING_MAX = 100_000;
+const MAX_PENDING_KEEP_ALIVES = 100_000;
 
-interface Renewal {
+interface PendingKeepAlive {
   readonly response: Promise<LeaseKeepAliveResponse>;
   readonly resolve: (response: LeaseKeepAliveResponse) => void;
   readonly reject: (error: unknown) => void;
 }
 
-export class JoinedRenewals {
-  readonly #members: CallEngine;
-  readonly #streams = new Map<string, MemberStream>();
+export class KeepAliveCoalescer {
+  readonly #upstream: CallEngine;
+  readonly #streams = new Map<string, UpstreamKeepAlive>();
 
-  constructor(members: CallEngine) {
-    this.#members = members;
+  constructor(upstream: CallEngine) {
+    this.#upstream = upstream;
   }
 
   /** Serves a client's stream. */
   open(call: StreamCall, options: CallOptions): StreamHandler {
     const key = `${options.token} ${options.requireLeader}`;
-    const stream = this.#streams.get(key) ?? new MemberStream(this.#members, options);
+    const stream = this.#streams.get(key) ?? new UpstreamKeepAlive(this.#upstream, options);
     this.#streams.set(key, stream);
     stream.clients++;
     let last: Promise<unknown> = Promise.resolve();
@@ -66,14 +66,14 @@ export class JoinedRenewals {
       waiting--;
       if (!isOpen) return;
       const bytes = encodeMessage(LeaseKeepAliveResponse_DESCRIPTOR, response);
-      const at = call.reserve(bytes.length);
-      call.buffer.set(bytes, at);
+      const offset = call.reserve(bytes.length);
+      call.buffer.set(bytes, offset);
       call.sendMessage();
     };
     return {
       onMessage(bytes, start, end) {
         const { id } = decodeMessage(LeaseKeepAliveRequest_DESCRIPTOR, bytes, start, end);
-        if (++waiting > WAITING_MAX) fail(Errors.RequestTooManyRequests);
+        if (++waiting > MAX_PENDING_KEEP_ALIVES) fail(Errors.RequestTooManyRequests);
         else last = renew(id, last).catch(fail);
       },
       onEnd() {
@@ -88,18 +88,18 @@ export class JoinedRenewals {
 }
 
 /** The upstream stream for all clients that have the same token. */
-class MemberStream {
+class UpstreamKeepAlive {
   clients = 0;
-  readonly #members: CallEngine;
+  readonly #upstream: CallEngine;
   readonly #options: CallOptions;
   /** Pending keep-alives by lease ID. */
-  readonly #open = new Map<bigint, Renewal>();
+  readonly #pending = new Map<bigint, PendingKeepAlive>();
   #stream: MessageStream<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse> | undefined;
   #isRunning = false;
   readonly #closed = new AbortController();
 
-  constructor(members: CallEngine, options: CallOptions) {
-    this.#members = members;
+  constructor(upstream: CallEngine, options: CallOptions) {
+    this.#upstream = upstream;
     this.#options = { ...options, signal: this.#closed.signal };
   }
 
@@ -108,13 +108,13 @@ class MemberStream {
   }
 
   renew(id: bigint): Promise<LeaseKeepAliveResponse> {
-    const open = this.#open.get(id);
+    const open = this.#pending.get(id);
     if (open !== undefined) return open.response;
-    let settle!: Pick<Renewal, "resolve" | "reject">;
+    let settle!: Pick<PendingKeepAlive, "resolve" | "reject">;
     const response = new Promise<LeaseKeepAliveResponse>((resolve, reject) => {
       settle = { resolve, reject };
     });
-    this.#open.set(id, { ...settle, response });
+    this.#pending.set(id, { ...settle, response });
     this.#stream?.send({ id });
     if (!this.#isRunning) void this.#run();
     return response;
@@ -128,25 +128,29 @@ class MemberStream {
         await this.#receive();
       } catch (error) {
         if (!(error instanceof RpcError) || error.code !== Code.Unavailable) {
-          for (const { reject } of this.#open.values()) reject(error);
-          this.#open.clear();
+          for (const { reject } of this.#pending.values()) reject(error);
+          this.#pending.clear();
           break;
         }
       } finally {
         this.#stream = undefined;
       }
-      await new Promise<void>((resolve) => void this.#members.clock.after(REOPEN_MS, resolve));
+      await new Promise<void>((resolve) => void this.#upstream.clock.after(REOPEN_MS, resolve));
     }
     this.#isRunning = false;
   }
 
   async #receive(): Promise<void> {
-    const stream = await new Lease(this.#members).leaseKeepAlive(this.#options);
+    const stream = await new Lease(this.#upstream).leaseKeepAlive(this.#options);
     this.#stream = stream;
-    for (const id of this.#open.keys()) stream.send({ id });
-    for (let one = await stream.next(); one !== undefined; one = await stream.next()) {
-      this.#open.get(one.id)?.resolve(one);
-      this.#open.delete(one.id);
+    for (const id of this.#pending.keys()) stream.send({ id });
+    for (
+      let response = await stream.next();
+      response !== undefined;
+      response = await stream.next()
+    ) {
+      this.#pending.get(response.id)?.resolve(response);
+      this.#pending.delete(response.id);
     }
   }
 }

@@ -39,26 +39,26 @@ const DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream";
  * Limits the requests queued behind a create on one stream. It is high because clients create or
  * cancel all their watchers in one burst. The memory budget limits their total size.
  */
-const HELD_MAX = 100_000;
+const MAX_QUEUED_REQUESTS = 100_000;
 /** The memory charged per queued request, in addition to its size. */
-const HELD_OVERHEAD_BYTES = 1024;
+const REQUEST_OVERHEAD_BYTES = 1024;
 /** How often to poll a lagging watch with a progress request. */
-const ASK_MS = 500;
+const PROGRESS_POLL_MS = 500;
 /** Backpressure threshold. A client with more unsent bytes gets no messages until they drain. */
-export const QUEUED_BYTES_MAX: number = 1 << 20;
+export const MAX_QUEUED_BYTES: number = 1 << 20;
 
-export class JoinedWatches {
+export class WatchCoalescer {
   /** The number of upstream watchers saved by coalescing. */
   readonly savedWatchers: Gauge = new Gauge();
   readonly savedResponses: Counter = new Counter();
-  readonly members: CallEngine;
+  readonly upstream: CallEngine;
   /** Strips the namespace prefix from events. */
   readonly translate: (response: WatchResponse) => void;
   /** The upstream watch to merge into, by request and token. */
-  readonly #joined = new Map<string, MemberWatch>();
+  readonly #coalesced = new Map<string, UpstreamWatch>();
 
-  constructor(members: CallEngine, translate: (response: WatchResponse) => void) {
-    this.members = members;
+  constructor(upstream: CallEngine, translate: (response: WatchResponse) => void) {
+    this.upstream = upstream;
     this.translate = translate;
   }
 
@@ -73,52 +73,52 @@ export class JoinedWatches {
 
   /** Starts a dedicated upstream watch from the client's next revision. */
   start(client: ClientWatcher): void {
-    const watch = new MemberWatch(this, client);
+    const watch = new UpstreamWatch(this, client);
     watch.run().catch((error: unknown) => watch.fail(error));
   }
 
   /** Merges a caught-up watch with its equivalent. The watch at the lower revision survives. */
-  join(watch: MemberWatch): void {
-    const other = this.#joined.get(watch.key);
+  coalesce(watch: UpstreamWatch): void {
+    const other = this.#coalesced.get(watch.key);
     if (other === watch) return;
     if (other === undefined) {
-      this.#joined.set(watch.key, watch);
+      this.#coalesced.set(watch.key, watch);
       return;
     }
-    const [stays, goes] =
+    const [survivor, merged] =
       other.nextRevision <= watch.nextRevision ? [other, watch] : [watch, other];
-    this.#joined.set(watch.key, stays);
-    for (const client of goes.clients) {
-      client.nextRevision = Math.max(client.nextRevision, goes.nextRevision);
-      stays.add(client);
+    this.#coalesced.set(watch.key, survivor);
+    for (const client of merged.clients) {
+      client.nextRevision = Math.max(client.nextRevision, merged.nextRevision);
+      survivor.add(client);
     }
     this.savedWatchers.add(1);
-    goes.close();
+    merged.close();
     // Some clients may be waiting for a progress notification that the closed watch requested.
-    stays.requestProgress();
+    survivor.requestProgress();
   }
 
-  leave(watch: MemberWatch): void {
-    if (this.#joined.get(watch.key) === watch) this.#joined.delete(watch.key);
+  leave(watch: UpstreamWatch): void {
+    if (this.#coalesced.get(watch.key) === watch) this.#coalesced.delete(watch.key);
   }
 }
 
 /** One upstream watch, which serves one or more client watchers. */
-class MemberWatch {
+class UpstreamWatch {
   readonly key: string;
   readonly clients: Set<ClientWatcher> = new Set();
   /** All events before this revision have been delivered. */
   nextRevision: number;
-  readonly #owner: JoinedWatches;
+  readonly #owner: WatchCoalescer;
   readonly #watcher: Watcher;
-  #isBehind = false;
+  #isLagging = false;
 
-  constructor(owner: JoinedWatches, client: ClientWatcher) {
+  constructor(owner: WatchCoalescer, client: ClientWatcher) {
     this.#owner = owner;
     this.key = client.key;
     this.nextRevision = client.nextRevision;
     const create = { ...client.create, startRevision: client.nextRevision };
-    this.#watcher = new Watcher(owner.members, create, client.stream.options);
+    this.#watcher = new Watcher(owner.upstream, create, client.stream.options);
     this.add(client);
   }
 
@@ -155,9 +155,9 @@ class MemberWatch {
       if (response === undefined) return;
       for (const { stream } of this.clients) stream.header = response.header;
       if (response.canceled) this.#end(response);
-      else if (response.events.length === 0) this.#report(response);
+      else if (response.events.length === 0) this.#forwardProgress(response);
       else this.#deliver(response);
-      await this.#waitForSlow();
+      await this.#applyBackpressure();
     }
   }
 
@@ -170,19 +170,19 @@ class MemberWatch {
       client.created(response);
     }
     if (this.clients.size === 0) return;
-    if (hasCaughtUp) this.#owner.join(this);
+    if (hasCaughtUp) this.#owner.coalesce(this);
     else this.#catchUp();
   }
 
   /** Polls with progress requests, which a member ignores until the watch has caught up. */
   #catchUp(): void {
-    this.#isBehind = true;
-    const ask = (): void => {
-      if (!this.#isBehind || this.clients.size === 0) return;
+    this.#isLagging = true;
+    const poll = (): void => {
+      if (!this.#isLagging || this.clients.size === 0) return;
       this.requestProgress();
-      this.#owner.members.clock.after(ASK_MS, ask).unref?.();
+      this.#owner.upstream.clock.after(PROGRESS_POLL_MS, poll).unref?.();
     };
-    ask();
+    poll();
   }
 
   #deliver(response: WatchResponse): void {
@@ -198,21 +198,21 @@ class MemberWatch {
   }
 
   /** Forwards a progress notification. */
-  #report(response: WatchResponse): void {
+  #forwardProgress(response: WatchResponse): void {
     const { revision } = response.header!;
     this.nextRevision = Math.max(this.nextRevision, revision + 1);
     const isRequested = response.watchId === NO_WATCHER;
     for (const client of this.clients) {
       const seen = Math.max(revision, client.nextRevision - 1);
-      if (isRequested) client.stream.reported(client, seen);
+      if (isRequested) client.stream.recordProgress(client, seen);
       else {
         const header = { ...response.header!, revision: seen };
         client.stream.send({ header, watchId: client.id });
       }
     }
     if (!isRequested) return;
-    this.#isBehind = false;
-    this.#owner.join(this);
+    this.#isLagging = false;
+    this.#owner.coalesce(this);
   }
 
   /** Forwards the member's rejection or cancellation of the watch. */
@@ -226,10 +226,10 @@ class MemberWatch {
   /**
    * Applies backpressure: pauses a slow client's dedicated watch, or detaches it from a shared one.
    */
-  async #waitForSlow(): Promise<void> {
+  async #applyBackpressure(): Promise<void> {
     for (const client of [...this.clients]) {
       const { stream } = client;
-      if (stream.call.queuedBytes <= QUEUED_BYTES_MAX) continue;
+      if (stream.call.queuedBytes <= MAX_QUEUED_BYTES) continue;
       if (this.clients.size === 1) {
         this.#owner.leave(this);
         await stream.drained();
@@ -252,13 +252,13 @@ class ClientWatcher {
   /** Watchers with the same key can be coalesced. */
   readonly key: string;
   /** Resolves when the create request has been responded to. */
-  readonly answered: Promise<void>;
-  onAnswered: () => void = () => {};
+  readonly responded: Promise<void>;
+  onResponded: () => void = () => {};
   #isCreated = false;
   id: number;
   /** The client has received all events before this revision. 0 means the current revision. */
   nextRevision: number;
-  watch: MemberWatch | undefined;
+  watch: UpstreamWatch | undefined;
 
   constructor(stream: ClientStream, request: WatchCreateRequest) {
     this.stream = stream;
@@ -269,8 +269,8 @@ class ClientWatcher {
     const { token = "", requireLeader = false } = stream.options;
     const bytes = encodeWatchCreateRequest(this.create);
     this.key = `${token} ${requireLeader} ${latin1(bytes)}`;
-    this.answered = new Promise((resolve) => {
-      this.onAnswered = resolve;
+    this.responded = new Promise((resolve) => {
+      this.onResponded = resolve;
     });
   }
 
@@ -281,7 +281,7 @@ class ClientWatcher {
     this.stream.header = header;
     this.stream.register(this);
     this.stream.send({ header, watchId: this.id, created: true });
-    this.onAnswered();
+    this.onResponded();
   }
 
   ended({ header, compactRevision, cancelReason }: WatchResponse): void {
@@ -296,9 +296,9 @@ class ClientWatcher {
     } else {
       const rest = { compactRevision, cancelReason };
       this.stream.send({ header, watchId, created, canceled: true, ...rest });
-      this.stream.forget(this);
+      this.stream.unregister(this);
     }
-    this.onAnswered();
+    this.onResponded();
   }
 
   /** Sends only the events that the client did not receive before it was coalesced. */
@@ -312,12 +312,12 @@ class ClientWatcher {
 class ClientStream implements StreamHandler {
   readonly call: StreamCall;
   readonly options: CallOptions;
-  readonly #owner: JoinedWatches;
+  readonly #owner: WatchCoalescer;
   readonly #request: (bytes: Uint8Array) => Uint8Array;
   readonly #watchers = new Map<number, ClientWatcher>();
   #nextId = 0;
   #last: Promise<void> = Promise.resolve();
-  #held = 0;
+  #queuedRequests = 0;
   /** The watcher that is being created. */
   #pending: ClientWatcher | undefined;
   #isClosed = false;
@@ -329,7 +329,7 @@ class ClientStream implements StreamHandler {
   #reportedRevision = 0;
 
   constructor(
-    owner: JoinedWatches,
+    owner: WatchCoalescer,
     call: StreamCall,
     options: CallOptions,
     request: (bytes: Uint8Array) => Uint8Array,
@@ -343,12 +343,12 @@ class ClientStream implements StreamHandler {
   onMessage(bytes: Uint8Array, start: number, end: number): void {
     // Copy, because the parsed request keeps views into the connection's buffer.
     const request = parseWatchRequest(this.#request(bytes.slice(start, end)));
-    if (++this.#held > HELD_MAX) this.fail(Errors.RequestTooManyRequests);
-    const sizeBytes = end - start + HELD_OVERHEAD_BYTES;
+    if (++this.#queuedRequests > MAX_QUEUED_REQUESTS) this.fail(Errors.RequestTooManyRequests);
+    const sizeBytes = end - start + REQUEST_OVERHEAD_BYTES;
     this.call.charge?.(sizeBytes);
     this.#last = this.#last.then(async () => {
       if (!this.#isClosed) await this.#handle(request);
-      this.#held--;
+      this.#queuedRequests--;
       this.call.charge?.(-sizeBytes);
     });
   }
@@ -359,8 +359,8 @@ class ClientStream implements StreamHandler {
   onCancel(): void {
     this.#isClosed = true;
     this.#pending?.watch?.remove(this.#pending);
-    this.#pending?.onAnswered();
-    for (const one of this.#watchers.values()) one.watch?.remove(one);
+    this.#pending?.onResponded();
+    for (const watcher of this.#watchers.values()) watcher.watch?.remove(watcher);
     this.#watchers.clear();
   }
 
@@ -373,7 +373,7 @@ class ClientStream implements StreamHandler {
   /** Resolves when the send queue has drained. Shared, because a call allows one drain callback. */
   drained(): Promise<void> {
     this.#drained ??= new Promise((resolve) => {
-      this.call.whenDrained(QUEUED_BYTES_MAX / 2, () => {
+      this.call.whenDrained(MAX_QUEUED_BYTES / 2, () => {
         this.#drained = undefined;
         resolve();
       });
@@ -395,10 +395,10 @@ class ClientStream implements StreamHandler {
   }
 
   /** Removes a watcher after its cancellation was sent to the client. */
-  forget(watcher: ClientWatcher): void {
+  unregister(watcher: ClientWatcher): void {
     if (this.has(watcher)) this.#watchers.delete(watcher.id);
     // A pending progress request must not wait for this watcher.
-    this.reported(watcher, Number.POSITIVE_INFINITY);
+    this.recordProgress(watcher, Number.POSITIVE_INFINITY);
   }
 
   send(response: WatchResponseInit): void {
@@ -406,7 +406,7 @@ class ClientStream implements StreamHandler {
   }
 
   /** Records a watcher's progress. Sends one notification when all watchers have reported. */
-  reported(watcher: ClientWatcher, revision: number): void {
+  recordProgress(watcher: ClientWatcher, revision: number): void {
     if (!this.#unreported.delete(watcher)) return;
     this.#reportedRevision = Math.min(this.#reportedRevision, revision);
     if (this.#unreported.size > 0 || this.#reportedRevision === Number.POSITIVE_INFINITY) return;
@@ -416,12 +416,12 @@ class ClientStream implements StreamHandler {
 
   /** Sends a shared, pre-encoded response. Protobuf allows any field order, so the ID is appended. */
   sendEncoded(id: number, message: Uint8Array): void {
-    const at = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
+    const offset = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
     const { buffer } = this.call;
-    buffer.set(message, at);
+    buffer.set(message, offset);
     if (id !== 0) {
-      buffer[at + message.length] = WATCH_ID_TAG;
-      writeNumber(buffer, at + message.length + 1, id);
+      buffer[offset + message.length] = WATCH_ID_TAG;
+      writeNumber(buffer, offset + message.length + 1, id);
     }
     this.call.sendMessage();
   }
@@ -439,13 +439,13 @@ class ClientStream implements StreamHandler {
   /** Blocks later requests, because clients match responses to create requests by order. */
   async #create(request: WatchCreateRequest): Promise<void> {
     if (request.watchId !== 0 && this.#watchers.has(request.watchId)) {
-      const refusal = { created: true, canceled: true, cancelReason: DUPLICATE_ID };
-      this.send({ header: this.header, watchId: NO_WATCHER, ...refusal });
+      const rejection = { created: true, canceled: true, cancelReason: DUPLICATE_ID };
+      this.send({ header: this.header, watchId: NO_WATCHER, ...rejection });
       return;
     }
     this.#pending = new ClientWatcher(this, request);
     this.#owner.start(this.#pending);
-    await this.#pending.answered;
+    await this.#pending.responded;
     this.#pending = undefined;
   }
 
@@ -454,6 +454,6 @@ class ClientStream implements StreamHandler {
     if (watcher === undefined) return;
     watcher.watch?.remove(watcher);
     this.send({ header: this.header, watchId: id, canceled: true });
-    this.forget(watcher);
+    this.unregister(watcher);
   }
 }

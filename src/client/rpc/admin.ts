@@ -105,40 +105,40 @@ const throttleList: UnaryMethod<object, ThrottleResponse> = {
 };
 
 export class Admin {
-  readonly #caller: CallEngine;
+  readonly #engine: CallEngine;
 
-  constructor(caller: CallEngine) {
-    this.#caller = caller;
+  constructor(engine: CallEngine) {
+    this.#engine = engine;
   }
 
   /** Returns the space used under a prefix, and patterns that explain its growth. */
   usage(request: UsageRequestInit, options?: CallOptions): Promise<UsageResponse> {
-    return this.#caller.unary(usage, request, options);
+    return this.#engine.unary(usage, request, options);
   }
 
   /** Returns the clients that write to this member, busiest first. */
   writers(request: WritersRequestInit, options?: CallOptions): Promise<WritersResponse> {
-    return this.#caller.unary(writers, request, options);
+    return this.#engine.unary(writers, request, options);
   }
 
   /** Estimates when the store will reach its quota at the current growth rate. */
   forecast(options?: CallOptions): Promise<ForecastResponse> {
-    return this.#caller.unary(forecast, {}, options);
+    return this.#engine.unary(forecast, {}, options);
   }
 
   /** Returns the health of the cluster as this member sees it. */
   status(options?: CallOptions): Promise<HealthReport> {
-    return this.#caller.unary(status, {}, options);
+    return this.#engine.unary(status, {}, options);
   }
 
   /** Returns this member's metrics for the last hour or day. */
   timeSeries(request: TimeSeriesRequestInit, options?: CallOptions): Promise<TimeSeriesResponse> {
-    return this.#caller.unary(timeSeries, request, options);
+    return this.#engine.unary(timeSeries, request, options);
   }
 
   /** Limits the write rate of a client on all members. Returns the active throttles. */
   throttleAdd(request: ThrottleAddRequestInit, options?: CallOptions): Promise<ThrottleResponse> {
-    return this.#caller.unary(throttleAdd, request, options);
+    return this.#engine.unary(throttleAdd, request, options);
   }
 
   /** Removes the throttle with exactly this selector. Fails with NotFound if there is none. */
@@ -146,21 +146,21 @@ export class Admin {
     request: ThrottleRemoveRequestInit,
     options?: CallOptions,
   ): Promise<ThrottleResponse> {
-    return this.#caller.unary(throttleRemove, request, options);
+    return this.#engine.unary(throttleRemove, request, options);
   }
 
   /** Returns the active throttles, and how many writes this member has rejected for each. */
   throttleList(options?: CallOptions): Promise<ThrottleResponse> {
-    return this.#caller.unary(throttleList, {}, options);
+    return this.#engine.unary(throttleList, {}, options);
   }
 
   /** Returns the prefix quotas and their usage. */
   quotas(options?: CallOptions): Promise<QuotasResponse> {
-    return this.#caller.unary(quotas, {}, options);
+    return this.#engine.unary(quotas, {}, options);
   }
 
   /** Returns the actions that auto-maintenance has taken, newest last. */
   maintenanceLog(options?: CallOptions): Promise<MaintenanceLogResponse> {
-    return this.#caller.unary(maintenanceLog, {}, options);
+    return this.#engine.unary(maintenanceLog, {}, options);
   }
 }

@@ -176,25 +176,25 @@ const roleRevokePermission = unaryMethod(
 
 /** The Auth service: users, roles and tokens. */
 export class Auth {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Enables authentication for all later calls. A user named root must exist. */
   authEnable(options?: CallOptions): Promise<AuthEnableResponse> {
-    return this.#caller.unary(authEnable, {}, options);
+    return this.#engine.unary(authEnable, {}, options);
   }
 
   /** Disables authentication. */
   authDisable(options?: CallOptions): Promise<AuthDisableResponse> {
-    return this.#caller.unary(authDisable, {}, options);
+    return this.#engine.unary(authDisable, {}, options);
   }
 
   /** Returns whether authentication is enabled, and the auth revision. */
   authStatus(options?: CallOptions): Promise<AuthStatusResponse> {
-    return this.#caller.unary(authStatus, {}, options);
+    return this.#engine.unary(authStatus, {}, options);
   }
 
   /** Exchanges a name and password for a token. */
@@ -202,22 +202,22 @@ export class Auth {
     request: AuthenticateRequestInit,
     options?: CallOptions,
   ): Promise<AuthenticateResponse> {
-    return this.#caller.unary(authenticate, request, options);
+    return this.#engine.unary(authenticate, request, options);
   }
 
   /** Creates a user. */
   userAdd(request: AuthUserAddRequestInit, options?: CallOptions): Promise<AuthUserAddResponse> {
-    return this.#caller.unary(userAdd, request, options);
+    return this.#engine.unary(userAdd, request, options);
   }
 
   /** Returns the roles of a user. */
   userGet(request: AuthUserGetRequestInit, options?: CallOptions): Promise<AuthUserGetResponse> {
-    return this.#caller.unary(userGet, request, options);
+    return this.#engine.unary(userGet, request, options);
   }
 
   /** Returns the names of all users. */
   userList(options?: CallOptions): Promise<AuthUserListResponse> {
-    return this.#caller.unary(userList, {}, options);
+    return this.#engine.unary(userList, {}, options);
   }
 
   /** Deletes a user. */
@@ -225,7 +225,7 @@ export class Auth {
     request: AuthUserDeleteRequestInit,
     options?: CallOptions,
   ): Promise<AuthUserDeleteResponse> {
-    return this.#caller.unary(userDelete, request, options);
+    return this.#engine.unary(userDelete, request, options);
   }
 
   /** Changes the password of a user. */
@@ -233,7 +233,7 @@ export class Auth {
     request: AuthUserChangePasswordRequestInit,
     options?: CallOptions,
   ): Promise<AuthUserChangePasswordResponse> {
-    return this.#caller.unary(userChangePassword, request, options);
+    return this.#engine.unary(userChangePassword, request, options);
   }
 
   /** Grants a role to a user. */
@@ -241,7 +241,7 @@ export class Auth {
     request: AuthUserGrantRoleRequestInit,
     options?: CallOptions,
   ): Promise<AuthUserGrantRoleResponse> {
-    return this.#caller.unary(userGrantRole, request, options);
+    return this.#engine.unary(userGrantRole, request, options);
   }
 
   /** Revokes a role from a user. */
@@ -249,22 +249,22 @@ export class Auth {
     request: AuthUserRevokeRoleRequestInit,
     options?: CallOptions,
   ): Promise<AuthUserRevokeRoleResponse> {
-    return this.#caller.unary(userRevokeRole, request, options);
+    return this.#engine.unary(userRevokeRole, request, options);
   }
 
   /** Creates a role without permissions. */
   roleAdd(request: AuthRoleAddRequestInit, options?: CallOptions): Promise<AuthRoleAddResponse> {
-    return this.#caller.unary(roleAdd, request, options);
+    return this.#engine.unary(roleAdd, request, options);
   }
 
   /** Returns the permissions of a role. */
   roleGet(request: AuthRoleGetRequestInit, options?: CallOptions): Promise<AuthRoleGetResponse> {
-    return this.#caller.unary(roleGet, request, options);
+    return this.#engine.unary(roleGet, request, options);
   }
 
   /** Returns the names of all roles. */
   roleList(options?: CallOptions): Promise<AuthRoleListResponse> {
-    return this.#caller.unary(roleList, {}, options);
+    return this.#engine.unary(roleList, {}, options);
   }
 
   /** Deletes a role and revokes it from its users. */
@@ -272,7 +272,7 @@ export class Auth {
     request: AuthRoleDeleteRequestInit,
     options?: CallOptions,
   ): Promise<AuthRoleDeleteResponse> {
-    return this.#caller.unary(roleDelete, request, options);
+    return this.#engine.unary(roleDelete, request, options);
   }
 
   /** Grants a role permission to read or write a range of keys. */
@@ -280,7 +280,7 @@ export class Auth {
     request: AuthRoleGrantPermissionRequestInit,
     options?: CallOptions,
   ): Promise<AuthRoleGrantPermissionResponse> {
-    return this.#caller.unary(roleGrantPermission, request, options);
+    return this.#engine.unary(roleGrantPermission, request, options);
   }
 
   /** Revokes a permission from a role. The range must be exactly the one that was granted. */
@@ -288,6 +288,6 @@ export class Auth {
     request: AuthRoleRevokePermissionRequestInit,
     options?: CallOptions,
   ): Promise<AuthRoleRevokePermissionResponse> {
-    return this.#caller.unary(roleRevokePermission, request, options);
+    return this.#engine.unary(roleRevokePermission, request, options);
   }
 }

@@ -10,29 +10,29 @@ import {
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
 } from "../../net/grpc/client-errors.ts";
-import { MemberChecks, Route } from "./member-checks.ts";
+import { HealthChecker, Route } from "./member-checks.ts";
 
 /** Delay before the first health check. */
-const CHECK_MS = 300;
+const FIRST_CHECK_DELAY_MS = 300;
 
 /** How long in-flight calls to a removed endpoint have to finish. */
-const LEAVE_MS = 10_000;
+const DRAIN_TIMEOUT_MS = 10_000;
 
 export class Balancer {
   readonly #routes: Route[] = [];
   readonly #clock: Clock;
   readonly #waiting = new Set<() => void>();
-  readonly #checks: MemberChecks | undefined;
+  readonly #healthChecker: HealthChecker | undefined;
   #timer: Timer | undefined;
-  #turn = 0;
+  #nextIndex = 0;
   #opened = false;
   /** If true, calls fail instead of waiting for a connection. */
-  #refuses = false;
+  #rejectsWaiters = false;
   #isClosed = false;
 
-  constructor(connections: readonly Connection[], clock: Clock, checksMembers: boolean) {
+  constructor(connections: readonly Connection[], clock: Clock, healthChecks: boolean) {
     this.#clock = clock;
-    this.#checks = checksMembers ? new MemberChecks(this.#routes, clock) : undefined;
+    this.#healthChecker = healthChecks ? new HealthChecker(this.#routes, clock) : undefined;
     this.replace(connections);
   }
 
@@ -43,12 +43,12 @@ export class Balancer {
       const known = before.find((route) => route.connection === connection);
       this.#routes.push(known ?? new Route(connection));
       if (known !== undefined) continue;
-      connection.onChange(() => this.#lookAgain());
+      connection.onChange(() => this.#wakeWaiters());
       if (this.#opened) connection.connect();
     }
     for (const { connection } of before) {
       if (connections.includes(connection)) continue;
-      this.#clock.after(LEAVE_MS, () => connection.close()).unref?.();
+      this.#clock.after(DRAIN_TIMEOUT_MS, () => connection.close()).unref?.();
     }
   }
 
@@ -66,8 +66,8 @@ export class Balancer {
   }
 
   /** See `CallEngine.unhealthyMs`. */
-  get uselessMs(): number {
-    return this.#checks?.uselessMs ?? 0;
+  get unhealthyMs(): number {
+    return this.#healthChecker?.unhealthyMs ?? 0;
   }
 
   /** Waits for a ready connection. @throws RpcError after `timeoutMs`, on abort, when closed */
@@ -78,55 +78,56 @@ export class Balancer {
     }
     const ready = this.#next();
     if (ready !== undefined) return ready;
-    let look = (): void => {};
+    let tryPick = (): void => {};
     const found = new Promise<Route>((resolve, reject) => {
-      look = () => {
+      tryPick = () => {
         const route = this.#next();
         if (route !== undefined) resolve(route);
-        else if (this.#refuses) reject(CLIENT_IS_CLOSING);
+        else if (this.#rejectsWaiters) reject(CLIENT_IS_CLOSING);
       };
     });
-    look();
-    this.#waiting.add(look);
+    tryPick();
+    this.#waiting.add(tryPick);
     this.#hold(true);
     try {
-      return await within(this.#clock, found, timeoutMs, signal);
+      return await withTimeout(this.#clock, found, timeoutMs, signal);
     } finally {
-      this.#waiting.delete(look);
+      this.#waiting.delete(tryPick);
       if (this.#waiting.size === 0) this.#hold(false);
     }
   }
 
   /** Rejects all current and future calls that have to wait for a connection. */
-  refuse(): void {
-    this.#refuses = true;
-    this.#lookAgain();
+  rejectWaiters(): void {
+    this.#rejectsWaiters = true;
+    this.#wakeWaiters();
   }
 
   /** Closes all connections. */
   close(): void {
     this.#isClosed = true;
     for (const { connection } of this.#routes) connection.close();
-    this.refuse();
+    this.rejectWaiters();
   }
 
   #next(): Route | undefined {
     const count = this.#routes.length;
-    let spare: number | undefined;
+    let fallback: number | undefined;
     for (let i = 0; i < count; i++) {
-      const at = (this.#turn + i) % count;
-      const route = this.#routes[at]!;
+      const index = (this.#nextIndex + i) % count;
+      const route = this.#routes[index]!;
       if (!route.isReady) continue;
-      if (route.fault === undefined) return this.#take(at);
-      spare ??= at;
+      if (route.healthError === undefined) return this.#take(index);
+      fallback ??= index;
     }
-    return spare === undefined ? undefined : this.#take(spare);
+    return fallback === undefined ? undefined : this.#take(fallback);
   }
 
-  #take(at: number): Route {
-    this.#turn = (at + 1) % this.#routes.length;
-    if (this.#timer === undefined && this.#checks !== undefined) this.#checkLater(CHECK_MS);
-    return this.#routes[at]!;
+  #take(index: number): Route {
+    this.#nextIndex = (index + 1) % this.#routes.length;
+    if (this.#timer === undefined && this.#healthChecker !== undefined)
+      this.#checkLater(FIRST_CHECK_DELAY_MS);
+    return this.#routes[index]!;
   }
 
   #checkLater(pauseMs: number): void {
@@ -137,7 +138,7 @@ export class Balancer {
 
   #checkMembers(): void {
     this.#timer = undefined;
-    const pauseMs = this.#isClosed ? undefined : this.#checks?.run();
+    const pauseMs = this.#isClosed ? undefined : this.#healthChecker?.run();
     if (pauseMs !== undefined) this.#checkLater(pauseMs);
   }
 
@@ -146,13 +147,13 @@ export class Balancer {
     for (const { connection } of this.#routes) connection.hold?.(isWaiting);
   }
 
-  #lookAgain(): void {
-    for (const look of this.#waiting) look();
+  #wakeWaiters(): void {
+    for (const tryPick of this.#waiting) tryPick();
   }
 }
 
 /** Races a promise against a timeout and a signal. @throws RpcError */
-export async function within<Result>(
+export async function withTimeout<Result>(
   clock: Clock,
   promise: Promise<Result>,
   timeoutMs: number,

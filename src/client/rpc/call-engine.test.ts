@@ -34,17 +34,17 @@ const key = bytes("k");
 const found = encodeRangeResponse({ count: 1 });
 
 /** Returns or throws the given responses in order, then repeats the last for every further call. */
-function inTurn(...responses: (unknown | Uint8Array)[]): Responder {
-  let turn = 0;
+function inSequence(...responses: (unknown | Uint8Array)[]): Responder {
+  let index = 0;
   return () => {
-    const response = responses[Math.min(turn++, responses.length - 1)];
+    const response = responses[Math.min(index++, responses.length - 1)];
     if (response instanceof Uint8Array) return response;
     throw response;
   };
 }
 
 interface Setup {
-  caller: CallEngine;
+  engine: CallEngine;
   kv: Kv;
   clock: SkippingClock;
 }
@@ -52,38 +52,38 @@ interface Setup {
 function connect(connections: FakeConnection[], options: Partial<ClientOptions> = {}): Setup {
   const clock = new SkippingClock();
   let next = 0;
-  const caller = dial({
+  const engine = dial({
     endpoints: connections.map((_, i) => `127.0.0.1:${i + 1}`),
     clock,
     random: new NodeRandom(),
     connect: () => connections[next++]!,
     ...options,
   });
-  return { caller, kv: new Kv(caller), clock };
+  return { engine, kv: new Kv(engine), clock };
 }
 
 test("a read is retried on another member when the first fails", async () => {
-  const gone = new FakeConnection(inTurn(UNAVAILABLE));
-  const alive = new FakeConnection(inTurn(found));
+  const gone = new FakeConnection(inSequence(UNAVAILABLE));
+  const alive = new FakeConnection(inSequence(found));
   const { kv } = connect([gone, alive]);
   assert.equal((await kv.range({ key })).count, 1);
   assert.deepEqual([gone.calls.length, alive.calls.length], [1, 1]);
 });
 
 test("setEndpoints keeps the connections to endpoints that remain", async () => {
-  const [first, second, third] = [1, 2, 3].map(() => new FakeConnection(inTurn(found)));
-  const { caller, kv } = connect([first!, second!], {
+  const [first, second, third] = [1, 2, 3].map(() => new FakeConnection(inSequence(found)));
+  const { engine, kv } = connect([first!, second!], {
     connect: ({ text }) => [first!, second!, third!][Number(text.slice(-1)) - 1]!,
   });
-  caller.setEndpoints(["127.0.0.1:2", "127.0.0.1:3"]);
+  engine.setEndpoints(["127.0.0.1:2", "127.0.0.1:3"]);
   for (let n = 0; n < 4; n++) await kv.range({ key });
-  const calls = [first, second, third].map((one) => one!.calls.length);
-  assert.deepEqual([caller.endpoints.length, calls], [2, [0, 2, 2]]);
+  const calls = [first, second, third].map((connection) => connection!.calls.length);
+  assert.deepEqual([engine.endpoints.length, calls], [2, [0, 2, 2]]);
 });
 
 test("a write that may have been applied is not retried", async () => {
-  const gone = new FakeConnection(inTurn(UNAVAILABLE));
-  const alive = new FakeConnection(inTurn(encodePutResponse({})));
+  const gone = new FakeConnection(inSequence(UNAVAILABLE));
+  const alive = new FakeConnection(inSequence(encodePutResponse({})));
   const { kv } = connect([gone, alive]);
   await assert.rejects(kv.put({ key }), (error) => error === UNAVAILABLE);
   assert.equal(alive.calls.length, 0);
@@ -91,25 +91,25 @@ test("a write that may have been applied is not retried", async () => {
 
 test("a write that no server has processed is retried", async () => {
   const unprocessed = new Unprocessed(UNAVAILABLE);
-  const connection = new FakeConnection(inTurn(unprocessed, encodePutResponse({})));
+  const connection = new FakeConnection(inSequence(unprocessed, encodePutResponse({})));
   await connect([connection]).kv.put({ key });
   assert.equal(connection.calls.length, 2);
 });
 
 test("a write authenticated by certificate is retried when the auth revision changes", async () => {
-  const overtaken = new RpcError(Code.InvalidArgument, Errors.AuthOldRevision.message);
-  const responses = [...Array(20).fill(overtaken), encodePutResponse({})];
-  const connection = new FakeConnection(inTurn(...responses));
+  const staleAuth = new RpcError(Code.InvalidArgument, Errors.AuthOldRevision.message);
+  const responses = [...Array(20).fill(staleAuth), encodePutResponse({})];
+  const connection = new FakeConnection(inSequence(...responses));
   await connect([connection]).kv.put({ key });
   assert.equal(connection.calls.length, 21);
-  const fixed = new FakeConnection(inTurn(...responses));
+  const fixed = new FakeConnection(inSequence(...responses));
   const { kv } = connect([fixed], { token: "given" });
-  await assert.rejects(kv.put({ key }), (error) => error === overtaken);
+  await assert.rejects(kv.put({ key }), (error) => error === staleAuth);
 });
 
 test("a call that a learner rejects is retried on another member, if there is one", async () => {
-  const learner = new FakeConnection(inTurn(Errors.NotSupportedForLearner));
-  const voter = new FakeConnection(inTurn(encodePutResponse({})));
+  const learner = new FakeConnection(inSequence(Errors.NotSupportedForLearner));
+  const voter = new FakeConnection(inSequence(encodePutResponse({})));
   await connect([learner, voter]).kv.put({ key });
   assert.deepEqual([learner.calls.length, voter.calls.length], [1, 1]);
   const refused = connect([learner]).kv.put({ key });
@@ -119,12 +119,12 @@ test("a call that a learner rejects is retried on another member, if there is on
 
 test("a transaction counts as a read only if all its operations are reads", async () => {
   const range = { requestRange: { key } };
-  const answers = (): FakeConnection =>
-    new FakeConnection(inTurn(UNAVAILABLE, encodeTxnResponse({})));
-  const reads = answers();
+  const newConnection = (): FakeConnection =>
+    new FakeConnection(inSequence(UNAVAILABLE, encodeTxnResponse({})));
+  const reads = newConnection();
   await connect([reads]).kv.txn({ success: [range], failure: [range] });
   assert.equal(reads.calls.length, 2);
-  const writes = answers();
+  const writes = newConnection();
   const request = { success: [range, { requestPut: { key } }] };
   await assert.rejects(connect([writes]).kv.txn(request));
   assert.equal(writes.calls.length, 1);
@@ -132,27 +132,27 @@ test("a transaction counts as a read only if all its operations are reads", asyn
 
 test("errors other than Unavailable are not retried", async () => {
   for (const error of [Errors.EmptyKey, Errors.Compacted, Errors.PermissionDenied]) {
-    const connection = new FakeConnection(inTurn(error));
+    const connection = new FakeConnection(inSequence(error));
     await assert.rejects(connect([connection]).kv.range({ key }), (e) => e === error);
     assert.equal(connection.calls.length, 1);
   }
 });
 
 test("a read fails at its deadline or after a hundred attempts", async () => {
-  const timed = connect([new FakeConnection(inTurn(UNAVAILABLE))]);
+  const timed = connect([new FakeConnection(inSequence(UNAVAILABLE))]);
   const startMs = timed.clock.monotonicMs();
   await assert.rejects(
     timed.kv.range({ key }, { timeoutMs: 500 }),
     (error) => error === CONTEXT_DEADLINE_EXCEEDED,
   );
   assert.ok(timed.clock.monotonicMs() - startMs <= 501);
-  const endless = new FakeConnection(inTurn(UNAVAILABLE));
+  const endless = new FakeConnection(inSequence(UNAVAILABLE));
   await assert.rejects(connect([endless]).kv.range({ key }), (error) => error === UNAVAILABLE);
   assert.equal(endless.calls.length, 100);
 });
 
 test("without a connection a call waits until its deadline", async () => {
-  const down = new FakeConnection(inTurn(found), { isUp: false });
+  const down = new FakeConnection(inSequence(found), { isUp: false });
   const { kv } = connect([down]);
   await assert.rejects(
     kv.put({ key }, { timeoutMs: 1000 }),
@@ -165,15 +165,15 @@ test("without a connection a call waits until its deadline", async () => {
 });
 
 test("a call fails at its connect timeout when no member is reachable", async () => {
-  const down = new FakeConnection(inTurn(found), { isUp: false });
-  const { caller, kv, clock } = connect([down]);
+  const down = new FakeConnection(inSequence(found), { isUp: false });
+  const { engine, kv, clock } = connect([down]);
   const startMs = clock.monotonicMs();
   const isUnreachable = (error: unknown): boolean =>
     error instanceof RpcError && error.code === Code.Unavailable;
   for (const options of [{ connectTimeoutMs: 1000 }, { connectTimeoutMs: 1000, timeoutMs: 5000 }]) {
     await assert.rejects(kv.put({ key }, options), isUnreachable);
     await assert.rejects(kv.range({ key }, options), isUnreachable);
-    await assert.rejects(new Maintenance(caller).snapshot(options).next(), isUnreachable);
+    await assert.rejects(new Maintenance(engine).snapshot(options).next(), isUnreachable);
   }
   assert.ok(clock.monotonicMs() - startMs <= 6 * 1001);
   assert.equal(down.calls.length, 0);
@@ -197,7 +197,7 @@ test("a call with a connect timeout is not retried when its member stays unreach
 });
 
 test("a waiting call can be canceled", async () => {
-  const { kv } = connect([new FakeConnection(inTurn(found), { isUp: false })]);
+  const { kv } = connect([new FakeConnection(inSequence(found), { isUp: false })]);
   const controller = new AbortController();
   const call = kv.range({ key }, { signal: controller.signal });
   controller.abort();
@@ -205,8 +205,8 @@ test("a waiting call can be canceled", async () => {
 });
 
 test("a DeadlineExceeded from the server looks like the client's own timeout", async () => {
-  const answer = inTurn(new RpcError(Code.DeadlineExceeded, "context deadline exceeded"));
-  const { kv } = connect([new FakeConnection(answer)]);
+  const respond = inSequence(new RpcError(Code.DeadlineExceeded, "context deadline exceeded"));
+  const { kv } = connect([new FakeConnection(respond)]);
   await assert.rejects(
     kv.range({ key }, { timeoutMs: 500 }),
     (e) => e === CONTEXT_DEADLINE_EXCEEDED,
@@ -214,27 +214,27 @@ test("a DeadlineExceeded from the server looks like the client's own timeout", a
 });
 
 test("calls are distributed over ready members, and dead members cause no delay", async () => {
-  const first = new FakeConnection(inTurn(found));
-  const dead = new FakeConnection(inTurn(found), { isUp: false });
-  const second = new FakeConnection(inTurn(found));
+  const first = new FakeConnection(inSequence(found));
+  const dead = new FakeConnection(inSequence(found), { isUp: false });
+  const second = new FakeConnection(inSequence(found));
   const { kv } = connect([first, dead, second]);
   for (let i = 0; i < 6; i++) await kv.range({ key });
   assert.deepEqual([first.calls.length, dead.calls.length, second.calls.length], [3, 0, 3]);
 });
 
 /** A server with authentication whose tokens are valid until it restarts. */
-class Guarded {
+class AuthServer {
   tokens = 0;
   valid = "";
-  readonly connection = new FakeConnection((call) => this.#answer(call), {
+  readonly connection = new FakeConnection((call) => this.#respond(call), {
     stream: (call) => this.#messages(call),
   });
 
   *#messages(call: FakeCall): Generator<Uint8Array> {
-    yield this.#answer(call);
+    yield this.#respond(call);
   }
 
-  #answer({ path, message, options }: FakeCall): Uint8Array {
+  #respond({ path, message, options }: FakeCall): Uint8Array {
     if (path.endsWith("/Authenticate")) {
       const { name, password } = decodeAuthenticateRequest(message);
       if (name !== "root" || password !== "pw") throw Errors.AuthFailed;
@@ -249,7 +249,7 @@ class Guarded {
 }
 
 test("the client authenticates by password and renews an invalid token", async () => {
-  const server = new Guarded();
+  const server = new AuthServer();
   const { kv } = connect([server.connection], { username: "root", password: "pw" });
   await kv.range({ key });
   await kv.range({ key });
@@ -260,9 +260,9 @@ test("the client authenticates by password and renews an invalid token", async (
 });
 
 test("a stream authenticates before it opens, and again when its token has expired", async () => {
-  const server = new Guarded();
-  const { caller } = connect([server.connection], { username: "root", password: "pw" });
-  const maintenance = new Maintenance(caller);
+  const server = new AuthServer();
+  const { engine } = connect([server.connection], { username: "root", password: "pw" });
+  const maintenance = new Maintenance(engine);
   const read = async (): Promise<number> => {
     let count = 0;
     for await (const _ of maintenance.snapshot()) count++;
@@ -274,18 +274,18 @@ test("a stream authenticates before it opens, and again when its token has expir
   assert.equal(await read(), 1);
   assert.equal(server.tokens, 2);
   // A client without credentials gets the server's error.
-  const nobody = connect([new Guarded().connection]).caller;
-  await assert.rejects(new Maintenance(nobody).snapshot().next(), { message: /name is empty/ });
+  const anonymous = connect([new AuthServer().connection]).engine;
+  await assert.rejects(new Maintenance(anonymous).snapshot().next(), { message: /name is empty/ });
 });
 
 test("a wrong password fails the call with the server's error", async () => {
-  const server = new Guarded();
-  const { caller } = connect([server.connection], { username: "root", password: "no" });
-  await assert.rejects(caller.authenticate(), (error) => error === Errors.AuthFailed);
+  const server = new AuthServer();
+  const { engine } = connect([server.connection], { username: "root", password: "no" });
+  await assert.rejects(engine.authenticate(), (error) => error === Errors.AuthFailed);
 });
 
 test("concurrent calls share one new token", async () => {
-  const server = new Guarded();
+  const server = new AuthServer();
   const { kv } = connect([server.connection], { username: "root", password: "pw" });
   await Promise.all([kv.range({ key }), kv.range({ key }), kv.range({ key })]);
   assert.equal(server.tokens, 1);
@@ -296,13 +296,13 @@ test("a client with a password works on a cluster without authentication", async
     if (path.endsWith("/Authenticate")) throw Errors.AuthNotEnabled;
     return found;
   });
-  const { caller, kv } = connect([connection], { username: "root", password: "pw" });
-  await caller.authenticate();
+  const { engine, kv } = connect([connection], { username: "root", password: "pw" });
+  await engine.authenticate();
   assert.equal((await kv.range({ key })).count, 1);
 });
 
 test("a call sends the fixed token and the API version", async () => {
-  const connection = new FakeConnection(inTurn(found));
+  const connection = new FakeConnection(inSequence(found));
   const { kv } = connect([connection], { token: "jwt" });
   await kv.range({ key }, { requireLeader: true });
   assert.deepEqual(connection.calls[0]?.options.metadata, {
@@ -313,26 +313,26 @@ test("a call sends the fixed token and the API version", async () => {
 });
 
 test("only a client with health checks retries authentication during an election", async () => {
-  for (const checksMembers of [true, false]) {
+  for (const healthChecks of [true, false]) {
     const token = encodeAuthenticateResponse({ token: "t" });
-    const logins = inTurn(Errors.LeaderChanged, UNAVAILABLE, token);
+    const logins = inSequence(Errors.LeaderChanged, UNAVAILABLE, token);
     const connection = new FakeConnection((call) => {
       if (call.path.endsWith("/Authenticate")) return logins(call);
       if (call.options.metadata?.["token"] !== "t") throw Errors.InvalidAuthToken;
       return found;
     });
-    const { kv, caller } = connect([connection], { username: "u", password: "p", checksMembers });
+    const { kv, engine } = connect([connection], { username: "u", password: "p", healthChecks });
     const read = kv.range({ key });
-    if (checksMembers) assert.equal((await read).count, 1);
+    if (healthChecks) assert.equal((await read).count, 1);
     else await assert.rejects(read, (error) => error === Errors.LeaderChanged);
-    caller.close();
+    engine.close();
   }
 });
 
 test("failed attempts are logged with number, method and error", async () => {
   const lines: unknown[] = [];
   const log: Logger = { ...silentLogger, warn: (message, fields) => lines.push([message, fields]) };
-  const connection = new FakeConnection(inTurn(Errors.EmptyKey));
+  const connection = new FakeConnection(inSequence(Errors.EmptyKey));
   connection.peer = {
     remoteAddress: "127.0.0.1",
     remotePort: 1,
@@ -363,10 +363,10 @@ test("creating a client without endpoints throws", () => {
 });
 
 test("closing the client fails both waiting calls and later calls", async () => {
-  const { caller, kv } = connect([new FakeConnection(inTurn(found), { isUp: false })]);
+  const { engine, kv } = connect([new FakeConnection(inSequence(found), { isUp: false })]);
   const waiting = assert.rejects(kv.range({ key }), CLIENT_IS_CLOSING);
   await new Promise((resolve) => setImmediate(resolve));
-  caller.close();
+  engine.close();
   await waiting;
   await assert.rejects(kv.range({ key }), CLIENT_IS_CLOSING);
 });

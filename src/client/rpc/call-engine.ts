@@ -28,7 +28,7 @@ import {
 import type { Metadata } from "../../net/http2/client/request-encoder.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
-import { Balancer, within } from "./balancer.ts";
+import { Balancer, withTimeout } from "./balancer.ts";
 import type { Route } from "./member-checks.ts";
 
 export interface UnaryMethod<Request, Response> {
@@ -65,9 +65,9 @@ export interface CallOptions {
   /** An auth token to send instead of the client's token. "" sends no token. */
   readonly token?: string | undefined;
   /** Declares that the call is safe to apply twice, so that it is retried like a read. */
-  readonly isRepeatable?: boolean | undefined;
+  readonly idempotent?: boolean | undefined;
   /** Sends the call even while the client is closing. For cleanup, such as revoking a lease. */
-  readonly isLast?: boolean | undefined;
+  readonly allowWhileClosing?: boolean | undefined;
 }
 
 /** A bidirectional stream of messages. */
@@ -83,7 +83,7 @@ export interface MessageStream<Request, Response> {
 }
 
 /** A failed attempt. */
-export interface Failure {
+export interface FailedAttempt {
   readonly method: string;
   /** Zero-based. */
   readonly attempt: number;
@@ -99,27 +99,27 @@ interface CallEngineOptions {
   readonly connect?: ((endpoint: string) => Connection) | undefined;
   readonly clock: Clock;
   readonly random: Jitter;
-  readonly onFailure?: ((failure: Failure) => void) | undefined;
+  readonly onFailure?: ((failure: FailedAttempt) => void) | undefined;
   /** Default for calls that do not set their own. */
   readonly connectTimeoutMs?: number | undefined;
   /** A fixed token. If it is not set, `authenticate` fetches one. */
   readonly token?: string | undefined;
-  readonly authenticate?: ((caller: CallEngine) => Promise<string>) | undefined;
+  readonly authenticate?: ((engine: CallEngine) => Promise<string>) | undefined;
   /** Fails over from members that have no leader or are not responding. See health-checker.ts. */
-  readonly checksMembers?: boolean | undefined;
+  readonly healthChecks?: boolean | undefined;
 }
 
 /** The part of `CallEngine` that the services need. */
 export type Calls = Pick<CallEngine, "unary" | "stream" | "isTokenError">;
 
 /** Give up after this many attempts, even before the deadline. */
-const ATTEMPTS_MAX = 100;
+const MAX_ATTEMPTS = 100;
 
 /**
  * Limits token renewals per call. Users and roles may change during a call, but a token that is
  * always rejected must not cause an endless loop.
  */
-export const RENEWALS_MAX = 5;
+export const MAX_TOKEN_RENEWALS = 5;
 
 /** The errors with which a server rejects a token. */
 export const TOKEN_ERRORS: readonly RpcError[] = [
@@ -129,7 +129,7 @@ export const TOKEN_ERRORS: readonly RpcError[] = [
 ];
 
 /** Timeout for the first attempt of an idempotent call. It doubles each time it expires. */
-const ATTEMPT_MS = 1_500;
+const ATTEMPT_TIMEOUT_MS = 1_500;
 
 /** 1 Mbit/s. On links at least this fast, a request is never resent while it is still uploading. */
 const SLOW_LINK_BYTES_PER_MS = 125;
@@ -140,7 +140,7 @@ export function uploadMs(sizeBytes: number): number {
 }
 
 /** How long a closing client waits for in-flight calls. */
-export const CLOSE_MS = 2_000;
+export const CLOSE_TIMEOUT_MS = 2_000;
 
 /** Backoff after each round through all endpoints, with 10% jitter. */
 const BACKOFF_MS = 25;
@@ -178,7 +178,7 @@ export class CallEngine {
     this.#balancer = new Balancer(
       options.connections,
       options.clock,
-      options.checksMembers ?? false,
+      options.healthChecks ?? false,
     );
     this.clock = options.clock;
     this.random = options.random;
@@ -193,8 +193,8 @@ export class CallEngine {
   /** Replaces the endpoints. In-flight calls to removed endpoints have 10 seconds to finish. */
   setEndpoints(endpoints: readonly string[]): void {
     const connections = endpoints.map((endpoint) => {
-      const at = this.#endpoints.indexOf(endpoint);
-      return this.#connections[at] ?? this.#options.connect!(endpoint);
+      const index = this.#endpoints.indexOf(endpoint);
+      return this.#connections[index] ?? this.#options.connect!(endpoint);
     });
     this.#endpoints = endpoints;
     this.#connections = connections;
@@ -209,8 +209,8 @@ export class CallEngine {
   }
 
   /** How long all reachable members have been unhealthy, or 0 if any of them is healthy. */
-  get uselessMs(): number {
-    return this.#balancer.uselessMs;
+  get unhealthyMs(): number {
+    return this.#balancer.unhealthyMs;
   }
 
   /** True once the connections are closed, after which no call succeeds. */
@@ -232,19 +232,19 @@ export class CallEngine {
   }
 
   /** Waits for in-flight calls, revokes all leases and closes the connections, within CLOSE_MS. */
-  finish(): Promise<void> {
-    this.#finished ??= this.#finish();
+  closeGracefully(): Promise<void> {
+    this.#finished ??= this.#closeGracefully();
     return this.#finished;
   }
 
-  async #finish(): Promise<void> {
+  async #closeGracefully(): Promise<void> {
     this.#closing.abort();
-    this.#balancer.refuse();
-    await within(this.clock, this.#finishCalls(), CLOSE_MS).catch(() => {});
+    this.#balancer.rejectWaiters();
+    await withTimeout(this.clock, this.#drain(), CLOSE_TIMEOUT_MS).catch(() => {});
     this.close();
   }
 
-  async #finishCalls(): Promise<void> {
+  async #drain(): Promise<void> {
     // Calls started in this event-loop iteration may not have reached `unary` yet.
     await new Promise<void>((resolve) => this.clock.endOfTurn(resolve));
     await this.#idle();
@@ -285,43 +285,44 @@ export class CallEngine {
     options: CallOptions = {},
   ): Promise<Response> {
     const message = method.encode(request);
-    const unanswered: RpcError[] = [];
+    const ambiguous: RpcError[] = [];
     this.#openCalls++;
     try {
-      return await this.#insist(method, message, options, unanswered);
+      return await this.#callWithRetries(method, message, options, ambiguous);
     } catch (error) {
       // An earlier attempt may have been applied, so report its error, unless the last error states
       // conclusively whether the lease exists.
       const isConclusive =
         (error as RpcError).code === Code.NotFound || isError(error, Errors.LeaseExist);
-      throw isConclusive ? error : (unanswered[0] ?? error);
+      throw isConclusive ? error : (ambiguous[0] ?? error);
     } finally {
       if (--this.#openCalls === 0) this.#onIdle();
     }
   }
 
   /** The retry loop. Appends to `ambiguous` the error of each write whose outcome is unknown. */
-  async #insist<Request, Response>(
+  async #callWithRetries<Request, Response>(
     method: UnaryMethod<Request, Response>,
     message: Uint8Array,
     options: CallOptions,
-    unanswered: RpcError[],
+    ambiguous: RpcError[],
   ): Promise<Response> {
-    const endMs = this.#endMs(options);
-    const isRepeatable = method.effect === "read" || options.isRepeatable === true;
+    const deadlineMs = this.#deadlineMs(options);
+    const idempotent = method.effect === "read" || options.idempotent === true;
     // A proposal is lost silently if the leader it was forwarded to fails, so time out each attempt.
-    let attemptMs = options.isRepeatable
-      ? ATTEMPT_MS + uploadMs(message.length)
+    let attemptMs = options.idempotent
+      ? ATTEMPT_TIMEOUT_MS + uploadMs(message.length)
       : Number.POSITIVE_INFINITY;
     let renewals = 0;
     for (let attempt = 0; ; attempt++) {
       let route: Route | undefined;
-      if ((options.token ?? this.#token) === undefined) await this.#loggedIn(endMs, options);
+      if ((options.token ?? this.#token) === undefined)
+        await this.#ensureToken(deadlineMs, options);
       const token = this.#token;
       try {
-        route = await this.#connected(endMs, options);
-        const timeoutMs = Math.min(this.#leftMs(endMs), attemptMs);
-        const attemptOptions = this.#attempt(options, route, timeoutMs, isRepeatable);
+        route = await this.#pickRoute(deadlineMs, options);
+        const timeoutMs = Math.min(this.#remainingMs(deadlineMs), attemptMs);
+        const attemptOptions = this.#attemptOptions(options, route, timeoutMs, idempotent);
         const { connection } = route;
         const response =
           method.exchange?.(connection.stream(method.path, attemptOptions), message) ??
@@ -329,25 +330,26 @@ export class CallEngine {
         return method.decode(await response);
       } catch (thrown) {
         if (thrown instanceof Unreachable) throw thrown;
-        const error = ownDeadline(errorOf(thrown), endMs);
-        const why = route === undefined ? this.#balancer.lastError : "";
+        const error = normalizeDeadlineError(errorOf(thrown), deadlineMs);
+        const reason = route === undefined ? this.#balancer.lastError : "";
         this.#options.onFailure?.({
           method: method.path,
           attempt,
-          error: why === "" ? error : new RpcError(error.code, unreachableText(why)),
+          error: reason === "" ? error : new RpcError(error.code, unreachableText(reason)),
           peer: route?.connection.peer,
         });
-        if (attempt + 1 >= ATTEMPTS_MAX) throw error;
+        if (attempt + 1 >= MAX_ATTEMPTS) throw error;
         // The server rejects a bad token before processing the call, so even a write can be retried.
-        if (this.isTokenError(error, token) && renewals++ < RENEWALS_MAX) continue;
-        if (!(thrown instanceof Unprocessed || this.isRefusal(error))) {
+        if (this.isTokenError(error, token) && renewals++ < MAX_TOKEN_RENEWALS) continue;
+        if (!(thrown instanceof Unprocessed || this.isRetryableRejection(error))) {
           // If time is left, the per-attempt timeout expired rather than the call's deadline.
-          const isLate = error.code === Code.DeadlineExceeded && this.#leftMs(endMs) > 0;
-          if (isLate && options.isRepeatable) attemptMs *= 2;
-          else if (!isRepeatable || error.code !== Code.Unavailable) throw error;
-          if (method.effect === "write") unanswered.push(error);
+          const attemptTimedOut =
+            error.code === Code.DeadlineExceeded && this.#remainingMs(deadlineMs) > 0;
+          if (attemptTimedOut && options.idempotent) attemptMs *= 2;
+          else if (!idempotent || error.code !== Code.Unavailable) throw error;
+          if (method.effect === "write") ambiguous.push(error);
         }
-        await this.#pause(attempt, endMs);
+        await this.#backOff(attempt, deadlineMs);
       }
     }
   }
@@ -358,7 +360,7 @@ export class CallEngine {
    */
   isTokenError(error: unknown, token: string | undefined = this.#token): boolean {
     if (this.#options.authenticate === undefined) return false;
-    if (!TOKEN_ERRORS.some((one) => isError(error, one))) return false;
+    if (!TOKEN_ERRORS.some((tokenError) => isError(error, tokenError))) return false;
     if (this.#token === token) this.#token = undefined;
     return true;
   }
@@ -368,7 +370,7 @@ export class CallEngine {
    * either the member is a learner, or the auth revision changed. The latter applies to clients that
    * authenticate by certificate and therefore have no token to renew.
    */
-  isRefusal(error: unknown): boolean {
+  isRetryableRejection(error: unknown): boolean {
     if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;
     return this.#token === "" && isError(error, Errors.AuthOldRevision);
   }
@@ -378,26 +380,26 @@ export class CallEngine {
     method: StreamMethod<Request, Response>,
     options: CallOptions = {},
   ): Promise<MessageStream<Request, Response>> {
-    const endMs = this.#endMs(options);
-    if ((options.token ?? this.#token) === undefined) await this.#loggedIn(endMs, options);
+    const deadlineMs = this.#deadlineMs(options);
+    if ((options.token ?? this.#token) === undefined) await this.#ensureToken(deadlineMs, options);
     const token = this.#token;
     for (let attempt = 0; ; attempt++) {
-      const route = await this.#connected(endMs, options);
-      const leftMs = this.#leftMs(endMs);
+      const route = await this.#pickRoute(deadlineMs, options);
+      const remainingMs = this.#remainingMs(deadlineMs);
       try {
         const stream = route.connection.stream(
           method.path,
-          this.#attempt(options, route, leftMs, method.isMovable === true),
+          this.#attemptOptions(options, route, remainingMs, method.isMovable === true),
         );
-        return typed(stream, method, endMs, (error) => void this.isTokenError(error, token));
+        return typed(stream, method, deadlineMs, (error) => void this.isTokenError(error, token));
       } catch (error) {
         if (!(error instanceof Unprocessed)) throw error;
-        await this.#pause(attempt, endMs);
+        await this.#backOff(attempt, deadlineMs);
       }
     }
   }
 
-  #attempt(
+  #attemptOptions(
     options: CallOptions,
     { calls }: Route,
     timeoutMs: number,
@@ -407,31 +409,31 @@ export class CallEngine {
     return { metadata, timeoutMs, signal: options.signal, openCalls: calls, isMovable };
   }
 
-  async #loggedIn(endMs: number, { signal }: CallOptions): Promise<void> {
-    await within(this.clock, this.authenticate(), this.#leftMs(endMs), signal);
+  async #ensureToken(deadlineMs: number, { signal }: CallOptions): Promise<void> {
+    await withTimeout(this.clock, this.authenticate(), this.#remainingMs(deadlineMs), signal);
   }
 
-  async #connected(endMs: number, options: CallOptions): Promise<Route> {
+  async #pickRoute(deadlineMs: number, options: CallOptions): Promise<Route> {
     const { connectTimeoutMs = this.#connectTimeoutMs, signal } = options;
-    if (this.closed.aborted && options.isLast !== true) throw CLIENT_IS_CLOSING;
-    const leftMs = this.#leftMs(endMs);
-    if (connectTimeoutMs >= leftMs) return this.#balancer.pick(leftMs, signal);
+    if (this.closed.aborted && options.allowWhileClosing !== true) throw CLIENT_IS_CLOSING;
+    const remainingMs = this.#remainingMs(deadlineMs);
+    if (connectTimeoutMs >= remainingMs) return this.#balancer.pick(remainingMs, signal);
     try {
       return await this.#balancer.pick(connectTimeoutMs, signal);
     } catch (error) {
       if (error !== CONTEXT_DEADLINE_EXCEEDED) throw error;
-      const why = this.#balancer.lastError || CONTEXT_DEADLINE_EXCEEDED.message;
-      throw new Unreachable(Code.Unavailable, unreachableText(why));
+      const reason = this.#balancer.lastError || CONTEXT_DEADLINE_EXCEEDED.message;
+      throw new Unreachable(Code.Unavailable, unreachableText(reason));
     }
   }
 
   /** Returns the call's deadline on the monotonic clock, or Infinity if it has no timeout. */
-  #endMs({ timeoutMs = Number.POSITIVE_INFINITY }: CallOptions): number {
+  #deadlineMs({ timeoutMs = Number.POSITIVE_INFINITY }: CallOptions): number {
     return this.clock.monotonicMs() + timeoutMs;
   }
 
-  #leftMs(endMs: number): number {
-    return Math.max(0, endMs - this.clock.monotonicMs());
+  #remainingMs(deadlineMs: number): number {
+    return Math.max(0, deadlineMs - this.clock.monotonicMs());
   }
 
   /** Reuses the same object while nothing changes, because connections cache its encoding. */
@@ -447,17 +449,17 @@ export class CallEngine {
     return metadata;
   }
 
-  async #pause(attempt: number, endMs: number): Promise<void> {
+  async #backOff(attempt: number, deadlineMs: number): Promise<void> {
     if ((attempt + 1) % this.#balancer.size !== 0) return;
     const jitter = 0.9 + this.random.below(2001) / 10_000;
-    const waitMs = Math.min(BACKOFF_MS * jitter, this.#leftMs(endMs));
+    const waitMs = Math.min(BACKOFF_MS * jitter, this.#remainingMs(deadlineMs));
     await new Promise<void>((resolve) => this.clock.after(waitMs, resolve));
   }
 }
 
 /** Formats a connection error as grpc-go does. */
-function unreachableText(why: string): string {
-  const text = why.startsWith("error reading") ? why : `transport: ${why}`;
+function unreachableText(reason: string): string {
+  const text = reason.startsWith("error reading") ? reason : `transport: ${reason}`;
   return `latest balancer error: connection error: desc = "${text}"`;
 }
 
@@ -468,8 +470,8 @@ function errorOf(thrown: unknown): RpcError {
 }
 
 /** Maps the server's DeadlineExceeded to the error that the client's own timer throws. */
-function ownDeadline(error: RpcError, endMs: number): RpcError {
-  return endMs < Number.POSITIVE_INFINITY && error.code === Code.DeadlineExceeded
+function normalizeDeadlineError(error: RpcError, deadlineMs: number): RpcError {
+  return deadlineMs < Number.POSITIVE_INFINITY && error.code === Code.DeadlineExceeded
     ? CONTEXT_DEADLINE_EXCEEDED
     : error;
 }
@@ -477,7 +479,7 @@ function ownDeadline(error: RpcError, endMs: number): RpcError {
 function typed<Request, Response>(
   stream: ClientStream,
   method: StreamMethod<Request, Response>,
-  endMs: number,
+  deadlineMs: number,
   onError: (error: RpcError) => void,
 ): MessageStream<Request, Response> {
   return {
@@ -489,7 +491,7 @@ function typed<Request, Response>(
         const message = await stream.next();
         return message === undefined ? undefined : method.decode(message);
       } catch (thrown) {
-        const error = ownDeadline(errorOf(thrown), endMs);
+        const error = normalizeDeadlineError(errorOf(thrown), deadlineMs);
         onError(error);
         throw error;
       }

@@ -6,7 +6,7 @@ import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import { NOT_LEADER, SESSION_EXPIRED } from "../../wire/lock-queue.ts";
 import { Code, RpcError } from "../../wire/status.ts";
 import { bytes, text } from "./bytes.ts";
-import { Candidate, type First, firstInQueue, observeElection } from "./candidate.ts";
+import { Candidate, firstInQueue, observeElection, type QueueHead } from "./candidate.ts";
 import type { Client } from "./client.ts";
 import { Session } from "./session.ts";
 
@@ -130,7 +130,7 @@ test("joining with unknown outcome is not retried and leaves no key behind", asy
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
   for (const take of [() => lock.enter(), () => lock.tryEnter()]) {
-    cluster.fail("Txn", UNAVAILABLE, { isDone: true });
+    cluster.fail("Txn", UNAVAILABLE, { isApplied: true });
     await assert.rejects(take(), (error) => error === UNAVAILABLE);
     assert.equal(cluster.keys.size, 0);
   }
@@ -140,7 +140,7 @@ test("an owner whose second lock call fails keeps the lock", async (t) => {
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
   await lock.enter();
-  cluster.fail("Txn", UNAVAILABLE, { isDone: false });
+  cluster.fail("Txn", UNAVAILABLE, { isApplied: false });
   await assert.rejects(lock.enter(), (error) => error === UNAVAILABLE);
   assert.equal(cluster.keys.size, 1);
   await lock.leave();
@@ -173,7 +173,7 @@ test("leave can be retried after a failure, and is a no-op without the lock", as
   const cluster = new FakeCluster();
   const lock = new Candidate(await open(t, cluster.client()), "lock");
   await lock.enter();
-  cluster.fail("Txn", UNAVAILABLE, { isDone: false });
+  cluster.fail("Txn", UNAVAILABLE, { isApplied: false });
   await assert.rejects(lock.leave(), (error) => error === UNAVAILABLE);
   await lock.leave();
   assert.equal(cluster.keys.size, 0);
@@ -201,7 +201,7 @@ async function candidate(t: TestContext, client: Client): Promise<Candidate> {
   return new Candidate(await open(t, client), "e");
 }
 
-function said(kv: KeyValue | undefined): string {
+function format(kv: KeyValue | undefined): string {
   return kv === undefined ? "" : `${text(kv.key)}=${text(kv.value)}`;
 }
 
@@ -213,11 +213,11 @@ test("candidates lead in order and proclaim their values", async (t) => {
   await a.enter(bytes("a"));
   const second = b.enter(bytes("b"));
   await cluster.until(() => cluster.watched.length === 1);
-  assert.equal(said(await firstInQueue(client, "e")), "e/10=a");
+  assert.equal(format(await firstInQueue(client, "e")), "e/10=a");
   const first = a.revision;
   await a.leave();
   await second;
-  assert.equal(said(await firstInQueue(client, "e")), "e/11=b");
+  assert.equal(format(await firstInQueue(client, "e")), "e/11=b");
   assert.ok(first > 0 && b.revision > first);
   assert.equal(a.revision, 0);
   await a.leave();
@@ -247,15 +247,15 @@ test("a candidate that stops waiting leaves the queue", async (t) => {
 test("only the leader may proclaim", async (t) => {
   const cluster = new FakeCluster();
   const election = await candidate(t, cluster.client());
-  const isRefused = (error: unknown): boolean => error === NOT_LEADER;
-  await assert.rejects(election.proclaim(bytes("x")), isRefused);
+  const isNotLeader = (error: unknown): boolean => error === NOT_LEADER;
+  await assert.rejects(election.proclaim(bytes("x")), isNotLeader);
   await election.enter(bytes("a"));
   await election.proclaim(bytes("b"));
   assert.equal(cluster.value("e/10"), "b");
   assert.equal(cluster.keys.get("e/10")?.lease, 0x10n);
   assert.equal(election.header?.revision, cluster.revision);
   cluster.delete("e/10");
-  await assert.rejects(election.proclaim(bytes("c")), isRefused);
+  await assert.rejects(election.proclaim(bytes("c")), isNotLeader);
   assert.equal(cluster.keys.size, 0);
 });
 
@@ -279,7 +279,7 @@ test("an observer sees every leader and each value it proclaims", async () => {
   const cluster = new FakeCluster();
   const controller = new AbortController();
   const seen = observeElection(cluster.client(), "e", { signal: controller.signal });
-  const next = async (): Promise<string> => said(((await seen.next()).value as First).kv);
+  const next = async (): Promise<string> => format(((await seen.next()).value as QueueHead).kv);
   const first = next();
   await cluster.until(() => cluster.watched.length === 1);
   cluster.put("e/a", "1");
@@ -302,7 +302,7 @@ test("an observer sees a new leader that joined before its predecessor last proc
   cluster.put("e/b", "other");
   cluster.put("e/a", "2");
   const seen = observeElection(cluster.client(), "e");
-  const next = async (): Promise<string> => said(((await seen.next()).value as First).kv);
+  const next = async (): Promise<string> => format(((await seen.next()).value as QueueHead).kv);
   assert.equal(await next(), "e/a=2");
   cluster.delete("e/a");
   assert.equal(await next(), "e/b=other");

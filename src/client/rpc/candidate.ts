@@ -30,25 +30,25 @@ import {
   SESSION_EXPIRED,
 } from "../../wire/lock-queue.ts";
 import { Code, RpcError } from "../../wire/status.ts";
-import { within } from "./balancer.ts";
+import { withTimeout } from "./balancer.ts";
 import { bytes, text } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { Kv } from "./kv.ts";
-import type { HasCaller, Session } from "./session.ts";
+import type { HasEngine, Session } from "./session.ts";
 import type { WatchCreate } from "./watch.ts";
 import { Watcher } from "./watcher.ts";
 
 /** How long a failed call waits for its key to be deleted. Deletion continues in the background. */
-const GIVE_UP_MS = 1_000;
+const CLEANUP_TIMEOUT_MS = 1_000;
 
 /** Options for the calls made while waiting. `signal` stops the wait. */
 interface WaitOptions extends CallOptions {
   /** Fails instead of waiting behind a key that has no lease. See `rejectUnleased`. */
-  readonly refusesForeign?: boolean | undefined;
+  readonly rejectUnleased?: boolean | undefined;
 }
 
 /** The first key in a queue, which belongs to the owner. */
-export interface First {
+export interface QueueHead {
   readonly header: ResponseHeader;
   readonly kv: KeyValue;
 }
@@ -69,7 +69,7 @@ export class Candidate {
   /** `name` identifies the queue in the whole cluster; its keys begin with `<name>/`. */
   constructor(session: Session, name: string | Uint8Array) {
     this.#session = session;
-    this.#kv = new Kv(session.caller);
+    this.#kv = new Kv(session.engine);
     this.#prefix = prefixOf(name);
     this.key = Buffer.concat([this.#prefix, bytes(session.name)]);
   }
@@ -100,20 +100,20 @@ export class Candidate {
     const { lease, signal } = this.#session;
     const joined = new CombinedAbort(options.signal ? [signal, options.signal] : [signal]);
     const waiting = { ...options, signal: joined.signal };
-    const look = [
+    const reads = [
       { requestRange: { key: this.key } },
       { requestRange: queueRangeRequest(this.#prefix) },
     ];
     let created = 0;
     try {
-      const join = joinQueue({ key: this.key, lease, value }, look);
+      const join = joinQueue({ key: this.key, lease, value }, reads);
       const { header, responses } = await this.#kv.txn(join, waiting);
       created = createdIn(responses.at(-2));
       if (createdIn(responses.at(-1)) === created) this.#header = header;
-      else await this.#awaitTurn(created, waiting);
+      else await this.#awaitOwnership(created, waiting);
       this.#revision = created;
     } catch (error) {
-      if (this.#revision === 0) await this.#giveUp(created);
+      if (this.#revision === 0) await this.#abandon(created);
       throw signal.aborted ? SESSION_EXPIRED : error;
     } finally {
       joined.release();
@@ -142,7 +142,7 @@ export class Candidate {
       if (response.succeeded) this.#revision = response.header?.revision ?? 0;
       return response.succeeded;
     } catch (error) {
-      await this.#giveUp(0);
+      await this.#abandon(0);
       throw error;
     }
   }
@@ -171,8 +171,8 @@ export class Candidate {
     this.#revision = 0;
   }
 
-  #awaitTurn(createRevision: number, options: WaitOptions): Promise<void> {
-    const reader = new RemoteReader(this.#session.caller, this.#prefix, options);
+  #awaitOwnership(createRevision: number, options: WaitOptions): Promise<void> {
+    const reader = new RemoteReader(this.#session.engine, this.#prefix, options);
     const confirm = (then: (createRevision: number) => void): void =>
       reader.read({ key: this.key }, ({ header, kv }) => {
         this.#header = header;
@@ -182,13 +182,13 @@ export class Candidate {
   }
 
   /** Tries to delete the session's key; if that fails, the key expires with its lease. */
-  async #giveUp(created: number): Promise<void> {
+  async #abandon(created: number): Promise<void> {
     const options = { timeoutMs: this.#session.ttlSeconds * 1000 };
     try {
       // The key may exist even if the outcome of joining is unknown.
       const remove = leaveQueue(this.key, created);
       const removed = this.#kv.txn(created > 0 ? remove : { success: remove.success }, options);
-      await within(this.#session.caller.clock, removed, GIVE_UP_MS, undefined);
+      await withTimeout(this.#session.engine.clock, removed, CLEANUP_TIMEOUT_MS, undefined);
     } catch (error) {
       if (!(error instanceof RpcError)) throw error;
     }
@@ -200,7 +200,7 @@ export class Candidate {
  * forever. This happens when an application stores its own keys under the lock's prefix.
  * @throws RpcError
  */
-export function refuseForeign({ key, lease }: KeyValue): void {
+export function rejectUnleased({ key, lease }: KeyValue): void {
   if (lease !== 0n) return;
   const what = JSON.stringify(text(key));
   const why = "has no lease, so it belongs to no lock or election. Choose another name";
@@ -209,11 +209,11 @@ export function refuseForeign({ key, lease }: KeyValue): void {
 
 /** Returns the first key in a queue, if any, without joining it. @throws RpcError */
 export async function firstInQueue(
-  client: HasCaller,
+  client: HasEngine,
   name: string | Uint8Array,
   options: CallOptions = {},
 ): Promise<KeyValue | undefined> {
-  return (await firstOf(new Kv(client.caller), queueRangeRequest(prefixOf(name)), options)).kv;
+  return (await firstOf(new Kv(client.engine), queueRangeRequest(prefixOf(name)), options)).kv;
 }
 
 /**
@@ -222,15 +222,17 @@ export async function firstInQueue(
  * but never the latest one. Ends when the signal aborts or the client is closed. @throws RpcError
  */
 export async function* observeElection(
-  { caller }: HasCaller,
+  { engine }: HasEngine,
   name: string | Uint8Array,
   options: CallOptions = {},
-): AsyncGenerator<First, void, undefined> {
-  const reader = new RemoteReader(caller, prefixOf(name), options);
-  let last: First | undefined;
+): AsyncGenerator<QueueHead, void, undefined> {
+  const reader = new RemoteReader(engine, prefixOf(name), options);
+  let last: QueueHead | undefined;
   try {
     for (;;) {
-      const leader = (await reader.run<Seen>((then) => awaitLeader(reader, last, then))) as First;
+      const leader = (await reader.run<QueueObservation>((then) =>
+        awaitLeader(reader, last, then),
+      )) as QueueHead;
       // After a compaction, the same leader and value may be returned again.
       const { key, modRevision } = leader.kv;
       if (modRevision !== last?.kv.modRevision || Buffer.compare(key, last.kv.key) !== 0)
@@ -238,28 +240,28 @@ export async function* observeElection(
       last = leader;
     }
   } catch (error) {
-    if (options.signal?.aborted !== true && !caller.closed.aborted) throw error;
+    if (options.signal?.aborted !== true && !engine.closed.aborted) throw error;
   } finally {
     await reader.puts?.return(undefined);
   }
 }
 
-interface Seen {
+interface QueueObservation {
   readonly header: ResponseHeader;
   readonly kv: KeyValue | undefined;
 }
 
 /** Reads a queue with ranges and watches. */
-class RemoteReader implements QueueReader<Seen> {
+class RemoteReader implements QueueReader<QueueObservation> {
   fail!: (error: unknown) => void;
   /** The watch on the most recently seen key, while it is open. */
-  puts: AsyncGenerator<First, undefined> | undefined;
-  readonly #caller: CallEngine;
+  puts: AsyncGenerator<QueueHead, undefined> | undefined;
+  readonly #engine: CallEngine;
   readonly #prefix: Uint8Array;
   readonly #options: WaitOptions;
 
-  constructor(caller: CallEngine, prefix: Uint8Array, options: WaitOptions) {
-    this.#caller = caller;
+  constructor(engine: CallEngine, prefix: Uint8Array, options: WaitOptions) {
+    this.#engine = engine;
     this.#prefix = prefix;
     this.#options = options;
   }
@@ -272,18 +274,18 @@ class RemoteReader implements QueueReader<Seen> {
     });
   }
 
-  read(range: RangeRequestInit, then: (seen: Seen) => void): void {
-    firstOf(new Kv(this.#caller), range, this.#options).then(then).catch(this.fail);
+  read(range: RangeRequestInit, then: (seen: QueueObservation) => void): void {
+    firstOf(new Kv(this.#engine), range, this.#options).then(then).catch(this.fail);
   }
 
-  search(before: number | undefined, then: (seen: Seen) => void): void {
+  search(before: number | undefined, then: (seen: QueueObservation) => void): void {
     this.read(queueRangeRequest(this.#prefix, before), (seen) => {
-      if (seen.kv && this.#options.refusesForeign) refuseForeign(seen.kv);
+      if (seen.kv && this.#options.rejectUnleased) rejectUnleased(seen.kv);
       then(seen);
     });
   }
 
-  awaitChange({ header, kv }: Seen, then: (seen: Seen) => void): void {
+  awaitChange({ header, kv }: QueueObservation, then: (seen: QueueObservation) => void): void {
     const prefix = this.#prefix;
     const keys = kv ? { key: kv.key } : { key: prefix, rangeEnd: queueRangeEnd(prefix) };
     const puts = this.puts ?? this.#watch({ ...keys, startRevision: header.revision + 1 });
@@ -301,9 +303,9 @@ class RemoteReader implements QueueReader<Seen> {
   }
 
   /** Yields the puts until a key is deleted, or until a compaction ends the watch. */
-  async *#watch(create: WatchCreate): AsyncGenerator<First, undefined> {
+  async *#watch(create: WatchCreate): AsyncGenerator<QueueHead, undefined> {
     const options = { ...this.#options, isShared: true };
-    for await (const response of new Watcher(this.#caller, create, options)) {
+    for await (const response of new Watcher(this.#engine, create, options)) {
       const { header, events, canceled, compactRevision, cancelReason } = response;
       if (this.#options.signal?.aborted) throw CONTEXT_CANCELED;
       if (canceled && compactRevision === 0) throw new RpcError(Code.Unknown, cancelReason);
@@ -315,7 +317,11 @@ class RemoteReader implements QueueReader<Seen> {
   }
 }
 
-async function firstOf(kv: Kv, range: RangeRequestInit, options: CallOptions): Promise<Seen> {
+async function firstOf(
+  kv: Kv,
+  range: RangeRequestInit,
+  options: CallOptions,
+): Promise<QueueObservation> {
   const { header, kvs } = await kv.range(range, options);
   return { header: header ?? newResponseHeader(), kv: kvs[0] };
 }

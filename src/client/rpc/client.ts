@@ -32,27 +32,27 @@ export class Client {
   readonly maintenance: Maintenance;
   readonly auth: Auth;
   /** Executes all of this client's calls, including those of sessions and transactions. */
-  readonly caller: CallEngine;
+  readonly engine: CallEngine;
 
   /** @throws RpcError when there are no endpoints */
   constructor(options: ClientOptions) {
-    const caller = dial(options);
-    this.caller = caller;
-    this.kv = new Kv(caller);
-    this.watch = new Watch(caller);
-    this.lease = new Lease(caller);
-    this.cluster = new Cluster(caller);
-    this.maintenance = new Maintenance(caller);
-    this.auth = new Auth(caller);
+    const engine = dial(options);
+    this.engine = engine;
+    this.kv = new Kv(engine);
+    this.watch = new Watch(engine);
+    this.lease = new Lease(engine);
+    this.cluster = new Cluster(engine);
+    this.maintenance = new Maintenance(engine);
+    this.auth = new Auth(engine);
   }
 
   /** Watches a key or range on a dedicated stream, and resumes after a lost connection. */
   watcher(create: WatchCreate, options?: CallOptions): Watcher {
-    return new Watcher(this.caller, create, options);
+    return new Watcher(this.engine, create, options);
   }
 
   /** Closes all connections; pending calls fail. */
   close(): void {
-    this.caller.close();
+    this.engine.close();
   }
 }

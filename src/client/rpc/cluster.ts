@@ -61,15 +61,15 @@ const memberList = unaryMethod(
 
 /** The Cluster service: membership queries and changes. */
 export class Cluster {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Adds a member, optionally as a learner. The new member must then be started. */
   memberAdd(request: MemberAddRequestInit, options?: CallOptions): Promise<MemberAddResponse> {
-    return this.#caller.unary(memberAdd, request, options);
+    return this.#engine.unary(memberAdd, request, options);
   }
 
   /** Removes a member permanently. It cannot rejoin with the same ID. */
@@ -77,7 +77,7 @@ export class Cluster {
     request: MemberRemoveRequestInit,
     options?: CallOptions,
   ): Promise<MemberRemoveResponse> {
-    return this.#caller.unary(memberRemove, request, options);
+    return this.#engine.unary(memberRemove, request, options);
   }
 
   /** Changes the peer URLs of a member. */
@@ -85,7 +85,7 @@ export class Cluster {
     request: MemberUpdateRequestInit,
     options?: CallOptions,
   ): Promise<MemberUpdateResponse> {
-    return this.#caller.unary(memberUpdate, request, options);
+    return this.#engine.unary(memberUpdate, request, options);
   }
 
   /** Promotes a learner that has caught up to a voter. */
@@ -93,7 +93,7 @@ export class Cluster {
     request: MemberPromoteRequestInit,
     options?: CallOptions,
   ): Promise<MemberPromoteResponse> {
-    return this.#caller.unary(memberPromote, request, options);
+    return this.#engine.unary(memberPromote, request, options);
   }
 
   /** Returns all members. Set `linearizable` to rule out a stale list. */
@@ -101,6 +101,6 @@ export class Cluster {
     request: MemberListRequestInit = {},
     options?: CallOptions,
   ): Promise<MemberListResponse> {
-    return this.#caller.unary(memberList, request, options);
+    return this.#engine.unary(memberList, request, options);
   }
 }

@@ -14,20 +14,20 @@ import { dial } from "./dial.ts";
 
 const key = bytes("k");
 const applied = encodeTxnResponse({ header: { revision: 7 }, succeeded: true });
-const refused = encodeTxnResponse({ succeeded: false });
+const rejected = encodeTxnResponse({ succeeded: false });
 
 /** Commits a transaction whose attempts get these responses, in order. */
 function commit(...responses: (Uint8Array | Promise<Uint8Array>)[]): Promise<TxnResponse> {
   const connection = new FakeConnection(() => responses.shift()!);
   const clock = new SkippingClock();
-  const caller = dial({
+  const engine = dial({
     endpoints: ["a:1"],
     clock,
     random: new NodeRandom(),
     connect: () => connection,
   });
   const compare = [{ key, target: CompareTarget.MOD, modRevision: 1 }];
-  return commitOnce(caller, { compare, success: [{ requestPut: { key } }], failure: [] }, {});
+  return commitOnce(engine, { compare, success: [{ requestPut: { key } }], failure: [] }, {});
 }
 
 test("a commit that was lost in a leader change is resent", async () => {
@@ -36,24 +36,24 @@ test("a commit that was lost in a leader change is resent", async () => {
 });
 
 test("a slow commit succeeds even if the hedged attempt's comparison fails", async () => {
-  let answer = (_: Uint8Array): void => {};
+  let respond = (_: Uint8Array): void => {};
   const slow = new Promise<Uint8Array>((resolve) => {
-    answer = resolve;
+    respond = resolve;
   });
-  const copy = new Promise<Uint8Array>((resolve) => {
-    resolve(refused);
-    setImmediate(() => answer(applied));
+  const hedged = new Promise<Uint8Array>((resolve) => {
+    resolve(rejected);
+    setImmediate(() => respond(applied));
   });
-  assert.equal((await commit(slow, copy)).header?.revision, 7);
+  assert.equal((await commit(slow, hedged)).header?.revision, 7);
   // A failed comparison without an earlier attempt means that another client won.
-  assert.equal((await commit(refused)).succeeded, false);
+  assert.equal((await commit(rejected)).succeeded, false);
 });
 
 test("a slow commit succeeds even if the hedged attempt returns an error", async () => {
   const failed = Promise.reject(Errors.NoSpace);
   failed.catch(() => {});
   const slow = (async () => {
-    for (let turn = 0; turn < 5; turn++) await new Promise(setImmediate);
+    for (let i = 0; i < 5; i++) await new Promise(setImmediate);
     return applied;
   })();
   assert.equal((await commit(slow, failed)).header?.revision, 7);

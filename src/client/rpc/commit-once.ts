@@ -25,7 +25,7 @@ import {
 } from "../../wire/generated/messages/rpc-txn.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 import { type CallEngine, type CallOptions, uploadMs } from "./call-engine.ts";
-import { Kv, OPERATIONS_MAX } from "./kv.ts";
+import { Kv, MAX_TXN_OPS } from "./kv.ts";
 
 /** A transaction whose parts are not encoded yet. */
 interface Commit {
@@ -42,10 +42,10 @@ const RETRY_MS = 100;
  * lost silently if the leader it was forwarded to fails. Most elections finish within this time.
  * The delay doubles with each attempt.
  */
-const COPY_MS = 1_500;
+const HEDGE_DELAY_MS = 1_500;
 
 /** Groups and their contents share the limit, so the maximum is 64 groups of 64, or 4,096. */
-const GROUP_SIZE = OPERATIONS_MAX / 2;
+const GROUP_SIZE = MAX_TXN_OPS / 2;
 
 /**
  * Commits a transaction. If it has to be split into groups, `failure` runs as a separate call and
@@ -54,22 +54,22 @@ const GROUP_SIZE = OPERATIONS_MAX / 2;
  * response, because that attempt may have been applied.
  */
 export async function commitOnce(
-  caller: CallEngine,
+  engine: CallEngine,
   commit: Commit,
   options: CallOptions,
 ): Promise<TxnResponse> {
-  const isSafe = endsItself(commit);
+  const isSafe = isSelfInvalidating(commit);
   const { compare, success, failure } = commit;
   const send = (request: Commit): Promise<TxnResponse> =>
     isSafe
-      ? sendCopies(caller, request, options, COPY_MS + uploadMs(valueBytes(success)))
-      : new Kv(caller).txn(request, options);
-  if (Math.max(compare.length, success.length) <= OPERATIONS_MAX) return send(commit);
+      ? sendHedged(engine, request, options, HEDGE_DELAY_MS + uploadMs(valueBytes(success)))
+      : new Kv(engine).txn(request, options);
+  if (Math.max(compare.length, success.length) <= MAX_TXN_OPS) return send(commit);
   try {
     return await send(inGroups(commit));
   } catch (error) {
     if (!isError(error, Errors.FutureRev)) throw error;
-    return { ...(await new Kv(caller).txn({ success: failure }, options)), succeeded: false };
+    return { ...(await new Kv(engine).txn({ success: failure }, options)), succeeded: false };
   }
 }
 
@@ -89,48 +89,48 @@ function inGroups({ compare, success }: Commit): Commit {
 }
 
 /** Sends hedged attempts until the outcome is known or can no longer be determined. */
-async function sendCopies(
-  caller: CallEngine,
+async function sendHedged(
+  engine: CallEngine,
   commit: Commit,
   options: CallOptions,
   firstWaitMs: number,
 ): Promise<TxnResponse> {
-  const kv = new Kv(caller);
-  const { clock, random } = caller;
-  const endMs = clock.monotonicMs() + (options.timeoutMs ?? Number.POSITIVE_INFINITY);
-  const copies = new Set<Promise<void>>();
+  const kv = new Kv(engine);
+  const { clock, random } = engine;
+  const deadlineMs = clock.monotonicMs() + (options.timeoutMs ?? Number.POSITIVE_INFINITY);
+  const attempts = new Set<Promise<void>>();
   let applied: TxnResponse | undefined;
-  let refused: TxnResponse | undefined;
-  let unanswered: RpcError | undefined;
+  let rejected: TxnResponse | undefined;
+  let ambiguous: RpcError | undefined;
   let failure: unknown;
   const send = async (leftMs: number): Promise<void> => {
     const timeoutMs = Number.isFinite(leftMs) ? Math.max(1, leftMs) : undefined;
     try {
-      const response = await kv.txn(commit, { ...options, timeoutMs, isRepeatable: false });
+      const response = await kv.txn(commit, { ...options, timeoutMs, idempotent: false });
       if (response.succeeded) applied = response;
-      else refused = response;
+      else rejected = response;
     } catch (error) {
-      const mayHelp = error instanceof RpcError && error.code === Code.Unavailable;
-      if (mayHelp && !(error instanceof Unreachable)) unanswered = error;
+      const isRetryable = error instanceof RpcError && error.code === Code.Unavailable;
+      if (isRetryable && !(error instanceof Unreachable)) ambiguous = error;
       else failure = error;
       // This attempt may have been applied, regardless of how the others end.
-      if (error === CONTEXT_DEADLINE_EXCEEDED) unanswered ??= CONTEXT_DEADLINE_EXCEEDED;
+      if (error === CONTEXT_DEADLINE_EXCEEDED) ambiguous ??= CONTEXT_DEADLINE_EXCEEDED;
     }
   };
   for (let waitMs = firstWaitMs; ; waitMs *= 2) {
-    const leftMs = endMs - clock.monotonicMs();
+    const leftMs = deadlineMs - clock.monotonicMs();
     // A false condition stays false, so another attempt would get the same result.
-    const isOpen = refused === undefined && failure === undefined;
-    if (isOpen && (leftMs > RETRY_MS || unanswered === undefined)) {
-      const copy: Promise<void> = send(leftMs).finally(() => copies.delete(copy));
-      copies.add(copy);
+    const isUndecided = rejected === undefined && failure === undefined;
+    if (isUndecided && (leftMs > RETRY_MS || ambiguous === undefined)) {
+      const attempt: Promise<void> = send(leftMs).finally(() => attempts.delete(attempt));
+      attempts.add(attempt);
     }
-    await firstOf(copies, clock, isOpen ? waitMs : undefined);
+    await firstOf(attempts, clock, isUndecided ? waitMs : undefined);
     if (applied !== undefined) return applied;
-    if (copies.size > 0) continue;
-    if (failure !== undefined) throw unanswered ?? failure;
-    if (refused !== undefined && unanswered === undefined) return refused;
-    if (refused !== undefined || endMs - clock.monotonicMs() <= RETRY_MS) throw unanswered;
+    if (attempts.size > 0) continue;
+    if (failure !== undefined) throw ambiguous ?? failure;
+    if (rejected !== undefined && ambiguous === undefined) return rejected;
+    if (rejected !== undefined || deadlineMs - clock.monotonicMs() <= RETRY_MS) throw ambiguous;
     await firstOf([], clock, random.below(RETRY_MS) + 1);
   }
 }
@@ -142,15 +142,15 @@ async function firstOf(
   waitMs: number | undefined,
 ): Promise<void> {
   let timer: Timer | undefined;
-  const late = new Promise<void>((resolve) => {
+  const timeout = new Promise<void>((resolve) => {
     if (waitMs !== undefined) timer = clock.after(waitMs, resolve);
   });
-  await Promise.race([...promises, late]);
+  await Promise.race([...promises, timeout]);
   timer?.cancel();
 }
 
 /** Reports whether the transaction's own writes invalidate one of its mod-revision conditions. */
-function endsItself({ compare, success }: Commit): boolean {
+function isSelfInvalidating({ compare, success }: Commit): boolean {
   const puts = new Set<string>();
   const deletes = new Set<string>();
   for (const { requestPut, requestDeleteRange } of success) {

@@ -11,7 +11,7 @@ import {
 } from "../../net/grpc/client.ts";
 import type { ClientTls } from "../../net/grpc/client-tls.ts";
 import { Auth } from "./auth.ts";
-import { CallEngine, type Failure } from "./call-engine.ts";
+import { CallEngine, type FailedAttempt } from "./call-engine.ts";
 
 export interface ClientOptions {
   /** Member addresses, as `host:port`, `http://…`, `https://…` or `unix://…`. */
@@ -33,9 +33,9 @@ export interface ClientOptions {
   /** How long a call waits for a reachable member. Default: until the deadline of the call. */
   readonly connectTimeoutMs?: number | undefined;
   /** Fails over from unhealthy members (see health-checker.ts). Default: false. */
-  readonly checksMembers?: boolean | undefined;
+  readonly healthChecks?: boolean | undefined;
   /** Called for each failed attempt, even if a retry succeeds. */
-  readonly onFailure?: ((failure: Failure) => void) | undefined;
+  readonly onFailure?: ((failure: FailedAttempt) => void) | undefined;
   /** Called when a connection changes its state, with the last connection error or "". */
   readonly onState?:
     | ((endpoint: Endpoint, state: ChannelState, reason: string) => void)
@@ -64,17 +64,17 @@ function connectTo(endpoint: Endpoint, options: ClientOptions): Connection {
   return new Channel({ ...options, ...endpoint, tls });
 }
 
-async function tokenOf(caller: CallEngine, options: ClientOptions): Promise<string> {
+async function fetchToken(engine: CallEngine, options: ClientOptions): Promise<string> {
   const timeoutMs = options.dialTimeoutMs ?? DIAL_TIMEOUT_MS;
-  const response = await new Auth(caller).authenticate(
+  const response = await new Auth(engine).authenticate(
     { name: options.username ?? "", password: options.password ?? "" },
     // Zero means no timeout. Authenticate is safe to retry, but etcd's own clients do not retry it.
     {
       timeoutMs: timeoutMs > 0 ? timeoutMs : undefined,
       token: "",
-      isRepeatable: options.checksMembers,
+      idempotent: options.healthChecks,
       // Cleanup calls made while the client is closing may need a token.
-      isLast: true,
+      allowWhileClosing: true,
     },
   );
   return response.token;
@@ -100,7 +100,7 @@ export function dial(options: ClientOptions): CallEngine {
     clock: options.clock ?? new SystemClock(),
     random: options.random ?? systemJitter,
     authenticate:
-      hasUser && options.token === undefined ? (caller) => tokenOf(caller, options) : undefined,
+      hasUser && options.token === undefined ? (engine) => fetchToken(engine, options) : undefined,
   });
 }
 
@@ -124,7 +124,7 @@ const tlsOf: Readonly<Record<string, Endpoint["tls"]>> = {
   unixs: "always",
 };
 
-const PORT_MAX = 65535;
+const MAX_PORT = 65535;
 
 function tcpAddress(authority: string): Address {
   const match = /^(?:\[([^\]]*)\]|([^:[\]]*)):(\d+)$/.exec(authority);
@@ -134,7 +134,7 @@ function tcpAddress(authority: string): Address {
   const port = Number(match[3]);
   // A URL escapes the "%" before the zone of a link-local address.
   const host = match[1]?.replace("%25", "%") ?? match[2]!;
-  if (port > PORT_MAX) {
+  if (port > MAX_PORT) {
     return { kind: "bad", reason: `dial tcp: address ${match[3]}: invalid port` };
   }
   // An endpoint without a host means localhost, as in other clients.

@@ -10,7 +10,7 @@ import { RpcError } from "../../wire/status.ts";
 import { statusText } from "../../wire/status-text.ts";
 
 /** Server errors that etcd's clients do not recognize, and therefore print with their gRPC code. */
-const foreign: ReadonlySet<ErrorName> = new Set<ErrorName>([
+const unrecognized: ReadonlySet<ErrorName> = new Set<ErrorName>([
   "Canceled",
   "WatchCanceled",
   "DeadlineExceeded",
@@ -21,11 +21,11 @@ const foreign: ReadonlySet<ErrorName> = new Set<ErrorName>([
 
 const knownTexts: ReadonlySet<string> = new Set(
   Object.entries(Errors)
-    .filter(([name]) => !foreign.has(name as ErrorName))
+    .filter(([name]) => !unrecognized.has(name as ErrorName))
     .map(([, error]) => error.message),
 );
 
-const ownErrors: readonly RpcError[] = [
+const clientErrors: readonly RpcError[] = [
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
   NO_AVAILABLE_ENDPOINTS,
@@ -37,7 +37,7 @@ const ownErrors: readonly RpcError[] = [
  */
 export function errorText(error: unknown): string {
   if (error instanceof RpcError) {
-    if (ownErrors.includes(error) || knownTexts.has(error.message)) return error.message;
+    if (clientErrors.includes(error) || knownTexts.has(error.message)) return error.message;
     return statusText(error);
   }
   return error instanceof Error ? error.message : String(error);

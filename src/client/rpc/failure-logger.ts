@@ -3,13 +3,13 @@
 import type { Logger } from "../../base/log.ts";
 import type { Peer } from "../../net/grpc/client.ts";
 import { statusText } from "../../wire/status-text.ts";
-import type { Failure } from "./call-engine.ts";
+import type { FailedAttempt } from "./call-engine.ts";
 
 /** Returns a function that logs failed attempts as etcd's own clients do. */
 export function failureLogger(
   log: Logger,
   endpoints: readonly string[],
-): (failure: Failure) => void {
+): (failure: FailedAttempt) => void {
   const target = `etcd-endpoints:///${endpoints[0]?.replace(/^\w+:\/\//, "") ?? ""}`;
   return ({ method, attempt, error, peer }) =>
     log.warn("retrying of unary invoker failed", {

@@ -34,7 +34,7 @@ import type { CallOptions, Calls, StreamMethod, UnaryMethod } from "./call-engin
 import { serverStream, unaryMethod } from "./methods.ts";
 
 /** The default server limit on conditions or operations per transaction (`--max-txn-ops`). */
-export const OPERATIONS_MAX = 128;
+export const MAX_TXN_OPS = 128;
 
 const range: UnaryMethod<RangeRequestInit, RangeResponse> = {
   path: KVPaths.Range,
@@ -82,20 +82,20 @@ function isReadOnly(request: TxnRequestInit): boolean {
 
 /** The KV service: reads, writes and transactions. */
 export class Kv {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Reads a key or a range of keys. */
   range(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
-    return this.#caller.unary(range, request, options);
+    return this.#engine.unary(range, request, options);
   }
 
   /** Writes a key. */
   put(request: PutRequestInit, options?: CallOptions): Promise<PutResponse> {
-    return this.#caller.unary(put, request, options);
+    return this.#engine.unary(put, request, options);
   }
 
   /** Deletes a key or a range of keys. */
@@ -103,7 +103,7 @@ export class Kv {
     request: DeleteRangeRequestInit,
     options?: CallOptions,
   ): Promise<DeleteRangeResponse> {
-    return this.#caller.unary(deleteRange, request, options);
+    return this.#engine.unary(deleteRange, request, options);
   }
 
   /**
@@ -114,33 +114,33 @@ export class Kv {
     request: RangeRequestInit,
     options?: CallOptions,
   ): AsyncGenerator<RangeResponse, void, undefined> {
-    for await (const piece of serverStream(this.#caller, rangeStream, request, options)) {
-      if (piece.rangeResponse !== undefined) yield piece.rangeResponse;
+    for await (const chunk of serverStream(this.#engine, rangeStream, request, options)) {
+      if (chunk.rangeResponse !== undefined) yield chunk.rangeResponse;
     }
   }
 
   /** Calls `rangeStream` and merges the chunks into one response. */
   async rangeStreamed(request: RangeRequestInit, options?: CallOptions): Promise<RangeResponse> {
-    const whole = newRangeResponse();
-    for await (const piece of this.rangeStream(request, options)) {
+    const merged = newRangeResponse();
+    for await (const chunk of this.rangeStream(request, options)) {
       // Not push(...kvs), because a chunk may exceed the limit on function arguments.
-      for (const kv of piece.kvs) whole.kvs.push(kv);
-      whole.header = piece.header ?? whole.header;
-      whole.more ||= piece.more;
-      whole.count += piece.count;
+      for (const kv of chunk.kvs) merged.kvs.push(kv);
+      merged.header = chunk.header ?? merged.header;
+      merged.more ||= chunk.more;
+      merged.count += chunk.count;
     }
-    return whole;
+    return merged;
   }
 
   /**
    * Applies `success` if all of `compare` holds, else `failure`, atomically and in one revision.
    */
   txn(request: TxnRequestInit, options?: CallOptions): Promise<TxnResponse> {
-    return this.#caller.unary(isReadOnly(request) ? readOnlyTxn : txn, request, options);
+    return this.#engine.unary(isReadOnly(request) ? readOnlyTxn : txn, request, options);
   }
 
   /** Discards the history up to the given revision, except the latest version of each key. */
   compact(request: CompactionRequestInit, options?: CallOptions): Promise<CompactionResponse> {
-    return this.#caller.unary(compact, request, options);
+    return this.#engine.unary(compact, request, options);
   }
 }

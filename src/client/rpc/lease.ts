@@ -80,15 +80,15 @@ const keepAliveOnce: UnaryMethod<LeaseKeepAliveRequestInit, LeaseKeepAliveRespon
 
 /** The Lease service. See `Store.lease` for a lease that is kept alive automatically. */
 export class Lease {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Creates a lease. If `id` is 0, the server chooses the ID. */
   leaseGrant(request: LeaseGrantRequestInit, options?: CallOptions): Promise<LeaseGrantResponse> {
-    return this.#caller.unary(leaseGrant, request, options);
+    return this.#engine.unary(leaseGrant, request, options);
   }
 
   /** Revokes a lease and deletes its keys. */
@@ -96,7 +96,7 @@ export class Lease {
     request: LeaseRevokeRequestInit,
     options?: CallOptions,
   ): Promise<LeaseRevokeResponse> {
-    return this.#caller.unary(leaseRevoke, request, options);
+    return this.#engine.unary(leaseRevoke, request, options);
   }
 
   /** Returns a lease's remaining TTL in seconds (-1 if not found) and, if requested, its keys. */
@@ -104,12 +104,12 @@ export class Lease {
     request: LeaseTimeToLiveRequestInit,
     options?: CallOptions,
   ): Promise<LeaseTimeToLiveResponse> {
-    return this.#caller.unary(leaseTimeToLive, request, options);
+    return this.#engine.unary(leaseTimeToLive, request, options);
   }
 
   /** Returns the IDs of all leases. */
   leaseLeases(options?: CallOptions): Promise<LeaseLeasesResponse> {
-    return this.#caller.unary(leaseLeases, {}, options);
+    return this.#engine.unary(leaseLeases, {}, options);
   }
 
   /**
@@ -119,12 +119,12 @@ export class Lease {
   leaseKeepAlive(
     options?: CallOptions,
   ): Promise<MessageStream<LeaseKeepAliveRequestInit, LeaseKeepAliveResponse>> {
-    return this.#caller.stream(keepAlive, options);
+    return this.#engine.stream(keepAlive, options);
   }
 
   /** Renews a lease once. @throws RpcError when it has expired */
   async leaseKeepAliveOnce(id: bigint, options?: CallOptions): Promise<LeaseKeepAliveResponse> {
-    const response = await this.#caller.unary(keepAliveOnce, { id }, options);
+    const response = await this.#engine.unary(keepAliveOnce, { id }, options);
     if (response.ttl <= 0) throw Errors.LeaseNotFound;
     return response;
   }

@@ -87,32 +87,32 @@ const snapshot = streamMethod(
 
 /** The Maintenance service: alarms, snapshots, defragmentation and member status. */
 export class Maintenance {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Lists, raises or disarms alarms; without a request it lists them. */
   alarm(request: AlarmRequestInit = {}, options?: CallOptions): Promise<AlarmResponse> {
-    return this.#caller.unary(alarm, request, options);
+    return this.#engine.unary(alarm, request, options);
   }
 
   /** Returns the responding member's version, database size, raft state and errors. */
   status(options?: CallOptions): Promise<StatusResponse> {
-    return this.#caller.unary(status, {}, options);
+    return this.#engine.unary(status, {}, options);
   }
 
   /**
    * Defragments the member's database to reclaim free space. Stock etcd blocks requests meanwhile.
    */
   defragment(options?: CallOptions): Promise<DefragmentResponse> {
-    return this.#caller.unary(defragment, {}, options);
+    return this.#engine.unary(defragment, {}, options);
   }
 
   /** Returns a checksum of the member's whole database; for tests. */
   hash(options?: CallOptions): Promise<HashResponse> {
-    return this.#caller.unary(hash, {}, options);
+    return this.#engine.unary(hash, {}, options);
   }
 
   /**
@@ -120,21 +120,21 @@ export class Maintenance {
    * members.
    */
   hashKV(request: HashKVRequestInit = {}, options?: CallOptions): Promise<HashKVResponse> {
-    return this.#caller.unary(hashKV, request, options);
+    return this.#engine.unary(hashKV, request, options);
   }
 
   /** Transfers leadership to another member; only the leader accepts this call. */
   moveLeader(request: MoveLeaderRequestInit, options?: CallOptions): Promise<MoveLeaderResponse> {
-    return this.#caller.unary(moveLeader, request, options);
+    return this.#engine.unary(moveLeader, request, options);
   }
 
   /** Validates, starts or cancels a downgrade by one minor version. */
   downgrade(request: DowngradeRequestInit, options?: CallOptions): Promise<DowngradeResponse> {
-    return this.#caller.unary(downgrade, request, options);
+    return this.#engine.unary(downgrade, request, options);
   }
 
   /** Streams the member's database in chunks. The last chunk is the SHA-256 of all the others. */
   snapshot(options?: CallOptions): AsyncGenerator<SnapshotResponse, void, undefined> {
-    return serverStream(this.#caller, snapshot, {}, options);
+    return serverStream(this.#engine, snapshot, {}, options);
   }
 }

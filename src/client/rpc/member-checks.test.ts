@@ -18,15 +18,18 @@ const key = bytes("k");
 const never = new Promise<never>(() => {});
 
 /** A fake member that responds to health checks with `health` and to other calls with `respond`. */
-function member(health: () => Uint8Array | Promise<Uint8Array>, answer: Responder): FakeConnection {
-  return new FakeConnection((call) => (call.path === HealthPaths.Check ? health() : answer(call)));
+function member(
+  health: () => Uint8Array | Promise<Uint8Array>,
+  respond: Responder,
+): FakeConnection {
+  return new FakeConnection((call) => (call.path === HealthPaths.Check ? health() : respond(call)));
 }
 
-const fine = (): Uint8Array => new Uint8Array(0);
+const healthy = (): Uint8Array => new Uint8Array(0);
 const leaderless = (): never => {
   throw new RpcError(Code.Unavailable, Errors.NoLeader.message);
 };
-const silent = (): Promise<never> => never;
+const unresponsive = (): Promise<never> => never;
 const found = (): Uint8Array => encodeRangeResponse({ count: 1 });
 
 function connect(...connections: FakeConnection[]): Kv {
@@ -35,40 +38,40 @@ function connect(...connections: FakeConnection[]): Kv {
 
 function connectAt(clock: SkippingClock, ...connections: FakeConnection[]): Kv {
   let next = 0;
-  const caller = dial({
-    endpoints: connections.map((_, at) => `127.0.0.1:${at + 1}`),
+  const engine = dial({
+    endpoints: connections.map((_, index) => `127.0.0.1:${index + 1}`),
     clock,
     random: new NodeRandom(),
-    checksMembers: true,
+    healthChecks: true,
     connect: () => connections[next++]!,
   });
-  after(() => caller.close());
-  return new Kv(caller);
+  after(() => engine.close());
+  return new Kv(engine);
 }
 
 test("a read fails over from a leaderless or unresponsive member to a healthy member", async () => {
-  for (const health of [leaderless, silent]) {
-    const cutOff = member(health, () => never);
-    const kv = connect(cutOff, member(fine, found));
+  for (const health of [leaderless, unresponsive]) {
+    const partitioned = member(health, () => never);
+    const kv = connect(partitioned, member(healthy, found));
     assert.equal((await kv.range({ key })).count, 1);
-    assert.equal(cutOff.renewals.length, health === silent ? 1 : 0);
+    assert.equal(partitioned.renewals.length, health === unresponsive ? 1 : 0);
     // Later calls avoid it.
-    const before = cutOff.calls.length;
+    const before = partitioned.calls.length;
     for (let n = 0; n < 4; n++) await kv.range({ key });
-    assert.equal(cutOff.calls.length, before);
+    assert.equal(partitioned.calls.length, before);
   }
 });
 
 test("calls do not fail over while no member has a leader", async () => {
   let isElected = false;
-  let answer = (_: Uint8Array): void => {};
-  const health = (): Uint8Array => (isElected ? fine() : leaderless());
-  const asked = member(health, () => new Promise((resolve) => (answer = resolve)));
+  let respond = (_: Uint8Array): void => {};
+  const health = (): Uint8Array => (isElected ? healthy() : leaderless());
+  const first = member(health, () => new Promise((resolve) => (respond = resolve)));
   const other = member(health, found);
-  const read = connect(asked, other).range({ key });
+  const read = connect(first, other).range({ key });
   while (other.calls.length < 3) await new Promise(setImmediate);
   isElected = true;
-  answer(encodeRangeResponse({ count: 2 }));
+  respond(encodeRangeResponse({ count: 2 }));
   assert.equal((await read).count, 2);
 });
 
@@ -83,52 +86,52 @@ test("calls to the only member are retried with exponential backoff while it is 
 });
 
 test("an unresponsive connection is replaced immediately, even with a single member", async () => {
-  let isForgotten = true;
-  const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
-  const only = member(answer(fine), answer(found));
+  let isHalfOpen = true;
+  const respond = (now: () => Uint8Array) => () => (isHalfOpen ? never : now());
+  const only = member(respond(healthy), respond(found));
   const clock = new SkippingClock();
   only.renew = () => {
-    isForgotten = false;
+    isHalfOpen = false;
   };
   assert.equal((await connectAt(clock, only).range({ key })).count, 1);
   assert.ok(clock.monotonicMs() < 4000);
 });
 
 test("a write fails over to another member only if it is idempotent", async () => {
-  const answer = (): Uint8Array => encodePutResponse({ header: { revision: 7 } });
-  const cutOff = member(leaderless, () => never);
-  const better = member(fine, answer);
-  const kv = connect(cutOff, better);
+  const respond = (): Uint8Array => encodePutResponse({ header: { revision: 7 } });
+  const partitioned = member(leaderless, () => never);
+  const alternative = member(healthy, respond);
+  const kv = connect(partitioned, alternative);
   void kv.put({ key });
-  while (cutOff.renewals.length === 0) await new Promise(setImmediate);
-  assert.deepEqual(cutOff.renewals, [Errors.NoLeader.message]);
+  while (partitioned.renewals.length === 0) await new Promise(setImmediate);
+  assert.deepEqual(partitioned.renewals, [Errors.NoLeader.message]);
   const isWrite = ({ path }: { readonly path: string }): boolean => path !== HealthPaths.Check;
-  assert.equal(better.calls.filter(isWrite).length, 0);
+  assert.equal(alternative.calls.filter(isWrite).length, 0);
   const again = connect(
     member(leaderless, () => never),
-    member(fine, answer),
+    member(healthy, respond),
   );
-  assert.equal((await again.put({ key }, { isRepeatable: true })).header?.revision, 7);
+  assert.equal((await again.put({ key }, { idempotent: true })).header?.revision, 7);
 });
 
 test("health checks run only while calls are open", async () => {
-  const only = member(fine, found);
+  const only = member(healthy, found);
   const kv = connect(only);
   await kv.range({ key });
-  for (let turn = 0; turn < 20; turn++) await new Promise(setImmediate);
+  for (let i = 0; i < 20; i++) await new Promise(setImmediate);
   assert.equal(only.calls.length, 1);
 });
 
 test("calls recover within two election timeouts when all connections go half-open", async () => {
   const clock = new SkippingClock();
   const members = [0, 1, 2].map(() => {
-    let isForgotten = true;
-    const answer = (now: () => Uint8Array) => () => (isForgotten ? never : now());
-    const one = member(answer(fine), answer(found));
-    one.renew = () => {
-      isForgotten = false;
+    let isHalfOpen = true;
+    const respond = (now: () => Uint8Array) => () => (isHalfOpen ? never : now());
+    const connection = member(respond(healthy), respond(found));
+    connection.renew = () => {
+      isHalfOpen = false;
     };
-    return one;
+    return connection;
   });
   const beganMs = clock.monotonicMs();
   await connectAt(clock, ...members).range({ key });
@@ -138,8 +141,8 @@ test("calls recover within two election timeouts when all connections go half-op
 });
 
 test("a retryable call fails over from a connection that received GOAWAY", async () => {
-  const retiring = member(fine, () => never);
-  const read = connect(retiring, member(fine, found)).range({ key });
+  const retiring = member(healthy, () => never);
+  const read = connect(retiring, member(healthy, found)).range({ key });
   while (retiring.calls.length < 2) await new Promise(setImmediate);
   // After GOAWAY, probes use the next connection, which may lead to a different member.
   retiring.become("failed");
@@ -149,7 +152,7 @@ test("a retryable call fails over from a connection that received GOAWAY", async
 
 test("a member is not considered unresponsive while its connection transfers data", async () => {
   const clock = new SkippingClock();
-  const slow = member(silent, () => never);
+  const slow = member(unresponsive, () => never);
   void connectAt(clock, slow).put({ key });
   while (clock.monotonicMs() < 20_000) {
     slow.progress++;

@@ -26,28 +26,28 @@ import { HealthPaths } from "../../wire/generated/paths/health.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 
 /** How often to check for probes that are due or have timed out. */
-const LOOK_MS = 100;
+const TICK_MS = 100;
 /** A probe costs a member about 20 µs. */
-const CHECK_MS = 300;
+const PROBE_INTERVAL_MS = 300;
 /** The shorter probe interval while any member is unhealthy, to detect a new leader sooner. */
-const CHECK_AGAIN_MS = 200;
+const FAST_PROBE_INTERVAL_MS = 200;
 /** Longer than any pause that a healthy member is expected to have. */
-const SILENCE_MS = 1_000;
+const PROBE_TIMEOUT_MS = 1_000;
 /**
  * How long to stay with an unhealthy member when there is no alternative. Longer than an election,
  * and doubled each time, because reconnecting rarely helps in that case.
  */
-const ALONE_MS = 3_000;
-const ALONE_MAX_MS = 60_000;
+const RECONNECT_BACKOFF_MS = 3_000;
+const MAX_RECONNECT_BACKOFF_MS = 60_000;
 /** A member that times out again this soon after a reconnect is presumed to be overloaded. */
-const OVERLOAD_MS = 10_000;
+const OVERLOAD_WINDOW_MS = 10_000;
 /** How long non-retryable calls keep waiting for an unhealthy member, which may only be busy. */
 const GRACE_MS = 250;
 /** The grace period when there is no alternative. The server itself times out writes after 7 s. */
-const GRACE_ALONE_MS = 5_000;
+const LAST_MEMBER_GRACE_MS = 5_000;
 
-const SILENT = new RpcError(Code.Unavailable, "the member is not responding");
-const RETIRED = new RpcError(Code.Unavailable, "the server is going away");
+const UNRESPONSIVE = new RpcError(Code.Unavailable, "the member is not responding");
+const DRAINING = new RpcError(Code.Unavailable, "the server is going away");
 const LEADER_REQUIRED = { hasleader: "true" };
 
 /** A connection, its open calls and its member's health. */
@@ -55,7 +55,7 @@ export class Route {
   readonly connection: Connection;
   readonly calls: Set<OpenCall> = new Set();
   /** Why the member is unhealthy, or undefined if it is healthy. */
-  fault: RpcError | undefined;
+  healthError: RpcError | undefined;
 
   constructor(connection: Connection) {
     this.connection = connection;
@@ -67,26 +67,26 @@ export class Route {
 }
 
 /** Probe state for one route. */
-class Health {
+class ProbeState {
   /** The pending probe, if any. */
-  readonly checks: Set<OpenCall> = new Set();
-  askedMs: number = Number.NEGATIVE_INFINITY;
+  readonly probes: Set<OpenCall> = new Set();
+  probedMs: number = Number.NEGATIVE_INFINITY;
   /** The last value of `Connection.progress`, and when it was first seen. */
   progress: number | undefined;
   progressMs = 0;
   /** When the member became unhealthy. */
-  faultMs = 0;
+  unhealthySinceMs = 0;
   /** When the member last reported that it has a leader. */
-  usefulMs: number = Number.NEGATIVE_INFINITY;
+  healthyMs: number = Number.NEGATIVE_INFINITY;
   /** When the last probe completed or timed out. */
-  judgedMs = 0;
-  renewedMs: number = Number.NEGATIVE_INFINITY;
+  evaluatedMs = 0;
+  reconnectedMs: number = Number.NEGATIVE_INFINITY;
   /** How long to stay with the member while there is no healthy alternative. */
-  patienceMs = 0;
+  backoffMs = 0;
 }
 
-export class MemberChecks {
-  readonly #healths = new WeakMap<Route, Health>();
+export class HealthChecker {
+  readonly #probeStates = new WeakMap<Route, ProbeState>();
   readonly #routes: readonly Route[];
   readonly #clock: Clock;
 
@@ -101,42 +101,46 @@ export class MemberChecks {
    */
   run(): number | undefined {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
-    const hasFault = this.#routes.some(({ fault }) => fault !== undefined);
+    const hasUnhealthy = this.#routes.some(({ healthError }) => healthError !== undefined);
     for (const route of this.#routes) {
       // A pending probe would keep the process alive.
-      if (isIdle) end(this.#healthOf(route).checks, CONTEXT_CANCELED);
-      else this.#check(route, hasFault ? CHECK_AGAIN_MS : CHECK_MS);
-      if (!isIdle && route.fault !== undefined) this.#leave(route, this.#clock.monotonicMs());
+      if (isIdle) abandonAll(this.#stateOf(route).probes, CONTEXT_CANCELED);
+      else this.#check(route, hasUnhealthy ? FAST_PROBE_INTERVAL_MS : PROBE_INTERVAL_MS);
+      if (!isIdle && route.healthError !== undefined)
+        this.#failOver(route, this.#clock.monotonicMs());
     }
-    return isIdle ? undefined : LOOK_MS;
+    return isIdle ? undefined : TICK_MS;
   }
 
   /** See `CallEngine.unhealthyMs`. */
-  get uselessMs(): number {
-    const known = this.#routes.filter(({ isReady, fault }) => isReady || fault);
-    if (known.length === 0 || known.some(({ fault }) => !fault)) return 0;
-    const lastMs = known.reduce((ms, route) => Math.max(ms, this.#healthOf(route).faultMs), 0);
+  get unhealthyMs(): number {
+    const known = this.#routes.filter(({ isReady, healthError }) => isReady || healthError);
+    if (known.length === 0 || known.some(({ healthError }) => !healthError)) return 0;
+    const lastMs = known.reduce(
+      (ms, route) => Math.max(ms, this.#stateOf(route).unhealthySinceMs),
+      0,
+    );
     return this.#clock.monotonicMs() - lastMs;
   }
 
-  #healthOf(route: Route): Health {
-    let health = this.#healths.get(route);
-    if (health === undefined) {
-      health = new Health();
-      this.#healths.set(route, health);
-      route.connection.onChange(() => this.#leaveRetired(route));
+  #stateOf(route: Route): ProbeState {
+    let state = this.#probeStates.get(route);
+    if (state === undefined) {
+      state = new ProbeState();
+      this.#probeStates.set(route, state);
+      route.connection.onChange(() => this.#failOverDraining(route));
     }
-    return health;
+    return state;
   }
 
   /**
    * Fails over the calls on a draining connection, as after GOAWAY. Probes no longer reach its
    * member, and an open watch would delay that member's shutdown.
    */
-  #leaveRetired({ connection, calls }: Route): void {
+  #failOverDraining({ connection, calls }: Route): void {
     if (connection.state !== "failed" || calls.size === 0) return;
     const movable = new Set([...calls].filter(({ isMovable }) => isMovable));
-    this.#clock.after(GRACE_MS, () => end(movable, RETIRED)).unref?.();
+    this.#clock.after(GRACE_MS, () => abandonAll(movable, DRAINING)).unref?.();
   }
 
   /**
@@ -144,94 +148,108 @@ export class MemberChecks {
    */
   #check(route: Route, pauseMs: number): void {
     if (!route.isReady) return;
-    const health = this.#healthOf(route);
-    if (health.checks.size === 0) {
-      if (this.#ageMs(health.askedMs) >= pauseMs) void this.#ask(route);
-    } else if (this.#isSilent(route)) {
+    const state = this.#stateOf(route);
+    if (state.probes.size === 0) {
+      if (this.#ageMs(state.probedMs) >= pauseMs) void this.#probe(route);
+    } else if (this.#hasTimedOut(route)) {
       // If the event loop was blocked, the response may already be in the socket buffer.
       this.#clock.endOfTurn(() => {
-        if (this.#isSilent(route)) end(health.checks, SILENT);
+        if (this.#hasTimedOut(route)) abandonAll(state.probes, UNRESPONSIVE);
       });
     }
   }
 
-  #isSilent(route: Route): boolean {
-    const health = this.#healthOf(route);
-    if (health.progress !== route.connection.progress) this.#noteProgress(route);
-    return this.#ageMs(health.progressMs) >= SILENCE_MS;
+  #hasTimedOut(route: Route): boolean {
+    const state = this.#stateOf(route);
+    if (state.progress !== route.connection.progress) this.#recordProgress(route);
+    return this.#ageMs(state.progressMs) >= PROBE_TIMEOUT_MS;
   }
 
-  #noteProgress(route: Route): void {
-    const health = this.#healthOf(route);
-    health.progress = route.connection.progress;
-    health.progressMs = this.#clock.monotonicMs();
+  #recordProgress(route: Route): void {
+    const state = this.#stateOf(route);
+    state.progress = route.connection.progress;
+    state.progressMs = this.#clock.monotonicMs();
   }
 
   /** Rounds up by half a tick, so that timer imprecision does not delay an action by a whole tick. */
   #ageMs(sinceMs: number): number {
-    return this.#clock.monotonicMs() - sinceMs + LOOK_MS / 2;
+    return this.#clock.monotonicMs() - sinceMs + TICK_MS / 2;
   }
 
-  async #ask(route: Route): Promise<void> {
-    const health = this.#healthOf(route);
-    const options = { metadata: LEADER_REQUIRED, openCalls: health.checks };
-    health.askedMs = this.#clock.monotonicMs();
-    this.#noteProgress(route);
-    let fault: RpcError | undefined;
+  async #probe(route: Route): Promise<void> {
+    const state = this.#stateOf(route);
+    const options = { metadata: LEADER_REQUIRED, openCalls: state.probes };
+    state.probedMs = this.#clock.monotonicMs();
+    this.#recordProgress(route);
+    let healthError: RpcError | undefined;
     try {
       await route.connection.unary(HealthPaths.Check, new Uint8Array(0), options);
     } catch (error) {
       // A lost connection or an idle client says nothing about the member's health.
       if (error === CONTEXT_CANCELED || !route.isReady) return;
       // Any other error still proves that the member is responding.
-      if (error === SILENT || isError(error, Errors.NoLeader)) fault = error as RpcError;
+      if (error === UNRESPONSIVE || isError(error, Errors.NoLeader))
+        healthError = error as RpcError;
     }
     const nowMs = this.#clock.monotonicMs();
-    health.judgedMs = nowMs;
-    if (fault === undefined) {
-      health.usefulMs = nowMs;
+    state.evaluatedMs = nowMs;
+    if (healthError === undefined) {
+      state.healthyMs = nowMs;
       // The member is healthy, so the problem was the previous connection.
-      if (route.fault === SILENT) route.connection.endRenewed?.();
-    } else if (route.fault === undefined) {
-      health.faultMs = nowMs;
+      if (route.healthError === UNRESPONSIVE) route.connection.endRenewed?.();
+    } else if (route.healthError === undefined) {
+      state.unhealthySinceMs = nowMs;
       // The connection may be half-open, in which case reconnecting helps immediately.
-      const isForgotten = fault === SILENT && nowMs - health.renewedMs > OVERLOAD_MS;
-      health.patienceMs = isForgotten ? LOOK_MS / 2 : ALONE_MS;
+      const mayBeHalfOpen =
+        healthError === UNRESPONSIVE && nowMs - state.reconnectedMs > OVERLOAD_WINDOW_MS;
+      state.backoffMs = mayBeHalfOpen ? TICK_MS / 2 : RECONNECT_BACKOFF_MS;
     }
-    const isNew = route.fault !== fault;
-    route.fault = fault;
+    const isNew = route.healthError !== healthError;
+    route.healthError = healthError;
     for (const other of this.#routes) {
-      if (other.fault !== undefined) this.#leave(other, nowMs);
+      if (other.healthError !== undefined) this.#failOver(other, nowMs);
       // Probe the others now, because failover needs a member that is known to be healthy.
-      else if (fault !== undefined && isNew) this.#check(other, 0);
+      else if (healthError !== undefined && isNew) this.#check(other, 0);
     }
   }
 
   /** Fails over the calls to an unhealthy member, and reconnects if that may help. */
-  #leave(route: Route, nowMs: number): void {
-    const { connection, calls, fault } = route;
-    const health = this.#healthOf(route);
-    const { checks, faultMs, renewedMs, judgedMs, patienceMs } = health;
-    const isBetter = (other: Route): boolean =>
-      other.isReady && other.fault === undefined && this.#healthOf(other).usefulMs >= faultMs;
-    const isAlone = !this.#routes.some(isBetter);
+  #failOver(route: Route, nowMs: number): void {
+    const { connection, calls, healthError: fault } = route;
+    const state = this.#stateOf(route);
+    const {
+      probes: checks,
+      unhealthySinceMs: faultMs,
+      reconnectedMs: renewedMs,
+      evaluatedMs: judgedMs,
+      backoffMs: patienceMs,
+    } = state;
+    const isAlternative = (other: Route): boolean =>
+      other.isReady && other.healthError === undefined && this.#stateOf(other).healthyMs >= faultMs;
+    const hasNoAlternative = !this.#routes.some(isAlternative);
     const sinceMs = Math.max(faultMs, renewedMs);
     // Skip if the error was observed on the previous connection.
     if (!route.isReady || judgedMs < renewedMs) return;
-    if (isAlone && nowMs - sinceMs < patienceMs) return;
-    if (isAlone) {
-      health.patienceMs = Math.min(Math.max(ALONE_MS, 2 * patienceMs), ALONE_MAX_MS);
+    if (hasNoAlternative && nowMs - sinceMs < patienceMs) return;
+    if (hasNoAlternative) {
+      state.backoffMs = Math.min(
+        Math.max(RECONNECT_BACKOFF_MS, 2 * patienceMs),
+        MAX_RECONNECT_BACKOFF_MS,
+      );
     }
     for (const call of [...calls]) if (call.isMovable) call.abandon(fault!);
     // The address may be a load balancer, so a new connection may reach a healthy member.
-    if ((fault === SILENT || isAlone || calls.size > 0) && nowMs - renewedMs >= ALONE_MS) {
-      health.renewedMs = nowMs;
-      end(checks, CONTEXT_CANCELED);
-      connection.renew?.(fault!.message, isAlone ? GRACE_ALONE_MS : GRACE_MS);
+    if (
+      (fault === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
+      nowMs - renewedMs >= RECONNECT_BACKOFF_MS
+    ) {
+      state.reconnectedMs = nowMs;
+      abandonAll(checks, CONTEXT_CANCELED);
+      connection.renew?.(fault!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
     }
   }
 }
 
-function end(calls: Set<OpenCall>, error: RpcError): void {
+function abandonAll(calls: Set<OpenCall>, error: RpcError): void {
   for (const call of [...calls]) call.abandon(error);
 }

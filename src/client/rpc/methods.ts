@@ -6,7 +6,7 @@ import { decodeMessage, encodeMessage } from "../../wire/protobuf/message-codec.
 import {
   type CallOptions,
   type Calls,
-  RENEWALS_MAX,
+  MAX_TOKEN_RENEWALS,
   type StreamMethod,
   type UnaryMethod,
 } from "./call-engine.ts";
@@ -36,13 +36,13 @@ export function unaryMethod<Request, Response>(
 
 /** Makes a call that returns a stream of responses. @throws RpcError */
 export async function* serverStream<Request, Response>(
-  caller: Calls,
+  engine: Calls,
   method: StreamMethod<Request, Response>,
   request: Request,
   options?: CallOptions,
 ): AsyncGenerator<Response, void, undefined> {
   for (let renewals = 0; ; renewals++) {
-    const stream = await caller.stream(method, options);
+    const stream = await engine.stream(method, options);
     let hasBegun = false;
     try {
       stream.send(request);
@@ -53,7 +53,7 @@ export async function* serverStream<Request, Response>(
       }
       return;
     } catch (error) {
-      if (hasBegun || renewals === RENEWALS_MAX || !caller.isTokenError(error)) throw error;
+      if (hasBegun || renewals === MAX_TOKEN_RENEWALS || !engine.isTokenError(error)) throw error;
     } finally {
       stream.cancel();
     }

@@ -46,7 +46,7 @@ test("closing a session whose lease has expired succeeds", async () => {
 test("failed renewals are retried until the lease expires", async () => {
   const cluster = new FakeCluster();
   const session = await Session.open(cluster.client(), TTL);
-  for (let i = 0; i < 4; i++) cluster.fail("LeaseKeepAlive", UNAVAILABLE, { isDone: false });
+  for (let i = 0; i < 4; i++) cluster.fail("LeaseKeepAlive", UNAVAILABLE, { isApplied: false });
   await cluster.until(() => renewals(cluster) >= 8);
   assert.equal(session.signal.aborted, false);
   session.orphan();
@@ -56,7 +56,7 @@ test("a session that cannot renew is lost when its TTL expires, not later", asyn
   const cluster = new FakeCluster();
   const sinceMs = cluster.clock.monotonicMs();
   const session = await Session.open(cluster.client(), TTL);
-  cluster.onCall = (name) => cluster.fail(name, UNAVAILABLE, { isDone: false });
+  cluster.onCall = (name) => cluster.fail(name, UNAVAILABLE, { isApplied: false });
   await session.lost;
   assert.ok(cluster.clock.monotonicMs() - sinceMs <= 30_000);
   assert.ok(session.signal.aborted);
@@ -102,7 +102,7 @@ test("a session with a slow grant is never considered valid beyond its TTL", asy
     renewedMs = clock.monotonicMs();
   };
   const session = await Session.open(cluster.client(), { lease: 0x77n });
-  cluster.onCall = (name) => cluster.fail(name, UNAVAILABLE, { isDone: false });
+  cluster.onCall = (name) => cluster.fail(name, UNAVAILABLE, { isApplied: false });
   await session.lost;
   assert.ok(clock.monotonicMs() - renewedMs <= 30_000);
 });

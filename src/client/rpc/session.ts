@@ -28,8 +28,8 @@ const RENEWALS_PER_TTL = 3;
 const TIMEOUTS_PER_TTL = 6;
 
 /** The part of a `Client` that sessions, locks and elections need. */
-export interface HasCaller {
-  readonly caller: CallEngine;
+export interface HasEngine {
+  readonly engine: CallEngine;
 }
 
 interface SessionOptions {
@@ -50,7 +50,7 @@ export class Session {
   readonly lease: bigint;
   readonly ttlSeconds: number;
   /** Sends the session's calls. */
-  readonly caller: CallEngine;
+  readonly engine: CallEngine;
   /**
    * Resolves when the lease has expired, or may have expired, without `close` or `orphan`. Also
    * resolves when the client is closed, which ends the renewals.
@@ -59,34 +59,34 @@ export class Session {
   readonly #service: Lease;
   readonly #ended = new AbortController();
   #wake: () => void = () => {};
-  #endMs: number;
+  #expiresMs: number;
   #closed: Promise<void> | undefined;
 
-  private constructor(caller: CallEngine, lease: bigint, ttlSeconds: number, sinceMs: number) {
+  private constructor(engine: CallEngine, lease: bigint, ttlSeconds: number, sinceMs: number) {
     this.lease = lease;
-    this.caller = caller;
+    this.engine = engine;
     this.ttlSeconds = ttlSeconds;
-    this.#service = new Lease(caller);
-    this.#endMs = sinceMs + ttlSeconds * 1000;
+    this.#service = new Lease(engine);
+    this.#expiresMs = sinceMs + ttlSeconds * 1000;
     this.lost = this.#renew();
-    caller.leases.add(this);
+    engine.leases.add(this);
   }
 
   /** Grants a lease, or takes over `options.lease`. @throws RpcError */
-  static async open(client: HasCaller, options: SessionOptions = {}): Promise<Session> {
-    const { caller } = client;
+  static async open(client: HasEngine, options: SessionOptions = {}): Promise<Session> {
+    const { engine } = client;
     const { lease, ttlSeconds = SESSION_TTL_SECONDS, call } = options;
-    const service = new Lease(caller);
-    let sinceMs = caller.clock.monotonicMs();
+    const service = new Lease(engine);
+    let sinceMs = engine.clock.monotonicMs();
     const { id, ttl } = await (lease === undefined
       ? service.leaseGrant({ ttl: ttlSeconds }, call)
       : service.leaseKeepAliveOnce(lease, call));
     // If the call waited through an outage, the lease's age is unknown, so renew it now.
-    if (caller.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
-      sinceMs = caller.clock.monotonicMs();
+    if (engine.clock.monotonicMs() - sinceMs > (ttl * 1000) / RENEWALS_PER_TTL) {
+      sinceMs = engine.clock.monotonicMs();
       await service.leaseKeepAliveOnce(id, call);
     }
-    return new Session(caller, id, ttl, sinceMs);
+    return new Session(engine, id, ttl, sinceMs);
   }
 
   /** The lease ID in hexadecimal, as it appears in queue keys. */
@@ -101,17 +101,17 @@ export class Session {
 
   /** A lower bound on the lease's remaining TTL. */
   get leftMs(): number {
-    return this.#endMs - this.caller.clock.monotonicMs();
+    return this.#expiresMs - this.engine.clock.monotonicMs();
   }
 
   /** Prevents the client from revoking the lease when it closes. */
-  keepAtClose(): void {
-    this.caller.leases.delete(this);
+  detach(): void {
+    this.engine.leases.delete(this);
   }
 
   /** Stops renewing. The lease expires after its TTL unless another process takes it over. */
   orphan(): void {
-    this.keepAtClose();
+    this.detach();
     this.#ended.abort();
     this.#wake();
   }
@@ -131,7 +131,7 @@ export class Session {
     try {
       // After this timeout the lease has expired anyway.
       const timeoutMs = this.ttlSeconds * 1000;
-      const options = { timeoutMs, connectTimeoutMs: timeoutMs, isLast: true, isRepeatable: true };
+      const options = { timeoutMs, connectTimeoutMs: timeoutMs, allowWhileClosing: true, idempotent: true };
       await this.#service.leaseRevoke({ id: this.lease }, options);
     } catch (error) {
       if (!isError(error, Errors.LeaseNotFound)) throw error;
@@ -139,36 +139,39 @@ export class Session {
   }
 
   async #renew(): Promise<void> {
-    const { clock, closed } = this.caller;
+    const { clock, closed } = this.engine;
     const wake = (): void => this.#wake();
     onAbort(closed, wake);
-    let isKnown = true;
+    let exists = true;
     await this.#sleep(this.leftMs / RENEWALS_PER_TTL);
-    while (isKnown && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
+    while (exists && !this.signal.aborted && !closed.aborted && this.leftMs > 0) {
       const sentMs = clock.monotonicMs();
-      const timeoutMs = Math.min(this.#endMs - sentMs, (this.ttlSeconds * 1000) / TIMEOUTS_PER_TTL);
+      const timeoutMs = Math.min(
+        this.#expiresMs - sentMs,
+        (this.ttlSeconds * 1000) / TIMEOUTS_PER_TTL,
+      );
       try {
         const options = { timeoutMs, signal: this.signal };
         const { ttl } = await this.#service.leaseKeepAliveOnce(this.lease, options);
-        this.#endMs = sentMs + ttl * 1000;
+        this.#expiresMs = sentMs + ttl * 1000;
         await this.#sleep((ttl * 1000) / RENEWALS_PER_TTL);
       } catch (error) {
         if (!(error instanceof RpcError)) throw error;
-        isKnown = !isError(error, Errors.LeaseNotFound);
-        if (isKnown) await this.#sleep(Math.min(RETRY_MS, this.leftMs));
+        exists = !isError(error, Errors.LeaseNotFound);
+        if (exists) await this.#sleep(Math.min(RETRY_MS, this.leftMs));
       }
     }
     offAbort(closed, wake);
     // `lost` must never resolve after `close` or `orphan`.
     if (this.signal.aborted) await new Promise(() => {});
     this.#ended.abort();
-    if (!closed.aborted) this.keepAtClose();
+    if (!closed.aborted) this.detach();
   }
 
   async #sleep(ms: number): Promise<void> {
-    if (this.signal.aborted || this.caller.closed.aborted || ms <= 0) return;
+    if (this.signal.aborted || this.engine.closed.aborted || ms <= 0) return;
     await new Promise<void>((resolve) => {
-      const timer = this.caller.clock.after(ms, resolve);
+      const timer = this.engine.clock.after(ms, resolve);
       this.#wake = () => {
         timer.cancel();
         resolve();

@@ -20,7 +20,7 @@ import type { CallEngine } from "./call-engine.ts";
 import { tokenErrorOf, type WatchCreate, type WatchStream, watchMethod } from "./watch.ts";
 
 /** Limits the unread responses of one watcher; the same as the window of a dedicated stream. */
-const BUFFERED_BYTES_MAX = 4 << 20;
+const MAX_BUFFERED_BYTES = 4 << 20;
 /** A response is a view that keeps a read buffer alive, and an event is several objects. */
 const RESPONSE_OVERHEAD_BYTES = 4096;
 const EVENT_OVERHEAD_BYTES = 256;
@@ -31,13 +31,13 @@ const EVENT_OVERHEAD_BYTES = 256;
  * ignores the IDs that we choose, and counts from 0.
  */
 const FIRST_WATCH_ID = 2 ** 30;
-const PIPELINED_CREATES_MAX = 100;
+const MAX_PIPELINED_CREATES = 100;
 
 /**
  * Limits the streams with a rejected token that keep their watchers. Moving a quiet watcher is
  * avoided where possible, because the revision from which it would resume may be compacted.
  */
-const RETIRED_STREAMS_MAX = 8;
+const MAX_RETIRED_STREAMS = 8;
 
 /** The streams of one client. */
 interface StreamPool {
@@ -62,10 +62,10 @@ export class WatchSubscription {
   #error: unknown;
   #wake: () => void = () => {};
 
-  constructor(caller: CallEngine, create: WatchCreate, signal: AbortSignal | undefined) {
-    const pool = pools.get(caller) ?? { current: undefined, retired: new Set() };
-    pools.set(caller, pool);
-    pool.current ??= new SharedStream(caller, pool);
+  constructor(engine: CallEngine, create: WatchCreate, signal: AbortSignal | undefined) {
+    const pool = pools.get(engine) ?? { current: undefined, retired: new Set() };
+    pools.set(engine, pool);
+    pool.current ??= new SharedStream(engine, pool);
     this.create = create;
     this.#stream = pool.current;
     this.#signal = signal;
@@ -75,7 +75,7 @@ export class WatchSubscription {
   }
 
   get isFull(): boolean {
-    return this.#bufferedBytes >= BUFFERED_BYTES_MAX;
+    return this.#bufferedBytes >= MAX_BUFFERED_BYTES;
   }
 
   /** Returns the next response; undefined if the watcher must be recreated. @throws RpcError */
@@ -116,7 +116,7 @@ export class WatchSubscription {
 class SharedStream {
   /** Resumes reading after backpressure. */
   wake: () => void = () => {};
-  readonly #caller: CallEngine;
+  readonly #engine: CallEngine;
   readonly #pool: StreamPool;
   readonly #closed = new AbortController();
   readonly #subscriptions = new Set<WatchSubscription>();
@@ -124,12 +124,12 @@ class SharedStream {
   readonly #unsent = new Set<WatchSubscription>();
   /** Create requests that await a response, even if their subscription has ended. */
   readonly #inFlight = new Fifo<WatchSubscription>();
-  #inFlightMax = 1;
+  #maxInFlight = 1;
   #nextWatchId = FIRST_WATCH_ID;
   #stream: WatchStream | undefined;
 
-  constructor(caller: CallEngine, pool: StreamPool) {
-    this.#caller = caller;
+  constructor(engine: CallEngine, pool: StreamPool) {
+    this.#engine = engine;
     this.#pool = pool;
     this.#receive().then(
       () => this.#close(),
@@ -154,7 +154,7 @@ class SharedStream {
 
   async #receive(): Promise<void> {
     const { signal } = this.#closed;
-    const stream = await this.#caller.stream(watchMethod, { signal });
+    const stream = await this.#engine.stream(watchMethod, { signal });
     this.#stream = stream;
     this.#sendCreates();
     for (let one = await stream.next(); one && !signal.aborted; one = await stream.next()) {
@@ -177,7 +177,7 @@ class SharedStream {
 
   #sendCreates(): void {
     for (const subscription of this.#unsent) {
-      if (this.#stream === undefined || this.#inFlight.length >= this.#inFlightMax) return;
+      if (this.#stream === undefined || this.#inFlight.length >= this.#maxInFlight) return;
       this.#unsent.delete(subscription);
       this.#inFlight.push(subscription);
       const watchId = this.#nextWatchId++;
@@ -189,7 +189,7 @@ class SharedStream {
     if (this.#inFlight.length === 0) return;
     const subscription = this.#inFlight.shift();
     const { watchId, canceled, cancelReason } = response;
-    if (watchId >= FIRST_WATCH_ID) this.#inFlightMax = PIPELINED_CREATES_MAX;
+    if (watchId >= FIRST_WATCH_ID) this.#maxInFlight = MAX_PIPELINED_CREATES;
     if (!this.#subscriptions.has(subscription)) {
       if (!canceled) this.#cancel(watchId);
     } else {
@@ -197,7 +197,7 @@ class SharedStream {
       if (!canceled) {
         subscription.watchId = watchId;
         this.#byWatchId.set(watchId, subscription);
-      } else if (this.#caller.isTokenError(tokenErrorOf(cancelReason))) this.#retire();
+      } else if (this.#engine.isTokenError(tokenErrorOf(cancelReason))) this.#retire();
     }
     this.#sendCreates();
   }
@@ -214,7 +214,7 @@ class SharedStream {
     retired.add(this);
     for (const one of this.#subscriptions) if (one.watchId === undefined) one.end();
     const [oldest] = retired;
-    if (retired.size > RETIRED_STREAMS_MAX) oldest!.#close();
+    if (retired.size > MAX_RETIRED_STREAMS) oldest!.#close();
   }
 
   #close(error?: unknown): void {

@@ -136,7 +136,7 @@ test("a callback that throws aborts the transaction without writing", async () =
 });
 
 test("a commit with unknown outcome is sent again if it cannot be applied twice", async () => {
-  for (const [isDone, isUnknown] of [
+  for (const [isApplied, isUnknown] of [
     [false, false],
     [true, true],
   ] as const) {
@@ -144,7 +144,7 @@ test("a commit with unknown outcome is sent again if it cannot be applied twice"
     cluster.put("n", "1");
     const attempt = transact(cluster.client(), async (stm) => {
       stm.put("n", String((await number(stm, "n")) + 1));
-      cluster.fail("Txn", UNAVAILABLE, { isDone });
+      cluster.fail("Txn", UNAVAILABLE, { isApplied });
     });
     if (isUnknown) await assert.rejects(attempt, (error) => error === UNAVAILABLE);
     else await attempt;
@@ -155,7 +155,7 @@ test("a commit with unknown outcome is sent again if it cannot be applied twice"
 test("a commit with unknown outcome is not retried if it could be applied twice", async () => {
   const cluster = new FakeCluster();
   const attempt = transact(cluster.client(), (stm) => {
-    cluster.fail("Txn", UNAVAILABLE, { isDone: true });
+    cluster.fail("Txn", UNAVAILABLE, { isApplied: true });
     stm.put("a", "1");
   });
   await assert.rejects(attempt, (error) => error === UNAVAILABLE);
@@ -169,7 +169,7 @@ test("a transaction whose read revision was compacted starts again", async () =>
     const a = await number(stm, "a");
     if (runs++ === 0) {
       cluster.put("a", "1");
-      cluster.fail("Txn", Errors.Compacted, { isDone: false });
+      cluster.fail("Txn", Errors.Compacted, { isApplied: false });
     }
     return a + (await number(stm, "b"));
   });
@@ -194,15 +194,15 @@ test("a large commit that was lost is resent", async () => {
   await transact(cluster.client(), async (stm) => {
     await stm.getMany(keys);
     for (const key of keys) stm.put(key, "1");
-    cluster.fail("Txn", UNAVAILABLE, { isDone: false });
+    cluster.fail("Txn", UNAVAILABLE, { isApplied: false });
   });
   assert.equal(cluster.keys.size, keys.length);
 });
 
 test("a transaction whose read fails reports that nothing was written", async () => {
   const cluster = new FakeCluster();
-  cluster.fail("Txn", new RpcError(Code.Internal, "broken"), { isDone: false });
-  const expected = { name: "EtcdError", code: "Internal", mayHaveHappened: false };
+  cluster.fail("Txn", new RpcError(Code.Internal, "broken"), { isApplied: false });
+  const expected = { name: "EtcdError", code: "Internal", outcomeUnknown: false };
   const attempt = cluster.store().transaction(async (tx) => {
     const value = tx.get("a");
     await assert.rejects(value, expected);

@@ -31,8 +31,8 @@ import { isError } from "../../wire/status.ts";
 import { bytes } from "./bytes.ts";
 import type { CallEngine, CallOptions } from "./call-engine.ts";
 import { commitOnce } from "./commit-once.ts";
-import { Kv, OPERATIONS_MAX } from "./kv.ts";
-import type { HasCaller } from "./session.ts";
+import { Kv, MAX_TXN_OPS } from "./kv.ts";
+import type { HasEngine } from "./session.ts";
 
 /** Transaction isolation levels, from strongest to weakest, as in Go's `concurrency` package. */
 export type Isolation =
@@ -85,21 +85,21 @@ interface Transacted<Result> {
  * may have been applied; the transaction is not retried, because the outcome is unknown.
  */
 export async function transact<Result>(
-  client: HasCaller,
+  client: HasEngine,
   apply: (stm: Stm) => Promise<Result> | Result,
   options: TransactOptions = {},
 ): Promise<Transacted<Result>> {
   let known: ReadSet = new Map();
   for (;;) {
-    const attempt = new Attempt(client.caller, options, known);
+    const attempt = new Attempt(client.engine, options, known);
     try {
       if (options.prefetch !== undefined) await attempt.getMany(options.prefetch);
       const result = await apply(attempt);
       const response = await attempt.commit();
       if (response.succeeded) return { header: response.header ?? newResponseHeader(), result };
-      known = attempt.readAgain(response);
+      known = attempt.rereadValues(response);
       if (options.onConflict !== undefined) {
-        const key = attempt.contended(known);
+        const key = attempt.conflictingKey(known);
         known = new Map();
         await options.onConflict(key);
       }
@@ -137,7 +137,7 @@ function nameOf(key: Uint8Array): string {
 }
 
 class Attempt implements Stm {
-  readonly #caller: CallEngine;
+  readonly #engine: CallEngine;
   readonly #kv: Kv;
   readonly #options: TransactOptions;
   readonly #isolation: Isolation;
@@ -153,9 +153,9 @@ class Attempt implements Stm {
   /** The first read while it is in flight. Other reads wait for its revision. */
   #firstRead: Promise<void> | undefined;
 
-  constructor(caller: CallEngine, options: TransactOptions, known: ReadSet) {
-    this.#caller = caller;
-    this.#kv = new Kv(caller);
+  constructor(engine: CallEngine, options: TransactOptions, known: ReadSet) {
+    this.#engine = engine;
+    this.#kv = new Kv(engine);
     this.#options = options;
     this.#isolation = options.isolation ?? "serializable snapshot";
     this.#known = known;
@@ -210,31 +210,31 @@ class Attempt implements Stm {
     const conflicts = this.#conflicts();
     // On a conflict, the transaction reads the keys again, which saves a call.
     const failure =
-      this.#isSerializable && conflicts.length > 0 && this.#reads.size <= OPERATIONS_MAX
+      this.#isSerializable && conflicts.length > 0 && this.#reads.size <= MAX_TXN_OPS
         ? [...this.#reads.values()].map(({ key }) => ({ requestRange: { key } }))
         : [];
     const compare = [...(this.#options.guards?.() ?? []), ...conflicts];
     const success = [...this.#writes.values()].map(({ op }) => op);
-    return commitOnce(this.#caller, { compare, success, failure }, this.#options);
+    return commitOnce(this.#engine, { compare, success, failure }, this.#options);
   }
 
   /** Returns a key that another client modified, by comparing the read set with the reread values. */
-  contended(again: ReadSet): Uint8Array {
+  conflictingKey(reread: ReadSet): Uint8Array {
     for (const [name, { key, kv }] of this.#reads) {
-      if (again.get(name)?.kv?.modRevision !== kv?.modRevision) return key;
+      if (reread.get(name)?.kv?.modRevision !== kv?.modRevision) return key;
     }
     return [...this.#writes.values()][0]?.key ?? new Uint8Array();
   }
 
   /** Returns the values that the failed transaction has read, for the next attempt. */
-  readAgain({ header, responses }: TxnResponse): ReadSet {
+  rereadValues({ header, responses }: TxnResponse): ReadSet {
     const revision = header?.revision ?? 0;
-    const again: ReadSet = new Map();
-    [...this.#reads].forEach(([name, { key }], at) => {
-      const range = responses[at]?.responseRange;
-      if (range !== undefined) again.set(name, { key, kv: range.kvs[0], revision });
+    const reread: ReadSet = new Map();
+    [...this.#reads].forEach(([name, { key }], index) => {
+      const range = responses[index]?.responseRange;
+      if (range !== undefined) reread.set(name, { key, kv: range.kvs[0], revision });
     });
-    return again;
+    return reread;
   }
 
   async #fetch(keys: readonly Uint8Array[]): Promise<void> {
@@ -253,14 +253,14 @@ class Attempt implements Stm {
       if (known !== undefined) this.#add(name, known);
     }
     const missing = keys.filter((key) => !this.#reads.has(nameOf(key)));
-    for (let from = 0; from < missing.length; from += OPERATIONS_MAX) {
-      const some = missing.slice(from, from + OPERATIONS_MAX);
+    for (let from = 0; from < missing.length; from += MAX_TXN_OPS) {
+      const batch = missing.slice(from, from + MAX_TXN_OPS);
       const { header, responses } = await this.#kv.txn(
-        { success: some.map((key) => ({ requestRange: { key, ...this.#rangeOptions() } })) },
+        { success: batch.map((key) => ({ requestRange: { key, ...this.#rangeOptions() } })) },
         this.#options,
       );
-      some.forEach((key, at) => {
-        const kv = responses[at]?.responseRange?.kvs[0];
+      batch.forEach((key, index) => {
+        const kv = responses[index]?.responseRange?.kvs[0];
         this.#add(nameOf(key), { key, kv, revision: header?.revision ?? 0 });
       });
     }

@@ -35,14 +35,14 @@ export function tokenErrorOf(reason: string): RpcError | undefined {
 
 /** The Watch service. See `Store.watch` for a watch that survives lost connections. */
 export class Watch {
-  readonly #caller: Calls;
+  readonly #engine: Calls;
 
-  constructor(caller: Calls) {
-    this.#caller = caller;
+  constructor(engine: Calls) {
+    this.#engine = engine;
   }
 
   /** Opens a stream that carries any number of watchers, each created by a message. */
   watch(options?: CallOptions): Promise<MessageStream<WatchRequestInit, WatchResponse>> {
-    return this.#caller.stream(watchMethod, options);
+    return this.#engine.stream(watchMethod, options);
   }
 }

@@ -28,35 +28,35 @@ const created = (revision: number): WatchResponseInit => ({ created: true, heade
 /** Creates a fake server that sends the given responses on successive streams. */
 function serve(
   streams: (WatchResponseInit | RpcError)[][],
-  given: Partial<ClientOptions> = {},
+  overrides: Partial<ClientOptions> = {},
 ): {
   watcher: (startRevision?: number, options?: CallOptions) => Watcher;
   starts: number[];
 } {
   const starts: number[] = [];
-  let turn = 0;
+  let index = 0;
   const connection = new FakeConnection(() => encodeAuthenticateResponse({ token: "t" }), {
     async *stream({ message }) {
       const { createRequest } = decodeWatchRequest(message);
       // The fake also receives messages other than create requests.
       if (createRequest === undefined) return;
       starts.push(createRequest.startRevision);
-      for (const response of streams[turn++] ?? []) {
+      for (const response of streams[index++] ?? []) {
         if (response instanceof RpcError) throw response;
         yield encodeWatchResponse(response);
       }
       await new Promise(() => {});
     },
   });
-  const caller = dial({
+  const engine = dial({
     endpoints: ["a:1"],
     clock: new SkippingClock(),
     random: new NodeRandom(),
     connect: () => connection,
-    ...given,
+    ...overrides,
   });
   const watcher = (startRevision = 0, options?: CallOptions): Watcher =>
-    new Watcher(caller, { key: bytes("k"), startRevision }, options);
+    new Watcher(engine, { key: bytes("k"), startRevision }, options);
   return { watcher, starts };
 }
 
@@ -66,9 +66,9 @@ test("after a lost stream the watcher resumes after the last revision it deliver
     [created(20), event(15), LOST],
     [created(20), event(21)],
   ]);
-  const one = watcher();
+  const watch = watcher();
   const seen: (number | undefined)[] = [];
-  for (let i = 0; i < 4; i++) seen.push((await one.next())?.events[0]?.kv?.modRevision);
+  for (let i = 0; i < 4; i++) seen.push((await watch.next())?.events[0]?.kv?.modRevision);
   assert.deepEqual(seen, [8, 9, 15, 21]);
   assert.deepEqual(starts, [0, 10, 16]);
 });
@@ -80,26 +80,26 @@ test("after a stream lost before any event the watcher resumes where it began", 
 });
 
 test("a watcher renews an expired token, up to a limit", async () => {
-  const refused: WatchResponseInit = {
+  const rejected: WatchResponseInit = {
     created: true,
     canceled: true,
     watchId: -1,
     cancelReason: statusText(Errors.InvalidAuthToken),
   };
-  const streams = [[created(7), event(8), LOST], [refused], [created(9), event(9)]];
+  const streams = [[created(7), event(8), LOST], [rejected], [created(9), event(9)]];
   const root = { username: "root", password: "pw" };
   const { watcher, starts } = serve(streams, root);
-  const one = watcher();
-  await one.next();
-  assert.equal((await one.next())?.events.length, 1);
+  const watch = watcher();
+  await watch.next();
+  assert.equal((await watch.next())?.events.length, 1);
   assert.deepEqual(starts, [0, 9, 9]);
   const always = serve(
-    Array.from({ length: 50 }, () => [refused]),
+    Array.from({ length: 50 }, () => [rejected]),
     root,
   );
-  assert.equal((await always.watcher().next())?.cancelReason, refused.cancelReason);
-  const nobody = serve([[refused]]);
-  assert.equal((await nobody.watcher().next())?.canceled, true);
+  assert.equal((await always.watcher().next())?.cancelReason, rejected.cancelReason);
+  const anonymous = serve([[rejected]]);
+  assert.equal((await anonymous.watcher().next())?.canceled, true);
 });
 
 test("a historical watcher resumes at its start revision or last progress notification", async () => {
@@ -108,9 +108,9 @@ test("a historical watcher resumes at its start revision or last progress notifi
     [created(30), { header: { revision: 30 } }, LOST],
     [created(31), event(31)],
   ]);
-  const one = watcher(5);
-  assert.equal((await one.next())?.header?.revision, 30);
-  await one.next();
+  const watch = watcher(5);
+  assert.equal((await watch.next())?.header?.revision, 30);
+  await watch.next();
   assert.deepEqual(starts, [5, 5, 31]);
 });
 
@@ -123,8 +123,8 @@ test("fragments are merged into one response, and a partial revision is requeste
     [created(7), part(8, true), part(8, false), part(9, true), LOST],
     [created(20), part(9, true), part(9, true), part(9, false)],
   ]);
-  const one = watcher();
-  const counts = [(await one.next())?.events.length, (await one.next())?.events.length];
+  const watch = watcher();
+  const counts = [(await watch.next())?.events.length, (await watch.next())?.events.length];
   assert.deepEqual(counts, [2, 3]);
   assert.deepEqual(starts, [0, 9]);
 });
@@ -135,19 +135,19 @@ test("a revision may have more events than the limit on function arguments", asy
   const { watcher } = serve([
     [created(7), { events, header }, { events, header, fragment: true }, { events, header }],
   ]);
-  const one = watcher();
-  assert.equal((await one.next())?.events.length, events.length);
-  assert.equal((await one.next())?.events.length, 2 * events.length);
-  one.close();
+  const watch = watcher();
+  assert.equal((await watch.next())?.events.length, events.length);
+  assert.equal((await watch.next())?.events.length, 2 * events.length);
+  watch.close();
 });
 
 test("leaving the loop closes the watcher, and closing ends a pending read cleanly", async () => {
-  const one = serve([[created(1), event(2), event(3)]]).watcher();
-  for await (const { events } of one) {
+  const watch = serve([[created(1), event(2), event(3)]]).watcher();
+  for await (const { events } of watch) {
     assert.equal(events[0]?.kv?.modRevision, 2);
     break;
   }
-  assert.equal(await one.next(), undefined);
+  assert.equal(await watch.next(), undefined);
   const other = serve([[created(1)]]).watcher();
   const next = other.next();
   await new Promise(setImmediate);
@@ -157,18 +157,18 @@ test("leaving the loop closes the watcher, and closing ends a pending read clean
 
 test("a cancellation by the server is reported once, then the watcher ends", async () => {
   const { watcher } = serve([[created(9), { canceled: true, compactRevision: 5 }]]);
-  const one = watcher(2);
-  assert.equal((await one.next())?.compactRevision, 5);
-  assert.equal(await one.next(), undefined);
+  const watch = watcher(2);
+  assert.equal((await watch.next())?.compactRevision, 5);
+  assert.equal(await watch.next(), undefined);
 });
 
 test("permanent stream errors are reported as a cancellation", async () => {
   for (const error of [Errors.PermissionDenied, Errors.NoLeader]) {
     const { watcher, starts } = serve([[error], [created(1), event(2)]]);
-    const one = watcher(0, { requireLeader: true });
-    const response = await one.next();
+    const watch = watcher(0, { requireLeader: true });
+    const response = await watch.next();
     assert.deepEqual([response?.canceled, response?.cancelReason], [true, error.message]);
-    assert.equal(await one.next(), undefined);
+    assert.equal(await watch.next(), undefined);
     assert.equal(starts.length, 1);
   }
 });
@@ -181,17 +181,17 @@ test("a watcher resumes after a no-leader error or an authentication timeout", a
 });
 
 test("a closed watcher ends", async () => {
-  const one = serve([[created(1), event(2), event(3)]]).watcher();
-  await one.next();
-  one.close();
-  assert.equal(await one.next(), undefined);
+  const watch = serve([[created(1), event(2), event(3)]]).watcher();
+  await watch.next();
+  watch.close();
+  assert.equal(await watch.next(), undefined);
 });
 
 test("a watcher that resumes into compacted history is stale since its last stream", async () => {
   const compacted = { canceled: true, compactRevision: 15 };
-  const one = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
-  await one.next();
-  assert.equal(one.lostMs, 200);
+  const watch = serve([[created(7), LOST], [LOST], [created(20), compacted]]).watcher();
+  await watch.next();
+  assert.equal(watch.staleMs, 200);
 });
 
 test("a watcher that a learner rejects moves to another member, if there is one", async () => {

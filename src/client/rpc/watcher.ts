@@ -27,13 +27,13 @@ interface WatcherOptions extends CallOptions {
 }
 
 /** A larger create request might exceed a size limit, which would fail the whole shared stream. */
-const SHARED_KEY_BYTES_MAX = 64 * 1024;
+const MAX_SHARED_KEY_BYTES = 64 * 1024;
 
 /**
  * Limits the new tokens fetched in a row for one watcher. Users may change meanwhile, but a token
  * that is rejected every time must not cause an endless loop.
  */
-const REFUSALS_MAX = 5;
+const MAX_TOKEN_REJECTIONS = 5;
 
 /** Backoff before a lost stream is reopened. */
 const REOPEN_MS = 100;
@@ -41,7 +41,7 @@ const REOPEN_MS = 100;
 /**
  * Reports whether a new stream could succeed: the error concerns the connection, not the request.
  */
-function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
+function isTransient(error: unknown, { requireLeader, timeoutMs }: CallOptions): boolean {
   if (!(error instanceof RpcError)) return false;
   if (isError(error, Errors.NoLeader)) return requireLeader !== true;
   // If the watcher has no timeout, the deadline came from authentication.
@@ -54,7 +54,7 @@ function isPassing(error: unknown, { requireLeader, timeoutMs }: CallOptions): b
  * `for await (const { events } of client.watcher({ key })) …`. `startRevision` may be in the past.
  */
 export class Watcher {
-  readonly #caller: CallEngine;
+  readonly #engine: CallEngine;
   readonly #create: WatchCreate;
   readonly #options: WatcherOptions;
   #nextRevision: number;
@@ -62,10 +62,10 @@ export class Watcher {
   #isCreated = false;
   #wantsProgress = false;
   /** When the watcher was last known to be up to date. A new stream alone does not prove that. */
-  #lostMs: number;
+  #staleSinceMs: number;
   #ended = false;
   /** Consecutive streams that were rejected because of their token. */
-  #refusals = 0;
+  #tokenRejections = 0;
   #fragments: Event[] = [];
   #onCreated: (response: WatchResponse) => void = () => {};
   /**
@@ -75,13 +75,13 @@ export class Watcher {
     this.#onCreated = resolve;
   });
 
-  constructor(caller: CallEngine, create: WatchCreate, options: WatcherOptions = {}) {
-    this.#caller = caller;
+  constructor(engine: CallEngine, create: WatchCreate, options: WatcherOptions = {}) {
+    this.#engine = engine;
     this.#create = create;
     this.#options = options;
     this.#nextRevision = create.startRevision ?? 0;
-    this.#lostMs = caller.clock.monotonicMs();
-    onAbort(caller.closed, this.close);
+    this.#staleSinceMs = engine.clock.monotonicMs();
+    onAbort(engine.closed, this.close);
   }
 
   /** The revision after the last delivered change. */
@@ -90,10 +90,10 @@ export class Watcher {
   }
 
   /** How long the watcher may have been missing changes, in milliseconds, or 0 while it is live. */
-  get lostMs(): number {
-    const { clock, uselessMs } = this.#caller;
+  get staleMs(): number {
+    const { clock, unhealthyMs: uselessMs } = this.#engine;
     // A member without a leader accepts watchers but receives no changes.
-    return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#lostMs);
+    return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#staleSinceMs);
   }
 
   /**
@@ -106,14 +106,14 @@ export class Watcher {
         this.#stream ??= await this.#open();
         if (this.#ended) break;
         const response = await this.#stream.next();
-        if (response === undefined) this.#lose();
-        else if (this.#isWhole(response) && this.#note(response)) return response;
+        if (response === undefined) this.#dropStream();
+        else if (this.#reassemble(response) && this.#process(response)) return response;
       } catch (error) {
-        this.#lose();
-        if (this.#ended || this.#caller.closed.aborted) break;
-        const mayPass = isPassing(error, this.#options) || this.#isRenewable(error);
-        if (!mayPass && !this.#caller.isRefusal(error)) return this.#fail(error);
-        await new Promise<void>((resolve) => void this.#caller.clock.after(REOPEN_MS, resolve));
+        this.#dropStream();
+        if (this.#ended || this.#engine.closed.aborted) break;
+        const isRetryable = isTransient(error, this.#options) || this.#isRenewable(error);
+        if (!isRetryable && !this.#engine.isRetryableRejection(error)) return this.#fail(error);
+        await new Promise<void>((resolve) => void this.#engine.clock.after(REOPEN_MS, resolve));
       }
     }
     this.#stream?.cancel();
@@ -123,7 +123,8 @@ export class Watcher {
   /** Yields all responses of `next`; leaving the loop closes the watcher. */
   async *[Symbol.asyncIterator](): AsyncGenerator<WatchResponse, void, undefined> {
     try {
-      for (let one = await this.next(); one !== undefined; one = await this.next()) yield one;
+      for (let response = await this.next(); response !== undefined; response = await this.next())
+        yield response;
     } finally {
       this.close();
     }
@@ -141,13 +142,13 @@ export class Watcher {
   readonly close = (): void => {
     this.#ended = true;
     this.#stream?.cancel();
-    offAbort(this.#caller.closed, this.close);
+    offAbort(this.#engine.closed, this.close);
   };
 
-  #lose(): void {
+  #dropStream(): void {
     this.#stream?.cancel();
     this.#stream = undefined;
-    if (this.#isCreated) this.#lostMs = this.#caller.clock.monotonicMs();
+    if (this.#isCreated) this.#staleSinceMs = this.#engine.clock.monotonicMs();
     this.#isCreated = false;
   }
 
@@ -164,9 +165,9 @@ export class Watcher {
     this.#fragments = [];
     const createRequest = { ...this.#create, startRevision: this.#nextRevision };
     if (this.#canShare()) {
-      return new WatchSubscription(this.#caller, createRequest, this.#options.signal);
+      return new WatchSubscription(this.#engine, createRequest, this.#options.signal);
     }
-    const stream = await this.#caller.stream(watchMethod, this.#options);
+    const stream = await this.#engine.stream(watchMethod, this.#options);
     stream.send({ createRequest });
     return stream;
   }
@@ -177,16 +178,16 @@ export class Watcher {
   #canShare(): boolean {
     const { isShared = false, token, requireLeader, timeoutMs } = this.#options;
     const { key, rangeEnd } = this.#create;
-    const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= SHARED_KEY_BYTES_MAX;
+    const isSmall = (key?.length ?? 0) + (rangeEnd?.length ?? 0) <= MAX_SHARED_KEY_BYTES;
     return isShared && isSmall && token === undefined && !requireLeader && timeoutMs === undefined;
   }
 
   /** Reports whether the token has expired and the next stream can use a new one. */
   #isRenewable(error: unknown): boolean {
-    return this.#caller.isTokenError(error) && this.#refusals++ < REFUSALS_MAX;
+    return this.#engine.isTokenError(error) && this.#tokenRejections++ < MAX_TOKEN_REJECTIONS;
   }
 
-  #isWhole(response: WatchResponse): boolean {
+  #reassemble(response: WatchResponse): boolean {
     if (!response.fragment && this.#fragments.length === 0) return true;
     // Not push(...events), because a revision may exceed the limit on function arguments.
     for (const event of response.events) this.#fragments.push(event);
@@ -197,11 +198,11 @@ export class Watcher {
   }
 
   /** Updates the state of the watcher; reports whether to return the response to the caller. */
-  #note(response: WatchResponse): boolean {
+  #process(response: WatchResponse): boolean {
     if (response.canceled) {
-      const refusal = response.created ? tokenErrorOf(response.cancelReason) : undefined;
-      if (refusal !== undefined && this.#isRenewable(refusal)) {
-        this.#lose();
+      const tokenError = response.created ? tokenErrorOf(response.cancelReason) : undefined;
+      if (tokenError !== undefined && this.#isRenewable(tokenError)) {
+        this.#dropStream();
         return false;
       }
       this.#isCreated = false;
@@ -216,10 +217,10 @@ export class Watcher {
       this.#nextRevision = revision + 1;
     }
     if (!response.created) {
-      this.#lostMs = this.#caller.clock.monotonicMs();
+      this.#staleSinceMs = this.#engine.clock.monotonicMs();
       return true;
     }
-    this.#refusals = 0;
+    this.#tokenRejections = 0;
     this.#isCreated = true;
     this.#onCreated(response);
     this.#sendProgressRequest();

@@ -4,11 +4,11 @@
 
 import { offAbort, onAbort } from "../../base/on-abort.ts";
 import type { RequestOpInit } from "../../wire/generated/messages/rpc-txn.ts";
-import { OPERATIONS_MAX } from "../rpc/kv.ts";
+import { MAX_TXN_OPS } from "../rpc/kv.ts";
 import {
   anySignal,
+  type DecodeOptions,
   type Key,
-  type ManyOptions,
   type ReadOptions,
   type Scope,
   type WriteOptions,
@@ -16,7 +16,7 @@ import {
 import { type Pairs, pairsOf, Writes } from "./writes.ts";
 
 /** Options for `Store.getMany`. */
-export interface GetManyOptions extends ReadOptions, ManyOptions {}
+export interface GetManyOptions extends ReadOptions, DecodeOptions {}
 
 /** Options for `Store.putAll`. */
 export interface BulkOptions extends WriteOptions {
@@ -27,8 +27,8 @@ export interface BulkOptions extends WriteOptions {
 }
 
 /** Stays below the default server limit of 1.5 MiB per request. */
-const REQUEST_BYTES_MAX = 1 << 20;
-const CONCURRENCY = 4;
+const MAX_BATCH_BYTES = 1 << 20;
+const DEFAULT_CONCURRENCY = 4;
 
 /** The operations in one transaction. etcd rejects a transaction that writes a key twice. */
 class Batch {
@@ -42,9 +42,9 @@ class Batch {
     this.first = first;
   }
 
-  takes(name: string, bytes: number): boolean {
-    const fits = this.bytes + bytes <= REQUEST_BYTES_MAX;
-    return fits && this.operations.length < OPERATIONS_MAX && !this.keys.has(name);
+  canAdd(name: string, bytes: number): boolean {
+    const fits = this.bytes + bytes <= MAX_BATCH_BYTES;
+    return fits && this.operations.length < MAX_TXN_OPS && !this.keys.has(name);
   }
 
   sharesKeyWith(other: Batch): boolean {
@@ -77,29 +77,29 @@ async function writeAll<Value, Input>(
   options: BulkOptions,
 ): Promise<number> {
   const writes = new Writes(scope);
-  const underWay = new Map<Batch, Promise<void>>();
+  const inFlight = new Map<Batch, Promise<void>>();
   let written = 0;
   const send = async (batch: Batch): Promise<void> => {
     await writes.write("putAll from", batch.first, [], batch.operations, options);
     written += batch.operations.length;
-    underWay.delete(batch);
+    inFlight.delete(batch);
     options.onProgress?.(written);
   };
   try {
     for await (const batch of batchesOf(scope, pairs, options.signal)) {
       // Two transactions with a common key must be applied in order.
-      const rivals = [...underWay].filter(([other]) => other.sharesKeyWith(batch));
-      await Promise.all(rivals.map(([, done]) => done));
-      if (underWay.size >= (options.concurrency ?? CONCURRENCY))
-        await Promise.race(underWay.values());
+      const overlapping = [...inFlight].filter(([other]) => other.sharesKeyWith(batch));
+      await Promise.all(overlapping.map(([, done]) => done));
+      if (inFlight.size >= (options.concurrency ?? DEFAULT_CONCURRENCY))
+        await Promise.race(inFlight.values());
       const done = send(batch);
       done.catch(() => {});
-      underWay.set(batch, done);
+      inFlight.set(batch, done);
     }
   } finally {
-    await Promise.allSettled(underWay.values());
+    await Promise.allSettled(inFlight.values());
   }
-  await Promise.all(underWay.values());
+  await Promise.all(inFlight.values());
   return written;
 }
 
@@ -115,7 +115,7 @@ async function* batchesOf<Value, Input>(
     const request = { key: scope.key(key), value: scope.encode(key, input) };
     const name = Buffer.from(request.key).toString("latin1");
     const bytes = request.key.length + request.value.length;
-    if (batch?.takes(name, bytes) === false) {
+    if (batch?.canAdd(name, bytes) === false) {
       yield batch;
       batch = undefined;
     }
@@ -137,11 +137,11 @@ export async function getMany<Value>(
   const values: (Value | undefined)[] = [];
   let { revision = 0, serializable = false } = options ?? {};
   while (values.length < keys.length) {
-    const some = keys.slice(values.length, values.length + OPERATIONS_MAX);
-    const success = some.map((key) => ({
+    const batch = keys.slice(values.length, values.length + MAX_TXN_OPS);
+    const success = batch.map((key) => ({
       requestRange: { key: scope.key(key), revision, serializable },
     }));
-    const { header, responses } = await scope.call("getMany", some[0]!, "read", options, (call) =>
+    const { header, responses } = await scope.call("getMany", batch[0]!, "read", options, (call) =>
       kv.txn({ success }, call),
     );
     if (revision === 0) revision = header?.revision ?? 0;
@@ -151,7 +151,7 @@ export async function getMany<Value>(
       try {
         if (found !== undefined) value = scope.decode(found.key, found.value, found.modRevision);
       } catch (error) {
-        scope.tolerate(error, found!, options);
+        scope.handleInvalid(error, found!, options);
       }
       values.push(value);
     }

@@ -76,16 +76,16 @@ export type SchemaResult<Value> =
 export function json<Value, Input>(schema: Schema<Value, Input>): Codec<Value, Input>;
 export function json<Value>(check?: (value: unknown) => Value): Codec<Value>;
 export function json<Value, Input>(
-  given?: Schema<Value, Input> | ((value: unknown) => Value),
+  validator?: Schema<Value, Input> | ((value: unknown) => Value),
 ): Codec<Value, Input> {
   // Some schemas are also callable, so `typeof` cannot distinguish the two.
-  const isSchema = given !== undefined && "~standard" in given;
-  const read = isSchema ? (value: unknown) => validate(given, value) : given;
+  const isSchema = validator !== undefined && "~standard" in validator;
+  const read = isSchema ? (value: unknown) => validate(validator, value) : validator;
   return {
     encode(value) {
       const text = JSON.stringify(value);
       if (text === undefined) throw new TypeError("the value is not JSON-serializable");
-      if (isSchema) validate(given, JSON.parse(text));
+      if (isSchema) validate(validator, JSON.parse(text));
       return text;
     },
     decode(bytes) {

@@ -13,8 +13,8 @@ export type EtcdErrorCode = ErrorName | Exclude<keyof typeof Code, "OK"> | Clien
 export interface EtcdErrorOptions {
   /** The underlying error. */
   readonly cause?: unknown;
-  /** See `EtcdError.mayHaveHappened`. */
-  readonly mayHaveHappened?: boolean;
+  /** See `EtcdError.outcomeUnknown`. */
+  readonly outcomeUnknown?: boolean;
   /** See `EtcdError.key`. */
   readonly key?: string | Uint8Array;
   /** See `EtcdError.revision`. */
@@ -46,7 +46,7 @@ export class EtcdError extends Error {
    * True if the write may have been applied even though the call failed. Read the key to find out,
    * or pass `retry: "idempotent"` to let the client retry such writes.
    */
-  readonly mayHaveHappened: boolean;
+  readonly outcomeUnknown: boolean;
   /** For `InvalidValue`: the key without the store's prefix, as bytes if it is not valid UTF-8. */
   readonly key: string | Uint8Array | undefined;
   /**
@@ -58,7 +58,7 @@ export class EtcdError extends Error {
   constructor(code: EtcdErrorCode, message: string, options: EtcdErrorOptions = {}) {
     super(message, options.cause === undefined ? undefined : { cause: options.cause });
     this.code = code;
-    this.mayHaveHappened = options.mayHaveHappened ?? false;
+    this.outcomeUnknown = options.outcomeUnknown ?? false;
     this.key = options.key;
     this.revision = options.revision;
   }

@@ -10,10 +10,10 @@ import { Kv } from "../rpc/kv.ts";
 import { utf8 } from "./codec.ts";
 import { Emitter } from "./emitter.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { explainConnect } from "./explain.ts";
+import { connectError } from "./explain.ts";
 import { CONNECT_OPTIONS, checkOptions } from "./options.ts";
 import { type RawApi, rawApi } from "./raw-api.ts";
-import { anySignal, type RequestOptions, Scope, TIMEOUT_MS } from "./scope.ts";
+import { anySignal, DEFAULT_TIMEOUT_MS, type RequestOptions, Scope } from "./scope.ts";
 import { Store } from "./store.ts";
 
 /** The events that a client emits. See `Etcd.on`. */
@@ -68,7 +68,7 @@ export async function connect(
 /** An etcd client. It is also the root `Store`, which covers the whole keyspace. */
 export class Etcd extends Store<string, string | Uint8Array> {
   readonly #options: ConnectOptions;
-  readonly #caller: CallEngine;
+  readonly #engine: CallEngine;
   readonly #events: Emitter<EtcdEvents>;
   #raw: RawApi | undefined;
 
@@ -83,19 +83,19 @@ export class Etcd extends Store<string, string | Uint8Array> {
    */
   constructor(endpoints: string | readonly string[], options: ConnectOptions = {}) {
     const events = new Emitter<EtcdEvents>();
-    const caller = makeCaller(endpoints, options, events);
+    const engine = createEngine(endpoints, options, events);
     const { timeoutMs, signal } = options;
     const onLeaseLost = (event: EtcdEvents["leaseLost"]): void => events.emit("leaseLost", event);
     const defaults = { timeoutMs, signal };
-    super(new Scope({ caller, prefix: "", codec: utf8, defaults, onLeaseLost }));
+    super(new Scope({ engine, prefix: "", codec: utf8, defaults, onLeaseLost }));
     this.#options = options;
-    this.#caller = caller;
+    this.#engine = engine;
     this.#events = events;
   }
 
   /** Low-level access to etcd's gRPC services. */
   get raw(): RawApi {
-    this.#raw ??= rawApi(this.#caller);
+    this.#raw ??= rawApi(this.#engine);
     return this.#raw;
   }
 
@@ -105,12 +105,12 @@ export class Etcd extends Store<string, string | Uint8Array> {
     try {
       // Any response from the KV service, even an error, proves that the server is etcd.
       const request = { key: Uint8Array.of(0), serializable: true, countOnly: true };
-      const within = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
-      await new Kv(this.#caller).range(request, { connectTimeoutMs, signal: within });
+      const deadline = anySignal(signal, AbortSignal.timeout(2 * connectTimeoutMs));
+      await new Kv(this.#engine).range(request, { connectTimeoutMs, signal: deadline });
     } catch (thrown) {
       if (isError(thrown, Errors.PermissionDenied)) return;
       signal?.throwIfAborted();
-      throw explainConnect(thrown, this.#caller.endpoints);
+      throw connectError(thrown, this.#engine.endpoints);
     }
   }
 
@@ -161,7 +161,7 @@ export class Etcd extends Store<string, string | Uint8Array> {
    * returns.
    */
   close(): Promise<void> {
-    return this.#caller.finish();
+    return this.#engine.closeGracefully();
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -170,14 +170,14 @@ export class Etcd extends Store<string, string | Uint8Array> {
 }
 
 /** Validates the options and creates the engine. @throws EtcdError | TypeError */
-function makeCaller(
+function createEngine(
   endpoints: string | readonly string[],
   options: ConnectOptions,
   events: Emitter<EtcdEvents>,
 ): CallEngine {
   const connected = new Set<string>();
   const list = typeof endpoints === "string" ? endpoints.split(",") : endpoints;
-  if (!Array.isArray(list) || list.some((one) => typeof one !== "string")) {
+  if (!Array.isArray(list) || list.some((endpoint) => typeof endpoint !== "string")) {
     throw new TypeError(
       'connect: endpoints must be a string, such as "localhost:2379", or an array of strings',
     );
@@ -198,9 +198,9 @@ function makeCaller(
     password,
     token,
     connectTimeoutMs,
-    checksMembers: true,
+    healthChecks: true,
     // Authentication may have to wait for a connection and then, like any call, for an election.
-    dialTimeoutMs: connectTimeoutMs + TIMEOUT_MS,
+    dialTimeoutMs: connectTimeoutMs + DEFAULT_TIMEOUT_MS,
     onFailure: ({ method, attempt, error }) =>
       log?.warn("request attempt failed", { method, attempt, error: error.message }),
     onState: ({ text }, state, reason) => {

@@ -12,7 +12,7 @@ const nameOfMessage = new Map<string, ErrorName>(
 );
 
 /** After these errors the server may have processed the request. */
-const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
+const AMBIGUOUS_CODES: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
   "Canceled",
   "DeadlineExceeded",
   "Internal",
@@ -33,7 +33,7 @@ const UNCERTAIN: ReadonlySet<EtcdErrorCode> = new Set<EtcdErrorCode>([
  * `operation`, as in `put "a": etcdserver: …`. `cause` is the canonical server error, so it can be
  * compared by identity: `error.cause === Errors.Compacted`.
  */
-export function explain(thrown: unknown, operation: string, effect: "read" | "write"): unknown {
+export function toEtcdError(thrown: unknown, operation: string, effect: "read" | "write"): unknown {
   if (!(thrown instanceof RpcError)) return thrown;
   if (isError(thrown, CLIENT_IS_CLOSING)) {
     return new EtcdError("Closed", `${operation}: the client is closed`, { cause: thrown });
@@ -41,10 +41,10 @@ export function explain(thrown: unknown, operation: string, effect: "read" | "wr
   const code = nameOfMessage.get(thrown.message) ?? (codeName(thrown.code) as EtcdErrorCode);
   const cause = Errors[code as ErrorName] ?? thrown;
   const wasSent = !(thrown instanceof Unreachable);
-  const mayHaveHappened = effect === "write" && wasSent && UNCERTAIN.has(code);
-  const hint = mayHaveHappened ? " (the write may have been applied)" : "";
+  const outcomeUnknown = effect === "write" && wasSent && AMBIGUOUS_CODES.has(code);
+  const hint = outcomeUnknown ? " (the write may have been applied)" : "";
   const text = wasSent ? thrown.message : reasonOf(thrown);
-  return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, mayHaveHappened });
+  return new EtcdError(code, `${operation}: ${text}${hint}`, { cause, outcomeUnknown });
 }
 
 /** Strips gRPC's wrapper from a dial error, leaving a reason like "connect: connection refused". */
@@ -54,7 +54,7 @@ function reasonOf({ message }: RpcError): string {
 }
 
 /** Converts the server's cancellation of a watch to an error. */
-export function explainCancel(response: WatchResponse, operation: string): unknown {
+export function watchCancelError(response: WatchResponse, operation: string): unknown {
   const { compactRevision: revision, cancelReason: reason } = response;
   if (revision > 0) {
     const text = `${operation}: changes before revision ${revision} are compacted`;
@@ -63,12 +63,12 @@ export function explainCancel(response: WatchResponse, operation: string): unkno
   const known = Object.values(Errors).find(({ message }) => reason.includes(message));
   return known === undefined
     ? new EtcdError("Unknown", `${operation}: ${reason}`)
-    : explain(known, operation, "read");
+    : toEtcdError(known, operation, "read");
 }
 
 /** Converts a failure to connect to an EtcdError, with a hint if the cause is a common mistake. */
-export function explainConnect(thrown: unknown, endpoints: readonly string[]): unknown {
-  const error = explain(thrown, `cannot connect to ${endpoints.join(", ")}`, "read");
+export function connectError(thrown: unknown, endpoints: readonly string[]): unknown {
+  const error = toEtcdError(thrown, `cannot connect to ${endpoints.join(", ")}`, "read");
   if (!(error instanceof EtcdError)) return error;
   const { code, message, cause } = error;
   if (code === "Unimplemented" || /content-type|HTTP status|HTTP\/1\.1 header/.test(message)) {

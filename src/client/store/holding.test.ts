@@ -10,7 +10,7 @@ test("an observer resumes after an outage that exhausts the retries of a call", 
   const leaders = cluster.store().election("e").observe();
   assert.equal((await leaders.next()).value, "1");
   const next = leaders.next();
-  for (let n = 0; n < 150; n++) cluster.fail("Range", Errors.LeaderChanged, { isDone: false });
+  for (let n = 0; n < 150; n++) cluster.fail("Range", Errors.LeaderChanged, { isApplied: false });
   cluster.delete("e/a");
   cluster.put("e/b", "2");
   assert.equal((await next).value, "2");
@@ -46,7 +46,7 @@ test("a waiter whose lease expires before it joins the queue starts over", async
 test("an observer resumes after authentication times out", async () => {
   const cluster = new FakeCluster();
   cluster.put("e/a", "1");
-  cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isDone: false });
+  cluster.fail("Range", CONTEXT_DEADLINE_EXCEEDED, { isApplied: false });
   assert.equal((await cluster.store().election("e").observe().next()).value, "1");
 });
 
@@ -55,7 +55,7 @@ test("a lock released during an outage is freed as soon as a member is reachable
   const store = cluster.store({ connectTimeoutMs: 5_000 });
   const lock = await store.lock("l", { ttlSeconds: 3600 });
   cluster.connection.become("failed");
-  await assert.rejects(lock.release(), { mayHaveHappened: true });
+  await assert.rejects(lock.release(), { outcomeUnknown: true });
   cluster.connection.become("ready");
   await cluster.until(() => cluster.keys.size === 0);
 });
@@ -64,13 +64,13 @@ test("touch is retried when the first attempt fails", async () => {
   const cluster = new FakeCluster();
   cluster.leases.set(0x99n, 30);
   cluster.put("a", "1", 0x99n);
-  cluster.fail("LeaseKeepAlive", Errors.NoLeader, { isDone: false });
+  cluster.fail("LeaseKeepAlive", Errors.NoLeader, { isApplied: false });
   assert.equal(await cluster.store().touch("a"), 30);
 });
 
 test("a deleted registration is restored even if its watch failed earlier", async () => {
   const cluster = new FakeCluster();
-  cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
+  cluster.fail("Watch", Errors.PermissionDenied, { isApplied: false });
   await using _registration = await cluster.store().register("r", "1");
   cluster.delete("r");
   await cluster.until(() => cluster.value("r") === "1");

@@ -9,33 +9,33 @@
 //   store        fences writes: the cluster rejects them once the lock is lost
 
 import { Code, type RpcError } from "../../wire/status.ts";
-import { type CallOptions, CLOSE_MS } from "../rpc/call-engine.ts";
+import { type CallOptions, CLOSE_TIMEOUT_MS } from "../rpc/call-engine.ts";
 import {
   Candidate,
-  type First,
   firstInQueue,
   observeElection,
-  refuseForeign,
+  type QueueHead,
+  rejectUnleased,
 } from "../rpc/candidate.ts";
 import { Lease } from "../rpc/lease.ts";
 import { Session } from "../rpc/session.ts";
 import { EtcdError, isEtcdError } from "./etcd-error.ts";
-import { checkOptions, HOLD_OPTIONS, OBSERVE_OPTIONS, REQUEST_OPTIONS } from "./options.ts";
-import { anySignal, type ManyOptions, type RequestOptions, Scope, show } from "./scope.ts";
+import { checkOptions, LEASE_OPTIONS, OBSERVE_OPTIONS, REQUEST_OPTIONS } from "./options.ts";
+import { anySignal, type DecodeOptions, quote, type RequestOptions, Scope } from "./scope.ts";
 import type { Store } from "./store.ts";
-import { giveBack, type HoldOptions, wholeSeconds } from "./ttl.ts";
+import { type LeaseOptions, releaseSession, wholeSeconds } from "./ttl.ts";
 
 /** Creates a store. Passed as a parameter, because importing the store here would be circular. */
 type MakeStore<Value, Input> = (scope: Scope<Value, Input>) => Store<Value, Input>;
 
 /** Long enough to survive a raft leader change, and short enough for a prompt failover. */
-const HOLD_TTL_SECONDS = 15;
+const DEFAULT_TTL_SECONDS = 15;
 
 /** Backoff after an attempt fails because of an outage. */
 const RETRY_MS = 500;
 
 /** Exclusive ownership that lasts as long as its lease. The base of `Lock` and `Leadership`. */
-export class Held<Value = string, Input = Value> {
+export class Ownership<Value = string, Input = Value> {
   /**
    * The fencing token, which increases with each owner. Pass it to external systems so that they can
    * reject requests from earlier owners.
@@ -53,16 +53,16 @@ export class Held<Value = string, Input = Value> {
   constructor(
     scope: Scope<Value, Input>,
     makeStore: MakeStore<Value, Input>,
-    { session, candidate }: Turn,
+    { session, candidate }: Acquisition,
     name: string,
   ) {
     this.token = candidate.revision;
     this.#session = session;
     this.#release = () =>
-      session.caller.isDisconnected
+      session.engine.isDisconnected
         ? revokeAfterClose(session)
-        : giveBack(scope, "release", name, session);
-    const lostError = () => new EtcdError("LockLost", `${show(name)} is no longer held`);
+        : releaseSession(scope, "release", name, session);
+    const lostError = () => new EtcdError("LockLost", `${quote(name)} is no longer held`);
     const lost = new AbortController();
     this.signal = lost.signal;
     void session.lost.then(() => lost.abort(lostError()));
@@ -74,11 +74,11 @@ export class Held<Value = string, Input = Value> {
   }
 
   /** Runs `run` and then releases ownership. @throws EtcdError `LockLost` if it was lost meanwhile */
-  async use<Result>(run: (held: this) => Promise<Result> | Result): Promise<Result> {
+  async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
     // The lock must not pass to another client while the callback is running, so a closing client
     // waits for the callback instead of revoking the lease.
-    this.#session.keepAtClose();
-    const { leases } = this.#session.caller;
+    this.#session.detach();
+    const { leases } = this.#session.engine;
     const work = this.#runAndRelease(run);
     const holder = { close: async () => void (await work) };
     leases.add(holder);
@@ -89,7 +89,7 @@ export class Held<Value = string, Input = Value> {
     }
   }
 
-  async #runAndRelease<Result>(run: (held: this) => Promise<Result> | Result): Promise<Result> {
+  async #runAndRelease<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
     try {
       const result = await run(this);
       this.throwIfLost();
@@ -107,61 +107,61 @@ export class Held<Value = string, Input = Value> {
 
 /** Releases a lock over a new connection, because its callback outlasted the client's `close`. */
 async function revokeAfterClose(session: Session): Promise<void> {
-  const caller = session.caller.clone();
+  const engine = session.engine.clone();
   try {
-    const options = { timeoutMs: CLOSE_MS, isRepeatable: true };
-    await new Lease(caller).leaseRevoke({ id: session.lease }, options);
+    const options = { timeoutMs: CLOSE_TIMEOUT_MS, idempotent: true };
+    await new Lease(engine).leaseRevoke({ id: session.lease }, options);
   } finally {
-    caller.close();
+    engine.close();
   }
 }
 
 /** A distributed lock that is held until `release`. See `Store.lock`. */
-export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
+export class Lock<Value = string, Input = Value> extends Ownership<Value, Input> {
   /** Releases the lock. @throws EtcdError when the cluster cannot be reached */
   readonly release: () => Promise<void>;
 
   private constructor(
     scope: Scope<Value, Input>,
     makeStore: MakeStore<Value, Input>,
-    turn: Turn,
+    acquisition: Acquisition,
     name: string,
   ) {
-    super(scope, makeStore, turn, name);
-    this.release = () => giveBack(scope, "release", name, turn.session);
+    super(scope, makeStore, acquisition, name);
+    this.release = () => releaseSession(scope, "release", name, acquisition.session);
   }
 
   /**
    * Waits for the lock. Each lock has its own lease, so two callers in one process exclude each
    * other.
    */
-  static async take<Value, Input>(
+  static async acquire<Value, Input>(
     scope: Scope<Value, Input>,
     name: string,
     makeStore: MakeStore<Value, Input>,
-    options: HoldOptions = {},
+    options: LeaseOptions = {},
   ): Promise<Lock<Value, Input>> {
-    const turn = await waitForTurn(scope, "lock", name, undefined, options);
-    return new Lock(scope, makeStore, turn, name);
+    const acquisition = await acquireOwnership(scope, "lock", name, undefined, options);
+    return new Lock(scope, makeStore, acquisition, name);
   }
 
   /** Acquires the lock only if it is free. */
-  static async takeIfFree<Value, Input>(
+  static async tryAcquire<Value, Input>(
     scope: Scope<Value, Input>,
     name: string,
     makeStore: MakeStore<Value, Input>,
-    options: HoldOptions = {},
+    options: LeaseOptions = {},
   ): Promise<Lock<Value, Input> | undefined> {
-    const { caller, prefix } = scope.options;
-    const turn = await scope.call("tryLock", name, "write", options, async (call) => {
+    const { engine, prefix } = scope.options;
+    const acquisition = await scope.call("tryLock", name, "write", options, async (call) => {
       // Read first, to avoid granting a lease when the lock is already held.
-      const first = await firstInQueue({ caller }, prefix + name, call);
+      const first = await firstInQueue({ engine }, prefix + name, call);
       if (first === undefined)
-        return enter(scope, name, options, call, (one) => one.tryEnter(call));
-      refuseForeign(first);
+        return enter(scope, name, options, call, (candidate) => candidate.tryEnter(call));
+      rejectUnleased(first);
       return undefined;
     });
-    return turn && new Lock(scope, makeStore, turn, name);
+    return acquisition && new Lock(scope, makeStore, acquisition, name);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -170,20 +170,20 @@ export class Lock<Value = string, Input = Value> extends Held<Value, Input> {
 }
 
 /** The argument that `Election.lead` passes to its callback. */
-export class Lead<Value = string, Input = Value> extends Held<Value, Input> {
+export class Leadership<Value = string, Input = Value> extends Ownership<Value, Input> {
   /** Proclaims a new value without another election. @throws EtcdError */
   readonly proclaim: (value: Input) => Promise<void>;
 
   constructor(
     scope: Scope<Value, Input>,
     makeStore: MakeStore<Value, Input>,
-    turn: Turn,
+    acquisition: Acquisition,
     name: string,
   ) {
-    super(scope, makeStore, turn, name);
+    super(scope, makeStore, acquisition, name);
     this.proclaim = (value) =>
       scope.call("proclaim", name, "write", undefined, (call) =>
-        turn.candidate.proclaim(scope.encode(name, value), call),
+        acquisition.candidate.proclaim(scope.encode(name, value), call),
       );
   }
 }
@@ -197,7 +197,7 @@ export class Lead<Value = string, Input = Value> extends Held<Value, Input> {
  *   while (!signal.aborted) await scheduleOnce();
  * });
  */
-export class Leadership<Value = string, Input = Value> {
+export class Election<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
   readonly #name: string;
   readonly #makeStore: MakeStore<Value, Input>;
@@ -214,14 +214,20 @@ export class Leadership<Value = string, Input = Value> {
    */
   async lead<Result>(
     value: Input,
-    run: (lead: Lead<Value, Input>) => Promise<Result> | Result,
-    options: HoldOptions = {},
+    run: (leadership: Leadership<Value, Input>) => Promise<Result> | Result,
+    options: LeaseOptions = {},
   ): Promise<Result> {
     const scope = this.#scope;
     const name = this.#name;
-    checkOptions("lead", options, HOLD_OPTIONS);
-    const turn = await waitForTurn(scope, "lead", name, scope.encode(name, value), options);
-    return new Lead(scope, this.#makeStore, turn, name).use(run);
+    checkOptions("lead", options, LEASE_OPTIONS);
+    const acquisition = await acquireOwnership(
+      scope,
+      "lead",
+      name,
+      scope.encode(name, value),
+      options,
+    );
+    return new Leadership(scope, this.#makeStore, acquisition, name).use(run);
   }
 
   /** Returns the leader's current value, or undefined if there is no leader. @throws EtcdError */
@@ -229,9 +235,9 @@ export class Leadership<Value = string, Input = Value> {
     const scope = this.#scope;
     const name = this.#name;
     checkOptions("leader", options, REQUEST_OPTIONS);
-    const { caller, prefix } = scope.options;
+    const { engine, prefix } = scope.options;
     const found = await scope.call("leader", name, "read", options, (call) =>
-      firstInQueue({ caller }, prefix + name, call),
+      firstInQueue({ engine }, prefix + name, call),
     );
     return found === undefined
       ? undefined
@@ -239,23 +245,23 @@ export class Leadership<Value = string, Input = Value> {
   }
 
   /** Yields the leader's current value and then each new value. @throws EtcdError */
-  async *observe(options?: RequestOptions & ManyOptions): AsyncGenerator<Value, void, undefined> {
+  async *observe(options?: RequestOptions & DecodeOptions): AsyncGenerator<Value, void, undefined> {
     const scope = this.#scope;
     const name = this.#name;
     checkOptions("observe", options, OBSERVE_OPTIONS);
-    const { caller, prefix } = scope.options;
+    const { engine, prefix } = scope.options;
     const signal = anySignal(options?.signal, scope.options.defaults.signal);
-    const begin = () => observeElection({ caller }, prefix + name, { ...PATIENT, signal });
-    let leaders = begin();
+    const subscribe = () => observeElection({ engine }, prefix + name, { ...WAIT_FOREVER, signal });
+    let leaders = subscribe();
     try {
       for (;;) {
-        let next: IteratorResult<First, void>;
+        let next: IteratorResult<QueueHead, void>;
         try {
           next = await scope.call("observe", name, "read", options, () => leaders.next());
         } catch (error) {
-          if (!isOutage(error)) throw error;
+          if (!isTransient(error)) throw error;
           await scope.pause(RETRY_MS);
-          leaders = begin();
+          leaders = subscribe();
           continue;
         }
         if (next.done === true) {
@@ -267,7 +273,7 @@ export class Leadership<Value = string, Input = Value> {
         try {
           value = scope.decode(kv.key, kv.value, kv.modRevision);
         } catch (error) {
-          scope.tolerate(error, kv, options);
+          scope.handleInvalid(error, kv, options);
           continue;
         }
         yield value;
@@ -280,9 +286,9 @@ export class Leadership<Value = string, Input = Value> {
 }
 
 /** Long-running operations wait indefinitely for a reachable member. */
-const PATIENT: CallOptions = { connectTimeoutMs: Number.POSITIVE_INFINITY };
+const WAIT_FOREVER: CallOptions = { connectTimeoutMs: Number.POSITIVE_INFINITY };
 
-interface Turn {
+interface Acquisition {
   readonly session: Session;
   readonly candidate: Candidate;
 }
@@ -292,35 +298,35 @@ interface Turn {
  * because any key that a lost attempt created is deleted with the session. Starts over if the
  * session expires during an outage.
  */
-async function waitForTurn(
+async function acquireOwnership(
   scope: Scope<unknown, never>,
   verb: string,
   name: string,
   value: Uint8Array | undefined,
-  options: HoldOptions,
-): Promise<Turn> {
-  const { clock } = scope.options.caller;
+  options: LeaseOptions,
+): Promise<Acquisition> {
+  const { clock } = scope.options.engine;
   const { timeoutMs = 0 } = options;
-  const late = new AbortController();
-  const text = `${verb} ${show(name)}: not acquired within ${timeoutMs} ms`;
+  const timeout = new AbortController();
+  const text = `${verb} ${quote(name)}: not acquired within ${timeoutMs} ms`;
   const timer =
     timeoutMs > 0
-      ? clock.after(timeoutMs, () => late.abort(new EtcdError("DeadlineExceeded", text)))
+      ? clock.after(timeoutMs, () => timeout.abort(new EtcdError("DeadlineExceeded", text)))
       : undefined;
-  const signal = anySignal(options.signal, timer && late.signal);
+  const signal = anySignal(options.signal, timer && timeout.signal);
   try {
     for (;;) {
       try {
-        return await scope.call(verb, name, "write", { signal, timeoutMs: 0 }, async (given) => {
-          const call = { ...given, ...PATIENT, isRepeatable: true, refusesForeign: true };
-          const turn = await enter(scope, name, options, call, async (candidate) => {
+        return await scope.call(verb, name, "write", { signal, timeoutMs: 0 }, async (defaults) => {
+          const call = { ...defaults, ...WAIT_FOREVER, idempotent: true, rejectUnleased: true };
+          const acquisition = await enter(scope, name, options, call, async (candidate) => {
             await candidate.enter(value, call);
             return true;
           });
-          return turn!;
+          return acquisition!;
         });
       } catch (error) {
-        if (!isOutage(error) || signal?.aborted === true) throw error;
+        if (!isTransient(error) || signal?.aborted === true) throw error;
         await scope.pause(RETRY_MS);
       }
     }
@@ -330,9 +336,9 @@ async function waitForTurn(
 }
 
 /** Reports whether a retry may succeed. This includes a session that expired while waiting. */
-function isOutage(error: unknown): boolean {
+function isTransient(error: unknown): boolean {
   if (!isEtcdError(error)) return false;
-  if (error.mayHaveHappened || error.code === "LeaseNotFound") return true;
+  if (error.outcomeUnknown || error.code === "LeaseNotFound") return true;
   const code = (error.cause as RpcError | undefined)?.code;
   // These calls have no deadline, but the authentication that precedes them does.
   return code === Code.Unavailable || code === Code.DeadlineExceeded;
@@ -342,18 +348,18 @@ function isOutage(error: unknown): boolean {
 async function enter(
   scope: Scope<unknown, never>,
   name: string,
-  options: HoldOptions,
+  options: LeaseOptions,
   call: CallOptions,
-  take: (candidate: Candidate) => Promise<boolean>,
-): Promise<Turn | undefined> {
-  const ttlSeconds = wholeSeconds(options.ttlSeconds ?? HOLD_TTL_SECONDS);
+  acquire: (candidate: Candidate) => Promise<boolean>,
+): Promise<Acquisition | undefined> {
+  const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
   const session = await Session.open(scope.options, { ttlSeconds, call });
   const candidate = new Candidate(session, scope.options.prefix + name);
-  let isTaken = false;
+  let isAcquired = false;
   try {
-    isTaken = await take(candidate);
+    isAcquired = await acquire(candidate);
   } finally {
-    if (!isTaken) session.close().catch(() => {});
+    if (!isAcquired) session.close().catch(() => {});
   }
-  return isTaken ? { session, candidate } : undefined;
+  return isAcquired ? { session, candidate } : undefined;
 }

@@ -6,10 +6,10 @@ import { SortOrder } from "../../wire/generated/enums/rpc-kv.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { concatBytes } from "../../wire/protobuf/writer.ts";
-import type { Entry, Key, ManyOptions, RequestOptions, Scope } from "./scope.ts";
+import type { DecodeOptions, Entry, Key, RequestOptions, Scope } from "./scope.ts";
 
 /** Options for `Store.list`. */
-export interface ListOptions extends RequestOptions, ManyOptions {
+export interface ListOptions extends RequestOptions, DecodeOptions {
   /** Reads the store as of this revision. */
   readonly revision?: number | undefined;
   /** Lets a member respond without contacting the leader. The result may be stale. */
@@ -77,7 +77,7 @@ interface KeyRange {
 
 /** Later pages are sized to about PAGE_BYTES, based on the average entry in the previous page. */
 const FIRST_PAGE_KEYS = 100;
-const PAGE_KEYS_MAX = 5_000;
+const MAX_PAGE_KEYS = 5_000;
 const PAGE_BYTES = 1 << 20;
 
 interface Page {
@@ -95,22 +95,22 @@ export async function* pagesOf<Value>(
   const isDescending = order === "descending";
   const sortOrder = isDescending ? SortOrder.DESCEND : SortOrder.NONE;
   let revision = options.revision ?? 0;
-  let left = options.limit ?? Number.POSITIVE_INFINITY;
+  let remaining = options.limit ?? Number.POSITIVE_INFINITY;
   let range = scope.range(prefix);
-  if (after !== undefined) range = behind(range, scope.key(after), isDescending);
+  if (after !== undefined) range = rangeAfter(range, scope.key(after), isDescending);
   const read = (limit: number): Promise<RangeResponse> => {
     const request = { ...range, revision, limit, serializable, keysOnly, sortOrder };
     return scope.call("list", prefix, "read", options, (call) => scope.kv.range(request, call));
   };
-  let next = left > 0 ? read(Math.min(FIRST_PAGE_KEYS, left)) : undefined;
+  let next = remaining > 0 ? read(Math.min(FIRST_PAGE_KEYS, remaining)) : undefined;
   while (next !== undefined) {
     const { header, kvs, more }: RangeResponse = await next;
     revision ||= header?.revision ?? 0;
-    left -= kvs.length;
+    remaining -= kvs.length;
     next = undefined;
-    if (more && left > 0) {
-      range = behind(range, kvs.at(-1)!.key, isDescending);
-      next = read(Math.min(pageKeys(kvs), left));
+    if (more && remaining > 0) {
+      range = rangeAfter(range, kvs.at(-1)!.key, isDescending);
+      next = read(Math.min(pageKeys(kvs), remaining));
       // Avoid an unhandled rejection if the caller stops iterating and the prefetch fails.
       next.catch(() => {});
     }
@@ -119,21 +119,25 @@ export async function* pagesOf<Value>(
 }
 
 /** Returns the part of the range that follows `last` in iteration order. */
-function behind({ key, rangeEnd }: KeyRange, last: Uint8Array, isDescending: boolean): KeyRange {
+function rangeAfter(
+  { key, rangeEnd }: KeyRange,
+  last: Uint8Array,
+  isDescending: boolean,
+): KeyRange {
   if (isDescending) {
-    const isBehind = !isEndless(rangeEnd) && Buffer.compare(last, rangeEnd) >= 0;
-    return { key, rangeEnd: isBehind ? rangeEnd : last };
+    const isPastEnd = !isUnbounded(rangeEnd) && Buffer.compare(last, rangeEnd) >= 0;
+    return { key, rangeEnd: isPastEnd ? rangeEnd : last };
   }
   const next = concatBytes([last, Uint8Array.of(0)]);
   return { key: Buffer.compare(next, key) < 0 ? key : next, rangeEnd };
 }
 
 /** Reports whether the range has no upper bound. See `prefixEnd`. */
-function isEndless(rangeEnd: Uint8Array): boolean {
+function isUnbounded(rangeEnd: Uint8Array): boolean {
   return rangeEnd.length === 1 && rangeEnd[0] === 0;
 }
 
 function pageKeys(kvs: readonly KeyValue[]): number {
   const bytes = kvs.reduce((sum, kv) => sum + kv.key.length + kv.value.length, 0);
-  return Math.max(1, Math.min(PAGE_KEYS_MAX, Math.floor((PAGE_BYTES * kvs.length) / (bytes + 1))));
+  return Math.max(1, Math.min(MAX_PAGE_KEYS, Math.floor((PAGE_BYTES * kvs.length) / (bytes + 1))));
 }

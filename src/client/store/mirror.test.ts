@@ -7,11 +7,11 @@ import { Errors } from "../../wire/errors.ts";
 test("a mirror keeps retrying when both its watch and its reload fail", async () => {
   const cluster = new FakeCluster();
   cluster.put("a", "1");
-  cluster.fail("Watch", Errors.PermissionDenied, { isDone: false });
+  cluster.fail("Watch", Errors.PermissionDenied, { isApplied: false });
   cluster.onCall = (name) => {
     if (name !== "Watch") return;
     cluster.onCall = () => {};
-    for (let n = 0; n < 3; n++) cluster.fail("Range", Errors.PermissionDenied, { isDone: false });
+    for (let n = 0; n < 3; n++) cluster.fail("Range", Errors.PermissionDenied, { isApplied: false });
   };
   using mirror = await cluster.store().mirror("a");
   const errors: string[] = [];

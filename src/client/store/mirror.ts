@@ -15,13 +15,13 @@ import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import { Watcher } from "../rpc/watcher.ts";
 import { Emitter } from "./emitter.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import { explainCancel } from "./explain.ts";
+import { watchCancelError } from "./explain.ts";
 import { pagesOf } from "./listing.ts";
-import { anySignal, type ManyOptions, type OnInvalid, type Scope, show } from "./scope.ts";
+import { anySignal, type DecodeOptions, type OnInvalid, quote, type Scope } from "./scope.ts";
 import type { Change } from "./watching.ts";
 
 /** Options for `Store.mirror`. */
-export interface MirrorOptions extends ManyOptions {
+export interface MirrorOptions extends DecodeOptions {
   /** Closes the mirror. */
   readonly signal?: AbortSignal | undefined;
   /**
@@ -53,7 +53,7 @@ interface RawChange {
   readonly kv: Pick<KeyValue, "key" | "value" | "modRevision"> | undefined;
 }
 
-interface Known<Value> {
+interface CachedValue<Value> {
   readonly value: Value;
   readonly revision: number;
 }
@@ -68,21 +68,21 @@ export class Mirror<Value = string>
   readonly #closing = new AbortController();
   readonly #signal: AbortSignal;
   readonly #onInvalid: OnInvalid | undefined;
-  readonly #known = new Map<string, Known<Value>>();
+  readonly #cache = new Map<string, CachedValue<Value>>();
   #revision = 0;
   #isOpen = false;
   #watcher: Watcher | undefined;
   /** When the mirror last had a working watch. */
-  #lostMs: number;
+  #staleSinceMs: number;
 
   private constructor(scope: Scope<Value, never>, prefix: string, options: MirrorOptions) {
     super();
     this.#scope = scope;
     this.#prefix = prefix;
     this.#onInvalid = options.onInvalid ?? scope.options.defaults.onInvalid;
-    this.#lostMs = scope.options.caller.clock.monotonicMs();
-    const given = anySignal(options.signal, scope.options.defaults.signal);
-    this.#signal = anySignal(this.#closing.signal, given)!;
+    this.#staleSinceMs = scope.options.engine.clock.monotonicMs();
+    const external = anySignal(options.signal, scope.options.defaults.signal);
+    this.#signal = anySignal(this.#closing.signal, external)!;
   }
 
   static async open<Value>(
@@ -93,7 +93,7 @@ export class Mirror<Value = string>
     const mirror = new Mirror(scope, prefix, options);
     await mirror.#load();
     mirror.#isOpen = true;
-    void mirror.#follow();
+    void mirror.#sync();
     return mirror;
   }
 
@@ -107,38 +107,38 @@ export class Mirror<Value = string>
    * Detecting a partitioned member takes a few seconds.
    */
   get staleMs(): number {
-    if (this.#watcher !== undefined) return this.#watcher.lostMs;
-    return this.#scope.options.caller.clock.monotonicMs() - this.#lostMs;
+    if (this.#watcher !== undefined) return this.#watcher.staleMs;
+    return this.#scope.options.engine.clock.monotonicMs() - this.#staleSinceMs;
   }
 
   /** The number of keys. */
   get size(): number {
-    return this.#known.size;
+    return this.#cache.size;
   }
 
   /** Returns the value of a key. */
   get(key: string): Value | undefined {
-    return this.#known.get(key)?.value;
+    return this.#cache.get(key)?.value;
   }
 
   /** Reports whether the key exists. */
   has(key: string): boolean {
-    return this.#known.has(key);
+    return this.#cache.has(key);
   }
 
   /** Yields the keys. */
   *keys(): Generator<string, undefined, undefined> {
-    yield* this.#known.keys();
+    yield* this.#cache.keys();
   }
 
   /** Yields the values. */
   *values(): Generator<Value, undefined, undefined> {
-    for (const { value } of this.#known.values()) yield value;
+    for (const { value } of this.#cache.values()) yield value;
   }
 
   /** Yields `[key, value]` pairs. */
   *entries(): Generator<[string, Value], undefined, undefined> {
-    for (const [key, { value }] of this.#known) yield [key, value];
+    for (const [key, { value }] of this.#cache) yield [key, value];
   }
 
   [Symbol.iterator](): Generator<[string, Value], undefined, undefined> {
@@ -164,25 +164,25 @@ export class Mirror<Value = string>
     return Object.fromEntries(this);
   }
 
-  async #follow(): Promise<void> {
-    const { caller } = this.#scope.options;
-    const isOver = (): boolean => this.#signal.aborted || caller.closed.aborted;
+  async #sync(): Promise<void> {
+    const { engine } = this.#scope.options;
+    const isClosed = (): boolean => this.#signal.aborted || engine.closed.aborted;
     // Used to suppress repeats of the same error.
     let reported = "";
-    for (let mustLoad = false; !isOver(); mustLoad = true) {
+    for (let mustLoad = false; !isClosed(); mustLoad = true) {
       try {
         if (mustLoad) await this.#load();
         await this.#watch(() => {
           reported = "";
         });
       } catch (error) {
-        if (isOver()) return;
+        if (isClosed()) return;
         if (isEtcdError(error, "Compacted")) continue;
         if (String(error) !== reported) this.emit("error", error);
         reported = String(error);
         await this.#scope.pause(RETRY_MS);
       } finally {
-        this.#lostMs = caller.clock.monotonicMs() - this.staleMs;
+        this.#staleSinceMs = engine.clock.monotonicMs() - this.staleMs;
         this.#watcher = undefined;
       }
     }
@@ -192,10 +192,10 @@ export class Mirror<Value = string>
   async #watch(onStart: () => void): Promise<void> {
     const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
     const options = { signal: this.#signal, isShared: true };
-    this.#watcher = new Watcher(this.#scope.options.caller, create, options);
+    this.#watcher = new Watcher(this.#scope.options.engine, create, options);
     void this.#watcher.created.then(onStart);
     for await (const response of this.#watcher) {
-      if (response.canceled) throw explainCancel(response, `watch ${show(this.#prefix)}`);
+      if (response.canceled) throw watchCancelError(response, `watch ${quote(this.#prefix)}`);
       // A revision never spans two responses.
       const { events } = response;
       for (let from = 0, to = 1; from < events.length; to++) {
@@ -215,13 +215,13 @@ export class Mirror<Value = string>
       const { modRevision: revision } = kv!;
       try {
         const key = this.#scope.name(kv!.key, revision);
-        const previous = this.#known.get(key)?.value;
+        const previous = this.#cache.get(key)?.value;
         if (type === EventType.DELETE) {
-          this.#known.delete(key);
+          this.#cache.delete(key);
           changes.push({ type: "delete", key, value: undefined, previous, revision });
         } else {
           const value = this.#scope.decode(kv!.key, kv!.value, revision);
-          this.#known.set(key, { value, revision });
+          this.#cache.set(key, { value, revision });
           changes.push({ type: "put", key, value, previous, revision });
         }
       } catch (error) {
@@ -230,11 +230,11 @@ export class Mirror<Value = string>
     }
     this.#revision = storeRevision;
     for (const change of changes) this.emit("change", change);
-    for (const [error, value] of invalid) this.#reject(error, value);
+    for (const [error, value] of invalid) this.#handleInvalid(error, value);
   }
 
   /** Handles an entry that cannot be decoded. @throws EtcdError */
-  #reject(error: EtcdError, value: Uint8Array): void {
+  #handleInvalid(error: EtcdError, value: Uint8Array): void {
     const handle = this.#onInvalid;
     if (handle === "throw" && !this.#isOpen) throw error;
     if (typeof handle === "function") {
@@ -243,21 +243,21 @@ export class Mirror<Value = string>
     }
     // Defer events from the initial load, because the application cannot add listeners until then.
     if (this.#isOpen) this.emit("invalid", error);
-    else this.#scope.options.caller.clock.after(0, () => this.emit("invalid", error));
+    else this.#scope.options.engine.clock.after(0, () => this.emit("invalid", error));
   }
 
   /** Reads all keys and applies the differences from the current contents. */
   async #load(): Promise<void> {
     const puts: RawChange[] = [];
-    const missing = new Set(this.#known.keys());
+    const missing = new Set(this.#cache.keys());
     let revision = 0;
     for await (const page of pagesOf(this.#scope, this.#prefix, { signal: this.#signal })) {
       revision = page.revision;
       for (const kv of page.kvs) {
         const key = this.#nameOf(kv);
         if (key !== undefined) missing.delete(key);
-        const known = key === undefined ? undefined : this.#known.get(key);
-        if (known?.revision !== kv.modRevision) puts.push({ type: EventType.PUT, kv });
+        const cached = key === undefined ? undefined : this.#cache.get(key);
+        if (cached?.revision !== kv.modRevision) puts.push({ type: EventType.PUT, kv });
       }
     }
     const deletes = [...missing].map((name) => ({

@@ -110,7 +110,7 @@ export const TRANSACTION_OPTIONS: typeof WRITE_OPTIONS & Names<"isolation" | "at
   attempts: NON_NEGATIVE,
 };
 export const TRANSACTION_PUT_OPTIONS: Names<"lease"> = { lease };
-export const HOLD_OPTIONS: typeof REQUEST_OPTIONS & Names<"ttlSeconds"> = {
+export const LEASE_OPTIONS: typeof REQUEST_OPTIONS & Names<"ttlSeconds"> = {
   ...REQUEST_OPTIONS,
   ttlSeconds,
 };
@@ -125,13 +125,13 @@ export const WATCH_OPTIONS: typeof MIRROR_OPTIONS & Names<"from" | "previous"> =
   previous: BOOLEAN,
 };
 export const RAW_OPTIONS: typeof REQUEST_OPTIONS &
-  Names<"connectTimeoutMs" | "requireLeader" | "token" | "isRepeatable" | "isLast"> = {
+  Names<"connectTimeoutMs" | "requireLeader" | "token" | "idempotent" | "allowWhileClosing"> = {
   ...REQUEST_OPTIONS,
   connectTimeoutMs: NON_NEGATIVE,
   requireLeader: BOOLEAN,
   token: STRING,
-  isRepeatable: BOOLEAN,
-  isLast: BOOLEAN,
+  idempotent: BOOLEAN,
+  allowWhileClosing: BOOLEAN,
 };
 export const CONNECT_OPTIONS: typeof REQUEST_OPTIONS &
   Names<
@@ -194,10 +194,10 @@ export function checkOptions<Options extends object>(
 
 function hintFor(name: string, known: readonly string[]): string {
   if (known.includes("ca") && Object.hasOwn(HINTS, name)) return HINTS[name]!;
-  const given = name.toLowerCase().replace(/[-_]/g, "");
-  const similar = known.find((one) => {
-    const candidate = one.toLowerCase();
-    return candidate.slice(0, 3) === given.slice(0, 3) || given.includes(candidate);
+  const normalized = name.toLowerCase().replace(/[-_]/g, "");
+  const similar = known.find((option) => {
+    const candidate = option.toLowerCase();
+    return candidate.slice(0, 3) === normalized.slice(0, 3) || normalized.includes(candidate);
   });
   const all = `Valid options: ${known.join(", ")}`;
   return similar === undefined ? all : `Did you mean "${similar}"? ${all}`;

@@ -10,7 +10,7 @@ import { Maintenance } from "../rpc/maintenance.ts";
 import { Watch, type WatchCreate } from "../rpc/watch.ts";
 import { Watcher } from "../rpc/watcher.ts";
 import type { EtcdError } from "./etcd-error.ts";
-import { explain } from "./explain.ts";
+import { toEtcdError } from "./explain.ts";
 import { checkOptions, RAW_OPTIONS } from "./options.ts";
 
 /**
@@ -37,8 +37,8 @@ export interface RawApi {
   watcher(create: WatchCreate, options?: CallOptions): Watcher;
 }
 
-export function rawApi(caller: CallEngine): RawApi {
-  const calls = rawCalls(caller);
+export function rawApi(engine: CallEngine): RawApi {
+  const calls = rawCalls(engine);
   return {
     kv: new Kv(calls),
     watch: new Watch(calls),
@@ -48,34 +48,34 @@ export function rawApi(caller: CallEngine): RawApi {
     auth: new Auth(calls),
     watcher: (create, options) => {
       checkOptions("watcher", options, RAW_OPTIONS);
-      return new Watcher(caller, create, options);
+      return new Watcher(engine, create, options);
     },
   };
 }
 
-function rawCalls(caller: CallEngine): Calls {
+function rawCalls(engine: CallEngine): Calls {
   return {
     async unary(method, request, options) {
       checkOptions(method.path, options, RAW_OPTIONS);
       try {
-        return printable(await caller.unary(method, request, options));
+        return withToJson(await engine.unary(method, request, options));
       } catch (thrown) {
-        throw reasonOf(thrown, method.path, method.effect, options?.signal);
+        throw wrapError(thrown, method.path, method.effect, options?.signal);
       }
     },
     async stream(method, options) {
       checkOptions(method.path, options, RAW_OPTIONS);
       try {
-        return explained(await caller.stream(method, options), method.path, options?.signal);
+        return wrapStream(await engine.stream(method, options), method.path, options?.signal);
       } catch (thrown) {
-        throw reasonOf(thrown, method.path, "read", options?.signal);
+        throw wrapError(thrown, method.path, "read", options?.signal);
       }
     },
-    isTokenError: (error) => caller.isTokenError((error as EtcdError).cause),
+    isTokenError: (error) => engine.isTokenError((error as EtcdError).cause),
   };
 }
 
-function explained<Request, Response>(
+function wrapStream<Request, Response>(
   stream: MessageStream<Request, Response>,
   path: string,
   signal: AbortSignal | undefined,
@@ -87,26 +87,26 @@ function explained<Request, Response>(
     async next() {
       try {
         const response = await stream.next();
-        return response === undefined ? undefined : printable(response);
+        return response === undefined ? undefined : withToJson(response);
       } catch (thrown) {
-        throw reasonOf(thrown, path, "read", signal);
+        throw wrapError(thrown, path, "read", signal);
       }
     },
   };
 }
 
-function reasonOf(
+function wrapError(
   thrown: unknown,
   path: string,
   effect: "read" | "write",
   signal: AbortSignal | undefined,
 ): unknown {
   if (signal?.aborted === true) return signal.reason;
-  return explain(thrown, path.slice(path.lastIndexOf("/") + 1), effect);
+  return toEtcdError(thrown, path.slice(path.lastIndexOf("/") + 1), effect);
 }
 
 /** Adds a non-enumerable `toJSON` to the response. */
-function printable<Result>(response: Result): Result {
+function withToJson<Result>(response: Result): Result {
   const toJSON = (): unknown => jsonOf({ ...response });
   return Object.defineProperty(response, "toJSON", { value: toJSON, enumerable: false });
 }
@@ -119,5 +119,5 @@ function jsonOf(value: unknown): unknown {
   if (value instanceof Uint8Array) return Buffer.from(value).toString("base64");
   if (Array.isArray(value)) return value.map(jsonOf);
   if (typeof value !== "object" || value === null) return value;
-  return Object.fromEntries(Object.entries(value).map(([name, one]) => [name, jsonOf(one)]));
+  return Object.fromEntries(Object.entries(value).map(([name, field]) => [name, jsonOf(field)]));
 }

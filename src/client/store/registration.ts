@@ -9,9 +9,16 @@ import { Session } from "../rpc/session.ts";
 import { binary, nothing } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { checkOptions, REQUEST_OPTIONS } from "./options.ts";
-import { type Key, leaseText, type RequestOptions, Scope, show, TIMEOUT_MS } from "./scope.ts";
-import { giveBack, wholeSeconds } from "./ttl.ts";
-import { Watching } from "./watching.ts";
+import {
+  DEFAULT_TIMEOUT_MS,
+  formatLeaseId,
+  type Key,
+  quote,
+  type RequestOptions,
+  Scope,
+} from "./scope.ts";
+import { releaseSession, wholeSeconds } from "./ttl.ts";
+import { ChangeStream } from "./watching.ts";
 import { Writes } from "./writes.ts";
 
 /** Options for `Store.register`. */
@@ -20,14 +27,14 @@ export interface RegisterOptions extends RequestOptions {
   readonly ttlSeconds?: number | undefined;
 }
 
-const TTL_SECONDS = 15;
+const DEFAULT_TTL_SECONDS = 15;
 
 /** Maximum backoff between attempts to re-register. */
 const RETRY_MS = 1_000;
 /** Backoff after a failed watch. It is long because the user may have only write permission. */
-const WATCH_AGAIN_MS = 5_000;
+const REWATCH_MS = 5_000;
 /** How often `update` polls for re-registration. */
-const UPDATE_PAUSE_MS = 50;
+const UPDATE_POLL_MS = 50;
 
 /** Does not decode keys, so that a watch also reports a key that is not UTF-8. */
 class NamelessScope extends Scope<undefined, never> {
@@ -47,7 +54,7 @@ export class Registration<Input = string> {
   #session: Session | undefined;
   /** The revision of this client's last write to the key. */
   #revision = 0;
-  #watching: Watching<undefined> | undefined;
+  #changes: ChangeStream<undefined> | undefined;
 
   private constructor(
     scope: Scope<unknown, Input>,
@@ -58,7 +65,7 @@ export class Registration<Input = string> {
     this.#scope = scope;
     this.#key = key;
     this.#value = scope.encode(key, value);
-    this.#ttlSeconds = wholeSeconds(options.ttlSeconds ?? TTL_SECONDS);
+    this.#ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
   }
 
   static async open<Input>(
@@ -69,13 +76,13 @@ export class Registration<Input = string> {
   ): Promise<Registration<Input>> {
     const registration = new Registration(scope, key, value, options);
     await registration.#register(options);
-    void registration.#keep();
+    void registration.#maintain();
     return registration;
   }
 
   /** The key's current lease ID in hexadecimal. Other keys can be attached to it. */
   get lease(): string | undefined {
-    return this.#session === undefined ? undefined : leaseText(this.#session.lease);
+    return this.#session === undefined ? undefined : formatLeaseId(this.#session.lease);
   }
 
   /** Writes a new value, which later re-registrations also use. @throws EtcdError */
@@ -88,11 +95,11 @@ export class Registration<Input = string> {
       await this.#put(session, options);
     } catch (error) {
       // If the lease has expired, wait for re-registration to write the new value.
-      const { clock } = this.#scope.options.caller;
-      const endMs = clock.monotonicMs() + (options?.timeoutMs ?? TIMEOUT_MS);
-      while (isEtcdError(error, "LeaseNotFound") && clock.monotonicMs() < endMs) {
+      const { clock } = this.#scope.options.engine;
+      const deadlineMs = clock.monotonicMs() + (options?.timeoutMs ?? DEFAULT_TIMEOUT_MS);
+      while (isEtcdError(error, "LeaseNotFound") && clock.monotonicMs() < deadlineMs) {
         if (this.#session !== session) return;
-        await this.#scope.pause(UPDATE_PAUSE_MS);
+        await this.#scope.pause(UPDATE_POLL_MS);
       }
       throw error;
     }
@@ -104,44 +111,47 @@ export class Registration<Input = string> {
     const session = this.#session;
     this.#session = undefined;
     if (session === undefined) return;
-    await giveBack(this.#scope, "unregister", this.#key, session);
+    await releaseSession(this.#scope, "unregister", this.#key, session);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.close();
   }
 
-  async #keep(): Promise<void> {
-    const { caller, onLeaseLost } = this.#scope.options;
-    let isKept = true;
-    while (isKept && this.#session !== undefined) {
+  async #maintain(): Promise<void> {
+    const { engine, onLeaseLost } = this.#scope.options;
+    let isRegistered = true;
+    while (isRegistered && this.#session !== undefined) {
       const session = this.#session;
-      const isLost = await Promise.race([session.lost.then(() => true), this.#deleted(session)]);
-      this.#watching?.close();
-      if (caller.closed.aborted || this.#closing.signal.aborted) return;
+      const isLost = await Promise.race([
+        session.lost.then(() => true),
+        this.#waitForDelete(session),
+      ]);
+      this.#changes?.close();
+      if (engine.closed.aborted || this.#closing.signal.aborted) return;
       if (!isLost && (await this.#restore(session))) continue;
       session.orphan();
       const key = typeof this.#key === "string" ? this.#key : Buffer.from(this.#key).toString();
-      onLeaseLost({ key, lease: leaseText(session.lease) });
-      isKept = await this.#registerAgain();
+      onLeaseLost({ key, lease: formatLeaseId(session.lease) });
+      isRegistered = await this.#reregister();
     }
   }
 
   /** Resolves with false when the key has been deleted, or the session has ended. */
-  async #deleted(session: Session): Promise<false> {
+  async #waitForDelete(session: Session): Promise<false> {
     const range = { key: this.#scope.key(this.#key) };
     const scope = new NamelessScope({ ...this.#scope.options, codec: nothing });
     const options = { from: this.#revision + 1, signal: this.#closing.signal };
     while (!session.signal.aborted) {
       try {
-        this.#watching = new Watching(scope, range, show(this.#key), options);
-        for await (const { type } of this.#watching) if (type === "delete") return false;
+        this.#changes = new ChangeStream(scope, range, quote(this.#key), options);
+        for await (const { type } of this.#changes) if (type === "delete") return false;
       } catch (error) {
         if (isEtcdError(error, "Compacted")) return false;
       }
       // Keep retrying, because the credentials or the read permission may become valid again.
       await new Promise<void>((resolve) => {
-        session.caller.clock.after(WATCH_AGAIN_MS, resolve).unref?.();
+        session.engine.clock.after(REWATCH_MS, resolve).unref?.();
       });
     }
     return false;
@@ -154,7 +164,7 @@ export class Registration<Input = string> {
         await this.#put(session, { signal: this.#closing.signal });
         return true;
       } catch (error) {
-        if (isFinal(error) || isEtcdError(error, "LeaseNotFound") || session.signal.aborted) {
+        if (isPermanent(error) || isEtcdError(error, "LeaseNotFound") || session.signal.aborted) {
           return false;
         }
         await this.#scope.pause(RETRY_MS);
@@ -163,14 +173,14 @@ export class Registration<Input = string> {
   }
 
   /** Retries until the key is registered. Returns false on a permanent error, such as a close. */
-  async #registerAgain(): Promise<boolean> {
+  async #reregister(): Promise<boolean> {
     const { signal } = this.#closing;
     for (;;) {
       try {
         await this.#register({ signal });
         return true;
       } catch (error) {
-        if (isFinal(error)) return false;
+        if (isPermanent(error)) return false;
         await this.#scope.pause(RETRY_MS);
       }
     }
@@ -179,7 +189,7 @@ export class Registration<Input = string> {
   async #register(options: RequestOptions): Promise<void> {
     const ttlSeconds = this.#ttlSeconds;
     const session = await this.#scope.call("register", this.#key, "write", options, (call) =>
-      Session.open(this.#scope.options, { ttlSeconds, call: { ...call, isRepeatable: true } }),
+      Session.open(this.#scope.options, { ttlSeconds, call: { ...call, idempotent: true } }),
     );
     try {
       // Until #session is set, a concurrent `update` relies on this loop to write its value.
@@ -196,7 +206,7 @@ export class Registration<Input = string> {
 
   async #put(session: Session, options: RequestOptions | undefined): Promise<void> {
     const writes = new Writes(new Scope({ ...this.#scope.options, codec: binary }));
-    const lease = leaseText(session.lease);
+    const lease = formatLeaseId(session.lease);
     this.#revision = await writes.put(this.#key, this.#value, {
       timeoutMs: options?.timeoutMs,
       signal: options?.signal,
@@ -206,6 +216,6 @@ export class Registration<Input = string> {
 }
 
 /** Reports whether a retry is pointless. Anything but an EtcdError is an abort reason. */
-function isFinal(error: unknown): boolean {
+function isPermanent(error: unknown): boolean {
   return !isEtcdError(error) || error.code === "Closed" || error.code === "LockLost";
 }

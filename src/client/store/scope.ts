@@ -9,13 +9,13 @@ import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { concatBytes } from "../../wire/protobuf/writer.ts";
 import { isError } from "../../wire/status.ts";
-import { within } from "../rpc/balancer.ts";
+import { withTimeout } from "../rpc/balancer.ts";
 import type { CallEngine, CallOptions } from "../rpc/call-engine.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../rpc/key-range.ts";
 import { Kv } from "../rpc/kv.ts";
 import { type Codec, decodeText, toBytes } from "./codec.ts";
 import { EtcdError, type EtcdErrorOptions, isEtcdError } from "./etcd-error.ts";
-import { explain } from "./explain.ts";
+import { toEtcdError } from "./explain.ts";
 
 /** A key. Strings are encoded as UTF-8. */
 export type Key = string | Uint8Array;
@@ -56,13 +56,13 @@ export interface InvalidEntry {
 export type OnInvalid = "throw" | "skip" | ((entry: InvalidEntry, error: EtcdError) => void);
 
 /** Options for operations that decode multiple entries. */
-export interface ManyOptions {
+export interface DecodeOptions {
   /** How to handle an entry that cannot be decoded. Default: "throw". */
   readonly onInvalid?: OnInvalid | undefined;
 }
 
 /** A store's default options. See `Store.with`. */
-export interface StoreOptions extends WriteOptions, ManyOptions {}
+export interface StoreOptions extends WriteOptions, DecodeOptions {}
 
 /** Options for writes. */
 export interface WriteOptions extends RequestOptions {
@@ -91,14 +91,14 @@ export interface Entry<Value = string> {
 }
 
 /** Default timeout. Long enough to survive a leader election, which takes about three seconds. */
-export const TIMEOUT_MS = 10_000;
+export const DEFAULT_TIMEOUT_MS = 10_000;
 
 /**
  * A read at a revision that another member reported fails with `FutureRev` until the responding
  * member has applied it. Followers lag by a few milliseconds under load, so such reads are retried.
  */
 const LAG_PAUSE_MS = 100;
-const LAG_ATTEMPTS_MAX = 10;
+const MAX_LAG_ATTEMPTS = 10;
 
 /** A fencing condition: `key` must still have the create revision `token`. */
 interface Guard {
@@ -108,7 +108,7 @@ interface Guard {
 }
 
 interface ScopeOptions<Value, Input> {
-  readonly caller: CallEngine;
+  readonly engine: CallEngine;
   readonly prefix: string;
   readonly codec: Codec<Value, Input>;
   readonly defaults: StoreOptions;
@@ -125,7 +125,7 @@ export class Scope<Value, Input> {
 
   constructor(options: ScopeOptions<Value, Input>) {
     this.options = options;
-    this.kv = new Kv(options.caller);
+    this.kv = new Kv(options.engine);
     this.#prefixBytes = toBytes(options.prefix, "the prefix");
   }
 
@@ -148,17 +148,21 @@ export class Scope<Value, Input> {
    * @throws EtcdError `InvalidValue` if the key is not valid UTF-8
    */
   name(key: Uint8Array, revision?: number): string {
-    const own = this.#ownPart(key);
+    const relative = this.#stripPrefix(key);
     try {
-      return decodeText(own);
+      return decodeText(relative);
     } catch (cause) {
       const hex = Buffer.from(key).toString("hex");
       const text = `the key ${hex} is not UTF-8: read it with etcd.raw`;
-      throw new EtcdError("InvalidValue", text, about(cause, new Uint8Array(own), revision));
+      throw new EtcdError(
+        "InvalidValue",
+        text,
+        errorDetails(cause, new Uint8Array(relative), revision),
+      );
     }
   }
 
-  #ownPart(key: Uint8Array): Uint8Array {
+  #stripPrefix(key: Uint8Array): Uint8Array {
     return this.#prefixBytes.length === 0 ? key : key.subarray(this.#prefixBytes.length);
   }
 
@@ -166,7 +170,7 @@ export class Scope<Value, Input> {
     try {
       return toBytes(this.options.codec.encode(value), "a value");
     } catch (cause) {
-      throw new EtcdError("InvalidValue", `invalid value for ${show(key)}: ${text(cause)}`, {
+      throw new EtcdError("InvalidValue", `invalid value for ${quote(key)}: ${text(cause)}`, {
         cause,
       });
     }
@@ -178,8 +182,8 @@ export class Scope<Value, Input> {
       return this.options.codec.decode(value);
     } catch (cause) {
       const name = this.name(key, revision);
-      const message = `failed to decode the value of ${show(name)}: ${text(cause)}`;
-      throw new EtcdError("InvalidValue", message, about(cause, name, revision));
+      const message = `failed to decode the value of ${quote(name)}: ${text(cause)}`;
+      throw new EtcdError("InvalidValue", message, errorDetails(cause, name, revision));
     }
   }
 
@@ -187,11 +191,11 @@ export class Scope<Value, Input> {
    * Applies the `onInvalid` policy to a decoding error. If this returns, the caller skips the entry.
    * @throws EtcdError
    */
-  tolerate(error: unknown, kv: KeyValue, { onInvalid }: ManyOptions = {}): void {
+  handleInvalid(error: unknown, kv: KeyValue, { onInvalid }: DecodeOptions = {}): void {
     const handle = onInvalid ?? this.options.defaults.onInvalid ?? "throw";
     if (handle === "throw" || !isEtcdError(error, "InvalidValue")) throw error;
     if (handle === "skip") return;
-    const key = error.key ?? new Uint8Array(this.#ownPart(kv.key));
+    const key = error.key ?? new Uint8Array(this.#stripPrefix(kv.key));
     handle({ key, value: new Uint8Array(kv.value), revision: kv.modRevision }, error);
   }
 
@@ -202,18 +206,18 @@ export class Scope<Value, Input> {
       revision: kv.modRevision,
       createRevision: kv.createRevision,
       version: kv.version,
-      lease: kv.lease === 0n ? undefined : leaseText(kv.lease),
+      lease: kv.lease === 0n ? undefined : formatLeaseId(kv.lease),
     };
   }
 
   /** Yields the entries that can be decoded and passes the others to `handleInvalid`. */
-  *entries(kvs: readonly KeyValue[], options: ManyOptions): Generator<Entry<Value>, void> {
+  *entries(kvs: readonly KeyValue[], options: DecodeOptions): Generator<Entry<Value>, void> {
     for (const kv of kvs) {
       let entry: Entry<Value>;
       try {
         entry = this.entry(kv);
       } catch (error) {
-        this.tolerate(error, kv, options);
+        this.handleInvalid(error, kv, options);
         continue;
       }
       yield entry;
@@ -222,7 +226,7 @@ export class Scope<Value, Input> {
 
   /** Sleeps for up to `maxMs`. The jitter keeps conflicting clients from retrying in lockstep. */
   pause(maxMs: number): Promise<void> {
-    const { clock, random } = this.options.caller;
+    const { clock, random } = this.options.engine;
     return new Promise((resolve) => void clock.after(random.below(maxMs) + 1, resolve));
   }
 
@@ -239,12 +243,12 @@ export class Scope<Value, Input> {
     run: (options: CallOptions) => Promise<Result>,
   ): Promise<Result> {
     const { defaults } = this.options;
-    const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? TIMEOUT_MS;
+    const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? DEFAULT_TIMEOUT_MS;
     const joined = joinSignals(options?.signal, defaults.signal);
     const signal = joined?.signal ?? options?.signal ?? defaults.signal;
     signal?.throwIfAborted();
-    const isRepeatable = (options?.retry ?? defaults.retry) === "idempotent";
-    const merged = { timeoutMs: timeoutMs > 0 ? timeoutMs : undefined, signal, isRepeatable };
+    const idempotent = (options?.retry ?? defaults.retry) === "idempotent";
+    const merged = { timeoutMs: timeoutMs > 0 ? timeoutMs : undefined, signal, idempotent };
     try {
       for (let attempt = 1; ; attempt++) {
         try {
@@ -252,8 +256,8 @@ export class Scope<Value, Input> {
         } catch (thrown) {
           signal?.throwIfAborted();
           const isLagging = effect === "read" && isError(thrown, Errors.FutureRev);
-          if (!isLagging || attempt === LAG_ATTEMPTS_MAX) {
-            throw explain(thrown, `${verb} ${show(key)}`, effect);
+          if (!isLagging || attempt === MAX_LAG_ATTEMPTS) {
+            throw toEtcdError(thrown, `${verb} ${quote(key)}`, effect);
           }
           await this.pause(LAG_PAUSE_MS);
         }
@@ -269,23 +273,23 @@ export class Deadline {
   readonly #clock: Clock;
   readonly #operation: string;
   readonly #signal: AbortSignal | undefined;
-  readonly #endMs: number;
+  readonly #deadlineMs: number;
 
   constructor(
-    { options: { caller, defaults } }: Scope<unknown, never>,
+    { options: { engine, defaults } }: Scope<unknown, never>,
     operation: string,
     options: RequestOptions | undefined,
   ) {
-    const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? TIMEOUT_MS;
-    this.#clock = caller.clock;
+    const timeoutMs = options?.timeoutMs ?? defaults.timeoutMs ?? DEFAULT_TIMEOUT_MS;
+    this.#clock = engine.clock;
     this.#operation = operation;
     this.#signal = options?.signal;
-    this.#endMs = caller.clock.monotonicMs() + (timeoutMs || Number.POSITIVE_INFINITY);
+    this.#deadlineMs = engine.clock.monotonicMs() + (timeoutMs || Number.POSITIVE_INFINITY);
   }
 
   /** Infinity if there is no timeout. */
   get leftMs(): number {
-    return Math.max(0, this.#endMs - this.#clock.monotonicMs());
+    return Math.max(0, this.#deadlineMs - this.#clock.monotonicMs());
   }
 
   /** Returns the options for the next request. @throws EtcdError `DeadlineExceeded` */
@@ -302,7 +306,7 @@ export class Deadline {
   /** Awaits an application callback until the deadline. @throws EtcdError `DeadlineExceeded` */
   async race<Result>(result: Promise<Result> | Result): Promise<Result> {
     try {
-      return await within(this.#clock, Promise.resolve(result), this.leftMs);
+      return await withTimeout(this.#clock, Promise.resolve(result), this.leftMs);
     } catch (error) {
       throw error === CONTEXT_DEADLINE_EXCEEDED ? this.#error() : error;
     }
@@ -310,7 +314,7 @@ export class Deadline {
 
   #error(): unknown {
     // Reported as a read because no write is in flight between requests.
-    return explain(CONTEXT_DEADLINE_EXCEEDED, this.#operation, "read");
+    return toEtcdError(CONTEXT_DEADLINE_EXCEEDED, this.#operation, "read");
   }
 }
 
@@ -318,7 +322,7 @@ export class Deadline {
 export const scopes: WeakMap<object, unknown> = new WeakMap();
 
 /** Quotes and escapes a key for error messages: `"a"`. */
-export function show(key: Key): string {
+export function quote(key: Key): string {
   return JSON.stringify(typeof key === "string" ? key : Buffer.from(key).toString());
 }
 
@@ -326,16 +330,16 @@ export function show(key: Key): string {
 export type LeaseId = string | { readonly id: string };
 
 /** Converts a lease ID to its wire form, in which 0 means no lease. */
-export function leaseOf(lease: LeaseId | undefined): bigint {
+export function parseLeaseId(lease: LeaseId | undefined): bigint {
   if (lease === undefined) return 0n;
   return BigInt(`0x${typeof lease === "string" ? lease : lease.id}`);
 }
 
-export function leaseText(lease: bigint): string {
+export function formatLeaseId(lease: bigint): string {
   return BigInt.asUintN(64, lease).toString(16);
 }
 
-function about(cause: unknown, key: Key, revision: number | undefined): EtcdErrorOptions {
+function errorDetails(cause: unknown, key: Key, revision: number | undefined): EtcdErrorOptions {
   return { cause, key, ...(revision === undefined ? {} : { revision }) };
 }
 
@@ -345,16 +349,16 @@ function text(cause: unknown): string {
 
 /** Combines two distinct signals, or returns undefined. The caller must `release` the result. */
 function joinSignals(
-  one: AbortSignal | undefined,
-  other: AbortSignal | undefined,
+  first: AbortSignal | undefined,
+  second: AbortSignal | undefined,
 ): CombinedAbort | undefined {
-  return one && other && one !== other ? new CombinedAbort([one, other]) : undefined;
+  return first && second && first !== second ? new CombinedAbort([first, second]) : undefined;
 }
 
 /** Combines signals for a long-lived operation. Short calls use `CombinedAbort` instead. */
 export function anySignal(
-  one: AbortSignal | undefined,
-  other: AbortSignal | undefined,
+  first: AbortSignal | undefined,
+  second: AbortSignal | undefined,
 ): AbortSignal | undefined {
-  return one && other && one !== other ? AbortSignal.any([one, other]) : (one ?? other);
+  return first && second && first !== second ? AbortSignal.any([first, second]) : (first ?? second);
 }

@@ -6,18 +6,18 @@ import { Errors } from "../../wire/errors.ts";
 test("a retried write has an unknown outcome even if its last attempt was rejected", async () => {
   const cluster = new FakeCluster();
   const store = cluster.store().with({ retry: "idempotent" });
-  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
-  cluster.fail("Txn", Errors.NoSpace, { isDone: false });
-  await assert.rejects(store.putAll({ a: "1" }), { mayHaveHappened: true });
-  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
-  cluster.fail("Txn", Errors.NoLeader, { isDone: false });
-  await assert.rejects(store.create("b", "1"), { mayHaveHappened: true });
+  cluster.fail("Txn", Errors.LeaderChanged, { isApplied: true });
+  cluster.fail("Txn", Errors.NoSpace, { isApplied: false });
+  await assert.rejects(store.putAll({ a: "1" }), { outcomeUnknown: true });
+  cluster.fail("Txn", Errors.LeaderChanged, { isApplied: true });
+  cluster.fail("Txn", Errors.NoLeader, { isApplied: false });
+  await assert.rejects(store.create("b", "1"), { outcomeUnknown: true });
 });
 
 test("a write with a TTL survives a leader change during the lease grant", async () => {
-  for (const isDone of [false, true]) {
+  for (const isApplied of [false, true]) {
     const cluster = new FakeCluster();
-    cluster.fail("LeaseGrant", Errors.LeaderChanged, { isDone });
+    cluster.fail("LeaseGrant", Errors.LeaderChanged, { isApplied });
     assert.equal(await cluster.store().create("a", "1", { ttlSeconds: 60 }), true);
     assert.equal(cluster.leases.size, 1);
   }
@@ -28,13 +28,13 @@ test("a failed write revokes its lease unless its outcome is unknown", async () 
   const store = cluster.store();
   const options = { ttlSeconds: 60 };
   for (const path of ["Put", "Txn", "Txn"]) {
-    cluster.fail(path, Errors.PermissionDenied, { isDone: false });
+    cluster.fail(path, Errors.PermissionDenied, { isApplied: false });
   }
   await assert.rejects(store.put("a", "1", options));
   await assert.rejects(store.create("a", "1", options));
   await assert.rejects(store.writeIf({}, { put: { a: "1" } }, options));
   assert.equal(cluster.leases.size, 0);
-  cluster.fail("Txn", Errors.LeaderChanged, { isDone: true });
+  cluster.fail("Txn", Errors.LeaderChanged, { isApplied: true });
   await assert.rejects(store.create("a", "1", options));
   assert.equal(cluster.value("a"), "1");
 });

@@ -8,7 +8,7 @@ import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { type BulkOptions, type GetManyOptions, getMany, putAll } from "./bulk.ts";
 import { type Codec, nothing } from "./codec.ts";
-import { Leadership, Lock } from "./holding.ts";
+import { Election, Lock } from "./holding.ts";
 import { Listing, type ListOptions } from "./listing.ts";
 import { Mirror, type MirrorOptions } from "./mirror.ts";
 import {
@@ -17,7 +17,7 @@ import {
   checkOptions,
   describe,
   GET_MANY_OPTIONS,
-  HOLD_OPTIONS,
+  LEASE_OPTIONS,
   LIST_OPTIONS,
   MIRROR_OPTIONS,
   PUT_OPTIONS,
@@ -33,17 +33,17 @@ import { type RegisterOptions, Registration } from "./registration.ts";
 import {
   type Entry,
   type Key,
+  quote,
   type ReadOptions,
   type RequestOptions,
   Scope,
   type StoreOptions,
   scopes,
-  show,
   type WriteOptions,
 } from "./scope.ts";
 import { type Transaction, type TransactionOptions, transaction } from "./transaction.ts";
-import { type HoldOptions, SharedLease, timeToLive } from "./ttl.ts";
-import { Watching, type WatchOptions } from "./watching.ts";
+import { type LeaseOptions, SharedLease, timeToLive } from "./ttl.ts";
+import { ChangeStream, type WatchOptions } from "./watching.ts";
 import { type Changes, type Pairs, type PutOptions, type UpdateOptions, Writes } from "./writes.ts";
 
 /**
@@ -228,8 +228,8 @@ export class Store<Value = string, Input = Value> {
    * `put(key, value, { lease })`.
    * @throws EtcdError
    */
-  async lease(options?: HoldOptions): Promise<SharedLease> {
-    checkOptions("lease", options, HOLD_OPTIONS);
+  async lease(options?: LeaseOptions): Promise<SharedLease> {
+    checkOptions("lease", options, LEASE_OPTIONS);
     return SharedLease.open(this.#scope, options);
   }
 
@@ -289,15 +289,15 @@ export class Store<Value = string, Input = Value> {
    * @example
    * for await (const { type, key, value } of etcd.watch("jobs/")) console.log(type, key, value);
    */
-  watch(prefix: Key = "", options?: WatchOptions): Watching<Value> {
+  watch(prefix: Key = "", options?: WatchOptions): ChangeStream<Value> {
     checkOptions("watch", options, WATCH_OPTIONS);
-    return new Watching(this.#scope, this.#scope.range(prefix), show(prefix), options);
+    return new ChangeStream(this.#scope, this.#scope.range(prefix), quote(prefix), options);
   }
 
   /** Watches one key. */
-  watchKey(key: Key, options?: WatchOptions): Watching<Value> {
+  watchKey(key: Key, options?: WatchOptions): ChangeStream<Value> {
     checkOptions("watchKey", options, WATCH_OPTIONS);
-    return new Watching(this.#scope, { key: this.#scope.key(key) }, show(key), options);
+    return new ChangeStream(this.#scope, { key: this.#scope.key(key) }, quote(key), options);
   }
 
   /**
@@ -324,8 +324,8 @@ export class Store<Value = string, Input = Value> {
    */
   lock<Result>(
     name: string,
-    run: (held: Lock<Value, Input>) => Promise<Result> | Result,
-    options?: HoldOptions,
+    run: (lock: Lock<Value, Input>) => Promise<Result> | Result,
+    options?: LeaseOptions,
   ): Promise<Result>;
   /**
    * Acquires the lock `name`. Release it with `await using` or `release`. @throws EtcdError
@@ -333,17 +333,17 @@ export class Store<Value = string, Input = Value> {
    * @example
    * await using lock = await etcd.lock("nightly");
    */
-  lock(name: string, options?: HoldOptions): Promise<Lock<Value, Input>>;
+  lock(name: string, options?: LeaseOptions): Promise<Lock<Value, Input>>;
   async lock<Result>(
     name: string,
-    runOrOptions?: ((held: Lock<Value, Input>) => Promise<Result> | Result) | HoldOptions,
-    options?: HoldOptions,
+    runOrOptions?: ((lock: Lock<Value, Input>) => Promise<Result> | Result) | LeaseOptions,
+    options?: LeaseOptions,
   ): Promise<Result | Lock<Value, Input>> {
     const make = (scope: Scope<Value, Input>) => new Store(scope);
     const isScoped = typeof runOrOptions === "function";
-    const given = isScoped ? options : (runOrOptions ?? options);
-    checkOptions("lock", given, HOLD_OPTIONS);
-    const lock = await Lock.take(this.#scope, name, make, given);
+    const leaseOptions = isScoped ? options : (runOrOptions ?? options);
+    checkOptions("lock", leaseOptions, LEASE_OPTIONS);
+    const lock = await Lock.acquire(this.#scope, name, make, leaseOptions);
     return isScoped ? lock.use(runOrOptions) : lock;
   }
 
@@ -352,9 +352,9 @@ export class Store<Value = string, Input = Value> {
    * queued for it. Release it with `await using` or `release`.
    * @throws EtcdError
    */
-  async tryLock(name: string, options?: HoldOptions): Promise<Lock<Value, Input> | undefined> {
-    checkOptions("tryLock", options, HOLD_OPTIONS);
-    return Lock.takeIfFree(this.#scope, name, (scope) => new Store(scope), options);
+  async tryLock(name: string, options?: LeaseOptions): Promise<Lock<Value, Input> | undefined> {
+    checkOptions("tryLock", options, LEASE_OPTIONS);
+    return Lock.tryAcquire(this.#scope, name, (scope) => new Store(scope), options);
   }
 
   /**
@@ -363,8 +363,8 @@ export class Store<Value = string, Input = Value> {
    * @example
    * for await (const host of etcd.election("scheduler").observe()) console.log(`${host} leads`);
    */
-  election(name: string): Leadership<Value, Input> {
-    return new Leadership(this.#scope, name, (scope) => new Store(scope));
+  election(name: string): Election<Value, Input> {
+    return new Election(this.#scope, name, (scope) => new Store(scope));
   }
 
   /**
@@ -377,7 +377,7 @@ export class Store<Value = string, Input = Value> {
    * await registration.close();
    */
   async register(key: Key, value: Input, options?: RegisterOptions): Promise<Registration<Input>> {
-    checkOptions("register", options, HOLD_OPTIONS);
+    checkOptions("register", options, LEASE_OPTIONS);
     return Registration.open(this.#scope, key, value, options);
   }
 

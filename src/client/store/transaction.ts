@@ -6,20 +6,20 @@ import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { isError } from "../../wire/status.ts";
 import { type Isolation, type Stm, transact } from "../rpc/stm.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { explain } from "./explain.ts";
+import { toEtcdError } from "./explain.ts";
 import { checkOptions, TRANSACTION_PUT_OPTIONS } from "./options.ts";
 import {
   Deadline,
   type Key,
   type LeaseId,
-  leaseOf,
+  parseLeaseId,
+  quote,
   type Scope,
   scopes,
-  show,
   type WriteOptions,
 } from "./scope.ts";
 import type { Store } from "./store.ts";
-import { takeTurn, Writes } from "./writes.ts";
+import { enterKeyQueue, Writes } from "./writes.ts";
 
 /** Options for `Store.transaction`. */
 export interface TransactionOptions extends WriteOptions {
@@ -30,17 +30,17 @@ export interface TransactionOptions extends WriteOptions {
 }
 
 /** More consecutive conflicts, despite backoff, mean too much contention for optimistic locking. */
-const ATTEMPTS_MAX = 100;
-const CONFLICT_PAUSE_MS = 10;
-const CONFLICT_PAUSE_MAX_MS = 200;
+const DEFAULT_MAX_ATTEMPTS = 100;
+const CONFLICT_BACKOFF_MS = 10;
+const MAX_CONFLICT_BACKOFF_MS = 200;
 
 /** One invocation of the transaction callback. */
-class Run {
+class Invocation {
   /** The scope of each fenced store that the callback has used, by fencing condition. */
   readonly guarded: Map<CompareInit, Scope<unknown, never>> = new Map();
   readonly #stm: Stm;
-  #isOver = false;
-  #reads = 0;
+  #hasReturned = false;
+  #pendingReads = 0;
 
   constructor(stm: Stm) {
     this.#stm = stm;
@@ -48,17 +48,17 @@ class Run {
 
   /** @throws EtcdError if the callback has returned, because a write would be silently lost */
   get stm(): Stm {
-    if (this.#isOver) throw new EtcdError("Closed", `transaction: ${FORGOTTEN}`);
+    if (this.#hasReturned) throw new EtcdError("Closed", `transaction: ${MISSING_AWAIT}`);
     return this.#stm;
   }
 
   async read(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     const { stm } = this;
-    this.#reads++;
+    this.#pendingReads++;
     try {
       return await stm.getMany(keys);
     } finally {
-      this.#reads--;
+      this.#pendingReads--;
     }
   }
 
@@ -68,22 +68,22 @@ class Run {
 
   /** @throws EtcdError if the callback returned with reads still pending */
   end(): void {
-    this.#isOver = true;
-    if (this.#reads > 0) {
-      throw new EtcdError("Closed", `transaction: nothing was written: ${FORGOTTEN}`);
+    this.#hasReturned = true;
+    if (this.#pendingReads > 0) {
+      throw new EtcdError("Closed", `transaction: nothing was written: ${MISSING_AWAIT}`);
     }
   }
 }
 
-const FORGOTTEN =
+const MISSING_AWAIT =
   "the callback returned before its operations finished. Check for a missing `await`";
 
 /** The argument that `Store.transaction` passes to its callback. */
 export class Transaction<Value = string, Input = Value> {
   readonly #scope: Scope<Value, Input>;
-  readonly #run: Run;
+  readonly #run: Invocation;
 
-  constructor(scope: Scope<Value, Input>, run: Run) {
+  constructor(scope: Scope<Value, Input>, run: Invocation) {
     this.#scope = scope;
     this.#run = run;
     const { guard } = scope.options;
@@ -104,7 +104,7 @@ export class Transaction<Value = string, Input = Value> {
     store: Store<OtherValue, OtherInput>,
   ): Transaction<OtherValue, OtherInput> {
     const scope = scopeOf(store);
-    if (scope.options.caller !== this.#scope.options.caller) {
+    if (scope.options.engine !== this.#scope.options.engine) {
       throw new TypeError("transaction: the store belongs to another client");
     }
     return new Transaction(scope, this.#run);
@@ -121,12 +121,12 @@ export class Transaction<Value = string, Input = Value> {
     const values = await this.#run.read(names).catch((error) => {
       // `transact` catches this error and restarts the transaction.
       if (isError(error, Errors.Compacted)) throw error;
-      throw explain(error, `transaction: get ${show(keys[0]!)}`, "read");
+      throw toEtcdError(error, `transaction: get ${quote(keys[0]!)}`, "read");
     });
-    return values.map((value, at) =>
+    return values.map((value, index) =>
       value === undefined
         ? undefined
-        : this.#scope.decode(names[at]!, value, this.#run.revisionRead(names[at]!)),
+        : this.#scope.decode(names[index]!, value, this.#run.revisionRead(names[index]!)),
     );
   }
 
@@ -136,7 +136,7 @@ export class Transaction<Value = string, Input = Value> {
     this.#run.stm.put(
       this.#scope.key(key),
       this.#scope.encode(key, value),
-      leaseOf(options?.lease),
+      parseLeaseId(options?.lease),
     );
   }
 
@@ -151,28 +151,28 @@ export async function transaction<Value, Input, Result>(
   run: (tx: Transaction<Value, Input>) => Promise<Result> | Result,
   options: TransactionOptions = {},
 ): Promise<Result> {
-  const { caller, prefix } = scope.options;
-  const attemptsMax = options.attempts ?? ATTEMPTS_MAX;
-  const deadline = new Deadline(scope, `transaction in ${show(prefix)}`, options);
+  const { engine, prefix } = scope.options;
+  const maxAttempts = options.attempts ?? DEFAULT_MAX_ATTEMPTS;
+  const deadline = new Deadline(scope, `transaction in ${quote(prefix)}`, options);
   let attempts = 0;
-  let once: Run;
-  let endTurn: () => void = () => {};
+  let current: Invocation;
+  let leaveQueue: () => void = () => {};
   const onConflict = async (key: Uint8Array): Promise<void> => {
-    endTurn();
+    leaveQueue();
     // Distinguish a lost lock from a conflict: an empty fenced write throws `LockLost`.
-    for (const guarded of once.guarded.values()) {
+    for (const guarded of current.guarded.values()) {
       await new Writes(guarded).write("transaction in", prefix, [], [], {
         ...options,
         ...deadline.remaining(),
       });
     }
-    if (++attempts >= attemptsMax) {
+    if (++attempts >= maxAttempts) {
       const text = `transaction: aborted after ${attempts} consecutive conflicts with other clients`;
       throw new EtcdError("Conflict", text);
     }
-    await scope.pause(Math.min(CONFLICT_PAUSE_MAX_MS, CONFLICT_PAUSE_MS * attempts));
-    endTurn = await takeTurn(
-      caller,
+    await scope.pause(Math.min(MAX_CONFLICT_BACKOFF_MS, CONFLICT_BACKOFF_MS * attempts));
+    leaveQueue = await enterKeyQueue(
+      engine,
       key,
       options.signal ?? scope.options.defaults.signal,
       deadline.leftMs,
@@ -189,19 +189,19 @@ export async function transaction<Value, Input, Result>(
       },
       isolation,
       onConflict,
-      guards: () => [...once.guarded.keys()],
+      guards: () => [...current.guarded.keys()],
     };
     const apply = async (stm: Stm): Promise<Result> => {
-      once = new Run(stm);
-      const result = await deadline.race(run(new Transaction(scope, once)));
-      once.end();
+      current = new Invocation(stm);
+      const result = await deadline.race(run(new Transaction(scope, current)));
+      current.end();
       deadline.throwIfPassed();
       return result;
     };
     try {
-      return (await transact({ caller }, apply, stmOptions)).result;
+      return (await transact({ engine }, apply, stmOptions)).result;
     } finally {
-      endTurn();
+      leaveQueue();
     }
   });
 }

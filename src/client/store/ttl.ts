@@ -5,16 +5,16 @@ import { Errors } from "../../wire/errors.ts";
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { isError } from "../../wire/status.ts";
-import { within } from "../rpc/balancer.ts";
+import { withTimeout } from "../rpc/balancer.ts";
 import type { CallOptions } from "../rpc/call-engine.ts";
-import { type Kv, OPERATIONS_MAX } from "../rpc/kv.ts";
+import { type Kv, MAX_TXN_OPS } from "../rpc/kv.ts";
 import { Lease } from "../rpc/lease.ts";
 import { Session } from "../rpc/session.ts";
 import { isEtcdError } from "./etcd-error.ts";
-import { type Deadline, type Key, leaseText, type RequestOptions, Scope } from "./scope.ts";
+import { type Deadline, formatLeaseId, type Key, type RequestOptions, Scope } from "./scope.ts";
 
 /** Options for locks, elections and shared leases. */
-export interface HoldOptions {
+export interface LeaseOptions {
   /** The lease TTL in seconds, which is how long it outlives this process. Default: 15. */
   readonly ttlSeconds?: number | undefined;
   /** Stops waiting; the call then throws the signal's reason. */
@@ -24,7 +24,7 @@ export interface HoldOptions {
 }
 
 /** Default time to live of a `SharedLease`. */
-const TTL_SECONDS = 15;
+const DEFAULT_TTL_SECONDS = 15;
 
 /** Rounds a TTL up to whole seconds, as leases require. @throws RangeError unless it is positive */
 export function wholeSeconds(ttlSeconds: number): number {
@@ -38,7 +38,7 @@ export function wholeSeconds(ttlSeconds: number): number {
  * locks.
  * @throws EtcdError
  */
-export function giveBack(
+export function releaseSession(
   { options }: Scope<unknown, never>,
   verb: string,
   name: Key,
@@ -46,7 +46,7 @@ export function giveBack(
 ): Promise<void> {
   const scope = new Scope({ ...options, defaults: { timeoutMs: options.defaults.timeoutMs } });
   return scope.call(verb, name, "write", undefined, ({ timeoutMs = Number.POSITIVE_INFINITY }) =>
-    within(options.caller.clock, session.close(), timeoutMs),
+    withTimeout(options.engine.clock, session.close(), timeoutMs),
   );
 }
 
@@ -73,9 +73,9 @@ export async function ttlLease(
   deadline: Deadline,
   write: TtlWrite,
 ): Promise<{ readonly id: bigint; readonly isNew: boolean }> {
-  const { caller } = scope.options;
+  const { engine } = scope.options;
   const { keys, ttl } = write;
-  const service = new Lease(caller);
+  const service = new Lease(engine);
   const checksum = keys.reduce((sum, key) => crc32c(key, 0, key.length, sum), ttl);
   // Positive and not zero.
   const tag = BigInt(checksum >>> 1 || 1);
@@ -92,9 +92,9 @@ export async function ttlLease(
     if (!isEtcdError(error, "LeaseNotFound") && !isEtcdError(error, "PermissionDenied"))
       throw error;
   }
-  const id = (tag << 32n) | BigInt(caller.random.below(2 ** 32));
+  const id = (tag << 32n) | BigInt(engine.random.below(2 ** 32));
   try {
-    await call((options) => service.leaseGrant({ id, ttl }, { ...options, isRepeatable: true }));
+    await call((options) => service.leaseGrant({ id, ttl }, { ...options, idempotent: true }));
     return { id, isNew: true };
   } catch (error) {
     // An earlier attempt of this call already granted the lease.
@@ -114,9 +114,9 @@ async function currentLease(
   const key = keys[0]!;
   if (compare.length === 0) return (await kv.range({ key }, options)).kvs[0]?.lease ?? 0n;
   const isCreate = compare.some(
-    (one) => one.modRevision === 0 && Buffer.compare(one.key!, key) === 0,
+    (condition) => condition.modRevision === 0 && Buffer.compare(condition.key!, key) === 0,
   );
-  if (isCreate || compare.length > OPERATIONS_MAX) return 0n;
+  if (isCreate || compare.length > MAX_TXN_OPS) return 0n;
   const { responses } = await kv.txn({ compare, success: [{ requestRange: { key } }] }, options);
   return responses[0]?.responseRange?.kvs[0]?.lease ?? 0n;
 }
@@ -132,7 +132,7 @@ export async function timeToLive(
   if (kv === undefined) return undefined;
   const id = kv.lease;
   if (id === 0n) return Number.POSITIVE_INFINITY;
-  const service = new Lease(scope.options.caller);
+  const service = new Lease(scope.options.engine);
   return scope.call(isRenewed ? "touch" : "ttl", key, "read", options, async (call) => {
     try {
       const response = isRenewed
@@ -160,17 +160,20 @@ export class SharedLease {
   readonly close: () => Promise<void>;
 
   private constructor(scope: Scope<unknown, never>, session: Session) {
-    this.id = leaseText(session.lease);
+    this.id = formatLeaseId(session.lease);
     this.signal = session.signal;
-    this.close = () => giveBack(scope, "lease", this.id, session);
+    this.close = () => releaseSession(scope, "lease", this.id, session);
   }
 
   /** See `Store.lease`. */
-  static async open(scope: Scope<unknown, never>, options: HoldOptions = {}): Promise<SharedLease> {
-    const { caller, prefix } = scope.options;
-    const ttlSeconds = wholeSeconds(options.ttlSeconds ?? TTL_SECONDS);
+  static async open(
+    scope: Scope<unknown, never>,
+    options: LeaseOptions = {},
+  ): Promise<SharedLease> {
+    const { engine, prefix } = scope.options;
+    const ttlSeconds = wholeSeconds(options.ttlSeconds ?? DEFAULT_TTL_SECONDS);
     const session = await scope.call("lease in", prefix, "write", options, (call) =>
-      Session.open({ caller }, { ttlSeconds, call: { ...call, isRepeatable: true } }),
+      Session.open({ engine }, { ttlSeconds, call: { ...call, idempotent: true } }),
     );
     return new SharedLease(scope, session);
   }

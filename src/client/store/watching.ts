@@ -17,8 +17,8 @@ import type { RangeRequestInit, RangeResponse } from "../../wire/generated/messa
 import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
 import { Watcher } from "../rpc/watcher.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { explainCancel } from "./explain.ts";
-import { anySignal, type ManyOptions, type Scope } from "./scope.ts";
+import { watchCancelError } from "./explain.ts";
+import { anySignal, type DecodeOptions, type Scope } from "./scope.ts";
 
 const END: IteratorReturnResult<void> = { done: true, value: undefined };
 
@@ -26,7 +26,7 @@ const END: IteratorReturnResult<void> = { done: true, value: undefined };
 const RETRY_MS = 200;
 
 /** Options for `Store.watch` and `Store.watchKey`. */
-export interface WatchOptions extends ManyOptions {
+export interface WatchOptions extends DecodeOptions {
   /** The first revision to deliver. Default: the revision after the current one. */
   readonly from?: number | undefined;
   /** Includes the previous value in each change. */
@@ -66,19 +66,19 @@ type ChangeIterator<Value> = AsyncIterator<Change<Value>, void, undefined> &
  * An async iterable of changes: `for await (const change of store.watch("jobs/")) …`. The watch
  * starts when it is created and buffers changes until iteration begins. Leaving the loop closes it.
  */
-export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
+export class ChangeStream<Value = string> implements AsyncIterable<Change<Value>> {
   /** Resolves when a member has registered the watch. No change after that point is missed. */
   readonly started: Promise<void>;
   readonly #scope: Scope<Value, never>;
   readonly #range: KeyRange;
-  readonly #what: string;
+  readonly #label: string;
   #watcher: Watcher;
   readonly #signal: AbortSignal | undefined;
   readonly #options: WatchOptions;
   #next: Promise<WatchResponse | undefined>;
   /** The key count when the watch started, and the net change since. See the module comment. */
-  readonly #keysBefore: Promise<number | undefined>;
-  #keysSince = 0;
+  readonly #initialKeyCount: Promise<number | undefined>;
+  #keyCountDelta = 0;
   #last: KeyValue | undefined;
   #isClosed = false;
   /** The events in the last response. The first `#taken` have been delivered. */
@@ -89,23 +89,24 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   constructor(
     scope: Scope<Value, never>,
     range: KeyRange,
-    what: string,
+    label: string,
     options: WatchOptions = {},
   ) {
     this.#scope = scope;
     this.#range = range;
-    this.#what = what;
+    this.#label = label;
     this.#options = options;
     this.#signal = anySignal(options.signal, scope.options.defaults.signal);
     this.#signal?.throwIfAborted();
-    const { caller } = scope.options;
-    if (caller.closed.aborted) throw new EtcdError("Closed", `watch ${what}: the client is closed`);
+    const { engine } = scope.options;
+    if (engine.closed.aborted)
+      throw new EtcdError("Closed", `watch ${label}: the client is closed`);
     this.#watcher = this.#watchFrom(options.from ?? 0);
-    this.#next = this.#ask();
+    this.#next = this.#prefetch();
     const { created } = this.#watcher;
     this.started = Promise.race([created, this.#next]).then(() => {});
     this.started.catch(() => {});
-    this.#keysBefore = created
+    this.#initialKeyCount = created
       .then(async ({ header }) => {
         const revision = options.from ? options.from - 1 : (header?.revision ?? 0);
         return (await this.#read({ revision: Math.max(1, revision), countOnly: true })).count;
@@ -115,13 +116,13 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
 
   #watchFrom(startRevision: number): Watcher {
     const create = { ...this.#range, startRevision, prevKv: this.#options.previous ?? false };
-    return new Watcher(this.#scope.options.caller, create, {
+    return new Watcher(this.#scope.options.engine, create, {
       signal: this.#signal,
       isShared: true,
     });
   }
 
-  #ask(): Promise<WatchResponse | undefined> {
+  #prefetch(): Promise<WatchResponse | undefined> {
     const next = this.#watcher.next();
     next.catch(() => {});
     return next;
@@ -129,7 +130,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
 
   #read(request: RangeRequestInit): Promise<RangeResponse> {
     const { kv } = this.#scope;
-    return this.#scope.call("watch", this.#what, "read", { signal: this.#signal }, (call) =>
+    return this.#scope.call("watch", this.#label, "read", { signal: this.#signal }, (call) =>
       kv.range({ ...this.#range, ...request }, call),
     );
   }
@@ -163,7 +164,7 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
         return Promise.resolve({ done: false, value: this.#change(event) });
       } catch (thrown) {
         try {
-          this.#scope.tolerate(thrown, event.kv!, this.#options);
+          this.#scope.handleInvalid(thrown, event.kv!, this.#options);
         } catch (error) {
           this.close();
           return Promise.reject(error);
@@ -175,25 +176,25 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   /** Waits for the next response. Concurrent calls are served in order. */
   #receive(): Promise<IteratorResult<Change<Value>, void>> {
     const before = this.#receiving ?? Promise.resolve();
-    const received = before.then(() => this.#replace());
+    const received = before.then(() => this.#refill());
     this.#receiving = received.catch(() => {});
     return received.then((isOpen) => (isOpen ? this.#take() : END));
   }
 
   /** Refills `#events` once it is drained. Returns false when the watch has ended. */
-  async #replace(): Promise<boolean> {
+  async #refill(): Promise<boolean> {
     while (this.#taken === this.#events.length) {
       const response = await this.#next;
       if (response === undefined) return false;
-      if (response.canceled && !(await this.#goesOn(response))) {
+      if (response.canceled && !(await this.#resumeAfterCompaction(response))) {
         this.close();
         this.#signal?.throwIfAborted();
-        throw explainCancel(response, `watch ${this.#what}`);
+        throw watchCancelError(response, `watch ${this.#label}`);
       }
-      this.#next = this.#ask();
+      this.#next = this.#prefetch();
       for (const { type, kv } of response.events) {
-        if (type === EventType.DELETE) this.#keysSince--;
-        else if (kv!.version === 1) this.#keysSince++;
+        if (type === EventType.DELETE) this.#keyCountDelta--;
+        else if (kv!.version === 1) this.#keyCountDelta++;
         this.#last = kv;
       }
       this.#events = response.events;
@@ -203,15 +204,15 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   }
 
   /** Restarts the watch after a compaction. Returns false if a change was missed. */
-  async #goesOn({ compactRevision }: WatchResponse): Promise<boolean> {
+  async #resumeAfterCompaction({ compactRevision }: WatchResponse): Promise<boolean> {
     if (compactRevision === 0) return false;
     let { nextRevision } = this.#watcher;
-    const before = await this.#keysBefore;
+    const before = await this.#initialKeyCount;
     if (before === undefined) return false;
     try {
       const changed = { minModRevision: nextRevision, keysOnly: true, limit: 1 };
       const { kvs, count } = await this.#read({ ...changed, revision: compactRevision });
-      if (kvs.length > 0 || count !== before + this.#keysSince) return false;
+      if (kvs.length > 0 || count !== before + this.#keyCountDelta) return false;
       if (this.#last !== undefined) {
         const { key, version, modRevision } = this.#last;
         const { kvs } = await this.#read({ key, rangeEnd: undefined, revision: compactRevision });
@@ -229,8 +230,8 @@ export class Watching<Value = string> implements AsyncIterable<Change<Value>> {
   }
 
   /** How long the watch may have been missing changes, in milliseconds, or 0 while it is live. */
-  get lostMs(): number {
-    return this.#watcher.lostMs;
+  get staleMs(): number {
+    return this.#watcher.staleMs;
   }
 
   /** Stops the watch. A loop over it ends without an error. */

@@ -19,10 +19,10 @@ import {
   type Entry,
   type Key,
   type LeaseId,
-  leaseOf,
+  parseLeaseId,
+  quote,
   type RequestOptions,
   type Scope,
-  show,
   type WriteOptions,
 } from "./scope.ts";
 import { ttlLease, wholeSeconds } from "./ttl.ts";
@@ -64,10 +64,10 @@ interface PutRequest {
 }
 
 /** Timeout for revoking the lease of a write that was not applied. */
-const REVOKE_MS = 2_000;
+const REVOKE_TIMEOUT_MS = 2_000;
 
 /** Maximum backoff after a conflict. */
-const CONFLICT_PAUSE_MS = 20;
+const CONFLICT_BACKOFF_MS = 20;
 
 /**
  * Returns the condition `mod_revision(key) == revision`. For 0, the key must not exist.
@@ -164,11 +164,12 @@ export class Writes<Value, Input> {
     write: (lease: bigint, options: WriteOptions | undefined) => Promise<Result>,
   ): Promise<Result> {
     const { ttlSeconds, lease } = options ?? {};
-    if (ttlSeconds === undefined || puts.length === 0) return await write(leaseOf(lease), options);
+    if (ttlSeconds === undefined || puts.length === 0)
+      return await write(parseLeaseId(lease), options);
     if (lease !== undefined) throw new TypeError('pass either "ttlSeconds" or "lease", not both');
     const scope = this.#scope;
-    const { caller, guard } = scope.options;
-    const deadline = new Deadline(scope, `lease for ${show(key)}`, options);
+    const { engine, guard } = scope.options;
+    const deadline = new Deadline(scope, `lease for ${quote(key)}`, options);
     const { id, isNew } = await ttlLease(scope, key, deadline, {
       keys: puts.map((put) => put.key),
       compare: guard === undefined ? compare : [guard.compare, ...compare],
@@ -176,7 +177,9 @@ export class Writes<Value, Input> {
     });
     const revoke = async (): Promise<void> => {
       if (isNew)
-        await new Lease(caller).leaseRevoke({ id }, { timeoutMs: REVOKE_MS }).catch(() => {});
+        await new Lease(engine)
+          .leaseRevoke({ id }, { timeoutMs: REVOKE_TIMEOUT_MS })
+          .catch(() => {});
     };
     try {
       const result = await write(id, { ...options, ...deadline.remaining() });
@@ -186,7 +189,7 @@ export class Writes<Value, Input> {
       // An abort reason says nothing about the write's outcome, even if it is an EtcdError.
       const signals = [options?.signal, this.#scope.options.defaults.signal];
       const isAborted = signals.some((signal) => signal?.aborted);
-      if (isEtcdError(error) && !error.mayHaveHappened && !isAborted) await revoke();
+      if (isEtcdError(error) && !error.outcomeUnknown && !isAborted) await revoke();
       throw error;
     }
   }
@@ -199,37 +202,37 @@ export class Writes<Value, Input> {
     options: UpdateOptions<Value> | undefined,
   ): Promise<Value> {
     const name = this.#scope.key(key);
-    const { caller, defaults } = this.#scope.options;
-    const deadline = new Deadline(this.#scope, `update ${show(key)}`, options);
+    const { engine, defaults } = this.#scope.options;
+    const deadline = new Deadline(this.#scope, `update ${quote(key)}`, options);
     const signal = options?.signal ?? defaults.signal;
-    const endTurn = await takeTurn(caller, name, signal, deadline.leftMs);
+    const leaveQueue = await enterKeyQueue(engine, name, signal, deadline.leftMs);
     try {
       for (;;) {
-        const now = await read(deadline.remaining());
-        const value = now === undefined ? options?.initial : now.value;
+        const current = await read(deadline.remaining());
+        const value = current === undefined ? options?.initial : current.value;
         if (value === undefined) {
-          throw new EtcdError("NotFound", `update ${show(key)}: no such key`);
+          throw new EtcdError("NotFound", `update ${quote(key)}: no such key`);
         }
         const changed = await deadline.race(change(value));
         const request = { key: name, value: this.#scope.encode(key, changed) };
         const next = this.#scope.decode(name, request.value);
-        if (await this.#replace(key, request, now, deadline.remaining())) return next;
-        await this.#scope.pause(CONFLICT_PAUSE_MS);
+        if (await this.#replace(key, request, current, deadline.remaining())) return next;
+        await this.#scope.pause(CONFLICT_BACKOFF_MS);
       }
     } finally {
-      endTurn();
+      leaveQueue();
     }
   }
 
   async #replace(
     key: Key,
     request: PutRequest,
-    now: Entry<Value> | undefined,
+    current: Entry<Value> | undefined,
     options: RequestOptions | undefined,
   ): Promise<boolean> {
-    const compare = [unchangedSince(request.key, now?.revision ?? 0)];
+    const compare = [unchangedSince(request.key, current?.revision ?? 0)];
     // Keep the key's current lease.
-    const operations = [{ requestPut: { ...request, lease: leaseOf(now?.lease) } }];
+    const operations = [{ requestPut: { ...request, lease: parseLeaseId(current?.lease) } }];
     return (await this.write("update", key, compare, operations, options)).succeeded;
   }
 
@@ -267,12 +270,12 @@ export class Writes<Value, Input> {
             failure: [{ requestRange: { key: guard.key } }],
           };
     const response = await this.#scope.call(verb, key, "write", options, (call) =>
-      commitOnce(this.#scope.options.caller, request, call),
+      commitOnce(this.#scope.options.engine, request, call),
     );
     if (guard !== undefined && !response.succeeded) {
       const created = response.responses[0]?.responseRange?.kvs[0]?.createRevision ?? 0;
       if (created !== guard.token) {
-        throw new EtcdError("LockLost", `${verb} ${show(key)}: the lock is no longer held`);
+        throw new EtcdError("LockLost", `${verb} ${quote(key)}: the lock is no longer held`);
       }
     }
     return response;
@@ -296,7 +299,7 @@ interface KeyQueue {
   /** Resolves when the last queued writer finishes. */
   last: Promise<void> | undefined;
   /** When a writer last finished. */
-  movedMs: number;
+  advancedMs: number;
 }
 
 /** The queues, by client and key. */
@@ -306,54 +309,54 @@ const queues = new WeakMap<object, Map<string, KeyQueue>>();
  * Breaks deadlocks. A writer's callback may wait for another writer in the same queue, so all
  * waiters proceed when the queue has not advanced for this long.
  */
-const STANDSTILL_MS = 2_000;
+const STALL_TIMEOUT_MS = 2_000;
 
 /**
  * Waits until the caller reaches the head of the key's queue, the signal aborts or the timeout
  * expires. Returns a function that leaves the queue.
  */
-export async function takeTurn(
-  caller: Pick<CallEngine, "clock">,
+export async function enterKeyQueue(
+  engine: Pick<CallEngine, "clock">,
   key: Uint8Array,
   signal: AbortSignal | undefined,
   timeoutMs: number = Number.POSITIVE_INFINITY,
 ): Promise<() => void> {
-  const { clock } = caller;
-  const own = queues.get(caller) ?? new Map<string, KeyQueue>();
-  queues.set(caller, own);
+  const { clock } = engine;
+  const clientQueues = queues.get(engine) ?? new Map<string, KeyQueue>();
+  queues.set(engine, clientQueues);
   const name = Buffer.from(key).toString("latin1");
-  const queue = own.get(name) ?? { last: undefined, movedMs: 0 };
-  own.set(name, queue);
-  const before = queue.last;
+  const queue = clientQueues.get(name) ?? { last: undefined, advancedMs: 0 };
+  clientQueues.set(name, queue);
+  const predecessor = queue.last;
   let end: () => void = () => {};
   const ended = new Promise<void>((resolve) => {
     end = resolve;
   });
-  const last = before === undefined ? ended : before.then(() => ended);
+  const last = predecessor === undefined ? ended : predecessor.then(() => ended);
   queue.last = last;
-  if (before !== undefined && signal?.aborted !== true) {
+  if (predecessor !== undefined && signal?.aborted !== true) {
     const sinceMs = clock.monotonicMs();
     await new Promise<void>((resolve) => {
       let timer: Timer | undefined;
-      const go = (): void => {
+      const proceed = (): void => {
         timer?.cancel();
-        if (signal !== undefined) offAbort(signal, go);
+        if (signal !== undefined) offAbort(signal, proceed);
         resolve();
       };
-      const look = (): void => {
-        const standstillMs = Math.max(sinceMs, queue.movedMs) + STANDSTILL_MS;
-        const leftMs = Math.min(standstillMs, sinceMs + timeoutMs) - clock.monotonicMs();
-        if (leftMs <= 0) go();
-        else timer = clock.after(leftMs, look);
+      const checkTimeout = (): void => {
+        const stallDeadlineMs = Math.max(sinceMs, queue.advancedMs) + STALL_TIMEOUT_MS;
+        const leftMs = Math.min(stallDeadlineMs, sinceMs + timeoutMs) - clock.monotonicMs();
+        if (leftMs <= 0) proceed();
+        else timer = clock.after(leftMs, checkTimeout);
       };
-      look();
-      if (signal !== undefined) onAbort(signal, go);
-      void before.then(go);
+      checkTimeout();
+      if (signal !== undefined) onAbort(signal, proceed);
+      void predecessor.then(proceed);
     });
   }
   return () => {
     end();
-    queue.movedMs = clock.monotonicMs();
-    if (queue.last === last) own.delete(name);
+    queue.advancedMs = clock.monotonicMs();
+    if (queue.last === last) clientQueues.delete(name);
   };
 }

@@ -109,7 +109,7 @@ async function changeAndUse(cluster: MixedCluster): Promise<void> {
     try {
       await users.logIn(cluster.members);
       for (const { user, call, at } of fc.sample(steps, { seed: seed + 1, numRuns: CALLS })) {
-        await ask(users.of(user, at).caller, call);
+        await ask(users.of(user, at).engine, call);
       }
       await users.of("root").auth.authDisable();
     } finally {

@@ -35,8 +35,8 @@ testBoth(`${CALLS} calls of users, the same responses`, async ({ stock, ours, co
   const [theirs, own] = await Promise.all([logIn(stock), logIn(ours)]);
   try {
     for (const [user, call] of fc.sample(steps, { seed, numRuns: CALLS })) {
-      const expected = await ask(theirs.get(user)!.caller, call);
-      const actual = await ask(own.get(user)!.caller, call);
+      const expected = await ask(theirs.get(user)!.engine, call);
+      const actual = await ask(own.get(user)!.engine, call);
       if (!compare(`${user}: ${call.path} ${hex(call.message)}`, expected, actual)) return;
     }
   } finally {

@@ -12,8 +12,8 @@ const CALLS = 1500;
 
 testBoth(`${CALLS} calls, the same responses`, async ({ stock, ours, compare }, seed) => {
   for (const one of fc.sample(calls, { seed, numRuns: CALLS })) {
-    const expected = await ask(stock.client.caller, one);
-    const actual = await ask(ours.client.caller, one);
+    const expected = await ask(stock.client.engine, one);
+    const actual = await ask(ours.client.engine, one);
     const input = `${one.path} ${hex(one.message)}`;
     if (!compare(input, expected, actual)) return;
   }

@@ -23,8 +23,8 @@ after(async () => {
 /** Returns the leader, or undefined during an election. */
 async function findLeader(): Promise<EmbeddedMember | undefined> {
   for (const member of cluster.members) {
-    await using one = await connect(member.endpoint);
-    const { leader, header } = await one.raw.maintenance.status();
+    await using client = await connect(member.endpoint);
+    const { leader, header } = await client.raw.maintenance.status();
     if (leader === header?.memberId) return member;
   }
   return undefined;
@@ -87,9 +87,9 @@ test("transactions and locks survive the loss of the leader", async () => {
 });
 
 /** Returns a dedicated client, and a function that partitions it while a callback runs. */
-async function lonely(t: TestContext): Promise<{
+async function partitionableClient(t: TestContext): Promise<{
   client: Etcd;
-  withoutMember: (run: () => Promise<void>) => Promise<void>;
+  whilePartitioned: (run: () => Promise<void>) => Promise<void>;
 }> {
   const port = await freePort();
   const link = await LinkProxy.listen(port, Number(new URL(cluster.endpoints[0]!).port));
@@ -98,22 +98,22 @@ async function lonely(t: TestContext): Promise<{
     await client.close();
     link.close();
   });
-  const withoutMember = async (run: () => Promise<void>): Promise<void> => {
+  const whilePartitioned = async (run: () => Promise<void>): Promise<void> => {
     link.fail("cut");
     await run();
     link.heal();
   };
-  return { client, withoutMember };
+  return { client, whilePartitioned };
 }
 
 test("a mirror that missed compacted changes reads all keys again", async (t) => {
   const app = etcd.namespace("mirrored/");
   await app.putAll({ a: "1", b: "1" });
-  const { client, withoutMember } = await lonely(t);
+  const { client, whilePartitioned } = await partitionableClient(t);
   using mirror = await client.namespace("mirrored/").mirror();
   const seen: unknown[] = [];
   mirror.on("change", () => seen.push(mirror.toJSON()));
-  await withoutMember(async () => {
+  await whilePartitioned(async () => {
     await app.delete("b");
     await etcd.raw.kv.compact({ revision: await app.put("a", "2") });
   });
@@ -125,7 +125,7 @@ test("a mirror that missed compacted changes reads all keys again", async (t) =>
 test("a compaction fails only the watches that missed a change", async (t) => {
   const app = etcd.namespace("watched/");
   await app.putAll({ "quiet/a": "1", "quiet/b": "1", "put/a": "1", "deleted/a": "1" });
-  const { client, withoutMember } = await lonely(t);
+  const { client, whilePartitioned } = await partitionableClient(t);
   const watches = ["quiet/", "put/", "deleted/"].map((name) => {
     return client.namespace(`watched/${name}`).watch();
   });
@@ -135,7 +135,7 @@ test("a compaction fails only the watches that missed a change", async (t) => {
   await app.delete("quiet/b");
   assert.equal((await quiet!.next()).value?.type, "put");
   assert.equal((await quiet!.next()).value?.type, "delete");
-  await withoutMember(async () => {
+  await whilePartitioned(async () => {
     await app.put("put/a", "2");
     await app.delete("deleted/a");
     await etcd.raw.kv.compact({ revision: await app.put("other", "1") });

@@ -34,7 +34,7 @@ test("calls on a closed client fail with a definite outcome", async () => {
       assert.ok(error instanceof EtcdError);
       assert.equal(error.code, "Closed");
       assert.match(error.message, /: the client is closed$/);
-      assert.equal(error.mayHaveHappened, false);
+      assert.equal(error.outcomeUnknown, false);
       return true;
     });
   }

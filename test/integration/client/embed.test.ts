@@ -46,8 +46,8 @@ test("a three-member cluster tolerates a stopped member, which rejoins with its 
     await first!.stop();
     await client.put("a", "2");
     await first!.start();
-    await using one = await connect(first!.endpoint);
-    assert.equal(await one.get("a"), "2");
+    await using direct = await connect(first!.endpoint);
+    assert.equal(await direct.get("a"), "2");
   }
 });
 
@@ -215,12 +215,12 @@ test("a member that stopped on a full disk restarts with its data", async () => 
   isFull = true;
   await assert.rejects(etcd.put("a", "lost", { timeoutMs: 1000 }));
   await member.stop();
-  assert.deepEqual(openFilesBelow(dataDir), []);
+  assert.deepEqual(openFilesUnder(dataDir), []);
   rmSync(dataDir, { recursive: true });
 });
 
 /** Returns this process's open files under `folder`, or none if /proc is not available. */
-function openFilesBelow(folder: string): string[] {
+function openFilesUnder(folder: string): string[] {
   const descriptors = "/proc/self/fd";
   if (!existsSync(descriptors)) return [];
   return readdirSync(descriptors).flatMap((name) => {

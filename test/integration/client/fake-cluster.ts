@@ -61,10 +61,10 @@ interface Change {
 }
 
 /** A failure for one call, either before it is processed or in place of its response. */
-interface Trouble {
+interface InjectedFault {
   readonly path: string;
   readonly error: unknown;
-  readonly isDone: boolean;
+  readonly isApplied: boolean;
 }
 
 export class FakeCluster {
@@ -80,12 +80,12 @@ export class FakeCluster {
   /** If it returns a promise, the stream's responses wait for it. */
   onStream: () => Promise<void> | undefined = () => undefined;
   readonly #history: Change[] = [];
-  #troubles: Trouble[] = [];
+  #faults: InjectedFault[] = [];
   #listeners: (() => void)[] = [];
   #nextLease = 0x10n;
 
   constructor() {
-    this.connection = new FakeConnection((call) => this.#answer(call), {
+    this.connection = new FakeConnection((call) => this.#respond(call), {
       stream: (call) => this.#stream(call),
       clock: this.clock,
     });
@@ -103,15 +103,15 @@ export class FakeCluster {
 
   /** Returns the store of a new client. */
   store(options: Partial<ClientOptions> = {}): Store {
-    const { caller } = this.client(options);
+    const { engine } = this.client(options);
     return new Store(
-      new Scope({ caller, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }),
+      new Scope({ engine, prefix: "", codec: utf8, defaults: {}, onLeaseLost() {} }),
     );
   }
 
   /** Makes the next call to that method fail, after it is applied (`isApplied`) or before. */
-  fail(path: string, error: unknown, options: { isDone: boolean }): void {
-    this.#troubles.push({ path, error, ...options });
+  fail(path: string, error: unknown, options: { isApplied: boolean }): void {
+    this.#faults.push({ path, error, ...options });
   }
 
   /** Returns the method names of all calls so far. */
@@ -174,18 +174,18 @@ export class FakeCluster {
     this.#history.push({ revision: this.revision, key, kv, type: EventType.DELETE });
   }
 
-  #answer(call: FakeCall): Uint8Array {
+  #respond(call: FakeCall): Uint8Array {
     const name = call.path.slice(call.path.lastIndexOf("/") + 1);
     this.onCall(name);
-    const trouble = this.#troubles.find(({ path }) => path === name);
-    this.#troubles = this.#troubles.filter((one) => one !== trouble);
-    if (trouble?.isDone === false) throw trouble.error;
-    const response = this.#act(name, call.message);
-    if (trouble !== undefined) throw trouble.error;
+    const fault = this.#faults.find(({ path }) => path === name);
+    this.#faults = this.#faults.filter((item) => item !== fault);
+    if (fault?.isApplied === false) throw fault.error;
+    const response = this.#execute(name, call.message);
+    if (fault !== undefined) throw fault.error;
     return response;
   }
 
-  #act(name: string, message: Uint8Array): Uint8Array {
+  #execute(name: string, message: Uint8Array): Uint8Array {
     if (name === "Range") return encodeRangeResponse(this.#range(decodeRangeRequest(message)));
     if (name === "Txn") return this.#txn(message);
     if (name === "Put") {
@@ -210,13 +210,13 @@ export class FakeCluster {
     const request = decodeTxnRequest(message);
     let response: TxnResponseInit = {};
     this.#change(() => {
-      response = this.#decide(request);
+      response = this.#evaluateTxn(request);
     });
     return encodeTxnResponse({ ...response, header: { revision: this.revision } });
   }
 
-  #decide({ compare, success, failure }: TxnRequest): TxnResponseInit {
-    const succeeded = compare.every((one) => this.#holds(one));
+  #evaluateTxn({ compare, success, failure }: TxnRequest): TxnResponseInit {
+    const succeeded = compare.every((item) => this.#holds(item));
     const responses = (succeeded ? success : failure).map((op) => this.#perform(op));
     return { succeeded, responses };
   }
@@ -237,7 +237,7 @@ export class FakeCluster {
 
   #perform(op: RequestOp): ResponseOpInit {
     const { requestPut, requestRange, requestDeleteRange, requestTxn } = op;
-    if (requestTxn !== undefined) return { responseTxn: this.#decide(requestTxn) };
+    if (requestTxn !== undefined) return { responseTxn: this.#evaluateTxn(requestTxn) };
     if (requestRange !== undefined) return { responseRange: this.#range(requestRange) };
     if (requestPut !== undefined) {
       const { key, value, lease } = requestPut;
@@ -267,15 +267,15 @@ export class FakeCluster {
         last.set(change.key, change);
       }
     }
-    return [...last.values()].filter((one) => one.type === EventType.PUT).map(({ kv }) => kv);
+    return [...last.values()].filter((item) => item.type === EventType.PUT).map(({ kv }) => kv);
   }
 
   async *#stream({ path, message }: FakeCall): AsyncGenerator<Uint8Array> {
     const name = path.slice(path.lastIndexOf("/") + 1);
     this.onCall(name);
-    const trouble = this.#troubles.find((one) => one.path === name);
-    this.#troubles = this.#troubles.filter((one) => one !== trouble);
-    if (trouble !== undefined) throw trouble.error;
+    const fault = this.#faults.find((item) => item.path === name);
+    this.#faults = this.#faults.filter((item) => item !== fault);
+    if (fault !== undefined) throw fault.error;
     await this.onStream();
     if (name === "LeaseKeepAlive") {
       const { id } = decodeLeaseKeepAliveRequest(message);
@@ -290,7 +290,7 @@ export class FakeCluster {
     yield encodeWatchResponse({ created: true, watchId, header: { revision: this.revision } });
     for (;;) {
       const events = this.#history.filter(
-        (one) => one.revision >= next && isIn(one.key, key, rangeEnd),
+        (item) => item.revision >= next && isIn(item.key, key, rangeEnd),
       );
       next = this.revision + 1;
       if (events.length > 0) {
@@ -382,7 +382,7 @@ export class FakeConnection implements Connection {
   readonly calls: FakeCall[] = [];
   /** The reason for each reconnect. */
   readonly renewals: string[] = [];
-  readonly #answer: Responder;
+  readonly #respond: Responder;
   readonly #streamResponse: StreamResponse;
   readonly #clock: Clock | undefined;
   readonly #listeners: (() => void)[] = [];
@@ -393,8 +393,8 @@ export class FakeConnection implements Connection {
   /** If false, the connection stays down until `become("ready")`. */
   readonly isUp: boolean;
 
-  constructor(answer: Responder, options: FakeOptions = {}) {
-    this.#answer = answer;
+  constructor(respond: Responder, options: FakeOptions = {}) {
+    this.#respond = respond;
     this.isUp = options.isUp ?? true;
     this.#streamResponse = options.stream ?? (() => []);
     this.#clock = options.clock;
@@ -446,7 +446,7 @@ export class FakeConnection implements Connection {
     return new Promise((resolve, reject) => {
       options.signal?.addEventListener("abort", () => reject(CONTEXT_CANCELED), { once: true });
       Promise.resolve()
-        .then(() => this.#answer(call))
+        .then(() => this.#respond(call))
         .then(resolve, reject);
     });
   }
@@ -463,12 +463,12 @@ export class FakeConnection implements Connection {
     const signals = [ended.signal, ...(options.signal === undefined ? [] : [options.signal])];
     const signal = AbortSignal.any(signals);
     let timer: Timer | undefined;
-    const late = new Promise<never>((_, reject) => {
+    const timeout = new Promise<never>((_, reject) => {
       const { timeoutMs = Number.POSITIVE_INFINITY } = options;
       if (timeoutMs === Number.POSITIVE_INFINITY) return;
       timer = this.#clock?.after(timeoutMs, () => reject(CONTEXT_DEADLINE_EXCEEDED));
     });
-    late.catch(() => {});
+    timeout.catch(() => {});
     return {
       send: (message) => {
         const call = { path, message, options };
@@ -489,17 +489,17 @@ export class FakeConnection implements Connection {
       },
       next: async () => {
         while (steps.size > 0) {
-          for (const [one, step] of steps) steps.set(one, step ?? stepOf(one));
+          for (const [item, step] of steps) steps.set(item, step ?? stepOf(item));
           const sent = new Promise<undefined>((resolve) => {
             onSend = () => resolve(undefined);
           });
-          const step = await Promise.race([...steps.values(), sent, aborted(signal), late]);
+          const step = await Promise.race([...steps.values(), sent, aborted(signal), timeout]);
           if (step === undefined) continue;
-          const [one, { value, done }] = step;
-          steps.set(one, undefined);
+          const [item, { value, done }] = step;
+          steps.set(item, undefined);
           if (done !== true) return value;
-          if (one === [...steps.keys()][0]) break;
-          steps.delete(one);
+          if (item === [...steps.keys()][0]) break;
+          steps.delete(item);
         }
         return undefined;
       },

@@ -21,10 +21,10 @@ import { useMember } from "./one-member.ts";
  */
 const TTL_SECONDS = 6;
 const member = useMember();
-const space = (): Store<string, string | Uint8Array> => member.space();
+const newStore = (): Store<string, string | Uint8Array> => member.newStore();
 
 test("a lock is mutually exclusive, and its fencing tokens increase", async () => {
-  const app = space();
+  const app = newStore();
   const tokens: number[] = [];
   let inside = 0;
   const work = async ({ token }: Lock<string, string | Uint8Array>) => {
@@ -44,7 +44,7 @@ test("a lock is mutually exclusive, and its fencing tokens increase", async () =
 });
 
 test("the holder of a lost lock is notified, and its writes are rejected", async () => {
-  const app = space();
+  const app = newStore();
   const lock = await app.lock("nightly", { ttlSeconds: TTL_SECONDS });
   await lock.store.put("report", "1");
   const { lease } = (await app.list("nightly/").toArray())[0]!;
@@ -59,7 +59,7 @@ test("the holder of a lost lock is notified, and its writes are rejected", async
 });
 
 test("a callback that the lock's signal aborts fails with LockLost", async () => {
-  const app = space();
+  const app = newStore();
   const waits = ({ signal }: { readonly signal: AbortSignal }) => sleep(60_000, "", { signal });
   const works = [
     app.lock("work", waits, { ttlSeconds: 2 }),
@@ -71,17 +71,17 @@ test("a callback that the lock's signal aborts fails with LockLost", async () =>
     await member.etcd.raw.lease.leaseRevoke({ id: BigInt(`0x${lease}`) });
   }
   await Promise.all(rejected);
-  const own = new Error("its own reason");
+  const thrown = new Error("its own reason");
   await assert.rejects(
     app.lock("work", () => {
-      throw own;
+      throw thrown;
     }),
-    own,
+    thrown,
   );
 });
 
 test("tryLock acquires a lock only if it is free", async () => {
-  const app = space();
+  const app = newStore();
   const first = await app.tryLock("free");
   assert.ok(first !== undefined);
   assert.equal(await app.tryLock("free"), undefined);
@@ -92,7 +92,7 @@ test("tryLock acquires a lock only if it is free", async () => {
 });
 
 test("locks and elections reject a prefix with unrelated keys instead of waiting forever", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("jobs/1", "not a lock");
   const failure = { code: "FailedPrecondition", message: /"test-\d+\/jobs\/1" has no lease/ };
   await assert.rejects(app.lock("jobs"), failure);
@@ -105,7 +105,7 @@ test("locks and elections reject a prefix with unrelated keys instead of waiting
 });
 
 test("throwIfLost detects an expired lease after the event loop was blocked", async () => {
-  const app = space();
+  const app = newStore();
   const blocked = app.lock(
     "nightly",
     async (lock) => {
@@ -119,7 +119,7 @@ test("throwIfLost detects an expired lease after the event loop was blocked", as
 });
 
 test("a session can stop waiting for a lock", async () => {
-  const app = space();
+  const app = newStore();
   await using held = await app.lock("nightly");
   assert.ok(held.token > 0);
   const reason = new Error("the caller gave up");
@@ -131,7 +131,7 @@ test("a session can stop waiting for a lock", async () => {
 });
 
 test("one candidate leads, and all others see its value", async () => {
-  const election = space().election("scheduler");
+  const election = newStore().election("scheduler");
   assert.equal(await election.leader(), undefined);
   const seen: string[] = [];
   const observer = (async () => {
@@ -153,7 +153,7 @@ test("one candidate leads, and all others see its value", async () => {
 });
 
 test("a registration is recreated after its lease is lost", async () => {
-  const app = space();
+  const app = newStore();
   const lost: string[] = [];
   const end = member.etcd.on("leaseLost", ({ lease }) => lost.push(lease));
   const registration = await app.register("web/a", "10.0.0.1", { ttlSeconds: TTL_SECONDS });
@@ -172,7 +172,7 @@ test("a registration is recreated after its lease is lost", async () => {
 });
 
 test("conflicting transactions run again, and no update is lost", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll({ a: "100", b: "0" });
   const move = () =>
     app.transaction(async (tx) => {
@@ -195,7 +195,7 @@ test("conflicting transactions run again, and no update is lost", async () => {
 });
 
 test("a mirror follows the changes of its keys", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll({ "config/a": "1", "config/b": "1", other: "x" });
   using mirror = await app.mirror("config/");
   const changes: string[] = [];
@@ -218,15 +218,15 @@ test("a mirror follows the changes of its keys", async () => {
 });
 
 test("a mirror keeps the last valid value when another client writes an invalid value", async () => {
-  const app = space();
+  const app = newStore();
   const numbers = app.typed("", json<number>());
   await app.put("rate", "1");
   using mirror = await numbers.mirror();
-  const faults: string[] = [];
-  mirror.on("invalid", ({ message }) => faults.push(message));
+  const errors: string[] = [];
+  mirror.on("invalid", ({ message }) => errors.push(message));
   await app.put("rate", "{oops");
-  await until(() => faults.length === 1);
-  assert.match(faults[0]!, /^failed to decode the value of "rate": /);
+  await until(() => errors.length === 1);
+  assert.match(errors[0]!, /^failed to decode the value of "rate": /);
   assert.equal(mirror.get("rate"), 1);
   await app.put("rate", "2");
   await until(() => mirror.get("rate") === 2);
@@ -236,23 +236,23 @@ test("a mirror keeps the last valid value when another client writes an invalid 
 });
 
 test("a mirror loads and keeps updating despite invalid entries", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("bad", "{oops");
   await app.put(Uint8Array.of(0xff), "1");
   using mirror = await app.typed("", json<number>()).mirror();
-  const faults: unknown[] = [];
-  mirror.on("invalid", ({ key }) => faults.push(key));
-  await until(() => faults.length === 2);
-  faults.sort();
+  const errors: unknown[] = [];
+  mirror.on("invalid", ({ key }) => errors.push(key));
+  await until(() => errors.length === 2);
+  errors.sort();
   await app.put(Uint8Array.of(0xfe), "1");
   await app.put("good", "2");
   await until(() => mirror.get("good") === 2);
-  assert.deepEqual(faults, [Uint8Array.of(0xff), "bad", Uint8Array.of(0xfe)]);
+  assert.deepEqual(errors, [Uint8Array.of(0xff), "bad", Uint8Array.of(0xfe)]);
   assert.deepEqual([...mirror], [["good", 2]]);
 });
 
 test("a watch can skip invalid values, or continue after one", async () => {
-  const app = space();
+  const app = newStore();
   const numbers = app.typed("", json<number>());
   const from = await app.put("a", "1");
   const bad = await app.put("a", "{oops");
@@ -271,7 +271,7 @@ test("a watch can skip invalid values, or continue after one", async () => {
 });
 
 test("an observer of an election can skip invalid values", async () => {
-  const app = space();
+  const app = newStore();
   const seen: unknown[] = [];
   const observer = (async () => {
     const options = { onInvalid: ({ value }: InvalidEntry) => void seen.push(value.length) };
@@ -281,8 +281,8 @@ test("an observer of an election can skip invalid values", async () => {
     }
   })();
   await app.election("e").lead("1", async ({ proclaim }) => {
-    for (const [at, value] of ["{oops", "2"].entries()) {
-      await until(() => seen.length > at);
+    for (const [index, value] of ["{oops", "2"].entries()) {
+      await until(() => seen.length > index);
       await proclaim(value);
     }
     await observer;
@@ -291,7 +291,7 @@ test("an observer of an election can skip invalid values", async () => {
 });
 
 test("a registered key is recreated after it is deleted", async () => {
-  const app = space();
+  const app = newStore();
   await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
   for (const value of ["1", "2"]) {
     await registration.update(value);
@@ -302,7 +302,7 @@ test("a registered key is recreated after it is deleted", async () => {
 });
 
 test("a registered key that is not UTF-8 is recreated after it is deleted", async () => {
-  const [app, key] = [space(), Uint8Array.of(0xff, 0xfe)];
+  const [app, key] = [newStore(), Uint8Array.of(0xff, 0xfe)];
   await using registration = await app.register(key, "1", { ttlSeconds: 60 });
   for (const value of ["1", "2"]) {
     await registration.update(value);
@@ -312,7 +312,7 @@ test("a registered key that is not UTF-8 is recreated after it is deleted", asyn
 });
 
 test("an update waits for re-registration after the lease is lost", async () => {
-  const app = space();
+  const app = newStore();
   const lost: string[] = [];
   const end = member.etcd.on("leaseLost", ({ key }) => lost.push(key));
   await using registration = await app.register("web/a", "1", { ttlSeconds: 60 });
@@ -324,7 +324,7 @@ test("an update waits for re-registration after the lease is lost", async () => 
 });
 
 test("aborting the signal passed to register does not affect later updates", async () => {
-  const app = space();
+  const app = newStore();
   const controller = new AbortController();
   const { signal } = controller;
   await using registration = await app.register("web/a", "1", { signal });
@@ -334,28 +334,28 @@ test("aborting the signal passed to register does not affect later updates", asy
 });
 
 test("waiting for a lock or leadership can time out", async () => {
-  const app = space();
-  const late = { code: "DeadlineExceeded", message: /"busy": not acquired within 50 ms/ };
-  await app.lock("busy", () => assert.rejects(app.lock("busy", { timeoutMs: 50 }), late));
+  const app = newStore();
+  const timedOut = { code: "DeadlineExceeded", message: /"busy": not acquired within 50 ms/ };
+  await app.lock("busy", () => assert.rejects(app.lock("busy", { timeoutMs: 50 }), timedOut));
   const election = app.election("busy");
   await election.lead("a", () =>
     assert.rejects(
       election.lead("b", () => {}, { timeoutMs: 50 }),
-      late,
+      timedOut,
     ),
   );
   await until(async () => (await app.count()) === 0);
 });
 
 test("a lock's methods can be destructured", async () => {
-  const { throwIfLost, release } = await space().lock("parts");
+  const { throwIfLost, release } = await newStore().lock("parts");
   throwIfLost();
   await release();
   assert.throws(throwIfLost, { code: "LockLost" });
 });
 
 test("a mirror of 100,000 keys is complete and follows their changes", async () => {
-  const app = space();
+  const app = newStore();
   const count = 100_000;
   const pairs = function* (): Generator<readonly [string, string]> {
     for (let n = 0; n < count; n++) yield [`key-${n}`, `value-${n}`];
@@ -369,7 +369,7 @@ test("a mirror of 100,000 keys is complete and follows their changes", async () 
 });
 
 test("transactions and registrations through a lost lock's store are rejected", async () => {
-  const app = space();
+  const app = newStore();
   const { store, release } = await app.lock("l");
   await app.transaction((tx) => tx.in(store).put("a", "held"));
   await release();
@@ -383,7 +383,7 @@ test("transactions and registrations through a lost lock's store are rejected", 
 });
 
 test("an update is not lost while its key is being registered again", async () => {
-  const app = space();
+  const app = newStore();
   await using registration = await app.register("a", "old");
   const id = BigInt(`0x${registration.lease}`);
   // Call update just as the client sends the old value with its new lease.

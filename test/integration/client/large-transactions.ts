@@ -45,7 +45,7 @@ export async function checkLargeTransactions(app: Store): Promise<void> {
       tx.delete(rest[0]!);
     });
   await assert.rejects(rewrite(lock.store, rest), lost);
-  const tooMany = { code: "TooManyOps", mayHaveHappened: false };
+  const tooMany = { code: "TooManyOps", outcomeUnknown: false };
   await assert.rejects(rewrite(app, [...keys, "one more"]), tooMany);
   assert.equal(await app.count("k"), KEYS + 1 - 200);
 }

@@ -48,7 +48,7 @@ test("idempotent writes survive a leader failure, and creates apply at most once
       try {
         assert.equal(await etcd.create(`new/${n}`, "1"), true);
       } catch (error) {
-        assert.ok(isEtcdError(error) && error.mayHaveHappened, String(error));
+        assert.ok(isEtcdError(error) && error.outcomeUnknown, String(error));
       }
     }
   })();

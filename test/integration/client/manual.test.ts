@@ -13,7 +13,7 @@ import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { makeSelfCert } from "../../../src/net/tls/self-cert.ts";
 import { findRoot } from "../../support/repository.ts";
 
-interface Program {
+interface Example {
   readonly title: string;
   readonly file: string;
   readonly text: string;
@@ -22,7 +22,7 @@ interface Program {
 
 const repository = findRoot();
 const root = mkdtempSync(join(tmpdir(), "quorate-manual-"));
-const programs = readPrograms();
+const examples = readExamples();
 let plain: EmbeddedCluster;
 let secure: EmbeddedCluster;
 
@@ -34,7 +34,7 @@ before(async () => {
   const types = join("node_modules", "@types", "node");
   symlinkSync(join(repository, types), join(root, types));
   writeFileSync(join(root, "package.json"), '{ "type": "module" }');
-  for (const { file, text } of programs) writeFileSync(join(root, `${file}.ts`), text);
+  for (const { file, text } of examples) writeFileSync(join(root, `${file}.ts`), text);
   const certificate = makeSelfCert({
     hosts: ["127.0.0.1"],
     notBeforeMs: Date.now() - 60_000,
@@ -56,9 +56,9 @@ after(async () => {
 });
 
 /** Returns the examples. Each is a TypeScript block, followed by a text block with its output. */
-function readPrograms(): Program[] {
-  const manual = readFileSync(join(repository, "docs", "client.md"), "utf8");
-  return manual.split("\n## ").flatMap((section) => {
+function readExamples(): Example[] {
+  const guide = readFileSync(join(repository, "docs", "client.md"), "utf8");
+  return guide.split("\n## ").flatMap((section) => {
     const title = section.slice(0, section.indexOf("\n"));
     const [, text] = /```ts\n(.*?)```/s.exec(section) ?? [];
     const [, output] = /```text\n(.*?)```/s.exec(section) ?? [];
@@ -68,7 +68,7 @@ function readPrograms(): Program[] {
 }
 
 function compile(options: readonly string[]): void {
-  const files = programs.map(({ file }) => `${file}.ts`);
+  const files = examples.map(({ file }) => `${file}.ts`);
   const compiler = join(repository, "node_modules", "typescript", "bin", "tsc");
   const common = ["--strict", "--target", "es2022", "--lib", "es2023", "--types", "node"];
   const args = [compiler, ...common, ...options, ...files];
@@ -78,7 +78,7 @@ function compile(options: readonly string[]): void {
 }
 
 test("all 16 examples in the guide are found", () => {
-  assert.equal(programs.length, 16);
+  assert.equal(examples.length, 16);
 });
 
 test("all examples compile with both bundler and Node module resolution", () => {
@@ -86,7 +86,7 @@ test("all examples compile with both bundler and Node module resolution", () => 
   compile(["--module", "nodenext", "--exactOptionalPropertyTypes"]);
 });
 
-for (const { title, file, output } of programs) {
+for (const { title, file, output } of examples) {
   test(`the example prints its documented output: ${title}`, async () => {
     const environment = {
       ...process.env,

@@ -9,19 +9,19 @@ import { MemberProcess, OUR_ETCD } from "../../support/member-process.ts";
 import { freePorts } from "../../support/ports.ts";
 
 /** Must be called outside of tests. The fields are set when the first test begins. */
-export function useMember(): OneMember {
-  const member = new OneMember();
+export function useMember(): MemberFixture {
+  const member = new MemberFixture();
   before(() => member.start());
   after(() => member.stop());
   return member;
 }
 
-class OneMember {
+class MemberFixture {
   endpoint = "";
   etcd!: Etcd;
   #process!: MemberProcess;
   readonly #root = mkdtempSync(join(tmpdir(), "quorate-client-"));
-  #spaces = 0;
+  #namespaceCount = 0;
 
   async start(): Promise<void> {
     this.#process = await MemberProcess.start(
@@ -40,7 +40,7 @@ class OneMember {
   }
 
   /** Returns an empty store. */
-  space(): Store<string, string | Uint8Array> {
-    return this.etcd.namespace(`test-${++this.#spaces}/`);
+  newStore(): Store<string, string | Uint8Array> {
+    return this.etcd.namespace(`test-${++this.#namespaceCount}/`);
   }
 }

@@ -42,8 +42,8 @@ const linkTo = (name: string, fault: LinkFault, count: number): Outage => ({
 
 const isolate = async ({ cluster }: OutageWorld, isLeader: boolean): Promise<void> => {
   const leader = await leaderOf(cluster);
-  const lonely = cluster.members.find((_, at) => (at === leader) === isLeader)!;
-  for (const other of cluster.members) if (other !== lonely) cluster.cut(lonely, other);
+  const isolated = cluster.members.find((_, index) => (index === leader) === isLeader)!;
+  for (const other of cluster.members) if (other !== isolated) cluster.cut(isolated, other);
 };
 
 export const OUTAGES: readonly Outage[] = [
@@ -74,8 +74,8 @@ async function leaderOf({ members }: ProcessCluster): Promise<number> {
   await until(async () => {
     const responses = await Promise.all(
       members.map(async ({ endpoint }) => {
-        await using one = await connect(endpoint);
-        const { leader, header } = await one.raw.maintenance.status();
+        await using item = await connect(endpoint);
+        const { leader, header } = await item.raw.maintenance.status();
         return leader === header?.memberId;
       }),
     );
@@ -100,17 +100,17 @@ export class Progress {
   }
 
   mark(): void {
-    this.#hear();
+    this.#recordActivity();
     this.count++;
   }
 
   fail(error: unknown): void {
-    this.#hear();
+    this.#recordActivity();
     const code = isEtcdError(error) ? error.code : String(error);
     this.errors.set(code, (this.errors.get(code) ?? 0) + 1);
   }
 
-  #hear(): void {
+  #recordActivity(): void {
     this.#longestMs = this.silentMs;
     this.#lastMs = performance.now();
   }
@@ -145,10 +145,10 @@ export class OutageWorld {
     await cluster.untilHealthy(performance.now() + START_MS);
     const ports = await Promise.all(cluster.members.map(freePort));
     const links = await Promise.all(
-      cluster.members.map(({ place }, at) => LinkProxy.listen(ports[at]!, place.clientPort)),
+      cluster.members.map(({ place }, index) => LinkProxy.listen(ports[index]!, place.clientPort)),
     );
     const program = await connect(ports.map((port) => `127.0.0.1:${port}`));
-    const writers = await Promise.all(cluster.endpoints.map((one) => connect(one)));
+    const writers = await Promise.all(cluster.endpoints.map((item) => connect(item)));
     const world = new OutageWorld(directory, cluster, links, program, writers);
     await world.#begin();
     return world;
@@ -176,9 +176,9 @@ export class OutageWorld {
   /** Resolves when each workload has progressed twice, because the first may predate this call. */
   async untilAllGoOn(): Promise<void> {
     const counts = this.parts.map(({ count }) => count);
-    for (const [at, part] of this.parts.entries()) {
+    for (const [index, part] of this.parts.entries()) {
       const what = `${part.name} to make progress`;
-      await until(() => part.count >= counts[at]! + 2, { ...atIntervals, what });
+      await until(() => part.count >= counts[index]! + 2, { ...atIntervals, what });
     }
   }
 
@@ -201,15 +201,15 @@ export class OutageWorld {
     }
     // Calls are balanced round-robin, so use many mirrors to cover every member.
     for (let n = 0; n < 12; n++) this.#mirror(await etcd.mirror("ticks/"));
-    let reigns = 0;
+    let terms = 0;
     const election = etcd.election("election");
     for (let n = 0; n < 2; n++) {
-      this.#repeat("lead", WORK_MS, () => election.lead(`${reigns++}`, () => sleep(WORK_MS)));
+      this.#repeat("lead", WORK_MS, () => election.lead(`${terms++}`, () => sleep(WORK_MS)));
     }
     this.#follow("observe", election.observe());
     await etcd.register("registered", "here", { ttlSeconds: 6 });
     this.#repeat("registration", WORK_MS, async () => {
-      const found = await this.#directly((one) => one.get("registered"));
+      const found = await this.#directly((item) => item.get("registered"));
       if (found !== "here") throw new Error("absent");
     });
     this.#repeat("get", WORK_MS, () => etcd.get("ticks/t"));
@@ -225,7 +225,7 @@ export class OutageWorld {
   async #tick(): Promise<void> {
     const part = this.#part(DIRECT_PUT);
     for (let n = 0; !this.#isOver; n++) {
-      void this.#directly((one) => one.put("ticks/t", `${n}`)).then(
+      void this.#directly((item) => item.put("ticks/t", `${n}`)).then(
         () => part.mark(),
         (error: AggregateError) => part.fail(error.errors[0]),
       );
@@ -244,7 +244,7 @@ export class OutageWorld {
   }
 
   async #repeat(name: string, pauseMs: number, run: () => Promise<unknown>): Promise<void> {
-    const part = this.parts.find((one) => one.name === name) ?? this.#part(name);
+    const part = this.parts.find((item) => item.name === name) ?? this.#part(name);
     while (!this.#isOver) {
       try {
         await run();

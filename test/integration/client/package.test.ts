@@ -27,9 +27,9 @@ interface Packed {
 }
 
 /** About 90% is the commands, which bundle their dependencies and the runbooks. */
-const SIZE_MAX_BYTES = 1_600_000;
+const MAX_PACKAGE_BYTES = 1_600_000;
 /** The package has two entries, each as a module and as CommonJS. */
-const CLIENT_SIZE_MAX_BYTES = 270_000;
+const MAX_CLIENT_PACKAGE_BYTES = 270_000;
 const repository = findRoot();
 const project = mkdtempSync(join(tmpdir(), "quorate-package-"));
 const modules = join(project, "node_modules");
@@ -54,7 +54,7 @@ function run(file: string, text: string, ...flags: readonly string[]) {
 }
 
 test("the package is small and contains no tests", () => {
-  assert.ok(packed.size < SIZE_MAX_BYTES, `${packed.size} bytes`);
+  assert.ok(packed.size < MAX_PACKAGE_BYTES, `${packed.size} bytes`);
   assert.deepEqual(
     packed.files.filter(({ path }) => /\.test\.|^(test|src|bench|scripts)\//.test(path)),
     [],
@@ -69,10 +69,13 @@ test("the client's package is small, complete and has no dependencies", () => {
   const args = ["pack", "--ignore-scripts", "--json", "--pack-destination", alone];
   const output = execFileSync("npm", args, { cwd: folder, encoding: "utf8" });
   const [{ filename, size }] = JSON.parse(output) as [Packed];
-  assert.ok(size < CLIENT_SIZE_MAX_BYTES, `${size} bytes`);
+  assert.ok(size < MAX_CLIENT_PACKAGE_BYTES, `${size} bytes`);
   execFileSync("tar", ["-xzf", join(alone, filename), "-C", installed, "--strip-components=1"]);
-  const own = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
-  assert.equal(own.dependencies ?? own.optionalDependencies ?? own.peerDependencies, undefined);
+  const manifest = JSON.parse(readFileSync(join(installed, "package.json"), "utf8"));
+  assert.equal(
+    manifest.dependencies ?? manifest.optionalDependencies ?? manifest.peerDependencies,
+    undefined,
+  );
   const text = `import { createRequire } from "node:module";
     const calls = [await import("quorate-client"), createRequire(import.meta.url)("quorate-client")];
     for (const { connect } of calls) {
@@ -84,11 +87,11 @@ test("the client's package is small, complete and has no dependencies", () => {
 });
 
 test("the guide's example test file passes as ESM and as CommonJS", () => {
-  const manual = readFileSync(join(repository, "docs", "client.md"), "utf8");
-  const [, text = ""] = /\n## Testing\n.*?```js\n(.*?)```/s.exec(manual) ?? [];
+  const guide = readFileSync(join(repository, "docs", "client.md"), "utf8");
+  const [, text = ""] = /\n## Testing\n.*?```js\n(.*?)```/s.exec(guide) ?? [];
   assert.match(text, /useEtcd\(\)/);
-  const older = text.replace(/^import (.*) from (.*);$/gm, "const $1 = require($2);");
-  for (const [file, content] of Object.entries({ "a.test.mjs": text, "b.test.cjs": older })) {
+  const commonJs = text.replace(/^import (.*) from (.*);$/gm, "const $1 = require($2);");
+  for (const [file, content] of Object.entries({ "a.test.mjs": text, "b.test.cjs": commonJs })) {
     const { status, stdout } = run(file, content, "--test", "--test-reporter=tap");
     assert.equal(status, 0, stdout);
     assert.match(stdout, /^# pass 2$/m);

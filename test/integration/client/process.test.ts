@@ -145,7 +145,7 @@ test("a write that reached no member fails with a definite outcome", async () =>
   await other.stop();
   await assert.rejects(etcd.put("a", "1"), (error: EtcdError) => {
     assert.equal(error.code, "Unavailable");
-    assert.equal(error.mayHaveHappened, false);
+    assert.equal(error.outcomeUnknown, false);
     assert.doesNotMatch(error.message, /may have been applied/);
     return true;
   });

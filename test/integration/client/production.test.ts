@@ -20,7 +20,7 @@ const watchStreams = () => metric("etcd_debugging_mvcc_watch_stream_total");
 const watchers = () => metric("etcd_debugging_mvcc_watcher_total");
 
 test("watches share one stream, and each receives only its own changes", async () => {
-  const app = member.space();
+  const app = member.newStore();
   const watches = Array.from({ length: 300 }, (_, n) => app.watchKey(`${n}`));
   await Promise.all(watches.map(({ started }) => started));
   const streams = await watchStreams();
@@ -38,7 +38,7 @@ test("watches share one stream, and each receives only its own changes", async (
 });
 
 test("a watch that is not read neither blocks the others nor misses a change", async () => {
-  const app = member.space();
+  const app = member.newStore();
   using slow = app.watch();
   using fast = app.watchKey("last");
   await Promise.all([slow.started, fast.started]);
@@ -54,7 +54,7 @@ test("a watch that is not read neither blocks the others nor misses a change", a
 });
 
 test("a watch that is rejected or aborted does not end the others", async () => {
-  const app = member.space();
+  const app = member.newStore();
   using healthy = app.watchKey("k");
   const stop = new AbortController();
   const first = (watch: AsyncIterable<unknown>) => watch[Symbol.asyncIterator]().next();
@@ -127,7 +127,7 @@ test("connect rejects options that would leave the connection unprotected", () =
 });
 
 test("every method rejects unknown options and values of the wrong type", async () => {
-  const app = member.space();
+  const app = member.newStore();
   const election = app.election("e");
   const calls: ((options: never) => unknown)[] = [
     (options) => app.with(options),
@@ -179,7 +179,7 @@ test("every method rejects unknown options and values of the wrong type", async 
 });
 
 test("the timeout of update and transaction covers all attempts and the function", async () => {
-  const app = member.space();
+  const app = member.newStore();
   await app.put("n", "0");
   const options = { timeoutMs: 150 };
   const expected = { code: "DeadlineExceeded" };
@@ -199,14 +199,14 @@ test("the timeout of update and transaction covers all attempts and the function
     expected,
   );
   const hang = () => new Promise<never>(() => {});
-  const notWritten = { ...expected, mayHaveHappened: false };
+  const notWritten = { ...expected, outcomeUnknown: false };
   await assert.rejects(app.update("n", hang, options), notWritten);
   await assert.rejects(app.transaction(hang, options), notWritten);
   assert.equal(await app.get("n"), "0");
 });
 
 test("rewriting a key with ttlSeconds reuses its lease, from any client", async () => {
-  const app = member.space();
+  const app = member.newStore();
   await using etcd = await connect(member.endpoint);
   const other = etcd.namespace(app.prefix);
   const leaseCount = async () => (await etcd.raw.lease.leaseLeases()).leases.length;
@@ -231,7 +231,7 @@ test("rewriting a key with ttlSeconds reuses its lease, from any client", async 
 });
 
 test("listeners of a mirror see all changes of a transaction, or none", async () => {
-  const app = member.space();
+  const app = member.newStore();
   await app.putAll({ user: "old", password: "old" });
   using mirror = await app.mirror();
   const seen: unknown[] = [];

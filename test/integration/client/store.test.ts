@@ -19,7 +19,7 @@ import { checkLargeTransactions } from "./large-transactions.ts";
 import { useMember } from "./one-member.ts";
 
 const member = useMember();
-const space = (): Store<string, string | Uint8Array> => member.space();
+const newStore = (): Store<string, string | Uint8Array> => member.newStore();
 
 function failsWith(code: EtcdError["code"], text: RegExp = /./) {
   return (error: EtcdError): boolean => {
@@ -31,7 +31,7 @@ function failsWith(code: EtcdError["code"], text: RegExp = /./) {
 }
 
 test("values can be strings or bytes, for writing and reading", async () => {
-  const app = space();
+  const app = newStore();
   assert.equal(await app.get("level"), undefined);
   const revision = await app.put("level", "info");
   await app.put(new TextEncoder().encode("ä"), new TextEncoder().encode("ö"));
@@ -54,7 +54,7 @@ test("values can be strings or bytes, for writing and reading", async () => {
 test("puts and deletes reach the server in the order of the calls", async () => {
   // Use a new client, so that any lazy initialization is covered.
   await using other = await connect(member.endpoint);
-  const app = other.namespace(space().prefix);
+  const app = other.namespace(newStore().prefix);
   await Promise.all([app.put("a", "1"), app.delete("a"), app.put("a", "2")]);
   assert.equal(await app.get("a"), "2");
   await Promise.all([app.deleteAll(""), app.put("b", "3")]);
@@ -69,7 +69,7 @@ test("a raw API request can be omitted if all of its fields are optional", async
 });
 
 test("a codec error names the key", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("bad", Uint8Array.of(0xff, 0xfe));
   await assert.rejects(app.get("bad"), failsWith("InvalidValue", /"bad"/));
   await assert.rejects(app.typed("", json()).get("bad"), failsWith("InvalidValue", /"bad"/));
@@ -77,7 +77,7 @@ test("a codec error names the key", async () => {
 });
 
 test("a schema validates reads and writes, whose types may differ", async () => {
-  const app = space();
+  const app = newStore();
   const validate = (value: unknown): SchemaResult<Date> => {
     const date = new Date(String(value));
     return Number.isNaN(date.getTime())
@@ -101,7 +101,7 @@ test("a schema validates reads and writes, whose types may differ", async () => 
 });
 
 test("onInvalid skips, reports or throws on entries that cannot be decoded", async () => {
-  const app = space();
+  const app = newStore();
   const odd = Uint8Array.of(0xff);
   await app.putAll([
     ["a", "1"],
@@ -109,18 +109,26 @@ test("onInvalid skips, reports or throws on entries that cannot be decoded", asy
     [odd, "2"],
   ]);
   const numbers = app.typed("", json<number>());
-  const at = (await app.entry("b"))!.revision;
-  await assert.rejects(numbers.list().toMap(), { code: "InvalidValue", key: "b", revision: at });
-  await assert.rejects(numbers.getMany(["b"]), { code: "InvalidValue", key: "b", revision: at });
+  const modRevision = (await app.entry("b"))!.revision;
+  await assert.rejects(numbers.list().toMap(), {
+    code: "InvalidValue",
+    key: "b",
+    revision: modRevision,
+  });
+  await assert.rejects(numbers.getMany(["b"]), {
+    code: "InvalidValue",
+    key: "b",
+    revision: modRevision,
+  });
   const reading = numbers.transaction((tx) => tx.get("b"));
-  await assert.rejects(reading, { code: "InvalidValue", key: "b", revision: at });
+  await assert.rejects(reading, { code: "InvalidValue", key: "b", revision: modRevision });
   const seen: unknown[] = [];
   const onInvalid = (entry: InvalidEntry): void => void seen.push(entry);
   assert.deepEqual([...(await numbers.list("", { onInvalid }).toMap())], [["a", 1]]);
   const value = new TextEncoder().encode("no JSON");
   assert.deepEqual(seen, [
-    { key: "b", value, revision: at },
-    { key: odd, value: new TextEncoder().encode("2"), revision: at },
+    { key: "b", value, revision: modRevision },
+    { key: odd, value: new TextEncoder().encode("2"), revision: modRevision },
   ]);
   const lenient = numbers.with({ onInvalid: "skip" });
   assert.deepEqual(await lenient.getMany(["a", "b"]), [1, undefined]);
@@ -130,7 +138,7 @@ test("onInvalid skips, reports or throws on entries that cannot be decoded", asy
 });
 
 test("values of the wrong type are rejected", async () => {
-  const app = space();
+  const app = newStore();
   await assert.rejects(app.put("a", 5 as unknown as string), failsWith("InvalidValue", /number/));
   await assert.rejects(app.get(5 as unknown as string), /a key must be a string or a Uint8Array/);
   const raw = member.etcd.raw.kv;
@@ -142,7 +150,7 @@ test("values of the wrong type are rejected", async () => {
 });
 
 test("a time to live is positive, and rounded up to whole seconds", async () => {
-  const app = space();
+  const app = newStore();
   for (const ttlSeconds of [0, -1, Number.NaN]) {
     await assert.rejects(app.put("a", "1", { ttlSeconds }), RangeError);
     await assert.rejects(app.lock("a", { ttlSeconds }), RangeError);
@@ -159,7 +167,7 @@ test("a time to live is positive, and rounded up to whole seconds", async () => 
 });
 
 test("conditional writes report whether they were applied", async () => {
-  const app = space();
+  const app = newStore();
   assert.equal(await app.create("a", "1"), true);
   assert.equal(await app.create("a", "2"), false);
   const { revision } = (await app.entry("a"))!;
@@ -172,7 +180,7 @@ test("conditional writes report whether they were applied", async () => {
 });
 
 test("writeIf applies several changes under conditions on several keys", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll({ a: "1", b: "1" });
   const [a, b] = [(await app.entry("a"))!.revision, (await app.entry("b"))!.revision];
   const changes = { put: { a: "2", c: "2" }, delete: ["b"] };
@@ -184,7 +192,7 @@ test("writeIf applies several changes under conditions on several keys", async (
 });
 
 test("a rejected write leaves no lease behind", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("a", "1");
   const leases = async () => (await member.etcd.raw.lease.leaseLeases()).leases.length;
   const before = await leases();
@@ -194,7 +202,7 @@ test("a rejected write leaves no lease behind", async () => {
 });
 
 test("ttl reports a key's remaining time, and touch resets it", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("a", "1", { ttlSeconds: 100 });
   await app.put("b", "1");
   assert.deepEqual([await app.ttl("b"), await app.touch("b")], [Infinity, Infinity]);
@@ -205,7 +213,7 @@ test("ttl reports a key's remaining time, and touch resets it", async () => {
 });
 
 test("keys that share a lease are deleted with it", async () => {
-  const app = space();
+  const app = newStore();
   const lease = await app.lease({ ttlSeconds: 50 });
   await app.put("a", "1", { lease });
   await app.create("b", "1", { lease });
@@ -221,7 +229,7 @@ test("keys that share a lease are deleted with it", async () => {
 });
 
 test("getMany reads more keys than fit in one transaction", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll(Array.from({ length: 300 }, (_, n) => [`k${n}`, `v${n}`] as const));
   const keys = Array.from({ length: 301 }, (_, n) => `k${300 - n}`);
   const values = await app.getMany(keys);
@@ -230,7 +238,7 @@ test("getMany reads more keys than fit in one transaction", async () => {
 });
 
 test("a read at a revision that the member has not applied yet waits for it", async () => {
-  const app = space();
+  const app = newStore();
   const revision = (await app.put("a", "1")) + 1;
   const [list, values] = [app.list("", { revision }).toArray(), app.getMany(["a"], { revision })];
   // This read shares their connection, so its response means that the member has received them.
@@ -244,7 +252,7 @@ test("concurrent updates are all applied", async () => {
   interface Counter {
     readonly count: number;
   }
-  const counters = space().typed("counters/", json<Counter>());
+  const counters = newStore().typed("counters/", json<Counter>());
   const add = ({ count }: Counter): Counter => ({ count: count + 1 });
   await assert.rejects(counters.update("a", add), failsWith("NotFound", /"a"/));
   const initial = { count: 0 };
@@ -255,7 +263,7 @@ test("concurrent updates are all applied", async () => {
 
 test("hundreds of concurrent writers to one key all succeed", async () => {
   // The timeout includes the wait in the queue, which is long on a busy machine.
-  const counters = space().with({ timeoutMs: 0 }).typed("counters/", json<number>());
+  const counters = newStore().with({ timeoutMs: 0 }).typed("counters/", json<number>());
   const each = Array.from({ length: 400 });
   await counters.put("a", 0);
   await Promise.all(each.map(() => counters.update("a", (count) => count + 1)));
@@ -267,7 +275,7 @@ test("hundreds of concurrent writers to one key all succeed", async () => {
 });
 
 test("a nested update of the same key does not deadlock, and a queued update can abort", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("a", "1");
   let isInner = false;
   const outer = app.update("a", async (value) => {
@@ -290,7 +298,7 @@ test("a nested update of the same key does not deadlock, and a queued update can
 });
 
 test("a transaction with a missing await fails without writing", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("a", "1");
   let late: Promise<void> | undefined;
   const forgetful = app.transaction((tx) => {
@@ -303,7 +311,7 @@ test("a transaction with a missing await fails without writing", async () => {
 });
 
 test("a transaction spans several stores of its client", async () => {
-  const app = space();
+  const app = newStore();
   const users = app.typed("users/", json<{ name: string }>());
   const names = app.namespace("names/");
   await users.transaction((tx) => {
@@ -320,7 +328,7 @@ test("a transaction spans several stores of its client", async () => {
 });
 
 test("a transaction can read any number of keys, and write thousands", async () => {
-  const app = space();
+  const app = newStore();
   const keys = Array.from({ length: 1000 }, (_, n) => `k${1000 + n}`);
   await app.transaction((tx) => {
     for (const key of keys) tx.put(key, key);
@@ -340,7 +348,7 @@ test("a transaction can read any number of keys, and write thousands", async () 
 });
 
 test("a transaction over thousands of keys detects every conflict", async () => {
-  await checkLargeTransactions(space());
+  await checkLargeTransactions(newStore());
 });
 
 test("the default Store and Lock types accept clients, namespaces and their locks", async () => {
@@ -355,7 +363,7 @@ test("the default Store and Lock types accept clients, namespaces and their lock
 });
 
 test("lists are paginated at one revision and stay within the prefix", async () => {
-  const app = space();
+  const app = newStore();
   const pairs = Array.from({ length: 1500 }, (_, n) => [`i/${1000 + n}`, `v${n}`] as const);
   const progress: number[] = [];
   const onProgress = (written: number): void => void progress.push(written);
@@ -379,7 +387,7 @@ test("lists are paginated at one revision and stay within the prefix", async () 
 });
 
 test("lists support after, descending order and keysOnly", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll(Array.from({ length: 300 }, (_, n) => [`i/${100 + n}`, "1"] as const));
   await app.putAll({ h: "before", j: "behind" });
   const keys = async (options: ListOptions, prefix = "i/") =>
@@ -404,7 +412,7 @@ test("lists support after, descending order and keysOnly", async () => {
 });
 
 test("a bulk write can be aborted while it waits for its source", async () => {
-  const app = space();
+  const app = newStore();
   const controller = new AbortController();
   async function* source(): AsyncGenerator<[string, string]> {
     yield ["a", "1"];
@@ -415,7 +423,7 @@ test("a bulk write can be aborted while it waits for its source", async () => {
 });
 
 test("if a bulk write has two values for a key, the later value wins", async () => {
-  const app = space();
+  const app = newStore();
   await app.putAll([
     ["a", "1"],
     ["b", "1"],
@@ -426,15 +434,15 @@ test("if a bulk write has two values for a key, the later value wins", async () 
 });
 
 test("a watch starts when it is created, and its events can have previous values", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("jobs/1", "old");
-  const watching = app.watch("jobs/", { previous: true });
-  await watching.started;
+  const changes = app.watch("jobs/", { previous: true });
+  await changes.started;
   await app.put("jobs/1", "new");
   await app.put("other", "x");
   await app.delete("jobs/1");
   const seen: unknown[] = [];
-  for await (const { type, key, value, previous } of watching) {
+  for await (const { type, key, value, previous } of changes) {
     seen.push([type, key, value, previous]);
     if (type === "delete") break;
   }
@@ -445,7 +453,7 @@ test("a watch starts when it is created, and its events can have previous values
 });
 
 test("a watch from a compacted revision throws", async () => {
-  const app = space();
+  const app = newStore();
   const from = await app.put("a", "1");
   const last = await app.put("a", "2");
   await member.etcd.raw.kv.compact({ revision: last });
@@ -457,22 +465,22 @@ test("a watch from a compacted revision throws", async () => {
 });
 
 test("an aborted signal ends calls, lists and watches with its reason", async () => {
-  const app = space();
+  const app = newStore();
   const reason = new Error("enough");
   const aborted = AbortSignal.abort(reason);
   await assert.rejects(app.get("a", { signal: aborted }), reason);
   await assert.rejects(app.with({ signal: aborted }).put("a", "1"), reason);
   const controller = new AbortController();
-  const watching = app.watch("", { signal: controller.signal });
-  await watching.started;
+  const changes = app.watch("", { signal: controller.signal });
+  await changes.started;
   setImmediate(() => controller.abort(reason));
   await assert.rejects(async () => {
-    for await (const _ of watching);
+    for await (const _ of changes);
   }, reason);
 });
 
 test("a key with a time to live gets a lease, which other keys can share", async () => {
-  const app = space();
+  const app = newStore();
   await app.put("a", "1", { ttlSeconds: 100 });
   const { lease } = (await app.entry("a"))!;
   const left = await member.etcd.raw.lease.leaseTimeToLive({ id: BigInt(`0x${lease}`) });

@@ -13,7 +13,7 @@ import { unaryMethod } from "../../../src/client/rpc/methods.ts";
 import type { Watcher } from "../../../src/client/rpc/watcher.ts";
 import { Gateway } from "../../../src/proxy/gateway.ts";
 import { GrpcProxy, type GrpcProxyOptions } from "../../../src/proxy/grpc-proxy.ts";
-import { JoinedWatches } from "../../../src/proxy/watches.ts";
+import { WatchCoalescer } from "../../../src/proxy/watches.ts";
 import {
   decodeWatchResponse,
   encodeWatchRequest,
@@ -45,12 +45,12 @@ async function proxyWith(
 ): Promise<[Client, string]> {
   const address = `127.0.0.1:${await freePort()}`;
   const proxy = new GrpcProxy({
-    ...{ log: silentLogger, endpoints: [member.endpoint], membersTls: undefined, tls: undefined },
+    ...{ log: silentLogger, endpoints: [member.endpoint], upstreamTls: undefined, tls: undefined },
     ...{
       namespace: "",
       advertisedUrl: options.resolverPrefix === undefined ? "" : address,
-      requestBytesMax: 1 << 21,
-      responseBytesMax: 2 ** 31 - 1,
+      maxRequestBytes: 1 << 21,
+      maxResponseBytes: 2 ** 31 - 1,
     },
     ...{ keepaliveTimeMs: 0, keepaliveTimeoutMs: 20_000, limits: {}, syncIntervalMs: 0 },
     ...{ resolverPrefix: "", resolverTtlSeconds: 0, leasingPrefix: "" },
@@ -173,8 +173,8 @@ test("many watchers are one at the members, and each sees every change once", as
 });
 
 test("a client that reads slowly leaves the others, and misses nothing", async () => {
-  const members = dial({ endpoints: [member.endpoint], checksMembers: true });
-  const watches = new JoinedWatches(members, () => {});
+  const members = dial({ endpoints: [member.endpoint], healthChecks: true });
+  const watches = new WatchCoalescer(members, () => {});
   const before = await watchersAtMember();
   /** Opens a stream with two watchers of the same key, and returns what it receives. */
   const open = async (): Promise<[FakeStream, WatchResponse[]]> => {
@@ -518,7 +518,7 @@ test("a proxied watch continues after its token has become invalid", async () =>
 /** Calls a unary method for which `Client` has no service. */
 function invoke(client: Client, path: string, request: object): Promise<Record<string, unknown>> {
   const method = METHODS.get(path)!;
-  const response = client.caller.unary(
+  const response = client.engine.unary(
     unaryMethod(path, "write", method.request, method.response),
     request as never,
   );
@@ -595,7 +595,7 @@ test("endpoint sync does not replace TLS endpoints with plaintext ones", async (
   };
   await proxyWith({
     endpoints: [`127.0.0.1:${tlsPort}`],
-    membersTls: { rejectUnauthorized: false },
+    upstreamTls: { rejectUnauthorized: false },
     syncIntervalMs: 50,
     log: { ...silentLogger, info },
   });

@@ -72,7 +72,7 @@ test("requests leave lines with caller, keys and result, without values or passw
   const lines = await linesOf(async (port, client) => {
     const { auth, kv } = client;
     const probe = { encode: () => new Uint8Array(), decode: () => undefined };
-    await client.caller.unary({ ...probe, path: Paths.Health.Check, effect: "read" }, {});
+    await client.engine.unary({ ...probe, path: Paths.Health.Check, effect: "read" }, {});
     await putOverJson(port, admin);
     await auth.userAdd({ name: "root", password: SECRET });
     await auth.userGrantRole({ user: "root", role: "root" });

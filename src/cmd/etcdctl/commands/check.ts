@@ -339,7 +339,7 @@ async function runLoad(
       }
     }
   };
-  const kvs = connections.map((caller) => new Kv(caller));
+  const kvs = connections.map((engine) => new Kv(engine));
   const loops = Array.from({ length: options.workers }, (_, i) => worker(kvs[i % kvs.length]!));
   await Promise.all(loops);
   return recorder.finish((nowMs() - startMs) / 1000);
@@ -348,10 +348,10 @@ async function runLoad(
 /** Deletes the generated keys, then optionally compacts and defragments. */
 async function cleanUp(
   session: CtlSession,
-  caller: CallEngine,
+  engine: CallEngine,
   options: { prefix: string; compact: boolean; defrag: boolean },
 ): Promise<void> {
-  const kv = new Kv(caller);
+  const kv = new Kv(engine);
   const key = bytesOf(options.prefix);
   try {
     const { header } = await kv.deleteRange({ key, rangeEnd: prefixEnd(key) });
@@ -366,7 +366,7 @@ async function cleanUp(
     throw new Exit(ExitCode.Error);
   }
   if (!options.defrag) return;
-  for (const endpoint of caller.endpoints) {
+  for (const endpoint of engine.endpoints) {
     session.print(`Defragmenting ${quote(endpoint)}\n`);
     await new Maintenance(await session.clientFor(endpoint)).defragment();
     session.print(`Defragmented ${quote(endpoint)}\n`);

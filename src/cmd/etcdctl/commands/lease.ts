@@ -128,8 +128,8 @@ const RETRY_MS = 500;
  * Renews the lease three times per TTL and prints each response. Returns when the lease has
  * expired.
  */
-async function keepAlive(session: CtlSession, caller: CallEngine, id: bigint): Promise<void> {
-  const lease = new Lease(caller);
+async function keepAlive(session: CtlSession, engine: CallEngine, id: bigint): Promise<void> {
+  const lease = new Lease(engine);
   for (;;) {
     const stream = await lease.leaseKeepAlive();
     try {
@@ -159,14 +159,14 @@ export const leaseKeepAlive: CommandBody<CtlSession> = {
         throw badArguments("lease keep-alive command needs lease ID as argument");
       }
       const id = leaseIdArgument(args[0]!);
-      const caller = await session.client();
+      const engine = await session.client();
       try {
         if (once.value) {
-          const response = await new Lease(caller).leaseKeepAliveOnce(id, session.callOptions);
+          const response = await new Lease(engine).leaseKeepAliveOnce(id, session.callOptions);
           session.show(keepAliveView(response));
           return;
         }
-        await keepAlive(session, caller, id);
+        await keepAlive(session, engine, id);
       } catch (error) {
         if (!(error instanceof RpcError)) throw error;
         throw new Exit(ExitCode.BadConnection, errorText(error));

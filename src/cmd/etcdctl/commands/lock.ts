@@ -58,8 +58,8 @@ async function observe(session: CtlSession, name: string): Promise<void> {
   const { signal } = controller;
   const interrupted = session.deps.interrupted();
   interrupted.then(() => controller.abort());
-  const caller = await connect(session, interrupted);
-  for await (const { header, kv } of observeElection({ caller }, bytesOf(name), { signal })) {
+  const engine = await connect(session, interrupted);
+  for await (const { header, kv } of observeElection({ engine }, bytesOf(name), { signal })) {
     session.show(rangeView({ ...newRangeResponse(), header, kvs: [kv] }));
   }
 }
@@ -127,11 +127,11 @@ async function acquire(
   const controller = new AbortController();
   const { signal } = controller;
   interrupted.then(() => controller.abort());
-  const caller = await connect(session, interrupted);
+  const engine = await connect(session, interrupted);
   let lease: LeaseSession | undefined;
   try {
     const { ttlSeconds } = options;
-    lease = await LeaseSession.open({ caller }, { ttlSeconds, call: { signal } });
+    lease = await LeaseSession.open({ engine }, { ttlSeconds, call: { signal } });
     const candidate = new Candidate(lease, bytesOf(options.name));
     await candidate.enter(options.value, { signal });
     return { candidate, lease, interrupted };
@@ -143,9 +143,9 @@ async function acquire(
 
 /** Prints the owner's key and holds it until interrupted. @throws Exit if the session expires */
 async function holdUntilInterrupted(session: CtlSession, ownership: Ownership): Promise<void> {
-  const { caller } = ownership.lease;
+  const { engine } = ownership.lease;
   session.show(
-    rangeView(await new Kv(caller).range({ key: ownership.candidate.key }, session.callOptions)),
+    rangeView(await new Kv(engine).range({ key: ownership.candidate.key }, session.callOptions)),
   );
   const lost = ownership.lease.lost.then(() => true);
   if (await Promise.race([lost, ownership.interrupted.then(() => false)])) {

@@ -73,8 +73,8 @@ async function follow(
   }
 }
 
-function watch(caller: CallEngine, { create }: WatchArguments): Watcher {
-  return new Watcher(caller, create, { requireLeader: true });
+function watch(engine: CallEngine, { create }: WatchArguments): Watcher {
+  return new Watcher(engine, create, { requireLeader: true });
 }
 
 interface Line {
@@ -112,7 +112,7 @@ function parseLine(session: CtlSession, line: string): Line | undefined {
   }
 }
 
-async function watchInteractively(session: CtlSession, caller: CallEngine): Promise<void> {
+async function watchInteractively(session: CtlSession, engine: CallEngine): Promise<void> {
   const watchers: Watcher[] = [];
   await new Promise<never>((_, fail) => {
     const read = async (): Promise<never> => {
@@ -125,7 +125,7 @@ async function watchInteractively(session: CtlSession, caller: CallEngine): Prom
         if (parsed === undefined) continue;
         if (parsed.args === "progress") for (const watcher of watchers) watcher.requestProgress();
         else {
-          const watcher = watch(caller, parsed.args);
+          const watcher = watch(engine, parsed.args);
           watchers.push(watcher);
           follow(session, watcher, parsed.args.program).catch(fail);
         }

@@ -8,7 +8,7 @@ import type { Fields, Level, Logger } from "../../../base/log.ts";
 import { applyEnvironment, envNameOf } from "../../../cli/environment.ts";
 import type { Flag, FlagSet } from "../../../cli/flag-set.ts";
 import { redactSecrets } from "../../../cli/redact.ts";
-import type { CallEngine, CallOptions, Failure } from "../../../client/rpc/call-engine.ts";
+import type { CallEngine, CallOptions, FailedAttempt } from "../../../client/rpc/call-engine.ts";
 import type { ClientOptions } from "../../../client/rpc/dial.ts";
 import { failureLogger } from "../../../client/rpc/failure-logger.ts";
 import type { ClientTls } from "../../../net/grpc/client-tls.ts";
@@ -108,7 +108,7 @@ export class CtlSession {
     const log = stderrLogger((text) => this.console.err(text), { name, caller });
     try {
       const logFailure = failureLogger(log, config.endpoints);
-      const onFailure = (failure: Failure): void => {
+      const onFailure = (failure: FailedAttempt): void => {
         // etcd servers lack the admin API. That is expected, and the commands report it themselves.
         const isOurs = failure.method.startsWith("/quoratepb.");
         if (!isOurs || failure.error.code !== Code.Unimplemented) logFailure(failure);
