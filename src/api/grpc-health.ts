@@ -23,7 +23,7 @@ const encoder: Encoder<HealthCheckResponseInit> = {
 const unknownService = new RpcError(Code.NotFound, "unknown service");
 
 /**
- * Clients use Check to detect unhealthy members (client/rpc/member-checks.ts). If the client
+ * Clients use Check to detect unhealthy members (client/rpc/health-checker.ts). If the client
  * requires a leader, the check therefore also requires recent contact with the leader.
  */
 const check = (member: Pick<MemberStatus, "hearsLeader">): Method =>

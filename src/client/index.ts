@@ -15,6 +15,7 @@ export type { Isolation } from "./rpc/stm.ts";
 export type { Watch, WatchCreate } from "./rpc/watch.ts";
 export type { Watcher } from "./rpc/watcher.ts";
 export type { BulkOptions, GetManyOptions } from "./store/bulk.ts";
+export type { Change, ChangeStream, WatchOptions } from "./store/change-stream.ts";
 export {
   binary,
   type Codec,
@@ -33,13 +34,13 @@ export {
   type EtcdErrorOptions,
   isEtcdError,
 } from "./store/etcd-error.ts";
+export type { Listing, ListOptions } from "./store/listing.ts";
 export type {
   Election,
   Leadership,
   Lock,
   Ownership,
-} from "./store/holding.ts";
-export type { Listing, ListOptions } from "./store/listing.ts";
+} from "./store/locks.ts";
 export type { Mirror, MirrorEvents, MirrorOptions } from "./store/mirror.ts";
 export type { RawApi } from "./store/raw-api.ts";
 export type { RegisterOptions, Registration } from "./store/registration.ts";
@@ -58,5 +59,4 @@ export type {
 export type { Store } from "./store/store.ts";
 export type { Transaction, TransactionOptions } from "./store/transaction.ts";
 export type { LeaseOptions, SharedLease } from "./store/ttl.ts";
-export type { Change, ChangeStream, WatchOptions } from "./store/watching.ts";
 export type { Changes, Pairs, PutOptions, UpdateOptions } from "./store/writes.ts";

@@ -49,10 +49,10 @@ import {
   unary,
 } from "../wire/rpc.ts";
 import { Code, RpcError } from "../wire/status.ts";
+import { KeepAliveCoalescer } from "./keep-alives.ts";
 import { Leasing } from "./leasing.ts";
 import { prefixStripper, rejectionOf, type Translation, translationOf } from "./namespace.ts";
 import { Registration } from "./registration.ts";
-import { KeepAliveCoalescer } from "./renewals.ts";
 import { MAX_QUEUED_BYTES, WatchCoalescer } from "./watches.ts";
 
 export interface GrpcProxyOptions {
@@ -405,12 +405,12 @@ export class GrpcProxy {
     try {
       const { members } = await new Cluster(this.#upstream).memberList({}, { timeoutMs: CLOSE_MS });
       const started = members.filter(({ name, isLearner }) => name !== "" && !isLearner);
-      const { upstreamTls: membersTls, endpoints: configured } = this.#options;
+      const { upstreamTls, endpoints: configured } = this.#options;
       // Tokens and passwords must not switch to plaintext because a member advertises such a URL.
-      const requiresTls = configured.every((item) => usesTls(item, membersTls));
+      const requiresTls = configured.every((item) => usesTls(item, upstreamTls));
       const endpoints = started
         .flatMap(({ clientURLs }) => clientURLs)
-        .filter((url) => !requiresTls || usesTls(url, membersTls));
+        .filter((url) => !requiresTls || usesTls(url, upstreamTls));
       if (endpoints.length === 0 || `${endpoints}` === `${this.#upstream.endpoints}`) return;
       this.#upstream.setEndpoints(endpoints);
       this.#options.log.info("set etcd endpoints by autoSync", { endpoints });

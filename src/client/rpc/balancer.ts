@@ -10,7 +10,7 @@ import {
   CONTEXT_CANCELED,
   CONTEXT_DEADLINE_EXCEEDED,
 } from "../../net/grpc/client-errors.ts";
-import { HealthChecker, Route } from "./member-checks.ts";
+import { HealthChecker, Route } from "./health-checker.ts";
 
 /** Delay before the first health check. */
 const FIRST_CHECK_DELAY_MS = 300;

@@ -29,7 +29,7 @@ import type { Metadata } from "../../net/http2/client/request-encoder.ts";
 import { Errors } from "../../wire/errors.ts";
 import { Code, isError, RpcError } from "../../wire/status.ts";
 import { Balancer, withTimeout } from "./balancer.ts";
-import type { Route } from "./member-checks.ts";
+import type { Route } from "./health-checker.ts";
 
 export interface UnaryMethod<Request, Response> {
   readonly path: string;

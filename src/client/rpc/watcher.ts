@@ -91,9 +91,9 @@ export class Watcher {
 
   /** How long the watcher may have been missing changes, in milliseconds, or 0 while it is live. */
   get staleMs(): number {
-    const { clock, unhealthyMs: uselessMs } = this.#engine;
+    const { clock, unhealthyMs } = this.#engine;
     // A member without a leader accepts watchers but receives no changes.
-    return Math.max(uselessMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#staleSinceMs);
+    return Math.max(unhealthyMs, this.#isCreated ? 0 : clock.monotonicMs() - this.#staleSinceMs);
   }
 
   /**

@@ -13,12 +13,12 @@
 
 import { EventType, type KeyValue } from "../../wire/generated/messages/kv.ts";
 import { Watcher } from "../rpc/watcher.ts";
+import type { Change } from "./change-stream.ts";
 import { Emitter } from "./emitter.ts";
+import { watchCancelError } from "./error-mapping.ts";
 import { type EtcdError, isEtcdError } from "./etcd-error.ts";
-import { watchCancelError } from "./explain.ts";
 import { pagesOf } from "./listing.ts";
 import { anySignal, type DecodeOptions, type OnInvalid, quote, type Scope } from "./scope.ts";
-import type { Change } from "./watching.ts";
 
 /** Options for `Store.mirror`. */
 export interface MirrorOptions extends DecodeOptions {

@@ -9,8 +9,8 @@ import { Lease } from "../rpc/lease.ts";
 import { Maintenance } from "../rpc/maintenance.ts";
 import { Watch, type WatchCreate } from "../rpc/watch.ts";
 import { Watcher } from "../rpc/watcher.ts";
+import { toEtcdError } from "./error-mapping.ts";
 import type { EtcdError } from "./etcd-error.ts";
-import { toEtcdError } from "./explain.ts";
 import { checkOptions, RAW_OPTIONS } from "./options.ts";
 
 /**

@@ -6,6 +6,7 @@
 //                    └──────────────────────────────────┘
 
 import { Session } from "../rpc/session.ts";
+import { ChangeStream } from "./change-stream.ts";
 import { binary, nothing } from "./codec.ts";
 import { isEtcdError } from "./etcd-error.ts";
 import { checkOptions, REQUEST_OPTIONS } from "./options.ts";
@@ -18,7 +19,6 @@ import {
   Scope,
 } from "./scope.ts";
 import { releaseSession, wholeSeconds } from "./ttl.ts";
-import { ChangeStream } from "./watching.ts";
 import { Writes } from "./writes.ts";
 
 /** Options for `Store.register`. */

@@ -14,8 +14,8 @@ import type { CallEngine, CallOptions } from "../rpc/call-engine.ts";
 import { EVERYTHING_AFTER, prefixEnd } from "../rpc/key-range.ts";
 import { Kv } from "../rpc/kv.ts";
 import { type Codec, decodeText, toBytes } from "./codec.ts";
+import { toEtcdError } from "./error-mapping.ts";
 import { EtcdError, type EtcdErrorOptions, isEtcdError } from "./etcd-error.ts";
-import { toEtcdError } from "./explain.ts";
 
 /** A key. Strings are encoded as UTF-8. */
 export type Key = string | Uint8Array;

@@ -7,9 +7,10 @@
 import type { KeyValue } from "../../wire/generated/messages/kv.ts";
 import type { RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import { type BulkOptions, type GetManyOptions, getMany, putAll } from "./bulk.ts";
+import { ChangeStream, type WatchOptions } from "./change-stream.ts";
 import { type Codec, nothing } from "./codec.ts";
-import { Election, Lock } from "./holding.ts";
 import { Listing, type ListOptions } from "./listing.ts";
+import { Election, Lock } from "./locks.ts";
 import { Mirror, type MirrorOptions } from "./mirror.ts";
 import {
   BULK_OPTIONS,
@@ -43,7 +44,6 @@ import {
 } from "./scope.ts";
 import { type Transaction, type TransactionOptions, transaction } from "./transaction.ts";
 import { type LeaseOptions, SharedLease, timeToLive } from "./ttl.ts";
-import { ChangeStream, type WatchOptions } from "./watching.ts";
 import { type Changes, type Pairs, type PutOptions, type UpdateOptions, Writes } from "./writes.ts";
 
 /**

@@ -5,8 +5,8 @@ import { Errors } from "../../wire/errors.ts";
 import type { CompareInit } from "../../wire/generated/messages/rpc-txn.ts";
 import { isError } from "../../wire/status.ts";
 import { type Isolation, type Stm, transact } from "../rpc/stm.ts";
+import { toEtcdError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { toEtcdError } from "./explain.ts";
 import { checkOptions, TRANSACTION_PUT_OPTIONS } from "./options.ts";
 import {
   Deadline,

@@ -8,7 +8,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { connect, Etcd } from "../../../src/client/index.ts";
 import { startEtcd } from "../../../src/embed/start-etcd.ts";
 import { atIntervals, until } from "../../support/until.ts";
-import { useMember } from "./one-member.ts";
+import { useMember } from "./member-fixture.ts";
 
 const member = useMember();
 

@@ -16,7 +16,7 @@ import {
 } from "../../../src/client/index.ts";
 import { atIntervals, until } from "../../support/until.ts";
 import { checkLargeTransactions } from "./large-transactions.ts";
-import { useMember } from "./one-member.ts";
+import { useMember } from "./member-fixture.ts";
 
 const member = useMember();
 const newStore = (): Store<string, string | Uint8Array> => member.newStore();

@@ -215,14 +215,14 @@ export class HealthChecker {
 
   /** Fails over the calls to an unhealthy member, and reconnects if that may help. */
   #failOver(route: Route, nowMs: number): void {
-    const { connection, calls, healthError: fault } = route;
+    const { connection, calls, healthError } = route;
     const state = this.#stateOf(route);
     const {
       probes: checks,
       unhealthySinceMs: faultMs,
       reconnectedMs: renewedMs,
       evaluatedMs: judgedMs,
-      backoffMs: patienceMs,
+      backoffMs,
     } = state;
     const isAlternative = (other: Route): boolean =>
       other.isReady && other.healthError === undefined && this.#stateOf(other).healthyMs >= faultMs;
@@ -230,22 +230,22 @@ export class HealthChecker {
     const sinceMs = Math.max(faultMs, renewedMs);
     // Skip if the error was observed on the previous connection.
     if (!route.isReady || judgedMs < renewedMs) return;
-    if (hasNoAlternative && nowMs - sinceMs < patienceMs) return;
+    if (hasNoAlternative && nowMs - sinceMs < backoffMs) return;
     if (hasNoAlternative) {
       state.backoffMs = Math.min(
-        Math.max(RECONNECT_BACKOFF_MS, 2 * patienceMs),
+        Math.max(RECONNECT_BACKOFF_MS, 2 * backoffMs),
         MAX_RECONNECT_BACKOFF_MS,
       );
     }
-    for (const call of [...calls]) if (call.isMovable) call.abandon(fault!);
+    for (const call of [...calls]) if (call.isMovable) call.abandon(healthError!);
     // The address may be a load balancer, so a new connection may reach a healthy member.
     if (
-      (fault === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
+      (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
       nowMs - renewedMs >= RECONNECT_BACKOFF_MS
     ) {
       state.reconnectedMs = nowMs;
       abandonAll(checks, CONTEXT_CANCELED);
-      connection.renew?.(fault!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
+      connection.renew?.(healthError!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
     }
   }
 }

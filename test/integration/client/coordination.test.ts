@@ -13,7 +13,7 @@ import {
 } from "../../../src/client/index.ts";
 import { Kv } from "../../../src/client/rpc/kv.ts";
 import { until } from "../../support/until.ts";
-import { useMember } from "./one-member.ts";
+import { useMember } from "./member-fixture.ts";
 
 /**
  * Short, because a client notices the loss of a lease at its next renewal, but long enough that a

@@ -16,8 +16,8 @@ import { EventType } from "../../wire/generated/enums/kv.ts";
 import type { RangeRequestInit, RangeResponse } from "../../wire/generated/messages/rpc-kv.ts";
 import type { WatchResponse } from "../../wire/generated/messages/rpc-watch.ts";
 import { Watcher } from "../rpc/watcher.ts";
+import { watchCancelError } from "./error-mapping.ts";
 import { EtcdError } from "./etcd-error.ts";
-import { watchCancelError } from "./explain.ts";
 import { anySignal, type DecodeOptions, type Scope } from "./scope.ts";
 
 const END: IteratorReturnResult<void> = { done: true, value: undefined };
