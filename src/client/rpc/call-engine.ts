@@ -54,7 +54,9 @@ export interface StreamMethod<Request, Response> {
 
 /** Options for a single RPC. */
 export interface CallOptions {
-  /** Timeout in milliseconds for the whole call, including connecting and retries. Default: none. */
+  /**
+   * Timeout in milliseconds for the whole call, including connecting and retries. Default: none.
+   */
   readonly timeoutMs?: number | undefined;
   /** How long to wait for a reachable member, in milliseconds. Default: the client's setting. */
   readonly connectTimeoutMs?: number | undefined;
@@ -309,7 +311,8 @@ export class CallEngine {
   ): Promise<Response> {
     const deadlineMs = this.#deadlineMs(options);
     const idempotent = method.effect === "read" || options.idempotent === true;
-    // A proposal is lost silently if the leader it was forwarded to fails, so time out each attempt.
+    // A proposal is lost silently if the leader it was forwarded to fails, so time out each
+    // attempt.
     let attemptMs = options.idempotent
       ? ATTEMPT_TIMEOUT_MS + uploadMs(message.length)
       : Number.POSITIVE_INFINITY;
@@ -339,7 +342,8 @@ export class CallEngine {
           peer: route?.connection.peer,
         });
         if (attempt + 1 >= MAX_ATTEMPTS) throw error;
-        // The server rejects a bad token before processing the call, so even a write can be retried.
+        // The server rejects a bad token before processing the call, so even a write can be
+        // retried.
         if (this.isTokenError(error, token) && renewals++ < MAX_TOKEN_RENEWALS) continue;
         if (!(thrown instanceof Unprocessed || this.isRetryableRejection(error))) {
           // If time is left, the per-attempt timeout expired rather than the call's deadline.
@@ -367,8 +371,8 @@ export class CallEngine {
 
   /**
    * Reports whether the member rejected the call without processing it, and a retry may succeed:
-   * either the member is a learner, or the auth revision changed. The latter applies to clients that
-   * authenticate by certificate and therefore have no token to renew.
+   * either the member is a learner, or the auth revision changed. The latter applies to clients
+   * that authenticate by certificate and therefore have no token to renew.
    */
   isRetryableRejection(error: unknown): boolean {
     if (isError(error, Errors.NotSupportedForLearner)) return this.#balancer.size > 1;

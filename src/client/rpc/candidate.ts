@@ -74,7 +74,9 @@ export class Candidate {
     this.key = Buffer.concat([this.#prefix, bytes(session.name)]);
   }
 
-  /** The fencing token, which increases with each owner. 0 while this candidate is not the owner. */
+  /**
+   * The fencing token, which increases with each owner. 0 while this candidate is not the owner.
+   */
   get revision(): number {
     return this.#revision;
   }
@@ -91,9 +93,9 @@ export class Candidate {
   }
 
   /**
-   * Joins the queue and waits until all earlier sessions have left. A session that is already queued
-   * keeps its position and updates its value, if one is given. On failure, leaves the queue unless it
-   * was already the owner.
+   * Joins the queue and waits until all earlier sessions have left. A session that is already
+   * queued keeps its position and updates its value, if one is given. On failure, leaves the queue
+   * unless it was already the owner.
    * @throws RpcError, including `SESSION_EXPIRED`, and "context canceled" if the signal aborts
    */
   async enter(value?: Uint8Array, options: WaitOptions = {}): Promise<void> {
@@ -160,8 +162,8 @@ export class Candidate {
   }
 
   /**
-   * Passes ownership to the next session in the queue. Does nothing if this session is not the owner.
-   * Safe to retry after an error.
+   * Passes ownership to the next session in the queue. Does nothing if this session is not the
+   * owner. Safe to retry after an error.
    * @throws RpcError
    */
   async leave(options: CallOptions = {}): Promise<void> {

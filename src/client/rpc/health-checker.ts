@@ -96,8 +96,8 @@ export class HealthChecker {
   }
 
   /**
-   * Sends the probes that are due, including to idle members, which are failover targets. Returns the
-   * delay until the next run, or undefined if no call is open.
+   * Sends the probes that are due, including to idle members, which are failover targets. Returns
+   * the delay until the next run, or undefined if no call is open.
    */
   run(): number | undefined {
     const isIdle = this.#routes.every(({ calls }) => calls.size === 0);
@@ -171,7 +171,9 @@ export class HealthChecker {
     state.progressMs = this.#clock.monotonicMs();
   }
 
-  /** Rounds up by half a tick, so that timer imprecision does not delay an action by a whole tick. */
+  /**
+   * Rounds up by half a tick, so that timer imprecision does not delay an action by a whole tick.
+   */
   #ageMs(sinceMs: number): number {
     return this.#clock.monotonicMs() - sinceMs + TICK_MS / 2;
   }

@@ -218,7 +218,9 @@ class Attempt implements Stm {
     return commitOnce(this.#engine, { compare, success, failure }, this.#options);
   }
 
-  /** Returns a key that another client modified, by comparing the read set with the reread values. */
+  /**
+   * Returns a key that another client modified, by comparing the read set with the reread values.
+   */
   conflictingKey(reread: ReadSet): Uint8Array {
     for (const [name, { key, kv }] of this.#reads) {
       if (reread.get(name)?.kv?.modRevision !== kv?.modRevision) return key;

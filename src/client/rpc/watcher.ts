@@ -152,7 +152,9 @@ export class Watcher {
     this.#isCreated = false;
   }
 
-  /** Defers the request until the watcher is created, because the server would ignore it earlier. */
+  /**
+   * Defers the request until the watcher is created, because the server would ignore it earlier.
+   */
   #sendProgressRequest(): void {
     if (!this.#wantsProgress || !this.#isCreated) return;
     this.#wantsProgress = false;

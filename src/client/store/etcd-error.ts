@@ -50,8 +50,8 @@ export class EtcdError extends Error {
   /** For `InvalidValue`: the key without the store's prefix, as bytes if it is not valid UTF-8. */
   readonly key: string | Uint8Array | undefined;
   /**
-   * For `InvalidValue`: the revision at which the value was written, so that a watch can resume after
-   * it. For `Compacted` from a watch: the oldest revision that is still available.
+   * For `InvalidValue`: the revision at which the value was written, so that a watch can resume
+   * after it. For `Compacted` from a watch: the oldest revision that is still available.
    */
   readonly revision: number | undefined;
 

@@ -99,7 +99,10 @@ export class Etcd extends Store<string, string | Uint8Array> {
     return this.#raw;
   }
 
-  /** Resolves when a member responds. @throws EtcdError for the same reasons as `connect` */
+  /**
+   * Resolves when a member responds.
+   * @throws EtcdError for the same reasons as `connect`
+   */
   async ready(): Promise<void> {
     const { signal, connectTimeoutMs = CONNECT_TIMEOUT_MS } = this.#options;
     try {
@@ -169,7 +172,10 @@ export class Etcd extends Store<string, string | Uint8Array> {
   }
 }
 
-/** Validates the options and creates the engine. @throws EtcdError | TypeError */
+/**
+ * Validates the options and creates the engine.
+ * @throws EtcdError | TypeError
+ */
 function createEngine(
   endpoints: string | readonly string[],
   options: ConnectOptions,

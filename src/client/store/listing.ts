@@ -55,14 +55,20 @@ export class Listing<Value = string> implements AsyncIterable<Entry<Value>> {
     }
   }
 
-  /** Returns all entries as an array. @throws EtcdError */
+  /**
+   * Returns all entries as an array.
+   * @throws EtcdError
+   */
   async toArray(): Promise<Entry<Value>[]> {
     const entries: Entry<Value>[] = [];
     for await (const entry of this) entries.push(entry);
     return entries;
   }
 
-  /** Returns a map from key to value. @throws EtcdError */
+  /**
+   * Returns a map from key to value.
+   * @throws EtcdError
+   */
   async toMap(): Promise<Map<string, Value>> {
     const values = new Map<string, Value>();
     for await (const { key, value } of this) values.set(key, value);

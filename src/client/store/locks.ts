@@ -37,13 +37,15 @@ const RETRY_MS = 500;
 /** Exclusive ownership that lasts as long as its lease. The base of `Lock` and `Leadership`. */
 export class Ownership<Value = string, Input = Value> {
   /**
-   * The fencing token, which increases with each owner. Pass it to external systems so that they can
-   * reject requests from earlier owners.
+   * The fencing token, which increases with each owner. Pass it to external systems so that they
+   * can reject requests from earlier owners.
    */
   readonly token: number;
   /** Aborts before another client can take over. The reason is a `LockLost` EtcdError. */
   readonly signal: AbortSignal;
-  /** A fenced view of the original store. Its writes fail with `LockLost` once ownership is lost. */
+  /**
+   * A fenced view of the original store. Its writes fail with `LockLost` once ownership is lost.
+   */
   readonly store: Store<Value, Input>;
   /** @throws EtcdError `LockLost` when the lease has expired or may have expired */
   readonly throwIfLost: () => void;
@@ -73,7 +75,10 @@ export class Ownership<Value = string, Input = Value> {
     this.store = makeStore(new Scope({ ...scope.options, guard }));
   }
 
-  /** Runs `run` and then releases ownership. @throws EtcdError `LockLost` if it was lost meanwhile */
+  /**
+   * Runs `run` and then releases ownership.
+   * @throws EtcdError `LockLost` if it was lost meanwhile
+   */
   async use<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
     // The lock must not pass to another client while the callback is running, so a closing client
     // waits for the callback instead of revoking the lease.
@@ -118,7 +123,10 @@ async function revokeAfterClose(session: Session): Promise<void> {
 
 /** A distributed lock that is held until `release`. See `Store.lock`. */
 export class Lock<Value = string, Input = Value> extends Ownership<Value, Input> {
-  /** Releases the lock. @throws EtcdError when the cluster cannot be reached */
+  /**
+   * Releases the lock.
+   * @throws EtcdError when the cluster cannot be reached
+   */
   readonly release: () => Promise<void>;
 
   private constructor(
@@ -171,7 +179,10 @@ export class Lock<Value = string, Input = Value> extends Ownership<Value, Input>
 
 /** The argument that `Election.lead` passes to its callback. */
 export class Leadership<Value = string, Input = Value> extends Ownership<Value, Input> {
-  /** Proclaims a new value without another election. @throws EtcdError */
+  /**
+   * Proclaims a new value without another election.
+   * @throws EtcdError
+   */
   readonly proclaim: (value: Input) => Promise<void>;
 
   constructor(
@@ -209,7 +220,8 @@ export class Election<Value = string, Input = Value> {
   }
 
   /**
-   * Campaigns with `value`, calls `run` once this process is elected, and resigns when `run` returns.
+   * Campaigns with `value`, calls `run` once this process is elected, and resigns when `run`
+   * returns.
    * @throws EtcdError
    */
   async lead<Result>(
@@ -230,7 +242,10 @@ export class Election<Value = string, Input = Value> {
     return new Leadership(scope, this.#makeStore, acquisition, name).use(run);
   }
 
-  /** Returns the leader's current value, or undefined if there is no leader. @throws EtcdError */
+  /**
+   * Returns the leader's current value, or undefined if there is no leader.
+   * @throws EtcdError
+   */
   async leader(options?: RequestOptions): Promise<Value | undefined> {
     const scope = this.#scope;
     const name = this.#name;
@@ -244,7 +259,10 @@ export class Election<Value = string, Input = Value> {
       : scope.decode(found.key, found.value, found.modRevision);
   }
 
-  /** Yields the leader's current value and then each new value. @throws EtcdError */
+  /**
+   * Yields the leader's current value and then each new value.
+   * @throws EtcdError
+   */
   async *observe(options?: RequestOptions & DecodeOptions): AsyncGenerator<Value, void, undefined> {
     const scope = this.#scope;
     const name = this.#name;

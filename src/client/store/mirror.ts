@@ -25,8 +25,8 @@ export interface MirrorOptions extends DecodeOptions {
   /** Closes the mirror. */
   readonly signal?: AbortSignal | undefined;
   /**
-   * How to handle an entry that cannot be decoded. With "throw", `mirror` rejects if the initial load
-   * contains such an entry. Default: keep the last valid value and emit `invalid`.
+   * How to handle an entry that cannot be decoded. With "throw", `mirror` rejects if the initial
+   * load contains such an entry. Default: keep the last valid value and emit `invalid`.
    */
   readonly onInvalid?: OnInvalid | undefined;
 }
@@ -38,8 +38,8 @@ export interface MirrorEvents<Value> {
   /** A key's new value cannot be decoded. The mirror keeps the previous value. */
   readonly invalid: EtcdError;
   /**
-   * The mirror is not receiving changes, for example because the user lost read permission. It keeps
-   * retrying until it is closed.
+   * The mirror is not receiving changes, for example because the user lost read permission. It
+   * keeps retrying until it is closed.
    */
   readonly error: unknown;
 }
@@ -103,8 +103,8 @@ export class Mirror<Value = string>
   }
 
   /**
-   * How long the mirror may have been missing changes, in milliseconds, or 0 while it is up to date.
-   * Detecting a partitioned member takes a few seconds.
+   * How long the mirror may have been missing changes, in milliseconds, or 0 while it is up to
+   * date. Detecting a partitioned member takes a few seconds.
    */
   get staleMs(): number {
     if (this.#watcher !== undefined) return this.#watcher.staleMs;
@@ -188,7 +188,9 @@ export class Mirror<Value = string>
     }
   }
 
-  /** Unlike `ChangeStream`, never skips a compaction, because a restore may have reverted values. */
+  /**
+   * Unlike `ChangeStream`, never skips a compaction, because a restore may have reverted values.
+   */
   async #watch(onStart: () => void): Promise<void> {
     const create = { ...this.#scope.range(this.#prefix), startRevision: this.#revision + 1 };
     const options = { signal: this.#signal, isShared: true };

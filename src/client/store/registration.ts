@@ -85,7 +85,10 @@ export class Registration<Input = string> {
     return this.#session === undefined ? undefined : formatLeaseId(this.#session.lease);
   }
 
-  /** Writes a new value, which later re-registrations also use. @throws EtcdError */
+  /**
+   * Writes a new value, which later re-registrations also use.
+   * @throws EtcdError
+   */
   async update(value: Input, options?: RequestOptions): Promise<void> {
     checkOptions("update", options, REQUEST_OPTIONS);
     this.#value = this.#scope.encode(this.#key, value);
@@ -105,7 +108,10 @@ export class Registration<Input = string> {
     }
   }
 
-  /** Deletes the key and revokes the lease. @throws EtcdError */
+  /**
+   * Deletes the key and revokes the lease.
+   * @throws EtcdError
+   */
   async close(): Promise<void> {
     this.#closing.abort();
     const session = this.#session;

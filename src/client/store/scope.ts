@@ -67,9 +67,9 @@ export interface StoreOptions extends WriteOptions, DecodeOptions {}
 /** Options for writes. */
 export interface WriteOptions extends RequestOptions {
   /**
-   * By default, a write whose outcome is unknown (for example, after a leader change) is retried only
-   * if it is conditional, as `create`, `putIf` and `update` are. "idempotent" declares that the write
-   * is safe to apply twice, which lets the client retry it.
+   * By default, a write whose outcome is unknown (for example, after a leader change) is retried
+   * only if it is conditional, as `create`, `putIf` and `update` are. "idempotent" declares that
+   * the write is safe to apply twice, which lets the client retry it.
    */
   readonly retry?: "idempotent" | undefined;
 }
@@ -129,7 +129,9 @@ export class Scope<Value, Input> {
     this.#prefixBytes = toBytes(options.prefix, "the prefix");
   }
 
-  /** Returns the key with the store's prefix. @throws TypeError | EtcdError if the key is invalid */
+  /**
+   * Returns the key with the store's prefix. @throws TypeError | EtcdError if the key is invalid
+   */
   key(key: Key): Uint8Array {
     const bytes = toBytes(key, "a key");
     if (this.#prefixBytes.length > 0) return concatBytes([this.#prefixBytes, bytes]);
@@ -188,7 +190,8 @@ export class Scope<Value, Input> {
   }
 
   /**
-   * Applies the `onInvalid` policy to a decoding error. If this returns, the caller skips the entry.
+   * Applies the `onInvalid` policy to a decoding error. If this returns, the caller skips the
+   * entry.
    * @throws EtcdError
    */
   handleInvalid(error: unknown, kv: KeyValue, { onInvalid }: DecodeOptions = {}): void {

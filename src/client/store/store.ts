@@ -99,21 +99,30 @@ export class Store<Value = string, Input = Value> {
     return new Store(new Scope({ ...options, defaults: { ...options.defaults, ...defaults } }));
   }
 
-  /** Returns the value of a key, or undefined when it does not exist. @throws EtcdError */
+  /**
+   * Returns the value of a key, or undefined when it does not exist.
+   * @throws EtcdError
+   */
   async get(key: Key, options?: ReadOptions): Promise<Value | undefined> {
     checkOptions("get", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
     return kv === undefined ? undefined : this.#scope.decode(kv.key, kv.value, kv.modRevision);
   }
 
-  /** Returns a key's value and metadata, or undefined if it does not exist. @throws EtcdError */
+  /**
+   * Returns a key's value and metadata, or undefined if it does not exist.
+   * @throws EtcdError
+   */
   async entry(key: Key, options?: ReadOptions): Promise<Entry<Value> | undefined> {
     checkOptions("entry", options, READ_OPTIONS);
     const kv = await this.#readKey(key, options);
     return kv === undefined ? undefined : this.#scope.entry(kv);
   }
 
-  /** Returns the number of keys that begin with `prefix`. @throws EtcdError */
+  /**
+   * Returns the number of keys that begin with `prefix`.
+   * @throws EtcdError
+   */
   async count(prefix: Key = "", options?: ReadOptions): Promise<number> {
     checkOptions("count", options, READ_OPTIONS);
     return (await this.#readRange("count", prefix, this.#scope.range(prefix), options)).count;
@@ -133,7 +142,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Writes a key and returns the revision of the change. @throws EtcdError
+   * Writes a key and returns the revision of the change.
+   * @throws EtcdError
    *
    * @example
    * await etcd.put("sessions/anna", "logged in", { ttlSeconds: 600 });
@@ -143,15 +153,18 @@ export class Store<Value = string, Input = Value> {
     return await this.#writes.put(key, value, options);
   }
 
-  /** Creates a key. Returns false if it already exists. @throws EtcdError */
+  /**
+   * Creates a key. Returns false if it already exists.
+   * @throws EtcdError
+   */
   async create(key: Key, value: Input, options?: PutOptions): Promise<boolean> {
     checkOptions("create", options, PUT_OPTIONS);
     return await this.#writes.putIf(key, value, 0, options);
   }
 
   /**
-   * Compare-and-swap: writes a key only if it was last modified at `revision`, and returns whether it
-   * did. A `revision` of 0 requires that the key does not exist.
+   * Compare-and-swap: writes a key only if it was last modified at `revision`, and returns whether
+   * it did. A `revision` of 0 requires that the key does not exist.
    * @throws EtcdError
    */
   async putIf(key: Key, value: Input, revision: number, options?: PutOptions): Promise<boolean> {
@@ -160,8 +173,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Atomically replaces a value with the result of `change`, and returns the new value. `change` runs
-   * again if another client modifies the key concurrently.
+   * Atomically replaces a value with the result of `change`, and returns the new value. `change`
+   * runs again if another client modifies the key concurrently.
    * @throws EtcdError `NotFound` if the key does not exist and `options.initial` is not set
    *
    * @example
@@ -182,8 +195,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Applies `changes` atomically if every key in `revisions` was last modified at the given revision,
-   * and returns whether it did. A revision of 0 requires that the key does not exist.
+   * Applies `changes` atomically if every key in `revisions` was last modified at the given
+   * revision, and returns whether it did. A revision of 0 requires that the key does not exist.
    * @throws EtcdError
    *
    * @example
@@ -233,22 +246,28 @@ export class Store<Value = string, Input = Value> {
     return SharedLease.open(this.#scope, options);
   }
 
-  /** Deletes a key and returns whether it existed. @throws EtcdError */
+  /**
+   * Deletes a key and returns whether it existed.
+   * @throws EtcdError
+   */
   async delete(key: Key, options?: WriteOptions): Promise<boolean> {
     checkOptions("delete", options, WRITE_OPTIONS);
     return (await this.#writes.delete("delete", key, { key: this.#scope.key(key) }, options)) > 0;
   }
 
   /**
-   * Deletes a key only if it was last modified at `revision`, and returns whether it did. @throws
-   * EtcdError
+   * Deletes a key only if it was last modified at `revision`, and returns whether it did.
+   * @throws EtcdError
    */
   async deleteIf(key: Key, revision: number, options?: WriteOptions): Promise<boolean> {
     checkOptions("deleteIf", options, WRITE_OPTIONS);
     return await this.#writes.deleteIf(key, revision, options);
   }
 
-  /** Deletes all keys under `prefix` and returns the number deleted. @throws EtcdError */
+  /**
+   * Deletes all keys under `prefix` and returns the number deleted.
+   * @throws EtcdError
+   */
   async deleteAll(prefix: Key, options?: WriteOptions): Promise<number> {
     checkOptions("deleteAll", options, WRITE_OPTIONS);
     return this.#writes.delete("deleteAll", prefix, this.#scope.range(prefix), options);
@@ -315,7 +334,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Acquires the lock `name`, calls `run` while holding it, and then releases it. @throws EtcdError
+   * Acquires the lock `name`, calls `run` while holding it, and then releases it.
+   * @throws EtcdError
    *
    * @example
    * await etcd.lock("nightly", async ({ store, signal }) => {
@@ -328,7 +348,8 @@ export class Store<Value = string, Input = Value> {
     options?: LeaseOptions,
   ): Promise<Result>;
   /**
-   * Acquires the lock `name`. Release it with `await using` or `release`. @throws EtcdError
+   * Acquires the lock `name`. Release it with `await using` or `release`.
+   * @throws EtcdError
    *
    * @example
    * await using lock = await etcd.lock("nightly");
@@ -368,8 +389,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Writes a key that exists for as long as this process runs. The key expires `ttlSeconds` after the
-   * process exits. The client recreates it if it is deleted or expires during an outage.
+   * Writes a key that exists for as long as this process runs. The key expires `ttlSeconds` after
+   * the process exits. The client recreates it if it is deleted or expires during an outage.
    * @throws EtcdError
    *
    * @example
@@ -382,8 +403,8 @@ export class Store<Value = string, Input = Value> {
   }
 
   /**
-   * Runs `run` as an optimistic transaction and commits its writes atomically. `run` is called again
-   * if another client modifies a key that it read, so it should have no other side effects.
+   * Runs `run` as an optimistic transaction and commits its writes atomically. `run` is called
+   * again if another client modifies a key that it read, so it should have no other side effects.
    * @throws EtcdError
    *
    * @example

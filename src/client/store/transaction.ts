@@ -110,12 +110,18 @@ export class Transaction<Value = string, Input = Value> {
     return new Transaction(scope, this.#run);
   }
 
-  /** Returns the value as this transaction sees it, including its own writes. @throws EtcdError */
+  /**
+   * Returns the value as this transaction sees it, including its own writes.
+   * @throws EtcdError
+   */
   async get(key: Key): Promise<Value | undefined> {
     return (await this.getMany([key]))[0];
   }
 
-  /** Returns any number of values, with as few requests as possible. @throws EtcdError */
+  /**
+   * Returns any number of values, with as few requests as possible.
+   * @throws EtcdError
+   */
   async getMany(keys: readonly Key[]): Promise<(Value | undefined)[]> {
     const names = keys.map((key) => this.#scope.key(key));
     const values = await this.#run.read(names).catch((error) => {

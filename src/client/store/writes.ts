@@ -30,8 +30,8 @@ import { ttlLease, wholeSeconds } from "./ttl.ts";
 /** Options for writes that store a value. */
 export interface PutOptions extends WriteOptions {
   /**
-   * Expires the key after this many seconds, unless it is rewritten or touched. Rewriting a key with
-   * the same TTL renews its lease. Mutually exclusive with `lease`.
+   * Expires the key after this many seconds, unless it is rewritten or touched. Rewriting a key
+   * with the same TTL renews its lease. Mutually exclusive with `lease`.
    */
   readonly ttlSeconds?: number | undefined;
   /** Attaches the key to a lease: an `Entry.lease`, a `Registration.lease` or a `SharedLease`. */
@@ -153,8 +153,8 @@ export class Writes<Value, Input> {
 
   /**
    * Runs `write` with the lease that the options specify. A newly granted lease is revoked if the
-   * write returns false or definitely failed. Otherwise it expires on its own, because it is not kept
-   * alive.
+   * write returns false or definitely failed. Otherwise it expires on its own, because it is not
+   * kept alive.
    */
   async #withLease<Result>(
     key: Key,
