@@ -219,19 +219,15 @@ export class HealthChecker {
   #failOver(route: Route, nowMs: number): void {
     const { connection, calls, healthError } = route;
     const state = this.#stateOf(route);
-    const {
-      probes: checks,
-      unhealthySinceMs: faultMs,
-      reconnectedMs: renewedMs,
-      evaluatedMs: judgedMs,
-      backoffMs,
-    } = state;
+    const { probes, unhealthySinceMs, reconnectedMs, evaluatedMs, backoffMs } = state;
     const isAlternative = (other: Route): boolean =>
-      other.isReady && other.healthError === undefined && this.#stateOf(other).healthyMs >= faultMs;
+      other.isReady &&
+      other.healthError === undefined &&
+      this.#stateOf(other).healthyMs >= unhealthySinceMs;
     const hasNoAlternative = !this.#routes.some(isAlternative);
-    const sinceMs = Math.max(faultMs, renewedMs);
+    const sinceMs = Math.max(unhealthySinceMs, reconnectedMs);
     // Skip if the error was observed on the previous connection.
-    if (!route.isReady || judgedMs < renewedMs) return;
+    if (!route.isReady || evaluatedMs < reconnectedMs) return;
     if (hasNoAlternative && nowMs - sinceMs < backoffMs) return;
     if (hasNoAlternative) {
       state.backoffMs = Math.min(
@@ -243,10 +239,10 @@ export class HealthChecker {
     // The address may be a load balancer, so a new connection may reach a healthy member.
     if (
       (healthError === UNRESPONSIVE || hasNoAlternative || calls.size > 0) &&
-      nowMs - renewedMs >= RECONNECT_BACKOFF_MS
+      nowMs - reconnectedMs >= RECONNECT_BACKOFF_MS
     ) {
       state.reconnectedMs = nowMs;
-      abandonAll(checks, CONTEXT_CANCELED);
+      abandonAll(probes, CONTEXT_CANCELED);
       connection.renew?.(healthError!.message, hasNoAlternative ? LAST_MEMBER_GRACE_MS : GRACE_MS);
     }
   }

@@ -131,7 +131,12 @@ export class Session {
     try {
       // After this timeout the lease has expired anyway.
       const timeoutMs = this.ttlSeconds * 1000;
-      const options = { timeoutMs, connectTimeoutMs: timeoutMs, allowWhileClosing: true, idempotent: true };
+      const options = {
+        timeoutMs,
+        connectTimeoutMs: timeoutMs,
+        allowWhileClosing: true,
+        idempotent: true,
+      };
       await this.#service.leaseRevoke({ id: this.lease }, options);
     } catch (error) {
       if (!isError(error, Errors.LeaseNotFound)) throw error;

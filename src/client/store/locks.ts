@@ -94,7 +94,9 @@ export class Ownership<Value = string, Input = Value> {
     }
   }
 
-  async #runAndRelease<Result>(run: (ownership: this) => Promise<Result> | Result): Promise<Result> {
+  async #runAndRelease<Result>(
+    run: (ownership: this) => Promise<Result> | Result,
+  ): Promise<Result> {
     try {
       const result = await run(this);
       this.throwIfLost();

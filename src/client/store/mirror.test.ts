@@ -11,7 +11,8 @@ test("a mirror keeps retrying when both its watch and its reload fail", async ()
   cluster.onCall = (name) => {
     if (name !== "Watch") return;
     cluster.onCall = () => {};
-    for (let n = 0; n < 3; n++) cluster.fail("Range", Errors.PermissionDenied, { isApplied: false });
+    for (let n = 0; n < 3; n++)
+      cluster.fail("Range", Errors.PermissionDenied, { isApplied: false });
   };
   using mirror = await cluster.store().mirror("a");
   const errors: string[] = [];
