@@ -43,8 +43,8 @@ export class Gateway {
 
   /**
    * Starts listening and returns the port.
-   * @throws Error (rejects) if the address cannot be bound, or if it is also an endpoint, which would
-   * create a forwarding loop
+   * @throws Error (rejects) if the address cannot be bound, or if it is also an endpoint, which
+   * would create a forwarding loop
    */
   async listen(address: string): Promise<number> {
     const { host, port } = targetOf(address);
@@ -88,7 +88,8 @@ export class Gateway {
       return;
     }
     const others = untried.filter((candidate) => candidate !== target);
-    // Keep dialing if the client gives up, so that a dead host is detected even with short timeouts.
+    // Keep dialing if the client gives up, so that a dead host is detected even with short
+    // timeouts.
     const member = this.#connect(target, { hasTimeout: others.length > 0 });
     const failOver = (error: Error): void => {
       this.#deactivate(target, error);

@@ -189,7 +189,8 @@ export class GrpcProxy {
       server.serve(listeners);
     };
     const scheme = tls === undefined ? "http" : "https";
-    // As in etcd, the metrics port does not serve profiles, because it is often exposed without TLS.
+    // As in etcd, the metrics port does not serve profiles, because it is often exposed without
+    // TLS.
     await open(`${scheme}://${address}`, methods, pprof);
     if (metricsUrl !== "") await open(metricsUrl, new Map());
     void this.#registration?.run();

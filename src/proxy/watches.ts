@@ -414,7 +414,9 @@ class ClientStream implements StreamHandler {
     this.send({ header, watchId: NO_WATCHER });
   }
 
-  /** Sends a shared, pre-encoded response. Protobuf allows any field order, so the ID is appended. */
+  /**
+   * Sends a shared, pre-encoded response. Protobuf allows any field order, so the ID is appended.
+   */
   sendEncoded(id: number, message: Uint8Array): void {
     const offset = this.call.reserve(message.length + (id === 0 ? 0 : 1 + sizeNumber(id)));
     const { buffer } = this.call;

@@ -157,11 +157,15 @@ class SharedStream {
     const stream = await this.#engine.stream(watchMethod, { signal });
     this.#stream = stream;
     this.#sendCreates();
-    for (let one = await stream.next(); one && !signal.aborted; one = await stream.next()) {
-      const subscription = this.#byWatchId.get(one.watchId);
-      if (one.created) this.#onCreated(one);
+    for (
+      let response = await stream.next();
+      response && !signal.aborted;
+      response = await stream.next()
+    ) {
+      const subscription = this.#byWatchId.get(response.watchId);
+      if (response.created) this.#onCreated(response);
       else if (subscription?.isFull) subscription.end();
-      else subscription?.push(one);
+      else subscription?.push(response);
       // A sole watcher cannot stall others, so apply backpressure through flow control instead.
       while (subscription?.isFull && this.#isAlone(subscription)) {
         await new Promise<void>((resolve) => {
@@ -212,7 +216,8 @@ class SharedStream {
     const { retired } = this.#pool;
     this.#pool.current = undefined;
     retired.add(this);
-    for (const one of this.#subscriptions) if (one.watchId === undefined) one.end();
+    for (const subscription of this.#subscriptions)
+      if (subscription.watchId === undefined) subscription.end();
     const [oldest] = retired;
     if (retired.size > MAX_RETIRED_STREAMS) oldest!.#close();
   }
