@@ -1,17 +1,17 @@
 // The default consistency check. Members that have applied the same log must have the same data,
-// but the log says nothing about a restore from another backup, a copied data directory or a bug.
-// The scrubber cannot see these either, because such a database is valid in itself.
+// but Raft cannot detect a restore from a different backup, a copied data directory or a bug in
+// apply. Neither can the scrubber, because such a database is internally consistent.
 //
-//   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recent checkpoint
-//                ◄─ revision and checksum now, at its newest checkpoint, and at n
+//   every member ─ GET /quorate/checksums?index=n ─► every peer      n: a recently sampled index
+//                ◄─ revision and checksum now, at its newest sample, and at n
 //
-// Nearly always, one of these log indexes is known to all members, and divergence.ts evaluates
-// their checksums at it. Members that are slow or down are compared later. A peer that runs etcd
-// responds with 404, so a mixed cluster also compares HashKV, at a rate that keeps that cheap.
+// Almost always, one of these log indexes is known to all members, and divergence.ts evaluates the
+// checksums at that index. Members that are slow or down are compared later. A peer that runs etcd
+// responds with 404, so a mixed cluster also compares HashKV, at a low rate to bound its cost.
 //
-// A member that was just restored from a backup compares itself with the others before it takes
-// part in the cluster (`compareRestored`). Every member remembers the state that it was restored
-// to, so it can be compared with later ones too.
+// A member that was just restored from a backup compares itself with its peers before it joins Raft
+// (`compareRestored`). Every member remembers the state it was restored to, so that members that
+// start later can still be compared with it.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerRequest, PeerResponse, Timer } from "../../io/io.ts";
@@ -27,14 +27,14 @@ import type { Quarantine } from "./quarantine.ts";
 
 export const MARKS_PATH = "/quorate/checksums";
 /**
- * HashKV reads the whole store, some ten milliseconds per megabyte. With these pauses it takes a
- * thousandth of a processor.
+ * HashKV reads the whole store, which takes about 10 ms per megabyte. These pauses limit it to 0.1%
+ * of one core.
  */
 const HASH_PAUSE_MS = 30_000;
 const HASH_PAUSE_PER_BYTE_MS = 0.01;
-/** Delay of the comparison that confirms a mismatch. */
+/** Delay before the comparison that confirms a mismatch. */
 const CONFIRM_MS = 1000;
-/** How long a restored member waits for a response before it asks all others again. */
+/** Timeout of a restored member's requests to its peers. */
 const FIRST_CONTACT_MS = 1000;
 const FIRST_CONTACT_RETRY_MS = 200;
 
@@ -48,7 +48,7 @@ interface AgreementParts {
   readonly quarantine: Pick<Quarantine, "enter" | "phase">;
   /** Returns the index of the last entry in this member's log. */
   readonly lastIndex: () => number;
-  /** The state to which a backup has restored this member, if one has. */
+  /** The state that this member was restored to; undefined if it was not restored from a backup. */
   readonly restored: Mark | undefined;
   /** Time between two comparisons; 0 disables them. */
   readonly everyMs: number;
@@ -58,9 +58,11 @@ interface AgreementParts {
   readonly healthReport: () => string;
 }
 
-/** The response of a member. */
+/**
+ * The JSON body of a response to `CHECKSUMS_PATH`. The field names are part of the peer protocol.
+ */
 interface Marked {
-  /** The address of a member that is down may have passed to a member of another cluster. */
+  /** The cluster ID, because a failed member's address may have been reused by another cluster. */
   readonly cluster: string;
   readonly restored?: Mark | undefined;
   readonly isQuarantined: boolean;
@@ -68,7 +70,7 @@ interface Marked {
   readonly report?: string;
 }
 
-/** The last response of a member. */
+/** The latest response from a peer. */
 export interface Heard {
   readonly atMs: number;
   readonly response: Marked | "unaware";
@@ -76,13 +78,13 @@ export interface Heard {
 
 interface Asked {
   readonly member: MemberRecord;
-  /** "unaware" is a Go member, or one whose fingerprints are computed in another way. */
+  /** "unsupported" means that the peer runs etcd or uses a different checksum format. */
   readonly response: Marked | "unaware" | "unreachable";
 }
 
 export class Agreement {
   readonly marks: Marks = new Marks();
-  /** What the other members said last, by their ids. */
+  /** The latest response from each peer, by member ID. */
   readonly heard: Map<bigint, Heard> = new Map();
   /**
    * Why the last request to each member failed. Only meaningful while the member is unreachable.
@@ -90,7 +92,7 @@ export class Agreement {
   readonly probeErrors: Map<bigint, string> = new Map();
   readonly #parts: AgreementParts;
   #timer: Timer | undefined;
-  /** When HashKV is compared with Go members again. */
+  /** The earliest time for the next HashKV comparison with etcd members. */
   #hashesDueMs = 0;
   #isWaiting = false;
   /** Addresses at which a member of another cluster has responded. */
@@ -115,7 +117,7 @@ export class Agreement {
     this.#hashes = new DivergenceDetector(deps, "HashKV");
   }
 
-  /** True while the last comparison casts doubt on this member's data. */
+  /** True while the latest comparison suggests that this member may have diverged. */
   get isSuspect(): boolean {
     const { memberId } = this.#parts;
     return this.#checksums.suspects(memberId) || this.#hashes.suspects(memberId);
@@ -126,7 +128,7 @@ export class Agreement {
     return this.#checksums.hasDiverged(id) || this.#hashes.hasDiverged(id);
   }
 
-  /** Reports whether a peer said in its last response that it is quarantined. */
+  /** Reports whether a peer was quarantined according to its latest response. */
   isQuarantined(id: bigint): boolean {
     const response = this.heard.get(id)?.response;
     return typeof response === "object" && response.isQuarantined;
@@ -145,7 +147,7 @@ export class Agreement {
     this.#timer?.cancel();
   }
 
-  /** Called after each entry. */
+  /** Called after each applied entry. */
   applied(): void {
     const { appliedIndex, mvcc } = this.#parts.state;
     this.marks.passed(appliedIndex, mvcc);
@@ -164,27 +166,26 @@ export class Agreement {
     return jsonResponse(200, JSON.stringify({ format: FORMAT, ...marked }));
   }
 
-  /** Returns this member's present state, its newest mark, and those at the given indexes. */
+  /** Returns this member's current checksum, its newest sample, and the samples at `indexes`. */
   own(indexes: readonly number[]): Mark[] {
     if (this.#parts.quarantine.phase !== undefined) return [];
     const marks = [this.#now(), this.marks.newest, ...indexes.map((index) => this.marks.at(index))];
     return marks.filter((mark) => mark !== undefined);
   }
 
-  /** Asks all other members now. `heard` has their responses when `done` is called. */
+  /** Probes all peers now. When `done` is called, `lastResponses` contains the results. */
   askOthers(timeoutMs: number, done: () => void): void {
     this.#ask(this.#others(), timeoutMs, done);
   }
 
   /**
-   * Compares a member that was restored, and has not been in its cluster yet, with the others.
-   * Calls `done` with the reason if it must not start, otherwise with null, once it is equal to so
-   * many that they are a majority. Two majorities have a member in common, so all members that take
-   * part are equal.
+   * Compares a restored member that has not yet joined its cluster with its peers. Calls `done`
+   * with null once a majority has the same data, or with the reason why this member must not start.
+   * Any two majorities overlap, so all members that join have the same data.
    */
   compareRestored(done: (refusal: string | null) => void): void {
     const { restored, lastIndex, memberId, corruption, clock, log } = this.#parts;
-    // Later entries came from a leader, or from --force-new-cluster, which needs no others.
+    // Later entries came from a leader, or from --force-new-cluster, which needs no peers.
     if (restored === undefined || lastIndex() > restored.index) {
       done(null);
       return;
@@ -214,7 +215,7 @@ export class Agreement {
 
   // ---
 
-  /** Returns the present state, unless an entry is half applied. */
+  /** Returns the current checksum, or undefined while an entry is partially applied. */
   #now(): Mark | undefined {
     const { readableIndex, mvcc } = this.#parts.state;
     if (readableIndex < 0) return undefined;
@@ -262,7 +263,7 @@ export class Agreement {
       this.#checksums.observe(this.#checksumsOf(all, before), quarantined);
       if (unawareOf(all).length > 0) this.#compareHashes(quarantined, done);
       else {
-        // No hashes are compared any more, so an earlier mismatch must not linger.
+        // HashKV is no longer compared, so clear any earlier mismatch.
         this.#hashes.observe(new Map(), quarantined);
         done();
       }
@@ -285,7 +286,7 @@ export class Agreement {
 
   #compareHashes(quarantined: readonly bigint[], done: () => void): void {
     const { clock, corruption, state } = this.#parts;
-    // Members before 3.6 may compute other hashes after a compaction.
+    // etcd before 3.6 can compute different hashes after a compaction.
     const isComparable = compareMinor(state.members.clusterVersion ?? "3.0.0", "3.6") >= 0;
     const isDue =
       clock.monotonicMs() >= this.#hashesDueMs ||
@@ -307,8 +308,9 @@ export class Agreement {
 }
 
 /**
- * Returns a member that was restored to other data than `restored`. If no member knows of a
- * restore, the cluster must not have gone on: only this member was restored then.
+ * Returns a peer that was restored to different data than `restored`. If no peer reports a restore
+ * at that index, returns a peer that has advanced past it, because that means that only this member
+ * was restored.
  */
 function findDifferent(all: readonly Asked[], restored: Mark): Asked | undefined {
   const isKnown = ({ response }: Asked): boolean =>
@@ -337,7 +339,11 @@ function refusalText(memberId: bigint, { id, name }: MemberRecord): string {
 
 const OTHER_CLUSTER = "cluster ID mismatch";
 
-/** @throws Error for a response that says nothing about the member */
+/**
+ * Returns an empty object if the peer does not support the request.
+ *
+ * @throws Error if the response is invalid or comes from another cluster
+ */
 function readMarks(
   { status, body }: PeerResponse,
   clusterId: bigint,

@@ -28,10 +28,10 @@ class Fixture {
   readonly lines: string[] = [];
   /** Members for which the alarm was raised. */
   readonly alarms: bigint[] = [];
-  /** The peers' answers by URL: a hash, or a status with its text. */
+  /** The peers' responses by URL: a hash, or an HTTP status and body. */
   readonly peers: Map<string, PeerHash | [number, string]> = new Map();
   readonly asked: number[] = [];
-  /** Members that cannot apply what the leader has. */
+  /** Peers that cannot catch up with the leader. */
   readonly unsettled: Set<string> = new Set();
 
   constructor(members = 3) {
@@ -79,7 +79,7 @@ class Fixture {
     return hashOf(this.applied.state, revision);
   }
 
-  /** Makes both peers answer the same. */
+  /** Makes both peers return the same hash. */
   agree(hash: PeerHash = this.own()): void {
     this.peers.set("http://2", hash).set("http://3", hash);
   }

@@ -6,15 +6,15 @@
 //   periodically       the leader compares all members at its current revision
 //   after compactions  the leader compares the hashes that members computed while they compacted
 //
-// `collectHashes` serves the default check instead, for peers that run etcd (agreement.ts).
+// The default check (consistency-check.ts) also uses `collectHashes` for peers that run etcd.
 //
-// Two hashes are comparable only if they cover the same revision and the same compaction. Two
-// quirks of HashKV have caused false alarms beyond that:
+// Two hashes are comparable only if they cover the same revision and the same compaction. Two more
+// quirks of HashKV have caused false alarms:
 //
-// - Revision 0 means "now", except after a compaction to revision 0, whose stored hash it returns
-//   until the member restarts. So we always name the revision.
-// - If no key is live, the hash includes records that a compaction has yet to delete, and we cannot
-//   see how far a peer has come. So we do not compare an empty store that has been compacted.
+// - Revision 0 means the current revision, except after a compaction to revision 0. HashKV then
+//   returns that compaction's stored hash until the member restarts. So we always pass a revision.
+// - If no key is live, the hash includes records that a compaction has yet to delete, and a peer's
+//   progress is not visible. So we do not compare an empty store that has been compacted.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
@@ -100,9 +100,9 @@ export class CorruptionCheck {
   }
 
   /**
-   * Compares this member with all members that can be reached. If `done` gets an error, this member
-   * must not start. If `some` members are given, only they are compared, and must have this
-   * member's revision.
+   * Compares this member with all reachable members. If `done` receives an error, this member must
+   * not start. If `subset` is given, only those members are compared, and they must have reached
+   * this member's revision.
    */
   checkAtStart(done: (error: Error | null) => void, some?: readonly MemberRecord[]): void {
     const { log, memberId, options } = this.#parts;
@@ -166,8 +166,8 @@ export class CorruptionCheck {
   }
 
   /**
-   * Collects every member's hash at this member's current revision. Members whose hash is not
-   * comparable are left out. Passes undefined if no comparison is possible right now.
+   * Collects every member's hash at this member's current revision, omitting hashes that are not
+   * comparable. Passes undefined if no comparison is possible right now.
    */
   collectHashes(done: (digests: Digests | undefined) => void): void {
     const { state, memberId, confirmRead } = this.#parts;
@@ -178,7 +178,8 @@ export class CorruptionCheck {
     const collect = (own: KeyValueHash, peers: readonly PeerHash[]): void => {
       const digests = new Map([[memberId, checksumText(own.hash)]]);
       for (const { id, response } of peers) {
-        // The peer had applied all that this member had, and this member has now caught up with it.
+        // The peer has applied every entry that this member had, and this member has since caught
+        // up with the peer, so a different revision is itself a mismatch.
         if (response === Errors.FutureRev) digests.set(id, "behind");
         else if (response instanceof RpcError || response instanceof Error) continue;
         else if (response.currentRevision > state.mvcc.currentRevision) digests.set(id, "ahead");
@@ -219,8 +220,9 @@ export class CorruptionCheck {
   }
 
   /**
-   * Passes on the members that have applied everything that was committed before. This request
-   * makes a member, etcd's too, wait for that.
+   * Calls `done` with the members that have applied every entry committed before this call. The
+   * handler of /downgrade/enabled performs a linearizable read, in etcd too, so it acts as a
+   * barrier.
    */
   #settle(
     members: readonly MemberRecord[],
@@ -242,10 +244,7 @@ export class CorruptionCheck {
     });
   }
 
-  /**
-   * Repeats a check while this member leads. A new one starts only after the previous one has
-   * ended.
-   */
+  /** Repeats a check while this member is the leader. Runs never overlap. */
   #repeat(at: number, everyMs: number, check: (done: () => void) => void): void {
     this.#timers[at] = this.#parts.clock.after(everyMs, () => {
       const again = (): void => {
@@ -330,8 +329,8 @@ export class CorruptionCheck {
   }
 
   /**
-   * Reports whether a follower is corrupt: it is ahead of its leader, or its hash of the same
-   * compaction differs.
+   * Reports whether a follower is corrupted: it is ahead of its leader, or has a different hash at
+   * the same compact revision.
    */
   #isWrong(
     id: bigint,
@@ -389,10 +388,10 @@ const INITIAL_REFUSALS: ReadonlyMap<RpcError, string> = new Map([
   [Errors.ClusterIDMismatch, "cluster ID mismatch"],
 ]);
 
-// The leader compares the hashes that all members computed at their compactions. The newest
-// compaction for which all members have a hash decides. If a majority has the same hash, the others
-// are corrupt. Without a majority it is unknown which members are corrupt, and the alarm is raised
-// for the whole cluster.
+// The compact hash check. The leader compares the hashes that members computed while compacting,
+// using the newest compaction for which all members have a hash. If a majority agrees, the other
+// members are corrupted. Otherwise the corrupted members cannot be identified, and the alarm is
+// raised for the whole cluster.
 
 interface CompactHashCheckParts {
   readonly log: Logger;
@@ -443,8 +442,8 @@ class CompactHashCheck {
   }
 
   /**
-   * Compares one hash with those of the peers. Returns false if some members did not have it, so
-   * that an older one is tried.
+   * Compares one hash with the peers' hashes. Returns false if the result is inconclusive because
+   * some peers do not have it, in which case the caller tries an older one.
    */
   #isDecided(own: KeyValueHash, peers: readonly PeerHash[]): boolean {
     const { memberId } = this.#parts;
@@ -524,7 +523,7 @@ class CompactHashCheck {
   }
 }
 
-// Asks each of the other members for the hash of its store at a revision.
+// The client side of etcd's /members/hashkv peer endpoint.
 
 export interface PeerHash {
   readonly id: bigint;
@@ -538,7 +537,7 @@ export interface PeerHash {
 interface HashResponse {
   readonly hash: number;
   readonly compactRevision: number;
-  /** The member's current revision when it answered. */
+  /** The member's current revision when it responded. */
   readonly currentRevision: number;
 }
 
@@ -552,7 +551,7 @@ interface HashQuestion {
   readonly timeoutMs: number;
 }
 
-/** Asks all members except this one. */
+/** Requests the hash from every member except this one. */
 function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): void {
   const { members, memberId, clusterId, revision, timeoutMs, log, network } = question;
   const request = {
@@ -584,7 +583,7 @@ function askHashes(question: HashQuestion, done: (hashes: PeerHash[]) => void): 
   askAll(others, askOne, done);
 }
 
-/** Returns the error with which a healthy member refused the request, if any. */
+/** Returns the error with which a healthy member rejected the request, if any. */
 function refusalOf({ status, body }: PeerResponse): RpcError | undefined {
   const text = Buffer.from(body).toString("utf8");
   if (status === 400) {
@@ -596,7 +595,7 @@ function refusalOf({ status, body }: PeerResponse): RpcError | undefined {
   return isOther ? Errors.ClusterIDMismatch : undefined;
 }
 
-/** @throws Error */
+/** @throws Error if the status is not 200 or the body is not JSON */
 function readHash({ status, body }: PeerResponse): HashResponse {
   const text = Buffer.from(body).toString("utf8");
   if (status !== 200) throw new Error(`unknown error: ${text.trim()}`);
@@ -612,8 +611,6 @@ function readHash({ status, body }: PeerResponse): HashResponse {
   };
 }
 
-// Computes HashKV of a revision in steps, so that requests are served in between.
-
 /** Keys or records per step: half a millisecond of work. */
 const STEP = 500;
 
@@ -624,7 +621,10 @@ interface Parts {
   readonly log: Logger;
 }
 
-/** Does not call `done` once `isCancelled` says so. Compaction waits for each hash under way. */
+/**
+ * Computes HashKV at a revision in time slices, so that requests are served in between. `done` is
+ * not called once `isCanceled` returns true. Compaction waits for all running hash jobs.
+ */
 export function hashKv(
   { clock, state, metrics, log }: Parts,
   revision: number,

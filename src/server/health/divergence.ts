@@ -1,4 +1,4 @@
-// Decides what follows when members that have applied the same entries report different data.
+// Decides how to respond when members that have applied the same entries report different data.
 //
 // Acting on a false positive takes a healthy member, or the whole cluster, out of service. So a
 // finding counts only when two consecutive comparisons produce it, and the response is the smallest
@@ -16,12 +16,12 @@ import type { Logger } from "../../base/log.ts";
 import { quorumOf } from "../../raft/quorum.ts";
 import { idText, type Members } from "../../state/members.ts";
 
-/** What each member reported for one and the same point in the log. Equal data give equal texts. */
+/** Each member's digest at the same log position. Equal data produces equal strings. */
 export type Digests = ReadonlyMap<bigint, string>;
 
 interface Finding {
   readonly kind: "minority" | "undecided" | "no-majority";
-  /** The members outside the majority, or all that were compared if there is none. */
+  /** The members outside the majority, or all compared members if there is no majority. */
   readonly suspects: readonly bigint[];
 }
 
@@ -51,7 +51,7 @@ export class DivergenceDetector {
     return this.#finding !== undefined && !this.#isConfirmed;
   }
 
-  /** Reports whether the last comparison casts doubt on this member. */
+  /** Reports whether the latest comparison suggests that a member may have diverged. */
   suspects(id: bigint): boolean {
     return this.#finding?.suspects.includes(id) ?? false;
   }
@@ -61,7 +61,7 @@ export class DivergenceDetector {
     return this.#isConfirmed && this.suspects(id);
   }
 
-  /** Takes the result of a comparison. The `quarantined` members cannot be part of a majority. */
+  /** Evaluates one comparison. The `quarantined` members cannot be part of a majority. */
   observe(digests: Digests, quarantined: readonly bigint[]): void {
     const { log, memberId, members, quarantine, raiseAlarm } = this.#deps;
     const finding = evaluate(digests, members.confState().voters, quarantined);

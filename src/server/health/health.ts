@@ -8,9 +8,9 @@
 // fact to `MemberReport` (proto/quorate.proto) and `localReport`, a rule to problems.ts, and a
 // scenario to test/simulation/status.
 //
-// Members exchange their reports in the consistency check (health/agreement.ts), every 10 s and
-// on demand. The reports are encoded as protobuf so that a member of another version, with more or
-// fewer fields, can still be decoded during a rolling upgrade.
+// Members exchange their reports in the consistency check (consistency-check.ts), every 10 s and on
+// demand. The reports are encoded as protobuf so that they can be decoded during a rolling upgrade,
+// when versions differ in their fields.
 
 import { ETCD_VERSION, PRODUCT_VERSION } from "../../base/etcd-version.ts";
 import { THRESHOLDS } from "../../base/health-thresholds.ts";
@@ -62,7 +62,7 @@ const BACKUP_DURATION_MAX_MS: number = 60 * 60_000;
 const LATENCY_WINDOW_MINUTES = 10;
 /** Five minutes of samples. */
 const LATENCY_SAMPLES_MIN = 30;
-/** Growth over a shorter time says nothing about the next few days. */
+/** Growth over a shorter window does not predict the next few days. */
 const FORECAST_WINDOW_MIN_MS: number = 10 * 60_000;
 
 /** The state of automatic backups; see `Backups`. */

@@ -1,23 +1,23 @@
-// What a member remembers of its own past: its revision and fingerprint at every 64th entry. At an
-// equal entry they must be equal on all members, so a member that is ahead or behind by a few
-// seconds can still be compared.
+// A ring buffer of a member's revision and checksum at every 64th log index. All members must have
+// the same values at the same index, so the history lets members be compared even if one is a few
+// seconds ahead or behind.
 
 import { quorumOf } from "../../raft/quorum.ts";
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 
-/** The state after an entry. */
+/** The state after applying the entry at `index`. Sent to peers as JSON. */
 export interface Mark {
   readonly index: number;
   readonly revision: number;
   readonly fingerprint: number;
 }
 
-/** Changes when fingerprints are computed in another way. */
+/** The version of the checksum algorithm. Checksums of different versions are not comparable. */
 export const FORMAT = 2;
 const EVERY = 64;
-/** How many entries `settled` is behind the newest: some ten milliseconds at full speed. */
+/** How many entries `settled` trails the newest sample: tens of milliseconds at peak throughput. */
 const SETTLED = 16 * EVERY;
-/** Covers 262,144 entries: five seconds at full speed. */
+/** Covers 262,144 entries, which is five seconds at peak throughput. */
 const KEPT = 4096;
 
 export class Marks {
@@ -26,7 +26,7 @@ export class Marks {
   #first = 0;
   #last = 0;
 
-  /** Called after each entry. */
+  /** Called after each applied entry. */
   passed(index: number, { currentRevision, checksums }: Mvcc): void {
     if (index % EVERY !== 0 || index <= this.#last) return;
     if (this.#first === 0 || index !== this.#last + EVERY) this.#first = index;
@@ -48,12 +48,12 @@ export class Marks {
     return this.at(this.#last);
   }
 
-  /** A mark that members which are a little behind have passed, too, if there is one. */
+  /** A recent sample that slightly lagging members are likely to have too. */
   get settled(): Mark | undefined {
     return this.at(Math.max(this.#first, this.#last - SETTLED));
   }
 
-  /** Called when the leader's data have replaced those of this member. */
+  /** Called when a snapshot from the leader has replaced this member's data. */
   forget(): void {
     this.#first = 0;
     this.#last = 0;
@@ -68,11 +68,14 @@ interface Compared {
   readonly revision: number;
   readonly fingerprint: string;
   readonly comparedIndex: number;
-  /** True if the data differ from those of the majority, or if no majority agrees. */
+  /** True if the checksum differs from the majority's, or if there is no majority. */
   readonly differs: boolean;
 }
 
-/** Compares members at the newest entry that most of them know. Those that do not are left out. */
+/**
+ * Compares members at the newest index that the most members have a sample for. Members without
+ * that sample are omitted.
+ */
 export function compareMarks(
   marks: ReadonlyMap<bigint, readonly Mark[]>,
 ): ReadonlyMap<bigint, Compared> {

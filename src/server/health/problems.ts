@@ -130,7 +130,7 @@ function hasTlsError({ probeError }: MemberHealth): boolean {
   return /\b(tls|x509): /.test(probeError);
 }
 
-/** Raft streams outlive the certificates with which they were opened, so they can work on. */
+/** An established Raft stream keeps working after the certificate that opened it has expired. */
 function isConnected(member: MemberHealth): boolean {
   return member.reachable || (member.raftConnected && hasTlsError(member));
 }

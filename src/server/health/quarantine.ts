@@ -7,7 +7,7 @@
 //
 //   serving ─ corruption ─► stopping ─ restart ─► repairing ─ snapshot ─► restart ─► serving
 //
-//   stopping    commits are frozen and `db` is renamed to `db.corrupted`. A leader hands over.
+//   stopping    commits are frozen and `db` is renamed to `db.corrupted`. A leader steps down.
 //   repairing   the member runs on an empty placeholder database (boot.ts). It keeps its log
 //               and its vote, so it still counts toward the quorum, but it never leads, applies
 //               only membership changes and rejects clients. Meanwhile it fetches a snapshot from a
@@ -15,7 +15,7 @@
 //
 // The rename is the only persistent state: a data directory with `db.corrupted` and no `db` is
 // quarantined. Both transitions are therefore atomic and survive a crash, and neither this member
-// nor etcd can start from the damaged file by accident.
+// nor etcd can start from the corrupted file by accident.
 
 import type { CorruptionError } from "../../base/corruption-error.ts";
 import type { Logger } from "../../base/log.ts";
@@ -38,7 +38,7 @@ interface QuarantineDeps {
   readonly isRepairing: boolean;
   /** Stops everything that uses the state. Raft and the peer transport keep running. */
   readonly stopServices: () => void;
-  /** Tells the loop that raft has work. */
+  /** Notifies the Ready loop that Raft has work. */
   readonly wake: () => void;
   readonly restart: () => void;
   readonly fatal: (error: Error) => void;
@@ -92,7 +92,9 @@ export class Quarantine {
   }
 }
 
-/** Logs the finding and marks the data directory as quarantined. @throws what the disk throws */
+/**
+ * Logs the corruption and marks the data directory as quarantined. @throws Error on an I/O error
+ */
 export function setAsideCorrupted(dataDir: DataDir, log: Logger, error: Error): void {
   log.error("database is corrupted; quarantining this member", {
     path: dataDir.databasePath,

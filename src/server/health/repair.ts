@@ -3,10 +3,11 @@
 //   POST /quorate/repair?member=ID   asks the peer to send a snapshot to that member
 //   GET  /quorate/repair?member=ID   200 while the peer is sending one
 //
-// Raft never sends a snapshot to a member whose log is up to date, and pretending otherwise would
-// break its promise to keep acknowledged entries. So the snapshot bypasses raft: it uses the normal
-// transfer, with verification at both ends, but its MsgSnap has term 0, and any Quorate peer can
-// send it. The peer pushes it to the member's registered URL, so the caller learns nothing.
+// Raft never sends a snapshot to a member whose log is up to date, and faking an outdated log would
+// violate the guarantee that acknowledged entries are kept. So the snapshot bypasses Raft. It uses
+// the normal transfer, with verification at both ends, but its MsgSnap has term 0, and any Quorate
+// peer can send it. The peer pushes it to the member's registered URL, so the endpoint discloses no
+// data to its caller.
 //
 // The log is not touched. Startup accepts any database that lies between the log's last snapshot
 // record and its last entry, so the copy is put in place once the log has durably caught up with

@@ -42,7 +42,7 @@ interface CertificateInUse {
   readonly expiresUnixMs: number;
 }
 
-/** A measured level. `kind`, `scope` and `limit` are those of `Resource`. */
+/** A usage measurement. See `Resource` for the meaning of `kind`, `scope` and `limit`. */
 interface Level {
   readonly kind: "backend-quota" | "disk" | "memory" | "connections" | "prefix-quota";
   readonly scope?: string;
@@ -50,7 +50,7 @@ interface Level {
   readonly used: number;
   /** Infinity if there is none. */
   readonly limit: number;
-  /** Omitted if the level does not grow steadily. */
+  /** Omitted if usage does not grow steadily. */
   readonly growthPerMs?: number;
 }
 
@@ -75,7 +75,7 @@ function severityOf({ kind, used, limit }: Level, exhaustedInMs: number): string
   return isNearlyFull || isWithin(THRESHOLDS.exhaustionWarningSeconds) ? "WARNING" : "";
 }
 
-/** Evaluates a level against the thresholds. */
+/** Evaluates a measurement against the thresholds. */
 export function evaluateResource(
   level: Level,
   exhaustedInMs: number = project(level.used, level.growthPerMs ?? 0, level.limit),

@@ -1,6 +1,6 @@
-// Finds silent corruption by reading the whole database in the background, as ZFS and TigerBeetle
-// do. Startup no longer reads every record (state/mvcc/index-checkpoint.ts), and clients may not
-// read a damaged page for months, by which time the other copies could be damaged too.
+// Detects silent corruption by reading the whole database in the background, as ZFS and TigerBeetle
+// do. Startup does not read every record (state/mvcc/index-checkpoint.ts), and clients may not read
+// a corrupted page for months, by which time the other replicas could be corrupted too.
 //
 // A pass pins one committed state and verifies it (storage/verify.ts); the backend reports what it
 // finds. The first pass begins at startup. It is rate-limited by pausing between steps, rather than

@@ -52,9 +52,7 @@ const NOTHING: PeerNeeds = {
 };
 const GO_MEMBER = "member f cannot tell which history its watchers need";
 
-/**
- * Runs auto-maintenance on figures that the test sets, and applies its proposals to a small state.
- */
+/** Runs auto-maintenance on inputs set by the test, and applies its proposals to a small store. */
 class Bench {
   readonly clock = new ManualClock();
   readonly applied = new AppliedState();

@@ -41,17 +41,17 @@ import { Retention } from "./retention.ts";
 const EVENTS_MAX = 200;
 /** Minimum time before the same warning or observation is logged again. */
 const REPEAT_MS = 3600_000;
-/**
- * Timeout for asking the other members: a member that is down must not delay an urgent compaction.
- */
+/** Timeouts for querying peers. A member that is down must not delay an urgent compaction. */
 const TIMEOUT_MS = 2000;
 const URGENT_TIMEOUT_MS = 100;
 const RETRY_FIRST_MS = 30_000;
-/** Writes may wait for an urgent compaction, and a change of the leader can make it fail. */
+/**
+ * Short, because writes may be waiting for an urgent compaction that a leader change has failed.
+ */
 const URGENT_RETRY_FIRST_MS = 200;
 const RETRY_MAX_MS = 3600_000;
 
-/** The name under which failures of urgent compactions are counted. */
+/** The backoff key for urgent compactions. */
 const URGENT = "compact urgently";
 
 interface CareEvent {
@@ -66,12 +66,12 @@ interface CareEvent {
   readonly tookMs: number;
 }
 
-/** An error of a request or of a file operation. */
+/** The error from a proposal or a file operation. */
 interface Failure {
   readonly message: string;
 }
 
-/** The figures that auto-maintenance tracks itself. */
+/** The policy inputs that `AutoMaintenance` tracks itself. */
 export type OwnFigures = Pick<
   Figures,
   | "compactionMs"
@@ -92,9 +92,9 @@ interface AutoMaintenanceParts {
   /** etcd's retention flags; undefined if they are not set. */
   readonly autoCompaction: AutoCompaction | undefined;
   readonly isLeader: () => boolean;
-  /** Completes the figures with those of the store. */
+  /** Adds the store's measurements to the policy inputs. */
   readonly figures: (own: OwnFigures) => Figures;
-  /** Asks the other members which history their clients need. */
+  /** Queries the peers for the history that their clients need. */
   readonly askPeers: (timeoutMs: number, done: (needs: PeerNeeds) => void) => void;
 }
 
@@ -106,7 +106,7 @@ export class AutoMaintenance {
   readonly #loggedAtMs = new Map<string, number>();
   readonly #acting = new Set<Decision["action"]>();
   #isStopped = false;
-  /** Failed actions: when each may be retried, and the delay after the next failure. */
+  /** Backoff state per failed action: when it may be retried, and the current delay. */
   readonly #blocked = new Map<string, { untilMs: number; retryMs: number }>();
   #compactionMs = 0;
   readonly #retention: Retention | undefined;
@@ -154,7 +154,7 @@ export class AutoMaintenance {
     });
   }
 
-  /** Decides what to do now and begins it, unless an action is under way. */
+  /** Evaluates the policy and starts the resulting action, unless a conflicting one is running. */
   check(): void {
     const { mode } = this.#parts;
     if (mode === "off" || this.#isStopped) return;
@@ -211,13 +211,14 @@ export class AutoMaintenance {
       const tookMs = clock.monotonicMs() - beganMs;
       const result = failure === null ? "done" : `failed: ${failure}`;
       this.#record({ ...eventOf(decision), result, bytesBefore, bytesAfter: size(), tookMs });
-      // The end of the file may be part of a snapshot that is being sent.
+      // A snapshot that is being sent can pin the end of the file. Back off if a defragmentation
+      // reclaimed less than half of the free space.
       const isWon =
         decision.action !== "defragment" ||
         2 * (bytesBefore - size()) >= figures.fileBytes - figures.inUseBytes;
       if (failure === null && isWon) this.#blocked.delete(nameOf(decision));
       else this.#block(nameOf(decision));
-      // A slow one counts for some time, because the machine may be busy again.
+      // Let the estimate decay slowly, because the host may become busy again.
       if (isCompaction && failure === null) {
         this.#compactionMs = Math.max(tookMs, this.#compactionMs / 2);
       }
@@ -260,8 +261,8 @@ export class AutoMaintenance {
   }
 
   /**
-   * Compacts. The action ends when all records are deleted and that is on disk: only then is the
-   * gain known.
+   * Runs a compaction. It completes when all deletions are committed to disk, because the reclaimed
+   * space is not known before that.
    */
   #compact(
     { revision: wanted, leastRevision, isUrgent }: Extract<Decision, { action: "compact" }>,
@@ -334,8 +335,8 @@ export class AutoMaintenance {
 }
 
 /**
- * Returns the name under which failures are counted. Urgent compactions have their own, so that a
- * failed normal one does not delay them.
+ * Returns the backoff key of a decision. Urgent compactions have their own, so that the failure of
+ * a normal compaction does not delay them.
  */
 function nameOf(decision: Exclude<Decision, { action: "none" }>): string {
   return decision.action === "compact" && decision.isUrgent ? URGENT : decision.action;
@@ -346,14 +347,14 @@ function eventOf(decision: Exclude<Decision, { action: "none" }>) {
   return { action: decision.action, reason: decision.reason, revision };
 }
 
-// Measures how fast clients write right now, to tell how soon the quota will be used up. Unlike the
-// hourly rates of the forecast, it soon forgets a burst.
+// Measures the current write rate over a sliding window, to predict when the quota will be
+// exhausted. Unlike the hourly rates used for forecasts, it decays quickly after a burst.
 
-/** How many samples the window has. */
+/** Samples per window. */
 const SAMPLES = 20;
 
 export class WriteRate {
-  /** What was written in the window, or since the last call before it. */
+  /** Bytes written within the window, measured from the last sample before it. */
   writtenBytes = 0;
   readonly #windowMs: number;
   readonly #samples: { readonly atMs: number; readonly bytes: number }[] = [];
@@ -362,10 +363,11 @@ export class WriteRate {
     this.#windowMs = windowMs;
   }
 
-  /** Notes how much was written so far and returns the bytes per millisecond. */
+  /** Records the cumulative bytes written and returns the rate in bytes per millisecond. */
   note(bytes: number, atMs: number): number {
     const samples = this.#samples;
-    // Keep one from before the window: there is none from a compaction, and clients go on writing.
+    // Keep one sample from before the window, because sampling pauses during a compaction while
+    // clients keep writing.
     while (samples.length > 1 && atMs - samples[1]!.atMs >= this.#windowMs) samples.shift();
     const oldest = samples[0];
     const newest = samples.at(-1);
@@ -377,35 +379,31 @@ export class WriteRate {
   }
 }
 
-// Before a leader compacts, it asks the other members which history their clients still need.
+// Before the leader compacts, it queries its peers for the history that their clients still need.
 //
-//   the member …                   history older than five minutes   recent history, when writes
-//                                                                    would be refused otherwise
-//   tells what it needs            compacted up to there             … up to its lagging watchers
-//   cannot tell (a Go member)      kept                              compacted as far as needed
-//   is silent for five minutes     kept                              compacted as far as needed
-//   is silent for longer           compacted                         compacted as far as needed
+//   peer                          normal compaction           urgent compaction
+//   reports its needs             up to what its clients need up to what its unsynced watchers need
+//   runs etcd                     skipped                     as far as necessary
+//   unreachable for < 5 minutes   skipped                     as far as necessary
+//   unreachable for longer        proceeds                    as far as necessary
 //
-// A write that fits comes before history, so a full quota outweighs what a member might need. After
-// five minutes of silence its clients have gone to other members. Should it only have been paused,
-// its watchers still see all events in order, because it applies the compaction after them.
+// Accepting writes takes priority over keeping history, so a full quota overrides what a peer might
+// need. After five minutes, an unreachable peer's clients have moved to other members. If the peer
+// was only paused, its watchers still receive every event, because it applies the compaction later.
 
 export const NEEDED_REVISION_PATH = "/quorate/retention";
 
 /** The oldest revisions that a member's clients need; Infinity if they need none. */
 interface Needs {
-  /**
-   * Needed by a lagging watcher, or by a client that got this revision in a response in the last
-   * minutes.
-   */
+  /** The oldest revision that an unsynced watcher needs or that a recent response has carried. */
   readonly revision: number;
-  /** The oldest revision that a lagging watcher has not received yet. */
+  /** The oldest revision that an unsynced watcher has not received yet. */
   readonly watched: number;
 }
 
-/** The combined needs of all members that can tell them, and why they may be incomplete. */
+/** The combined needs of all peers that reported them. */
 export interface PeerNeeds extends Needs {
-  /** Names a member whose clients may need all history; null if there is none. */
+  /** Why the result may be incomplete; null if every peer is accounted for. */
   readonly unknown: string | null;
 }
 
@@ -415,7 +413,7 @@ interface NeedsQuestion {
   readonly memberId: bigint;
   readonly timeoutMs: number;
   readonly clock: Pick<Clock, "monotonicMs">;
-  /** Since when each member has been silent. The caller keeps this map for the next question. */
+  /** When each unreachable peer first failed to respond. The caller keeps it between queries. */
   readonly silentSinceMs: Map<bigint, number>;
 }
 
@@ -425,7 +423,7 @@ export function answerNeeds({ revision, watched }: Needs): PeerResponse {
   return jsonResponse(200, body);
 }
 
-/** Asks all other members and returns the oldest revisions that any of them needs. */
+/** Queries all peers and calls `done` with the oldest revisions that any of them needs. */
 export function askNeeds(question: NeedsQuestion, done: (needs: PeerNeeds) => void): void {
   const { network, members, memberId, timeoutMs } = question;
   const request: PeerRequest = { method: "GET", path: NEEDED_REVISION_PATH, timeoutMs };
@@ -470,7 +468,7 @@ function needsOf(
   return { ...NOTHING, unknown };
 }
 
-/** Returns undefined if the member does not know the request. */
+/** Returns undefined if the peer does not support the request. */
 function readNeeds({ status, body }: PeerResponse): PeerNeeds | undefined {
   if (status !== 200) return undefined;
   try {

@@ -1,5 +1,5 @@
-// Carries out scheduled compactions in slices of the key index, or of records, with pauses in
-// between, so that requests are hardly delayed. The steps themselves are in `state/`.
+// Runs scheduled compactions in the background. The work (state/mvcc/compaction.ts) is divided into
+// time slices with pauses in between, to limit the impact on request latency.
 //
 // `--compaction-sleep-interval` is the minimum pause per batch of records. It is divided among the
 // batch's slices, because five slices in a row would noticeably delay requests. Deletions reach the
@@ -19,25 +19,24 @@ import type { IndexSaver } from "../snapshots/index-saver.ts";
 import { FIRST_WATERMARK } from "./policy.ts";
 
 /**
- * Length of the pause after a slice, relative to the slice. A compaction so takes at most a ninth
- * of the thread, and its commits another ninth. A million revisions take half a minute.
+ * The pause after a slice, as a multiple of the slice's duration. This limits a compaction to 11%
+ * of the main thread, plus about as much for its commits. A million revisions take about 30 s.
  */
 const PAUSE_FACTOR = 8;
 /**
- * A compaction takes half of the thread while puts, or the next compaction, wait for it, and when
- * writers outrun it.
+ * A compaction gets 50% of the main thread while writes or another compaction are waiting for it,
+ * or when it cannot keep up with the write rate.
  */
 const AWAITED_PAUSE_FACTOR = 1;
-/** Writers outrun a compaction if they add this share of the quota to a half full store. */
-const OUTRUN_SHARE = 1 / 32;
 /**
- * Maximum pause after a slice: one that was slow because the machine is busy must not stall the
- * compaction.
+ * A compaction is falling behind if clients add this fraction of the quota to a half-full store.
  */
+const OUTRUN_SHARE = 1 / 32;
+/** Caps the pause, so that a slice that was slow on a busy host does not stall the compaction. */
 const PAUSE_MS_MAX = 50;
-/** Delay before checking again when readers or the saved index still need the revisions. */
+/** Retry delay while readers or the index checkpoint still need the revisions. */
 const BLOCKED_RETRY_MS = 10;
-/** Limits the size of the records that one commit deletes: it holds their pages in memory. */
+/** Limits the bytes that one commit deletes, because it holds the affected pages in memory. */
 const COMMIT_BYTES = 4 << 20;
 
 class CompactionMetrics {
@@ -64,7 +63,7 @@ export class Compactor {
   #beganMs = 0;
   #deletedBefore = 0;
   #writtenBefore = 0;
-  /** `Compaction.deletedBytes` at the last commit that this has asked for. */
+  /** `Compaction.deletedBytes` when the compactor last requested a commit. */
   #committedBytes = 0;
 
   constructor(parts: {
@@ -73,7 +72,7 @@ export class Compactor {
     state: State;
     backend: Backend;
     sleepMs: number;
-    /** Reports whether clients wait for the space that a compaction frees. */
+    /** Reports whether writes are waiting for the space that compaction frees. */
     isAwaited: () => boolean;
     indexSaver: IndexSaver;
   }) {
@@ -118,7 +117,7 @@ export class Compactor {
     }
     const beganMs = this.#clock.monotonicMs();
     let result = compaction.step();
-    // Clients write megabytes in a turn, so one step in each would not keep up with them.
+    // Clients can write megabytes per event-loop iteration, so a single step would not keep up.
     for (
       let left = SLICE_STEPS - 1;
       left > 0 && result === "records" && this.#isAwaited();
@@ -145,14 +144,14 @@ export class Compactor {
       case "finished":
         this.metrics.pauseMs.observe(tookMs);
         this.#end(job);
-        // The next one does not wait for the disk: a slow member would fall behind the others, and
-        // its file would grow.
+        // Do not wait for this commit before the next compaction, because a member with a slow disk
+        // would fall behind its peers and its file would grow.
         this.#backend.commit();
         this.#timer = this.#clock.after(this.#pauseMs(0, this.#sleepMs), this.#step);
     }
   };
 
-  /** Schedules the next slice of records, which also waits for the disk where that is behind. */
+  /** Schedules the next slice of records, after a commit if too many deletions are pending. */
   #continueAfter(pauseMs: number): void {
     const pause = (): void => {
       if (!this.#isStopped) this.#timer = this.#clock.after(pauseMs, this.#step);

@@ -1,69 +1,64 @@
-// Decides what auto-maintenance does next: one function from figures to a decision, so that every
-// case is one row of a test, and the simulator runs the same code as production.
+// The auto-maintenance policy: a pure function from measurements to the next action. That makes
+// every case one row of a table-driven test, and lets the simulator run the production code.
 //
-// A write that fits comes first, then five minutes of history, then a small file.
+// The priorities are, in order: accept writes, keep five minutes of history, keep the file small.
 //
-//   in use    │ up to the 1st     │ from the 1st        │ when the rest of the quota is needed for
-//             │ watermark         │ watermark on        │ what clients write during a compaction
-//   history   │ kept              │ kept for 5 minutes  │ compacted as far as needed
+//   bytes in use                                     history
+//   below the low watermark                          kept
+//   above the low watermark                          kept for 5 minutes
+//   the quota could fill up during a compaction      compacted as far as necessary ("urgent")
 //
-//   file      │ about as large as what is in use       │ larger by a factor, or near the quota
-//             │ nothing                                │ defragment
+// The file is defragmented when it is much larger than the bytes in use, or is close to the quota.
+// This member's NOSPACE alarm is disarmed when enough space is free again.
 //
-//   This member's NOSPACE alarm is disarmed when there is room again.
-//
-// Below the first watermark all history is kept: clients may read it, as with etcd's defaults.
-// Above it, every revision that a response has carried stays readable for five minutes, so that a
-// client can fetch the next page of a list, watch from where the list ended, or reconnect. History
-// that a watcher has not received yet is compacted only if nothing else makes room for writes, and
-// history that a retention flag covers never is. During a flood, five minutes would not fit into
-// the quota, and the window is shorter (`HistoryWindow`). So it is when memory is nearly full.
+// Below the low watermark, clients can read all history, as with etcd's defaults. Above it, every
+// revision returned in a response stays readable for five minutes, so that a client can fetch the
+// next page of a list, start a watch from a list's revision, or reconnect. History that a watcher
+// has not received is compacted only as a last resort, and history that a retention flag covers is
+// never compacted. The window is shortened during a write flood (`HistoryWindow`), because five
+// minutes would not fit in the quota, and when memory is nearly full.
 
 import { percent } from "../../base/human-size.ts";
 
-/** Share of the quota in use from which old history is compacted. */
+/** Old history is compacted when this fraction of the quota is in use. */
 export const FIRST_WATERMARK = 0.5;
-/** Share of the quota in use from which operators are warned. */
+/** Operators are warned when this fraction of the quota is in use. */
 const SECOND_WATERMARK = 0.75;
-/**
- * Share of the quota in use from which recent history is compacted; earlier if clients write fast.
- */
+/** Recent history is compacted at this fraction of the quota, or earlier at high write rates. */
 export const LAST_WATERMARK = 0.95;
-/** Share of the quota that an urgent compaction frees; more if clients write fast. */
+/** The fraction of the quota that an urgent compaction frees; more at high write rates. */
 const URGENT_WIN = 0.2;
 /**
- * How long a compaction takes to free its pages, until one has shown it: decisions are made every
- * 100 ms, the other members are asked, and the index of all keys is processed before the first
- * record.
+ * The initial estimate of a compaction's duration, used until one has been measured. It covers the
+ * 100 ms between decisions, the query to the peers, and the scan of the key index.
  */
 const COMPACTION_MS = 500;
 const COMPACTION_MS_PER_RECORD = 0.01;
-/** A compaction hashes all values, with a ninth of the thread: 100 MB a second. */
+/** A compaction hashes all values at about 100 MB/s, given its 11% share of the main thread. */
 const COMPACTION_MS_PER_BYTE = 1e-5;
 /** The next compaction may take longer than the last, and clients may write faster. */
 const RESERVE_FACTOR = 2;
 /**
- * How much history to keep above the first watermark: Kubernetes informers reconnect within
- * minutes.
+ * How much history to keep above the low watermark. Kubernetes informers reconnect within minutes.
  */
 export const HISTORY_WINDOW_MS: number = 5 * 60_000;
-/** Clients must have written too fast for this long to make a flood: a burst is none. */
+/** A high write rate counts as a flood only after this long, which excludes bursts. */
 const FLOOD_MS_MIN = 60_000;
-/** Share of the quota that the window has during a flood. */
+/** The fraction of the quota that the history window may occupy during a flood. */
 const FLOOD_WINDOW_SHARE = 0.25;
-/** Minimum gain of a compaction, as a share of the quota. Less is not worth the work. */
+/** A compaction is worthwhile only if it reclaims this fraction of the quota. */
 const COMPACTION_WIN_MIN = 0.05;
 /**
- * Defragment when the file is this many times larger than what is in use. Pages are not quite full,
- * so this keeps it below twice the size of its records.
+ * Defragment when the file is this many times the bytes in use. Allowing for partially filled
+ * pages, this keeps the file below twice the size of its records.
  */
 const BLOAT_MAX = 1.5;
-/** Minimum gain of a defragmentation, as a share of the quota. Less is not worth the work. */
+/** A defragmentation is worthwhile only if it reclaims this fraction of the quota. */
 const DEFRAGMENTATION_WIN_MIN = 1 / 256;
-/** From this share of the quota on, the file is defragmented for a smaller gain. */
+/** A file above this fraction of the quota is defragmented even if it is below `MAX_BLOAT`. */
 const FILE_WATERMARK = 0.85;
 const NEAR_QUOTA_WIN_MIN = 0.05;
-/** Disarm NOSPACE when less than this share of the quota is in use. */
+/** Disarm NOSPACE when less than this fraction of the quota is in use. */
 const DISARM_BELOW = 0.9;
 /** The quota to assume for the watermarks when none is set: etcd's default. */
 const QUOTA_ASSUMED_BYTES: number = 2 * 1024 ** 3;
@@ -78,20 +73,20 @@ const COPY_BASE_BYTES: number = 32 * 1024;
 
 export interface Figures {
   readonly fileBytes: number;
-  /** The size of the database without free pages, and of what waits to be written to it. */
+  /** The size of the database without free pages, plus pending writes. */
   readonly inUseBytes: number;
-  /** How much clients have written over the last two seconds. */
+  /** The write rate over the last two seconds. */
   readonly writtenBytesPerMs: number;
-  /** What clients have written in the last minute. */
+  /** Bytes written in the last minute. */
   readonly minuteBytes: number;
-  /** How long the last compactions took until their pages were free; 0 if there were none. */
+  /** How long recent compactions took to free their pages; 0 if none has run. */
   readonly compactionMs: number;
   /** Infinity if there is no quota. */
   readonly quotaBytes: number;
   readonly liveBytes: number;
   readonly historyBytes: number;
   readonly recordCount: number;
-  /** The number of older revisions of keys, and how many the memory can hold. */
+  /** The number of superseded revisions, and the maximum that fits in memory. */
   readonly historyRecords: number;
   readonly historyRecordsMax: number;
   readonly currentRevision: number;
@@ -102,21 +97,21 @@ export interface Figures {
   readonly watchedRevision: number;
   /** The oldest revision that a client has read within the window; Infinity if there is none. */
   readonly readRevision: number;
-  /** Names the prefixes with most of the live data, for a warning. */
+  /** Lists the prefixes with the most live data, for a warning. */
   readonly fullest: () => string;
   /** The oldest revision that --auto-compaction-retention keeps; Infinity without the flag. */
   readonly retainedRevision: number;
   readonly isLeader: boolean;
-  /** `isNoSpace`: some member has raised NOSPACE. `isNoSpaceMine`: this member has. */
+  /** `isNoSpace` is true if any member has raised NOSPACE, `isNoSpaceLocal` if this member has. */
   readonly isNoSpace: boolean;
   readonly isNoSpaceMine: boolean;
-  /** True for a while after a compaction has failed. Other actions are still considered. */
+  /** True during the backoff after a failed compaction. Other actions are still considered. */
   readonly isCompactionBlocked: boolean;
   readonly isUrgentCompactionBlocked: boolean;
   readonly isDefragmentationBlocked: boolean;
   /** True while a compaction runs or its freed space is not visible yet. */
   readonly isCompacting: boolean;
-  /** True during a defragmentation. Compactions go on: history must not fill the quota. */
+  /** Compactions continue during a defragmentation, so that history cannot fill the quota. */
   readonly isDefragmenting: boolean;
 }
 
@@ -128,7 +123,7 @@ export type Decision =
       readonly action: "compact";
       readonly reason: string;
       readonly revision: number;
-      /** A compaction to an earlier revision wins too little. */
+      /** Compacting to an earlier revision than this would not reclaim enough. */
       readonly leastRevision: number;
       /** True if the compaction removes revisions that clients may still need. */
       readonly isUrgent: boolean;
@@ -174,7 +169,7 @@ function decideCompaction(figures: Figures): Decision {
   return forQuota.action === "compact" ? forQuota : (decideForMemory(figures) ?? forQuota);
 }
 
-/** Leaves half of the older revisions that the memory can hold. */
+/** Under memory pressure, compacts history down to half of what fits in memory. */
 function decideForMemory(figures: Figures): Decision | undefined {
   const { historyRecords, historyRecordsMax, historyBytes, isLeader, retainedRevision } = figures;
   const mayCompact = isLeader && !figures.isUrgentCompactionBlocked;
@@ -187,7 +182,7 @@ function decideForMemory(figures: Figures): Decision | undefined {
   return decision.revision > figures.compactRevision ? decision : undefined;
 }
 
-/** Spares the history that a watcher has not received, unless too little is won then. */
+/** Keeps the history that a watcher has not received, unless that would reclaim too little. */
 function urgentCompaction(
   { watchedRevision }: Figures,
   cause: string,
@@ -243,7 +238,7 @@ function decideForQuota(figures: Figures): Decision {
     : NOTHING;
 }
 
-/** Returns the share of the quota that must be free when an urgent compaction begins. */
+/** Returns the fraction of the quota that must still be free when an urgent compaction starts. */
 function reserveOf(figures: Figures): number {
   const { compactionMs, recordCount, inUseBytes, writtenBytesPerMs } = figures;
   const readMs = COMPACTION_MS_PER_RECORD * recordCount + COMPACTION_MS_PER_BYTE * inUseBytes;
@@ -253,8 +248,9 @@ function reserveOf(figures: Figures): number {
 }
 
 /**
- * Returns the revision to compact to free about `bytes`, if history is spread evenly over the
- * revisions. Returns the current one if there is not that much history.
+ * Returns the revision to compact to in order to free about `bytes`, assuming that history is
+ * spread evenly over the revisions. Returns the current revision if there is less history than
+ * that.
  */
 function revisionToWin(figures: Figures, bytes: number): number {
   const { historyBytes, currentRevision, compactRevision } = figures;
@@ -267,7 +263,7 @@ function decideDefragmentation(figures: Figures): Decision {
   const { fileBytes, inUseBytes } = figures;
   if (figures.isDefragmentationBlocked) return NOTHING;
   const quota = quotaOf(figures);
-  // While clients write fast, the file would soon be as large again.
+  // At a high write rate, the file would soon grow back.
   const isGrowing = figures.minuteBytes > (1 - LAST_WATERMARK) * quota;
   if ((isGrowing || reserveOf(figures) > 1 - LAST_WATERMARK) && fileBytes < quota) return NOTHING;
   const win = fileBytes - inUseBytes;
@@ -290,16 +286,19 @@ interface Sample {
 }
 
 /**
- * Tells which history is recent: that of the last five minutes, or less during a flood. Clients
- * flood the store if they have written half of the quota without a pause, at a pace at which five
- * minutes do not fit into it. To keep all that fits would win some seconds of history, and hold the
- * store at the end of its quota, where any delay of a compaction stops the writers.
+ * Tracks which history counts as recent: the last five minutes, or less during a write flood. A
+ * flood is when clients have continuously written half of the quota, at a rate at which five
+ * minutes of history would not fit. Keeping as much as fits would gain only a few seconds of
+ * history, and would hold the store so close to its quota that any delay in compaction stalls
+ * writes.
  */
 export class HistoryWindow {
   readonly #quotaBytes: number;
-  /** Oldest first. The first one is from before the window, if the process is as old. */
+  /**
+   * Oldest first. The first sample predates the window, unless the process is younger than that.
+   */
   readonly #samples: Sample[] = [];
-  /** The sample since which clients write too fast; the last one if they do not. */
+  /** The sample at which the write rate became too high; the latest sample if it is not. */
   #fastSince: Sample | undefined;
 
   constructor(quotaBytes: number) {

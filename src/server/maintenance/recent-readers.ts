@@ -1,7 +1,6 @@
-// Remembers the oldest revision that clients have read within the history window. A client that
-// pages through a list at a revision, or compares with the past, will read there again. Reads are
-// kept in buckets of a minute, so a revision is remembered for the window and up to a minute
-// longer.
+// Tracks the oldest revision that clients have read within the history window, because a client
+// that pages through a list will read at the same revision again. Reads are grouped in one-minute
+// buckets, so a revision is remembered for up to a minute longer than the window.
 
 import { HISTORY_WINDOW_MS } from "./policy.ts";
 

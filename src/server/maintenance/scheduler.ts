@@ -3,7 +3,7 @@
 //
 //   normally        every 10 s; every second while the NOSPACE alarm is active
 //   under pressure  also after applied entries, at most every 100 ms. Pressure means that the file
-//                   is above the first watermark or that NOSPACE is active.
+//                   is above the low watermark or that NOSPACE is active.
 
 import type { Logger } from "../../base/log.ts";
 import type { Clock, Network, PeerResponse, Timer } from "../../io/io.ts";
@@ -125,7 +125,7 @@ export class MaintenanceScheduler {
     this.#timer = clock.after(delayMs, () => this.#checkPeriodically());
   }
 
-  /** Reports to a peer which history this member's clients still need. */
+  /** Handles a peer's query for the history that this member's clients still need. */
   answerPeer(): PeerResponse {
     const nowMs = this.#deps.clock.monotonicMs();
     const watched = this.#deps.watch.oldestNeeded();
@@ -133,7 +133,7 @@ export class MaintenanceScheduler {
     return answerNeeds({ revision: Math.min(watched, window, this.#oldestRead(nowMs)), watched });
   }
 
-  /** Keeps a revision that a client has read at from being compacted soon, unless it already is. */
+  /** Protects a revision that a client has read from being compacted within the history window. */
   noteRead(revision: number): void {
     const { clock, state } = this.#deps;
     if (revision >= state.mvcc.compactRevision) this.#readers.note(revision, clock.monotonicMs());

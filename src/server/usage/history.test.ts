@@ -23,7 +23,7 @@ function sample(atMs: number, count: number, times: readonly Histogram[] = []): 
 test("a ring keeps the newest steps, and leaves a gap where the process was paused", () => {
   const ring = new Ring(STEP_MS, 5 * STEP_MS);
   for (const step of [0, 1, 2, 5, 6]) ring.note(sample(step * STEP_MS, 2 * step));
-  // Too early: another sample of the same step.
+  // Ignored, because a full step has not elapsed.
   ring.note(sample(6.5 * STEP_MS, 100));
   assert.deepEqual(ring.values("puts"), [2, -1, -1, -1, 2]);
   assert.deepEqual(ring.values("revision"), [4, -1, -1, 10, 12]);

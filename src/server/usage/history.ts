@@ -1,9 +1,13 @@
-// The figures of a member over the last hour and the last day, and how fast its store grows. They
-// are kept in two rings of fixed size, 114 KB together, and read from counters that exist anyway.
+// Time series of a member's metrics over the last hour and the last day, and the growth rates
+// derived from them. The samples come from existing counters and are stored in two fixed-size ring
+// buffers, 114 KB in total.
 
 import type { Histogram } from "../../base/metrics.ts";
 
-/** How a figure is computed from what is read: a level, a difference, or a share of the time. */
+/**
+ * How a value is derived from a reading: as is (a gauge), as the increase of a counter, or as a
+ * percentage of the elapsed time.
+ */
 type Kind = "level" | "added" | "percent";
 
 type Percentile = "put_p99_us" | "wal_fsync_p99_us" | "range_p99_us" | "peer_rtt_p99_us";
@@ -40,10 +44,12 @@ const SERIES: readonly (readonly [name: Name, unit: string, kind: Kind])[] = [
   ["peer_rtt_p99_us", "us", "level"],
 ];
 
-/** Counters since the start, present levels, and for "percent" milliseconds. */
+/**
+ * One reading: cumulative counters, current gauge values, and milliseconds for "percent" series.
+ */
 export interface Sample extends Readonly<Record<Exclude<Name, Percentile>, number>> {
   readonly atMs: number;
-  /** Times since the start, in seconds; those of one figure have the same bounds. */
+  /** Cumulative latencies in seconds. All histograms of one series have the same bounds. */
   readonly times: Readonly<Record<Percentile, readonly Histogram[]>>;
 }
 
@@ -57,7 +63,7 @@ interface Series {
 const HOUR_MS = 3600_000;
 const UNKNOWN = -1;
 const PERCENTILE = 0.99;
-/** Timers may be this much early. */
+/** Tolerance for timers that fire early. */
 const EARLY_MS = 50;
 
 export class Ring {
@@ -65,7 +71,7 @@ export class Ring {
   /** When the newest values were read. */
   lastMs: number = Number.NaN;
   readonly #length: number;
-  /** The values of one time stand together. */
+  /** Row-major: the values of one sample are adjacent. */
   readonly #values: Float64Array;
   readonly #before = new Float64Array(SERIES.length);
   readonly #countsBefore = new Map<Percentile, Float64Array>();
@@ -77,7 +83,9 @@ export class Ring {
     this.#values = new Float64Array(this.#length * SERIES.length);
   }
 
-  /** Keeps a sample if its time has come. Times that were missed, as in a pause, stay unknown. */
+  /**
+   * Records a sample if a full step has elapsed. Missed steps (after a pause) are marked unknown.
+   */
   note(sample: Sample): void {
     const passedMs = sample.atMs - this.lastMs;
     if (passedMs < this.stepMs - EARLY_MS) return;
@@ -128,7 +136,7 @@ export class Ring {
     return values;
   }
 
-  /** Returns the 99th percentile of the times since the last sample, in microseconds. */
+  /** Returns the 99th percentile of the latencies since the last sample, in microseconds. */
   #percentile(name: Percentile, { times }: Sample): number {
     const histograms = times[name];
     const bounds = histograms[0]?.bounds ?? [];
@@ -142,7 +150,10 @@ export class Ring {
   }
 }
 
-/** Estimates a quantile as Prometheus does: evenly within its bucket. undefined without values. */
+/**
+ * Estimates a quantile by linear interpolation within its bucket, as Prometheus does. Returns
+ * undefined if the histogram is empty.
+ */
 function quantile(
   share: number,
   bounds: readonly number[],
@@ -160,12 +171,12 @@ function quantile(
   return bounds.at(-1);
 }
 
-// Estimates how fast the store grows. Shrinking through auto-maintenance and compactions is not
-// counted, so only rises are added up, from minute to minute: within a minute, pages that a commit
-// frees and the next one uses would count as growth.
+// Growth estimation. Space that compaction and defragmentation reclaim must not offset the growth,
+// so only increases are summed. They are measured once a minute, because at a finer resolution
+// pages that one commit frees and the next reuses would count as growth.
 
 const GROWTH_STEP_MS = 60_000;
-/** A process that has just started fills its caches and its log. */
+/** Shorter trends are misleading, because a new process is still filling its caches and WAL. */
 const TREND_MIN_MS: number = 6 * HOUR_MS;
 
 export interface Note {
@@ -194,14 +205,16 @@ export class History {
     this.day.note(sample);
   }
 
-  /** Returns how much a level has risen per millisecond in the last day, 0 if that is unknown. */
+  /**
+   * Returns a gauge's increase per millisecond over the last day, or 0 if there is too little data.
+   */
   trend(name: Name): number {
     const values = this.day.values(name).filter((value) => value >= 0);
     const windowMs = (values.length - 1) * this.day.stepMs;
     return windowMs < TREND_MIN_MS ? 0 : Math.max(0, values.at(-1)! - values[0]!) / windowMs;
   }
 
-  /** Returns the known values of the last minutes, oldest first. */
+  /** Returns the known values of the last `minutes` minutes, oldest first. */
   recent(name: Name, minutes: number): number[] {
     const count = (minutes * 60_000) / this.hour.stepMs;
     return this.hour.values(name, count).filter((value) => value >= 0);
@@ -223,7 +236,7 @@ export class History {
     return {
       windowMs,
       inUseBytesPerMs: perMs(risen(levels("db_in_use_bytes", now.inUseBytes))),
-      // Live data may shrink and grow again, so count only the difference between both ends.
+      // Live data can shrink and grow again, so use the net change over the window.
       liveBytesPerMs: perMs(now.liveBytes - live[0]!),
       historyBytesPerMs: perMs(risen(levels("history_bytes", now.historyBytes))),
       revisionsPerMs: perMs(now.revision - revisions[0]!),

@@ -1,6 +1,6 @@
-// Collects a member's usage statistics: who writes, how fast the store grows, and the time series
-// for forecasts and charts. The sizes per prefix are part of the state machine (state/accounting);
-// this is the part that needs a clock.
+// Collects a member's usage statistics: which clients write, how fast the store grows, and the time
+// series for forecasts and charts. Sizes per prefix are tracked by the state machine
+// (state/accounting). This module adds everything that depends on a clock.
 
 import { Job } from "../../base/job.ts";
 import type { Histogram } from "../../base/metrics.ts";
@@ -18,17 +18,17 @@ import { History, type Note } from "./history.ts";
 import { KeySurvey } from "./usage.ts";
 import { Writers } from "./writers.ts";
 
-/** How often to look where keys were created. */
+/** How often to check which prefixes have gained keys. */
 const COUNT_INTERVAL_MS = 60_000;
-/** How long to reuse a key survey: `top` asks every second. */
+/** Minimum time to cache a key survey, because `etcdctl top` polls every second. */
 const SURVEY_MS = 5000;
 /**
- * A large store reuses it for longer, a million keys for a minute: open consoles ask all the time,
- * and must not keep the member busy. The sums of prefixes are always current.
+ * Larger stores cache the survey for longer (a minute per million keys), so that open consoles
+ * cannot keep the member busy. Totals per prefix are not cached.
  */
 const SURVEY_MS_PER_KEY = 0.06;
 const SURVEY_MS_MAX = 300_000;
-/** Keys to survey per step: half a millisecond when their rows are not in the cache. */
+/** Keys to scan per step. This takes about 0.5 ms with a cold CPU cache. */
 const SURVEY_STEP_KEYS = 5000;
 
 /** The measurements of the process that are recorded as time series. */
@@ -93,7 +93,9 @@ export class UsageMonitor {
     };
   }
 
-  /** Returns for how many consecutive minutes keys were created directly in the directory. */
+  /**
+   * Returns the number of consecutive minutes in which keys were created directly under a prefix.
+   */
   readonly intervalsOf = (node: number): number => this.#intervals[node]!;
 
   /** Calls `done` with a recent key survey. */

@@ -1,4 +1,5 @@
-// The tree of prefixes, each with sums over everything below it, as `etcdctl du` shows it.
+// Analyzes what fills the store: totals per prefix (`etcdctl du`), the largest and most frequently
+// written keys, and known wasteful usage patterns.
 
 import { Heap } from "../../base/heap.ts";
 import { humanSize, percent } from "../../base/human-size.ts";
@@ -6,7 +7,7 @@ import { COLUMNS, Column, MAX_PREFIX_NODES, ROOT } from "../../state/accounting/
 import type { Mvcc } from "../../state/mvcc/mvcc.ts";
 import type { SpaceUsage } from "../../state/mvcc/space-usage.ts";
 
-/** How many prefixes a warning names. */
+/** Number of prefixes to list in a warning. */
 const FULLEST_COUNT = 3;
 
 export interface PrefixRow {
@@ -22,8 +23,8 @@ export interface PrefixRow {
 }
 
 /**
- * Returns the rows of the prefix and of up to `depthMax` levels below it, parents first. Deeper
- * subtrees are included in their parents' sums. Returns undefined if the prefix is unknown.
+ * Returns the rows of `prefix` and up to `maxDepth` levels under it, in preorder. Deeper subtrees
+ * are included in their parents' sums. Returns undefined if the prefix is not tracked.
  */
 export function usageOf(
   space: SpaceUsage,
@@ -44,11 +45,11 @@ export function usageOf(
     }
   };
   visit(newRow(space, node, prefix, 0, survey));
-  // Leave out directories that are always tracked but have never had a key.
+  // Omit prefixes that are always tracked but have never had a key.
   return rows.filter(({ depth, sums }) => depth === 0 || sums.some((sum) => sum > 0));
 }
 
-/** Returns a row with the figures of the keys directly in the node. */
+/** Returns a row that counts only the keys directly in the node, not those in its children. */
 function newRow(
   { tree }: SpaceUsage,
   node: number,
@@ -76,8 +77,8 @@ function addTo(row: PrefixRow, below: PrefixRow): void {
 }
 
 /**
- * Names the prefixes with most of the live data, largest first: "/registry/pods/ (120 MB), /jobs/
- * (3.0 MB)".
+ * Lists the prefixes with the most live data, largest first, for example "/registry/pods/ (120 MB),
+ * /jobs/ (3.0 MB)".
  */
 export function fullestText(space: SpaceUsage): string {
   const { tree } = space;
@@ -91,11 +92,11 @@ export function fullestText(space: SpaceUsage): string {
     .join(", ");
 }
 
-// Scans the rows of all keys for the largest values, overall and per prefix, and the most often
-// written keys. Keeping these figures up to date would slow down every put. A scan of a million
-// keys takes a few milliseconds, runs in slices, and only when a client asks.
+// The key survey scans all keys for the largest values, overall and per prefix, and for the most
+// frequently written keys. Maintaining these statistics incrementally would slow down every put. A
+// scan of a million keys takes a few milliseconds, is time-sliced, and runs only on request.
 
-/** How many of the largest and of the most written keys to remember. */
+/** Length of the lists of largest and most frequently written keys. */
 const TOP_MAX = 20;
 
 export interface SurveyedKey {
@@ -112,7 +113,7 @@ interface Candidate {
 }
 
 export class KeySurvey {
-  /** For each node of the prefix tree: size of the largest value directly in it, and its slot. */
+  /** Indexed by prefix tree node: the size of the largest value directly in that node. */
   readonly largestBytes: Uint32Array = new Uint32Array(MAX_PREFIX_NODES);
   readonly #largestSlot = new Uint32Array(MAX_PREFIX_NODES);
   readonly #mvcc: Mvcc;
@@ -187,7 +188,7 @@ function offer(heap: Heap<Candidate>, slot: number, weight: number): void {
   heap.push({ slot, weight });
 }
 
-/** Returns the candidates, heaviest first. The heap still contains them afterwards. */
+/** Returns the candidates by descending weight, leaving the heap's contents unchanged. */
 function drain(heap: Heap<Candidate>): Candidate[] {
   const result: Candidate[] = [];
   for (let one = heap.pop(); one !== undefined; one = heap.pop()) result.push(one);
@@ -195,14 +196,12 @@ function drain(heap: Heap<Candidate>): Candidate[] {
   return result.reverse();
 }
 
-// Recognises well-known ways of filling a store by their figures:
+// Detects common usage patterns that fill a store:
 //
-//   rewritten-key      one key is written again and again: its history fills the store (Patroni)
-//   polled-lock        keys `prefix/leaseid` are created and deleted at once: TryLock in a loop
-//   empty-leases       many leases that have no key
-//   unexpired-events   keys are only created: no lease, no update, no deletion
-//
-// This module is pure: it takes figures and returns findings.
+//   rewritten-key      one key is rewritten constantly, and its history fills the store (Patroni)
+//   polled-lock        `prefix/leaseid` keys are created and immediately deleted (TryLock in a loop)
+//   empty-leases       many leases have no keys
+//   unexpired-events   keys are created without a lease and are never updated or deleted
 
 interface Finding {
   readonly pattern: "rewritten-key" | "polled-lock" | "empty-leases" | "unexpired-events";
@@ -213,26 +212,20 @@ interface Finding {
 
 /** Minimum number of writes to report a rewritten key. */
 const REWRITES_MIN = 1000;
-/**
- * Ignore a key that was not written in this share of the latest revisions: the rewriting has ended.
- */
+/** A key is reported only if it was written within this fraction of the most recent revisions. */
 const STILL_WRITTEN_SHARE = 0.05;
 const REWRITTEN_KEYS_MAX = 5;
 const LOCK_ROUNDS_MIN = 100;
-/**
- * Maximum share of the created keys that may still exist for a prefix to count as a polled lock.
- */
+/** A prefix is a polled lock only if at most this fraction of its created keys still exists. */
 const LOCK_STAYING_SHARE = 0.1;
 const EMPTY_LEASES_MIN = 100;
 const EVENTS_MIN = 1000;
 /**
- * Maximum share of the created keys that may be updated, deleted or leased in a stream of events.
+ * A prefix is an event stream only if at most this fraction of its keys is updated, deleted or
+ * leased.
  */
 const EVENTS_OTHER_SHARE = 0.05;
-/**
- * Minimum number of consecutive intervals with new keys: filling a store once is not a stream of
- * events.
- */
+/** Minimum number of consecutive intervals with new keys, which excludes one-time imports. */
 const EVENTS_INTERVALS_MIN = 30;
 
 interface PatternInput {
@@ -242,7 +235,7 @@ interface PatternInput {
   readonly mostWritten: readonly SurveyedKey[];
   readonly leaseCount: number;
   readonly emptyLeaseCount: number;
-  /** Returns in how many consecutive intervals keys were created below a node. */
+  /** Returns the number of consecutive intervals in which keys were created under a node. */
   readonly intervalsOf: (node: number) => number;
 }
 
@@ -340,7 +333,7 @@ function count(value: number): string {
   return value.toLocaleString("en-US");
 }
 
-/** Returns in how many milliseconds `bytes` reaches `limit`: -1 for never, 0 if it already has. */
+/** Returns the milliseconds until `bytes` reaches `limit`: -1 for never, 0 if it already has. */
 export function reachedInMs(bytes: number, bytesPerMs: number, limit: number): number {
   if (!Number.isFinite(limit)) return -1;
   if (bytes >= limit) return 0;

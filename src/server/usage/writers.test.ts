@@ -52,7 +52,7 @@ test("among many callers the busiest stay listed, and none counts for more than 
       1,
       i,
     );
-    // This caller comes when all rows are taken, and keeps opening new connections.
+    // This client first appears when the table is full, and keeps opening new connections.
     if (i < 1000 || i % 4 !== 0) continue;
     writers.note(
       i % 8 === 0 ? heavy : new ClientInfo("1.1.1.1:7", "", "heavy"),

@@ -1,17 +1,19 @@
-// Counts requests and bytes per caller, in bounded memory. A caller is identified by user,
-// certificate, address and agent, so a client that opens a connection per request is still one
-// caller. The connection's `ClientInfo` caches the caller's row, so that a put costs a few
-// additions.
+// Counts writes and bytes per client, in bounded memory. A client is identified by user,
+// certificate, address and user agent, so one that opens a connection per request is still counted
+// as a single client. The connection's `ClientInfo` caches the client's row, so that a put costs
+// only a few additions.
 //
-// The number of rows is fixed. When a new caller appears and all rows are taken, it replaces the
-// caller with the fewest writes and inherits that count as uncertainty ("space saving", Metwally
-// 2005). Every caller with more than 1/WRITERS_MAX of all writes is therefore listed, however many
-// others come and go.
+// The number of rows is fixed, and eviction follows the Space-Saving algorithm (Metwally et al.,
+// 2005): a new client replaces the one with the fewest writes and inherits that count as its error
+// bound. Every client with more than 1/MAX_WRITERS of all writes is therefore listed, regardless of
+// churn.
 
 import type { ClientInfo } from "../../wire/rpc.ts";
 
 const WRITERS_MAX = 256;
-/** Maximum length of a name or agent: clients choose these texts, so long ones are cut. */
+/**
+ * Certificate names and user agents are chosen by clients, so they are truncated to this length.
+ */
 const TEXT_MAX = 128;
 
 export const WriteKind = { Put: 0, Txn: 1, Delete: 2, Lease: 3 } as const;
@@ -19,7 +21,7 @@ export type WriteKind = (typeof WriteKind)[keyof typeof WriteKind];
 
 class WriterRow {
   readonly key: string;
-  /** Not shortened, because the cached row is compared with it. Administrators choose it. */
+  /** Not truncated, because it validates the cached row. Only administrators can choose it. */
   readonly user: string;
   readonly certificateName: string;
   /** The client's address without the port. */
@@ -29,12 +31,10 @@ class WriterRow {
   readonly counts: number[] = [0, 0, 0, 0];
   bytes = 0;
   refused = 0;
-  /** Writes of the callers that had this row before. */
+  /** The error bound: the write count inherited from the evicted row. */
   readonly uncertain: number;
   lastMs = 0;
-  /**
-   * True when another caller has taken the row; connections that cache it must look it up again.
-   */
+  /** True after eviction. Connections that have cached the row must look it up again. */
   isGone = false;
 
   constructor(key: string, origin: ClientInfo, user: string, uncertain: number) {
@@ -51,14 +51,14 @@ class WriterRow {
     return puts + txns + deletes + leases;
   }
 
-  /** The caller with the lowest weight is replaced first. */
+  /** The row with the lowest weight is evicted first. */
   get weight(): number {
     return this.writes + this.uncertain;
   }
 }
 
 export class Writers {
-  /** Writes of all callers, including those without a row. */
+  /** Writes by all clients, including evicted ones. */
   writes = 0;
   bytes = 0;
   refusedCount = 0;
@@ -78,20 +78,20 @@ export class Writers {
     this.bytes += bytes;
   }
 
-  /** Counts the caller's last write as refused, for lack of space or because of a limit. */
+  /** Counts the client's last write as rejected by a quota or a limit. */
   refused(origin: ClientInfo): void {
     this.refusedCount++;
     const row = origin.memo as WriterRow | null;
     if (row !== null) row.refused++;
   }
 
-  /** Counts a write that was rejected before `note`, so that a blocked client is still listed. */
+  /** Counts a write that was rejected before `record`, so that a blocked client is still listed. */
   throttled(origin: ClientInfo, user: string): void {
     this.#cachedRow(origin, user);
     this.refused(origin);
   }
 
-  /** Returns the callers with the most writes, busiest first. */
+  /** Returns the clients with the most writes, busiest first. */
   top(limit: number): WriterRow[] {
     const rows = [...this.#rows.values()];
     rows.sort((a, b) => b.writes - a.writes || (a.key < b.key ? -1 : 1));
@@ -133,7 +133,7 @@ export class Writers {
   }
 }
 
-/** Returns a name or agent as it is listed. */
+/** Truncates a certificate name or user agent to the length that is reported. */
 export function shortText(text: string): string {
   return text.slice(0, TEXT_MAX);
 }
