@@ -330,8 +330,8 @@ function unawareOf(all: readonly Asked[]): MemberRecord[] {
 
 function refusalText(memberId: bigint, { id, name }: MemberRecord): string {
   return (
-    `this member was restored from other data than member ${idText(id)} (${name}). ` +
-    'Restore one and the same backup on every host, with the same flags ("etcdutl snapshot ' +
+    `this member was restored from different data than member ${idText(id)} (${name}). ` +
+    'Restore the same backup on every host, with the same flags ("etcdutl snapshot ' +
     'restore"). If the other members already serve clients, replace this one instead: ' +
     `"etcdctl member remove ${idText(memberId)}", "etcdctl member add", and start it without data`
   );
@@ -349,10 +349,10 @@ function readMarks(
   clusterId: bigint,
 ): { readonly marked?: Marked } {
   if (status === 404) return {};
-  if (status !== 200) throw new Error(`status ${status} instead of marks`);
+  if (status !== 200) throw new Error(`unexpected status ${status}`);
   const parsed = JSON.parse(Buffer.from(body).toString()) as Marked & { readonly format: number };
   if (parsed.format !== FORMAT) return {};
   if (parsed.cluster !== idText(clusterId)) throw new Error(OTHER_CLUSTER);
-  if (!Array.isArray(parsed.marks)) throw new Error("no marks");
+  if (!Array.isArray(parsed.marks)) throw new Error("the response contains no checksums");
   return { marked: parsed };
 }

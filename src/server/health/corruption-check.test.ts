@@ -118,7 +118,7 @@ class Fixture {
   }
 }
 
-test("at the start: a member starts if the others are equal or cannot be compared", () => {
+test("initial check: passes if the peers' hashes are equal or not comparable", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   const { hash, compactRevision } = fixture.own();
@@ -138,7 +138,7 @@ test("at the start: a member starts if the others are equal or cannot be compare
   assert.ok(fixture.lines.includes("cluster ID mismatch"));
 });
 
-test("at the start: a member whose data differs does not start", () => {
+test("initial check: fails if a peer has a different hash", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   fixture.agree();
@@ -146,7 +146,7 @@ test("at the start: a member whose data differs does not start", () => {
   assert.equal(fixture.checkAtStart(), "11 found data inconsistency with peers");
 });
 
-test("periodically: a follower that differs from its leader gets the alarm", () => {
+test("periodic check: raises the alarm for a follower with a different hash", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   fixture.agree();
@@ -158,7 +158,7 @@ test("periodically: a follower that differs from its leader gets the alarm", () 
   assert.ok(fixture.lines.includes("same compact revision then hashes must match"));
 });
 
-test("periodically: a follower that is ahead of its leader gets the alarm", () => {
+test("periodic check: raises the alarm for a follower that is ahead of the leader", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   fixture.agree();
@@ -179,7 +179,7 @@ function collect(fixture: Fixture): Digests | undefined {
   return digests;
 }
 
-test("a peer that has applied everything must have the revision, and no later one", () => {
+test("a caught-up peer is reported as behind or ahead if its revision differs", () => {
   const fixture = new Fixture();
   fixture.applied.put("k", "v");
   fixture.agree();
@@ -234,7 +234,7 @@ function compacted(members = 3): Fixture {
   return fixture;
 }
 
-test("after compactions: the newest hash that all members have is compared once", () => {
+test("compact hash check: compares the newest hash that all members have, once", () => {
   const fixture = compacted();
   const [older, newer] = fixture.applied.state.hashes.all();
   assert.deepEqual([older?.revision, newer?.revision], [2, 3]);
@@ -253,7 +253,7 @@ test("after compactions: the newest hash that all members have is compared once"
   assert.deepEqual(fixture.alarms, []);
 });
 
-test("after compactions: a minority with another hash is corrupt", () => {
+test("compact hash check: raises the alarm for the minority with a different hash", () => {
   const fixture = compacted();
   const newer = fixture.applied.state.hashes.all().at(-1)!;
   fixture.agree(newer);
@@ -266,7 +266,7 @@ test("after compactions: a minority with another hash is corrupt", () => {
   assert.ok(fixture.alarms.includes(OWN));
 });
 
-test("after compactions: without a majority the alarm is for the whole cluster", () => {
+test("compact hash check: raises a cluster-wide alarm if there is no majority", () => {
   const fixture = compacted();
   const newer = fixture.applied.state.hashes.all().at(-1)!;
   fixture.peers.set("http://2", { ...newer, hash: 1 });

@@ -50,7 +50,7 @@ const NOTHING: PeerNeeds = {
   watched: Number.POSITIVE_INFINITY,
   unknown: null,
 };
-const GO_MEMBER = "member f cannot tell which history its watchers need";
+const GO_MEMBER = "member f cannot report which history its watchers need";
 
 /** Runs auto-maintenance on inputs set by the test, and applies its proposals to a small store. */
 class Bench {
@@ -122,23 +122,23 @@ class Bench {
   }
 }
 
-test("it compacts, then defragments, and reports each once with its gain", () => {
+test("compacts, then defragments, and logs each action once with the reclaimed bytes", () => {
   const bench = new Bench();
   bench.self.check();
   bench.clock.pass(1000);
   assert.deepEqual(bench.results(), ["compact done", "defragment done"]);
   assert.deepEqual(
-    bench.lines.map((fields) => fields["bytes-won"]),
+    bench.lines.map((fields) => fields["reclaimed-bytes"]),
     [72 * MB, 72 * MB],
   );
   assert.equal(bench.self.bytesWon.value, 144 * MB);
   assert.equal(bench.self.actions.with("compact", "done").value, 1);
   bench.self.check();
   bench.clock.pass(3600_000);
-  assert.equal(bench.self.events.length, 2, "then there is nothing to do");
+  assert.equal(bench.self.events.length, 2, "no further actions");
 });
 
-test("a defragmentation that wins little is repeated later, and ever less often", () => {
+test("an ineffective defragmentation is retried with exponential backoff", () => {
   const bench = new Bench();
   bench.figures = { fileBytes: 50 * MB, inUseBytes: 10 * MB, historyBytes: 0 };
   bench.defragmentBy = (done) => done(null);
@@ -149,7 +149,7 @@ test("a defragmentation that wins little is repeated later, and ever less often"
   assert.ok(bench.defragmentations >= 5 && bench.defragmentations <= 9);
 });
 
-test("a member cannot tell what its watchers need: no compaction, ever later retries", () => {
+test("compaction is skipped, with backoff, while a peer cannot report its needs", () => {
   const bench = new Bench();
   bench.needs = { ...NOTHING, unknown: GO_MEMBER };
   for (let second = 0; second < 3600; second++) {
@@ -161,7 +161,7 @@ test("a member cannot tell what its watchers need: no compaction, ever later ret
   for (const { result } of bench.self.events) assert.equal(result, `failed: ${GO_MEMBER}`);
 });
 
-test("… until writes would be refused", () => {
+test("an urgent compaction proceeds even if a peer cannot report its needs", () => {
   const bench = new Bench();
   bench.needs = { ...NOTHING, unknown: GO_MEMBER };
   bench.figures = { inUseBytes: 97 * MB, windowRevision: 0 };
@@ -169,7 +169,7 @@ test("… until writes would be refused", () => {
   assert.deepEqual(bench.results(), ["compact done"]);
 });
 
-test("… a bloated file is still defragmented meanwhile", () => {
+test("a bloated file is defragmented even if a peer cannot report its needs", () => {
   const bench = new Bench();
   bench.needs = { ...NOTHING, unknown: GO_MEMBER };
   bench.figures = { fileBytes: 300 * MB };
@@ -193,7 +193,7 @@ test("history that another member's clients need is only compacted when it is ur
   held.self.check();
   assert.match(held.results()[0] ?? "", /clients of another member need history from revision 60/);
   held.self.check();
-  assert.equal(held.results().length, 1, "not tried again at once");
+  assert.equal(held.results().length, 1, "not retried immediately");
   held.figures = { inUseBytes: 97 * MB, compactRevision: 60 };
   held.self.check();
   assert.equal(held.applied.state.mvcc.compactRevision, 70, "a lagging watcher is still respected");
@@ -217,7 +217,7 @@ test("during a defragmentation history is still compacted, but nothing else is s
   assert.deepEqual(bench.results(), ["compact done", "defragment done"]);
 });
 
-test("a full disk during a defragmentation: the failure is reported and retried later", () => {
+test("a defragmentation that fails on a full disk is logged and retried later", () => {
   const bench = new Bench();
   bench.figures = { fileBytes: 300 * MB, inUseBytes: 8 * MB, historyBytes: 0 };
   bench.defragmentationError = new Error("ENOSPC");
@@ -231,7 +231,7 @@ test("a full disk during a defragmentation: the failure is reported and retried 
   assert.equal(bench.results().at(-1), "defragment done");
 });
 
-test("observe mode reports once an hour and does nothing; off mode does not even decide", () => {
+test("observe mode only logs, once an hour, and off mode does nothing", () => {
   const bench = new Bench("observe");
   for (let minute = 0; minute < 90; minute++) {
     bench.self.check();
@@ -254,13 +254,13 @@ test("a revision that was read is remembered for five minutes", () => {
   readers.note(60, 121_000);
   assert.equal(at(6.9), 50);
   assert.equal(at(7.1), 60);
-  assert.equal(at(7.1, 61), Number.POSITIVE_INFINITY, "what is compacted is not needed");
+  assert.equal(at(7.1, 61), Number.POSITIVE_INFINITY, "compacted revisions are ignored");
   assert.equal(at(9), Number.POSITIVE_INFINITY);
   readers.note(80, 900 * 60_000);
   assert.equal(at(900), 80);
 });
 
-test("needs of the others: the oldest revision counts, and silence means all for five minutes", () => {
+test("the oldest revision of all peers wins, and an unreachable peer blocks for five minutes", () => {
   const clock = new ManualClock();
   const silentSinceMs = new Map<bigint, number>();
   const members = [1n, 2n, 3n, 4n].map(
@@ -288,28 +288,28 @@ test("needs of the others: the oldest revision counts, and silence means all for
   const go = { status: 404, headers: {}, body: Buffer.from("404 page not found\n") };
   const odd = { status: 200, headers: {}, body: Buffer.from("null") };
   for (const response of [go, odd]) {
-    assert.match(ask({ "http://3": response }).unknown ?? "", /^member 3 cannot tell/);
+    assert.match(ask({ "http://3": response }).unknown ?? "", /^member 3 cannot report/);
   }
   const paused = { "http://3": new Error("timed out") };
   for (let minute = 0; minute < 5; minute++) {
     const { revision, unknown } = ask(paused);
     assert.equal(revision, 40);
-    assert.match(unknown ?? "", /^member 3 does not respond/, `after ${minute} minutes`);
+    assert.match(unknown ?? "", /^member 3 is not responding/, `after ${minute} minutes`);
     clock.pass(60_000);
   }
   assert.deepEqual(ask(paused), { revision: 40, watched: none, unknown: null });
   assert.equal(ask({}).unknown, null);
-  assert.notEqual(ask(paused).unknown, null, "it was back, so its time begins again");
+  assert.notEqual(ask(paused).unknown, null, "a response resets the five minutes");
 });
 
 test("the rate covers the last two seconds and falls to zero after a burst", () => {
   const rate = new WriteRate(2000);
   assert.equal(rate.note(1000, 0), 0);
-  assert.equal(rate.note(5000, 10), 0, "too soon to tell");
+  assert.equal(rate.note(5000, 10), 0, "too few samples");
   for (let atMs = 100; atMs <= 5000; atMs += 50) assert.equal(rate.note(1000 + 7 * atMs, atMs), 7);
   assert.equal(rate.note(36_000, 6000), 3.5, "half of the time nothing was written");
   assert.equal(rate.note(36_000, 16_000), 0);
-  assert.equal(rate.note(56_000, 26_000), 2, "after a long time without a question");
+  assert.equal(rate.note(56_000, 26_000), 2, "after a long gap between samples");
   assert.equal(rate.writtenBytes, 20_000);
-  assert.equal(rate.note(20_000, 26_100), 0, "a compaction is no growth");
+  assert.equal(rate.note(20_000, 26_100), 0, "a decrease is not counted");
 });

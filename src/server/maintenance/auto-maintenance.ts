@@ -326,7 +326,7 @@ export class AutoMaintenance {
       reason,
       result,
       ...(event.revision === 0 ? {} : { revision: event.revision }),
-      ...(result === "done" ? { "bytes-won": won, won: humanSize(won) } : {}),
+      ...(result === "done" ? { "reclaimed-bytes": won, reclaimed: humanSize(won) } : {}),
       took: `${Math.round(tookMs)}ms`,
     };
     if (result === "done") log.info("auto-maintenance", fields);
@@ -457,14 +457,14 @@ function needsOf(
 ): PeerNeeds {
   if (!(response instanceof Error)) {
     silentSinceMs.delete(id);
-    const unknown = `member ${idText(id)} cannot tell which history its watchers need`;
+    const unknown = `member ${idText(id)} cannot report which history its watchers need`;
     return readNeeds(response) ?? { ...NOTHING, unknown };
   }
   const nowMs = clock.monotonicMs();
   const sinceMs = silentSinceMs.get(id) ?? nowMs;
   silentSinceMs.set(id, sinceMs);
   if (nowMs - sinceMs >= HISTORY_WINDOW_MS) return NOTHING;
-  const unknown = `member ${idText(id)} does not respond, and its watchers may need all history`;
+  const unknown = `member ${idText(id)} is not responding, and its watchers may need all history`;
   return { ...NOTHING, unknown };
 }
 

@@ -43,7 +43,7 @@ function longestPauseMs(shares: { readonly used: number; readonly written: numbe
   return Math.max(...pausesMs);
 }
 
-test("a compaction leaves most of the thread to requests, unless writers outrun it", () => {
+test("a compaction yields most of the thread to requests, unless it is falling behind", () => {
   assert.equal(longestPauseMs({ used: 0.6, written: 0.01 }), 8);
   assert.equal(longestPauseMs({ used: 0.3, written: 0.1 }), 8);
   assert.equal(longestPauseMs({ used: 0.6, written: 0.1 }), 1);

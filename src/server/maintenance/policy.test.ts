@@ -41,36 +41,56 @@ const tight = { historyRecordsMax: 4_000 };
 const waits = { watchedRevision: 300 };
 
 const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] = [
-  ["in ordinary life", {}, { action: "none" }],
-  ["history below the watermark is kept", { historyBytes: 4 * MB }, { action: "none" }],
-  ["memory is nearly full: half of what fits stays", tight, { revision: 7_500, isUrgent: true }],
+  ["low usage: no action", {}, { action: "none" }],
+  ["low usage: history is kept", { historyBytes: 4 * MB }, { action: "none" }],
+  ["low memory: compacts to half of what fits", tight, { revision: 7_500, isUrgent: true }],
   [
-    "… a watcher is spared if that wins enough",
+    "low memory: spares a watcher if enough is still reclaimed",
     { ...tight, watchedRevision: 5_000 },
     { revision: 5_000 },
   ],
-  ["… and otherwise not", { ...tight, ...waits }, { revision: 7_500 }],
-  ["… not against a retention flag", { ...tight, retainedRevision: 0 }, { action: "none" }],
-  ["… not while it fits", { historyRecordsMax: 8_000 }, { action: "none" }],
-  ["first watermark: up to the window", at55, { action: "compact", revision: 9_000 }],
-  ["… not on followers", { ...at55, isLeader: false }, { action: "none" }],
-  ["… not against a retention flag", { ...at55, retainedRevision: 0 }, { action: "none" }],
-  ["… not past a watcher", { ...at55, watchedRevision: 8_000 }, { revision: 8_000 }],
-  ["… nor past a recent reader", { ...at55, readRevision: 7_000 }, { revision: 7_000 }],
-  ["… nothing when it wins nothing", { ...at55, ...waits }, { action: "none" }],
+  ["low memory: overrides a watcher otherwise", { ...tight, ...waits }, { revision: 7_500 }],
   [
-    "… not when there is no history",
+    "low memory: respects the retention flag",
+    { ...tight, retainedRevision: 0 },
+    { action: "none" },
+  ],
+  ["low memory: no action while history fits", { historyRecordsMax: 8_000 }, { action: "none" }],
+  ["low watermark: compacts up to the window", at55, { action: "compact", revision: 9_000 }],
+  ["low watermark: followers do not compact", { ...at55, isLeader: false }, { action: "none" }],
+  [
+    "low watermark: respects the retention flag",
+    { ...at55, retainedRevision: 0 },
+    { action: "none" },
+  ],
+  ["low watermark: respects a watcher", { ...at55, watchedRevision: 8_000 }, { revision: 8_000 }],
+  [
+    "low watermark: respects a recent reader",
+    { ...at55, readRevision: 7_000 },
+    { revision: 7_000 },
+  ],
+  [
+    "low watermark: no action if a watcher leaves little to reclaim",
+    { ...at55, ...waits },
+    { action: "none" },
+  ],
+  [
+    "low watermark: no action without history",
     { ...at55, historyBytes: 2 * MB, liveBytes: 50 * MB },
     { action: "none" },
   ],
   [
-    "… not the same again",
+    "low watermark: does not compact the same revision again",
     { ...at55, compactRevision: 9_000, historyBytes: 20 * MB, liveBytes: 30 * MB },
     { action: "none" },
   ],
-  ["… while it fails, nothing", { ...at55, isCompactionBlocked: true }, { action: "none" }],
   [
-    "… while it fails, a file with air is copied all the same",
+    "low watermark: no action during backoff",
+    { ...at55, isCompactionBlocked: true },
+    { action: "none" },
+  ],
+  [
+    "during compaction backoff, a bloated file is still defragmented",
     {
       ...at80,
       fileBytes: 90 * MB,
@@ -80,22 +100,30 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     },
     { action: "defragment" },
   ],
-  ["second watermark: still only up to the window", at80, { action: "compact", revision: 9_000 }],
-  ["… and only up to a recent reader", { ...at80, readRevision: 8_990 }, { revision: 8_990 }],
-  ["… what is younger than the window stays", { ...at80, windowRevision: 0 }, { action: "none" }],
+  ["high watermark: compacts only up to the window", at80, { action: "compact", revision: 9_000 }],
+  [
+    "high watermark: respects a recent reader",
+    { ...at80, readRevision: 8_990 },
+    { revision: 8_990 },
+  ],
+  [
+    "high watermark: keeps history within the window",
+    { ...at80, windowRevision: 0 },
+    { action: "none" },
+  ],
   // 10,000 revisions hold 84 MB of history. Freeing 21 MB, a quarter of it, takes 2,500 revisions.
   [
-    "the last watermark: of the window as much as brings it down to the second",
+    "critical watermark: compacts into the window, down to the high watermark",
     { ...at96, windowRevision: 0 },
     { action: "compact", revision: 2_500, isUrgent: true },
   ],
   [
-    "… sooner when the store grows so fast that writes would be refused in a moment",
+    "urgent compaction starts earlier at a high write rate",
     { ...at80, windowRevision: 0, writtenBytesPerMs: MB / 20 },
     { action: "compact", isUrgent: true },
   ],
   [
-    "… sooner in a large store, whose first compaction will take long",
+    "urgent compaction starts earlier in a large store, where it takes longer",
     {
       ...{
         quotaBytes: 2000 * MB,
@@ -107,44 +135,76 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     },
     { action: "compact", isUrgent: true },
   ],
-  ["… more, if more is older than the window", at96, { action: "compact", revision: 9_000 }],
-  ["… past recent readers", { ...at96, windowRevision: 0, readRevision: 5 }, { revision: 2_500 }],
-  ["… not past a watcher", { ...at96, windowRevision: 0, watchedRevision: 900 }, { revision: 900 }],
   [
-    "… even if an ordinary compaction has failed",
+    "critical watermark: compacts everything older than the window",
+    at96,
+    { action: "compact", revision: 9_000 },
+  ],
+  [
+    "critical watermark: overrides recent readers",
+    { ...at96, windowRevision: 0, readRevision: 5 },
+    { revision: 2_500 },
+  ],
+  [
+    "critical watermark: respects a watcher",
+    { ...at96, windowRevision: 0, watchedRevision: 900 },
+    { revision: 900 },
+  ],
+  [
+    "critical watermark: ignores the backoff of normal compactions",
     { ...at96, isCompactionBlocked: true },
     { action: "compact" },
   ],
   [
-    "… unless this fails too",
+    "critical watermark: respects the backoff of urgent compactions",
     { ...at96, windowRevision: 0, isUrgentCompactionBlocked: true },
     { action: "none" },
   ],
   [
-    "… past a watcher if nothing else wins enough",
+    "critical watermark: overrides a watcher as a last resort",
     { ...at96, windowRevision: 0, ...waits },
     { revision: 2_500 },
   ],
-  ["… a watcher that holds it is reported", { ...at80, ...waits }, { action: "warn" }],
+  ["warns if a watcher prevents compaction", { ...at80, ...waits }, { action: "warn" }],
   [
-    "… live data causes a warning",
+    "warns if live data fills the quota",
     { ...at80, liveBytes: 79 * MB, historyBytes: 0 },
     { action: "warn" },
   ],
-  ["… a retention flag causes a warning", { ...at80, retainedRevision: 0 }, { action: "warn" }],
-  ["… up to what a retention flag allows", { ...at80, retainedRevision: 4000 }, { revision: 4000 }],
-  ["… however little, near the quota", { ...at96, retainedRevision: 20 }, { revision: 20 }],
-  ["a file with air", bloated, { action: "defragment" }],
   [
-    "… that no defragmentation gets rid of",
+    "warns if the retention flag prevents compaction",
+    { ...at80, retainedRevision: 0 },
+    { action: "warn" },
+  ],
+  [
+    "compacts as far as the retention flag allows",
+    { ...at80, retainedRevision: 4000 },
+    { revision: 4000 },
+  ],
+  [
+    "near the quota, compacts however little the flag allows",
+    { ...at96, retainedRevision: 20 },
+    { revision: 20 },
+  ],
+  ["defragments a bloated file", bloated, { action: "defragment" }],
+  [
+    "does not defragment a file without free pages",
     { ...bloated, inUseBytes: 40 * MB },
     { action: "none" },
   ],
-  ["… not while history is compacted", { ...bloated, isCompacting: true }, { action: "none" }],
-  ["… nor twice at once", { ...bloated, isDefragmenting: true }, { action: "none" }],
-  ["history is compacted meanwhile", { ...at55, isDefragmenting: true }, { action: "compact" }],
   [
-    "… not for a little",
+    "does not defragment during a compaction",
+    { ...bloated, isCompacting: true },
+    { action: "none" },
+  ],
+  [
+    "does not start a second defragmentation",
+    { ...bloated, isDefragmenting: true },
+    { action: "none" },
+  ],
+  ["compacts during a defragmentation", { ...at55, isDefragmenting: true }, { action: "compact" }],
+  [
+    "does not defragment for a small gain",
     {
       fileBytes: 0.4 * MB,
       inUseBytes: 0.2 * MB,
@@ -155,33 +215,33 @@ const rows: readonly (readonly [string, Partial<Figures>, Partial<Decision>])[] 
     { action: "none" },
   ],
   [
-    "near the quota air is dearer",
+    "near the quota, defragments a file that is less bloated",
     { ...at80, fileBytes: 90 * MB, retainedRevision: 0 },
     { action: "defragment" },
   ],
-  ["a full member compacts", { ...at96, windowRevision: 0, ...full }, { action: "compact" }],
+  ["NOSPACE: compacts", { ...at96, windowRevision: 0, ...full }, { action: "compact" }],
   [
-    "… but not to the same revision again, though history is left",
+    "NOSPACE: does not compact the same revision again, even if history remains",
     { ...at96, ...full, compactRevision: 10_000 },
     { action: "none" },
   ],
   [
-    "… then disarms, however large the file is",
+    "NOSPACE: disarms when usage is low, regardless of the file size",
     { ...bloated, fileBytes: 100 * MB, ...full },
     { action: "disarm" },
   ],
   [
-    "… not just below the quota",
+    "NOSPACE: does not disarm just below the quota",
     { fileBytes: 95 * MB, inUseBytes: 94 * MB, liveBytes: 93 * MB, historyBytes: 0, ...full },
     { action: "warn" },
   ],
   [
-    "another's alarm is not mine to disarm, but what is old goes",
+    "NOSPACE on another member: compacts old history but does not disarm",
     { isNoSpace: true, historyBytes: 9 * MB },
     { action: "compact", revision: 9_000 },
   ],
   [
-    "without a quota: etcd's default",
+    "without a quota, the watermarks use etcd's default quota",
     {
       quotaBytes: Number.POSITIVE_INFINITY,
       inUseBytes: 1100 * MB,
@@ -233,7 +293,7 @@ const figures: fc.Arbitrary<Figures> = fc.record({
   isDefragmenting: fc.boolean(),
 });
 
-test("for any figures: protected history is kept, and every action has a gain", () => {
+test("for any input, protected history is kept and every action reclaims space", () => {
   fc.assert(
     fc.property(figures, (given) => {
       const decision = decide(given);

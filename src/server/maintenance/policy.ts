@@ -192,7 +192,7 @@ function urgentCompaction(
   const isWatcherSpared = watchedRevision >= leastRevision;
   const revision = isWatcherSpared ? Math.min(wanted, watchedRevision) : wanted;
   const what = isWatcherSpared ? "recent history" : "history that a watcher has not received";
-  const reason = `${cause}: also ${what} is compacted`;
+  const reason = `${cause}; compacting ${what}`;
   return { action: "compact", reason, revision, leastRevision, isUrgent: true };
 }
 
@@ -231,10 +231,10 @@ function decideForQuota(figures: Figures): Decision {
     return warning(`${used}; history is kept by --auto-compaction-retention`);
   }
   if (isHigh && historyBytes >= winMin && watchedRevision < wanted) {
-    return warning(`${used}; a watcher holds history from revision ${watchedRevision} on`);
+    return warning(`${used}; a watcher still needs history from revision ${watchedRevision}`);
   }
   return isHigh && figures.liveBytes >= SECOND_WATERMARK * quota
-    ? warning(`${used} by live data, which no compaction helps: ${figures.fullest()}`)
+    ? warning(`${used} by live data, which compaction cannot reclaim: ${figures.fullest()}`)
     : NOTHING;
 }
 
@@ -270,8 +270,8 @@ function decideDefragmentation(figures: Figures): Decision {
   const isBloated = fileBytes >= BLOAT_MAX * inUseBytes && win >= DEFRAGMENTATION_WIN_MIN * quota;
   const isNear = fileBytes >= FILE_WATERMARK * quota && win >= NEAR_QUOTA_WIN_MIN * quota;
   if (!isBloated && !isNear) return NOTHING;
-  const free = `${percent(win / fileBytes)} of the file are free`;
-  const near = `and it has ${percent(fileBytes / quota)} of the quota`;
+  const free = `${percent(win / fileBytes)} of the file is reclaimable`;
+  const near = `and the file is at ${percent(fileBytes / quota)} of the quota`;
   return { action: "defragment", reason: isBloated ? free : `${free} ${near}` };
 }
 

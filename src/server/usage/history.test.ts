@@ -20,7 +20,7 @@ function sample(atMs: number, count: number, times: readonly Histogram[] = []): 
   };
 }
 
-test("a ring keeps the newest steps, and leaves a gap where the process was paused", () => {
+test("a ring keeps the newest samples and leaves a gap where the process was paused", () => {
   const ring = new Ring(STEP_MS, 5 * STEP_MS);
   for (const step of [0, 1, 2, 5, 6]) ring.note(sample(step * STEP_MS, 2 * step));
   // Ignored, because a full step has not elapsed.
@@ -30,7 +30,7 @@ test("a ring keeps the newest steps, and leaves a gap where the process was paus
   assert.deepEqual(ring.values("cpu_percent"), [20, -1, -1, -1, 20]);
 });
 
-test("the 99th percentile is that of the writes within a step", () => {
+test("the 99th percentile covers only the writes within one step", () => {
   const ring = new Ring(STEP_MS, 5 * STEP_MS);
   const times = new Histogram(exponentialBounds(0.001, 2, 14));
   ring.note(sample(0, 0, [times]));
@@ -42,7 +42,7 @@ test("the 99th percentile is that of the writes within a step", () => {
   assert.deepEqual(ring.values("put_p99_us"), [-1, 1990, 3980, -1]);
 });
 
-test("a level that rises all day has a trend, one that has just begun to has none", () => {
+test("a gauge has a trend only after six hours of samples", () => {
   const history = new History();
   const note = (hour: number): void => {
     history.note({ ...sample(hour * 3600_000, 0), disk_used_bytes: 1e9 + hour * 1e6 });

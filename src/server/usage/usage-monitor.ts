@@ -116,7 +116,7 @@ export class UsageMonitor {
       if (this.#isStopped) return;
       this.#survey = { result: survey, atMs: clock.monotonicMs() };
       const responses = Job.of(this.#surveyed.splice(0).map((task) => () => void task(survey)));
-      clock.jobs.own.run(responses, { what: "responses with a survey", peer: null }, () => {});
+      clock.jobs.own.run(responses, { what: "key survey responses", peer: null }, () => {});
     });
   }
 

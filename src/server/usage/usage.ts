@@ -279,9 +279,9 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
         pattern: "polled-lock",
         subject: prefix,
         text:
-          `${count(of(Column.LockCreates))} keys named after leases came and ` +
-          `${count(of(Column.Deletes))} went, ${count(of(Column.Keys))} are there: ` +
-          "a client tries to take a lock again and again",
+          `${count(of(Column.LockCreates))} keys named after leases were created and ` +
+          `${count(of(Column.Deletes))} deleted, ${count(of(Column.Keys))} remain: ` +
+          "a client is polling for a lock",
         advice: "wait with Lock instead of TryLock in a loop, or poll by reading the key",
       });
     } else if (isEvents(of) && intervalsOf(node) >= EVENTS_INTERVALS_MIN) {
@@ -289,8 +289,8 @@ function prefixPatterns({ space, intervalsOf }: PatternInput): Finding[] {
         pattern: "unexpired-events",
         subject: prefix,
         text:
-          `${count(of(Column.Creates))} keys came, ${count(of(Column.Deletes))} went, ` +
-          `${count(of(Column.Updates))} were updated; ${count(of(Column.Keys))} are there ` +
+          `${count(of(Column.Creates))} keys were created, ${count(of(Column.Deletes))} deleted, ` +
+          `${count(of(Column.Updates))} updated; ${count(of(Column.Keys))} remain ` +
           `and hold ${count(of(Column.LiveBytes))} bytes`,
         advice: "put them with a lease, so that they expire, or delete old ones",
       });
@@ -324,7 +324,7 @@ function emptyLeases(leaseCount: number, emptyCount: number): Finding[] {
       pattern: "empty-leases",
       subject: "",
       text: `${count(emptyCount)} of ${count(leaseCount)} leases have no key`,
-      advice: "use one lease per session instead of one per request, and revoke what is not used",
+      advice: "use one lease per session instead of one per request, and revoke unused leases",
     },
   ];
 }

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { ClientInfo } from "../../wire/rpc.ts";
 import { WriteKind, Writers } from "./writers.ts";
 
-test("a caller is identified by certificate, address and agent, not by its port", () => {
+test("a client is identified by certificate, address and user agent, not by its port", () => {
   const writers = new Writers();
   for (let port = 1; port <= 5; port++) {
     const origin = new ClientInfo(`10.0.0.1:${port}`, "", "etcdctl");
@@ -40,7 +40,7 @@ test("a caller is identified by certificate, address and agent, not by its port"
   assert.equal(writers.bytes, 557);
 });
 
-test("among many callers the busiest stay listed, and none counts for more than it wrote", () => {
+test("the busiest client stays listed despite churn, and its writes are never overcounted", () => {
   const writers = new Writers(10);
   const heavy = new ClientInfo("1.1.1.1:1", "", "heavy");
   let heavyWrites = 0;
@@ -64,7 +64,7 @@ test("among many callers the busiest stay listed, and none counts for more than 
     heavyWrites++;
   }
   const row = writers.top(10).find(({ agent }) => agent === "heavy");
-  assert.ok(row !== undefined, "a caller of a fifth of all writes is listed");
+  assert.ok(row !== undefined, "a client with a fifth of all writes is listed");
   assert.ok(row.writes <= heavyWrites);
   assert.ok(row.writes + row.uncertain >= heavyWrites);
   assert.equal(writers.writes, 5000 + heavyWrites);
